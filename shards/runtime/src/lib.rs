@@ -10,6 +10,7 @@
 //! timers     the armed timers, by time
 //! source     a polled descriptor; net, poll_set and precise_timer use it
 //! resolve    from a host name to a connection
+//! offload    long computations, on a thread of their own
 //! ```
 
 mod deadline;
@@ -17,6 +18,7 @@ mod executor;
 mod local;
 mod net;
 mod notify;
+mod offload;
 mod poll_set;
 mod port;
 mod precise_timer;
@@ -30,6 +32,7 @@ pub use executor::{Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, s
 pub use local::{defer_to_turn_end, yield_now};
 pub use net::{TcpListener, TcpStream, UnixStream};
 pub use notify::Notify;
+pub use offload::offload;
 pub use poll_set::PollSet;
 pub use port::{ReservedPort, reserve_port};
 pub use precise_timer::{PreciseTimer, monotonic_ns};
