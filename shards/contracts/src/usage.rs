@@ -2,7 +2,7 @@
 
 use std::ops::{AddAssign, Sub};
 
-use queen_log::request::PushPart;
+use queen_log::{kafka::request::ProducePart, request::PushPart};
 
 /// What a tenant has asked of durable queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,16 @@ pub struct DurableUsage {
 }
 
 impl DurableUsage {
+    /// The records in Kafka's batches, and their bytes as they were sent.
+    #[must_use]
+    pub fn of_batches(parts: &[ProducePart]) -> Self {
+        Self {
+            requests: 0,
+            messages: parts.iter().map(|part| part.batch().offsets()).sum(),
+            bytes: parts.iter().map(|part| part.bytes.len() as u64).sum(),
+        }
+    }
+
     /// The messages of a request, without the request itself.
     #[must_use]
     pub fn of_messages(parts: &[PushPart]) -> Self {

@@ -14,6 +14,7 @@ pub mod delivery;
 pub mod engine;
 pub mod groups;
 pub mod id;
+pub mod kafka;
 pub mod key;
 pub mod letter;
 mod number;

@@ -1,5 +1,9 @@
 //! A queue's options, and the patches that `configure` applies to them.
 
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
 /// Default lease in seconds of a queue that `configure` creates.
 pub const LEASE_CONFIGURED_S: i64 = 300;
 /// Default lease in seconds of a queue that a push or a pop creates.
@@ -46,6 +50,18 @@ pub struct QueueOptions {
     pub retention_sink_hold: bool,
     /// Stored and returned, without effect.
     pub retention_sink_hold_max_s: i64,
+    /// What only concerns Kafka's clients.
+    pub topic: Arc<TopicOptions>,
+}
+
+/// The options of a queue as a Kafka topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TopicOptions {
+    /// The number of partitions that it was declared with.
+    pub partitions: Option<u32>,
+    /// The topic configs that were set, by Kafka's names.
+    pub configs: BTreeMap<String, String>,
 }
 
 impl Default for QueueOptions {
@@ -71,6 +87,7 @@ impl Default for QueueOptions {
             retry_delay_ms: 1000,
             retention_sink_hold: false,
             retention_sink_hold_max_s: 0,
+            topic: Arc::default(),
         }
     }
 }
@@ -166,7 +183,8 @@ impl OptionsPatch {
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {
         let default = QueueOptions::default();
         let (mut options, mut namespace, mut task) = if self.replace {
-            (default.clone(), String::new(), String::new())
+            // HTTP cannot name the options of a topic, so it does not reset them.
+            (QueueOptions { topic: Arc::clone(&options.topic), ..default.clone() }, String::new(), String::new())
         } else {
             (options.clone(), namespace.to_owned(), task.to_owned())
         };

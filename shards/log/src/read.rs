@@ -7,7 +7,11 @@ use queen_ids::TenantId;
 use crate::{
     browse::{MessageAddress, MessageDetail, MessageList, MessagePage},
     groups::{Positions, PositionsPage},
-    id::PartitionId,
+    id::{PartitionId, QueueId},
+    kafka::{
+        request::TopicRow,
+        time::{TimeTarget, TimedSegment},
+    },
     letter::{LetterList, LetterPage, LetterSelection},
     row::QueueRow,
     summary::{QueueSummary, SummaryPage},
@@ -99,6 +103,15 @@ pub enum Read {
     Messages(MessageList),
     /// One message: [`ReadAnswer::Message`].
     Message(MessageAddress),
+    /// Queues as Kafka's topics, sorted by name, at most 200,000: [`ReadAnswer::Topics`].
+    Topics {
+        /// The tenant.
+        tenant: TenantId,
+        /// Only this one, if given.
+        id: Option<QueueId>,
+    },
+    /// The segment of a partition that holds a record: [`ReadAnswer::SegmentAt`].
+    SegmentAt(PartitionId, TimeTarget),
 }
 
 /// A queue of a [`Read::Changed`].
@@ -203,6 +216,10 @@ pub struct Depth {
 /// The answer to a [`Read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadAnswer {
+    /// Topics.
+    Topics(Vec<TopicRow>),
+    /// The segment, if there is such a record.
+    SegmentAt(Option<TimedSegment>),
     /// Queues.
     Queues(Vec<QueueStats>),
     /// The queue, or `None` if it does not exist.

@@ -148,7 +148,7 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>) {
         put_bytes(out, field);
     }
     if let Some(time_ms) = record.time_ms {
-        put_varint(out, ((time_ms << 1) ^ (time_ms >> 63)) as u64);
+        put_zigzag(out, time_ms);
     }
     if let Some(producer) = record.producer {
         put_varint(out, producer.id);
@@ -174,19 +174,8 @@ pub fn decode(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     let id = reader.field(flags & ID)?;
     let key = reader.field(flags & KEY)?;
     let headers = reader.field(flags & HEADERS)?;
-    let time_ms = if flags & TIME != 0 {
-        let raw = reader.varint()?;
-        Some((raw >> 1) as i64 ^ -((raw & 1) as i64))
-    } else {
-        None
-    };
-    let producer = if flags & PRODUCER != 0 {
-        let id = reader.varint()?;
-        let epoch = u16::try_from(reader.varint()?).ok()?;
-        Some(Producer { id, epoch, sequence: u32::try_from(reader.varint()?).ok()? })
-    } else {
-        None
-    };
+    let time_ms = if flags & TIME != 0 { Some(reader.zigzag()?) } else { None };
+    let producer = if flags & PRODUCER != 0 { Some(reader.producer()?) } else { None };
     let trace = if more & TRACE != 0 { Some(Uuid(reader.take(16)?.try_into().ok()?)) } else { None };
     let sub = reader.field(more & SUB)?;
     let payload = reader.bytes()?;
@@ -215,6 +204,11 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
+/// Appends a signed integer, with its sign in the lowest bit.
+pub(crate) fn put_zigzag(out: &mut Vec<u8>, value: i64) {
+    put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
+}
+
 /// The bytes that are left to read.
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
@@ -241,7 +235,16 @@ impl<'a> Reader<'a> {
         None
     }
 
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
+    pub(crate) fn zigzag(&mut self) -> Option<i64> {
+        self.varint().map(|raw| (raw >> 1) as i64 ^ -((raw & 1) as i64))
+    }
+
+    pub(crate) fn producer(&mut self) -> Option<Producer> {
+        let (id, epoch) = (self.varint()?, u16::try_from(self.varint()?).ok()?);
+        Some(Producer { id, epoch, sequence: u32::try_from(self.varint()?).ok()? })
+    }
+
+    pub(crate) fn take(&mut self, length: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         Some(taken)

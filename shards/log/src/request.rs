@@ -6,8 +6,11 @@ use queen_ids::TenantId;
 
 use crate::{
     groups::{GroupChange, GroupChanged, GroupsFound, GroupsRequest},
-    id::{LeaseId, PartitionId, Uuid},
-    options::OptionsPatch,
+    id::{LeaseId, PartitionId, QueueId, Uuid},
+    kafka::request::{
+        BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicRequest, TopicUpdate,
+    },
+    options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
     record::Records,
     row::{Failures, QueueRow},
@@ -31,6 +34,21 @@ pub enum Request {
     Extend(ExtendRequest),
     /// Read messages at given offsets.
     Fetch(FetchRequest),
+    /// Append Kafka's batches.
+    Produce(ProduceRequest),
+    /// Read batches for Kafka's consumers.
+    Consume(ConsumeRequest),
+    /// Describe a queue as a topic, or wait until it changes.
+    Topic(TopicRequest),
+    /// Create a queue, unless it exists.
+    CreateTopic {
+        /// The tenant.
+        tenant: TenantId,
+        /// Its name.
+        name: Arc<str>,
+        /// Its options.
+        options: Box<QueueOptions>,
+    },
     /// Create a queue or change its options.
     Configure {
         /// The tenant.
@@ -442,6 +460,14 @@ pub enum Answer {
     Extended(Extended),
     /// To a fetch: the results for its entries, in order.
     Fetched(Vec<Fetched>),
+    /// To a produce request: the results for its parts, in order.
+    Produced(Vec<Result<BatchOffsets, PartitionError>>),
+    /// To a consume request: the results for its entries, in order.
+    Consumed(Vec<Result<PartitionBatches, PartitionError>>),
+    /// To a request for a topic. `None` if there is no such queue.
+    Topic(Option<Box<TopicUpdate>>),
+    /// To the creation of a topic: its id, or `None` if the queue existed.
+    TopicCreated(Option<QueueId>),
     /// To a configuration.
     Configured(QueueRow),
     /// To a deletion: whether the queue existed.

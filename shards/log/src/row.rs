@@ -52,6 +52,8 @@ pub struct PartitionRow {
     /// The furthest that the time in a version 7 transaction id has ever been ahead of its message's timestamp in this
     /// partition, in microseconds.
     pub ahead_us: i64,
+    /// Whether the newest segment has a [tail](crate::kafka::producers).
+    pub has_tail: bool,
 }
 
 /// A consumer group's registration on a queue.

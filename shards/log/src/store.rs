@@ -2,7 +2,7 @@
 //!
 //! There are six kinds of work. A [`Load`] reads rows, a [`Batch`] and [bundles](crate::bundle) commit writes, a
 //! [`Create`] creates a row on first use, an [`Admin`] operation is a rare one, and a [`Read`] gives lists and counts for
-//! clients.
+//! clients. A [`Conversion`] is work too, but needs no database.
 //!
 //! A store keeps three rules:
 //!
@@ -20,10 +20,12 @@ use crate::{
     bundle::{Bundle, Bundled},
     groups::{ChangedGroup, GroupChanged, GroupStep},
     id::{LeaseId, PartitionId, QueueId},
+    kafka::convert::Conversion,
     key::{KeyName, KeyRange, KeyRow},
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
+    segment::Segment,
     trace::NewTrace,
     transaction::Receipt,
 };
@@ -117,6 +119,14 @@ pub enum Load {
         /// The timestamp.
         stamp_us: i64,
     },
+    /// The tails of the segments that begin below `below`, newest first, down to and including the first
+    /// [snapshot](crate::kafka::producers::is_snapshot): [`Loaded::Tails`].
+    Tails {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset below which the segments begin.
+        below: u64,
+    },
     /// Keys by name: [`Loaded::Keys`].
     Keys(Vec<(TenantId, KeyName)>),
     /// Keys in byte order, up to `max_bytes` of values, but at least one if there is one: [`Loaded::KeyPage`].
@@ -172,6 +182,8 @@ pub enum Loaded {
     Segments(Vec<SegmentRow>),
     /// Indexes, newest first.
     Indexes(Vec<IndexRow>),
+    /// Tails, newest first.
+    Tails(Vec<Vec<u8>>),
     /// An offset.
     Offset(u64),
     /// The keys that exist, in the order of the request. Expired ones do not.
@@ -257,6 +269,10 @@ pub struct Append {
     pub hashes: Vec<u8>,
     /// As in [`SegmentRow`].
     pub data: Vec<u8>,
+    /// The state of the partition's [producers](crate::kafka::producers).
+    pub tail: Vec<u8>,
+    /// The latest timestamp in its Kafka batches, in milliseconds since 1970 by their producers' clocks.
+    pub time_max_ms: Option<i64>,
 }
 
 /// A cursor to write. The store skips it if the version is not the expected one, or if the append that it needs was
@@ -479,6 +495,8 @@ pub enum Work {
     Admin(Admin),
     /// Read lists and counts: [`Done::Read`].
     Read(Read),
+    /// Convert segments: [`Done::Converted`]. This cannot fail.
+    Convert(Conversion),
 }
 
 /// The outcome of [`Work`].
@@ -496,6 +514,8 @@ pub enum Done {
     Admin(AdminOutcome),
     /// The lists and counts.
     Read(ReadAnswer),
+    /// The segments in the other format.
+    Converted(Vec<Segment>),
 }
 
 /// Why a store could not do a piece of work.

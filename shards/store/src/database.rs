@@ -7,6 +7,7 @@
 use std::{
     fmt,
     path::Path,
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -15,10 +16,15 @@ use queen_contracts::{
     store::{Declaration, StoreFault},
 };
 use queen_ids::{QueueKey, TenantId};
-use queen_log::store::{Done, StoreFailure, Work};
+use queen_log::{
+    kafka::convert::Conversion,
+    store::{Done, StoreFailure, Work},
+};
+use queen_runtime as rt;
 
 use crate::{
     StoreError,
+    outcomes::Outcomes,
     postgres::{Postgres, PostgresConfig, PostgresInit},
     sqlite::{DATABASE_FILE, Sqlite, threads::Threads},
     survey::{SurveyFindings, SurveyPage},
@@ -198,36 +204,45 @@ impl Database {
     /// Starts a job without blocking. [`poll_done`](Self::poll_done) returns its outcome under the number `job`. The
     /// caller must limit the number of jobs.
     pub fn start(&self, job: u64, work: Job) {
+        match (work, &self.0) {
+            (Job::Log(Work::Convert(conversion)), _) => self.convert(job, conversion),
+            (work, Kind::Sqlite(threads)) => threads.start_job(job, work),
+            (work, Kind::Postgres(postgres)) => postgres.start_job(job, work),
+        }
+    }
+
+    fn convert(&self, job: u64, conversion: Conversion) {
+        let outcomes = Arc::clone(self.outcomes());
+        rt::spawn_local(async move {
+            let segments =
+                if conversion.is_quick() { conversion.run() } else { rt::offload(move || conversion.run()).await };
+            outcomes.deliver([(job, Ok(JobOutput::Log(Box::new(Done::Converted(segments)))))]);
+        })
+        .detach();
+    }
+
+    fn outcomes(&self) -> &Arc<Outcomes> {
         match &self.0 {
-            Kind::Sqlite(threads) => threads.start_job(job, work),
-            Kind::Postgres(postgres) => postgres.start_job(job, work),
+            Kind::Sqlite(threads) => threads.outcomes(),
+            Kind::Postgres(postgres) => postgres.outcomes(),
         }
     }
 
     /// All finished outcomes, at least one. While pending, it wakes `cx` when there are some and when the
     /// [health](Self::health) changes, so check the health too after each wake-up.
     pub fn poll_done(&self, cx: &mut Context<'_>) -> Poll<Vec<Outcome>> {
-        match &self.0 {
-            Kind::Sqlite(threads) => threads.outcomes().poll(cx),
-            Kind::Postgres(postgres) => postgres.outcomes().poll(cx),
-        }
+        self.outcomes().poll(cx)
     }
 
     /// Errors since the last call.
     #[must_use]
     pub fn take_faults(&self) -> Vec<StoreFault> {
-        match &self.0 {
-            Kind::Sqlite(threads) => threads.outcomes().take_faults(),
-            Kind::Postgres(postgres) => postgres.outcomes().take_faults(),
-        }
+        self.outcomes().take_faults()
     }
 
     /// The state of the database, by the last attempt to use it.
     #[must_use]
     pub fn health(&self) -> Health {
-        match &self.0 {
-            Kind::Sqlite(threads) => threads.outcomes().health(),
-            Kind::Postgres(postgres) => postgres.outcomes().health(),
-        }
+        self.outcomes().health()
     }
 }

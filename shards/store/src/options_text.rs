@@ -1,8 +1,8 @@
 //! A queue's options as JSON text, the form in which both databases store them. Other programs can read it, and new
 //! options need no migration.
 
-use queen_log::options::QueueOptions;
-use serde_json::{Map, Value};
+use queen_log::options::{QueueOptions, TopicOptions};
+use serde_json::{Map, Value, json};
 
 /// Generates `write` and `read`, which use the names of the fields. A missing name means the default, and an unknown
 /// name is skipped, so that older and newer brokers can read each other's options.
@@ -11,19 +11,24 @@ macro_rules! options {
         /// Converts options to text.
         pub(crate) fn write(options: &QueueOptions) -> String {
             // Names every field, so that the compiler complains if a new option is missing here.
-            let QueueOptions { $($field),+ } = options.clone();
+            let QueueOptions { $($field,)+ topic } = options.clone();
             let mut map = Map::new();
             $(map.insert(stringify!($field).to_owned(), Value::from($field));)+
+            if *topic != TopicOptions::default() {
+                map.insert("topic".to_owned(), json!(*topic));
+            }
             Value::Object(map).to_string()
         }
 
         /// Converts text to options. A value of the wrong type means the default.
         pub(crate) fn read(text: &str) -> QueueOptions {
             let mut options = QueueOptions::default();
-            let Ok(Value::Object(map)) = serde_json::from_str(text) else { return options };
+            let Ok(Value::Object(mut map)) = serde_json::from_str(text) else { return options };
             $(if let Some(value) = map.get(stringify!($field)).and_then(Value::$read) {
                 options.$field = value;
             })+
+            let topic = map.remove("topic").and_then(|topic| serde_json::from_value::<TopicOptions>(topic).ok());
+            options.topic = topic.unwrap_or_default().into();
             options
         }
     };

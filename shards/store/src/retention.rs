@@ -5,6 +5,8 @@
 //!
 //! - The newest segment of a partition is never removed. Once all its messages are below the log's start, its data is
 //!   emptied.
+//! - The segments back to the newest snapshot of [producers](queen_log::kafka::producers) stay in the same way, for
+//!   their tails.
 //! - The others are removed only [`REMOVAL_DELAY_US`] after the log's start has moved past them. No statement runs that
 //!   long. So a statement whose snapshot lacks the newer segments has ended before the older ones are removed.
 

@@ -11,7 +11,11 @@ use std::{
 use hashbrown::HashMap;
 
 use super::{MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress};
-use crate::{id::PartitionId, row::SegmentRow, segment::Packer};
+use crate::{
+    id::PartitionId,
+    row::SegmentRow,
+    segment::{Packer, Segment},
+};
 
 /// Number of segments that are looked at for one page. A page ends there, even if it is not full.
 const SPANS_MAX: usize = 100_000;
@@ -236,15 +240,21 @@ impl Browser {
                 continue;
             };
             let segment = packer.unpack(&row.data, row.base, row.next, row.stamp_us).ok();
-            decoded_bytes += segment.as_ref().map_or(0, |segment| segment.bytes.len());
-            page.rows.extend(chosen.iter().map(|&Chosen { base, offset, status, .. }| MessageRow {
-                progress: Arc::clone(progress),
-                offset,
-                base,
-                stamp_us: row.stamp_us,
-                status,
-                record: segment.as_ref().map_or_else(Vec::new, |segment| segment.encoded(offset).to_vec()),
-            }));
+            // Of Kafka's batches, only those with a chosen message are decoded.
+            let mut records: Option<Segment> = None;
+            for &Chosen { base, offset, status, .. } in chosen {
+                if records.as_ref().is_none_or(|records| !(records.base..records.next()).contains(&offset)) {
+                    if decoded_bytes > DECODED_BYTES_MAX {
+                        page.more = true;
+                        break;
+                    }
+                    records = segment.as_ref().map(|segment| segment.records_at(offset));
+                    decoded_bytes += records.as_ref().map_or(0, Segment::len_bytes);
+                }
+                let record = records.as_ref().map_or_else(Vec::new, |records| records.encoded(offset).to_vec());
+                let (progress, stamp_us) = (Arc::clone(progress), row.stamp_us);
+                page.rows.push(MessageRow { progress, offset, base, stamp_us, status, record });
+            }
         }
         page
     }
@@ -306,6 +316,7 @@ mod tests {
                 stamp_us: newest.stamp_us,
                 mark: None,
                 ahead_us: 0,
+                has_tail: false,
             },
             groups: Vec::new(),
         }

@@ -265,7 +265,7 @@ impl MessageDetail {
             let segment = packer.unpack(&row.data, row.base, row.next, row.stamp_us).ok()?;
             let kept = segment.base.max(progress.partition.log_start)..segment.next();
             let offset = kept.rev().find(|&offset| segment.has_id(offset, id.as_bytes(), number))?;
-            Some((offset, segment.base, segment.stamp_us, segment.encoded(offset).to_vec()))
+            Some((offset, segment.base, segment.stamp_us, segment.records_at(offset).encoded(offset).to_vec()))
         });
         let of_message =
             |letter: &&LetterRow| found.as_ref().is_none_or(|(offset, ..)| letter.letter.offset == *offset);

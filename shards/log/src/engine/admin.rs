@@ -169,6 +169,7 @@ impl<T: Copy> Log<T> {
         for (id, log_start) in starts {
             if let Some(partition) = self.cache.partition_by_id(id) {
                 self.cache.set_log_start(partition, log_start);
+                self.publish_head(partition);
                 if self.cache.partitions[partition].next <= log_start {
                     empty.push(partition);
                 } else {

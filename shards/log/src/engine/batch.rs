@@ -15,6 +15,7 @@ use crate::{
     id::{LeaseId, PartitionId},
     request::{Acked, Run},
     row::DeadLetter,
+    segment::Format,
     store::{Append, Batch, LeaseWrite, Work},
 };
 
@@ -89,7 +90,11 @@ pub(super) struct AppendPlan {
     pub(super) planned_us: i64,
     pub(super) mark: i64,
     pub(super) follows: Option<i64>,
+    pub(super) format: Format,
     pub(super) bytes: Vec<u8>,
+    /// The number of records in its batches, and their latest timestamp.
+    pub(super) batched: u64,
+    pub(super) time_max_ms: Option<i64>,
     pub(super) ends: Vec<u32>,
     pub(super) hashes: Vec<u64>,
     /// Positions of the records whose id has this hash.
@@ -102,6 +107,7 @@ pub(super) struct AppendPlan {
 pub(super) struct PartPlan {
     pub(super) op: OpKey,
     pub(super) part: usize,
+    /// Its messages. Of a Kafka batch, only the first.
     pub(super) messages: Vec<MessagePlan>,
 }
 
@@ -150,7 +156,7 @@ pub(super) enum WritePurpose {
     /// For a pop that creates the cursor it needs. The group skips this many messages, unless the pop said where to
     /// start.
     Start { op: OpKey, skipped: u64 },
-    /// For a request that returns messages. It has no result.
+    /// For a request that returns messages, or a pop that passes a hole. It has no result.
     Internal { op: OpKey },
     /// For a transaction. Its bundle has the result.
     Bundle,
@@ -179,6 +185,16 @@ pub(super) struct RunPlan {
 }
 
 impl AppendPlan {
+    /// The number of its messages.
+    pub(super) fn len(&self) -> u64 {
+        self.ends.len() as u64 + self.batched
+    }
+
+    /// The offset after its last message.
+    pub(super) fn next(&self) -> u64 {
+        self.base + self.len()
+    }
+
     /// Whether it is too large for another push to join.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.len() >= SEGMENT_BYTES
@@ -214,7 +230,7 @@ impl BatchBuilder {
     pub(super) fn remove(&mut self, partition: PartitionSlot) -> Option<AppendPlan> {
         let append = self.appends.remove(&partition)?;
         self.bytes -= append.bytes.len();
-        self.messages -= append.ends.len();
+        self.messages -= append.len() as usize;
         Some(append)
     }
 
@@ -337,18 +353,21 @@ impl<T: Copy> Log<T> {
 
     /// A finished segment, as the store takes it.
     pub(super) fn segment_to_append(&mut self, append: &AppendPlan) -> Append {
-        let partition = &self.cache.partitions[append.partition];
+        let now_s = self.now_s();
+        let partition = &mut self.cache.partitions[append.partition];
         Append {
             partition: append.id,
             queue: self.cache.queues[partition.queue].row.id,
             base: append.base,
-            next: append.base + append.ends.len() as u64,
+            next: append.next(),
             floor_us: partition.stamp_us,
             ahead_us: append.ahead_us,
             mark: append.mark,
             follows: append.follows,
             hashes: dedup::pack(&append.hashes),
-            data: self.packer.pack(&append.bytes),
+            data: self.packer.pack(append.format, &append.bytes),
+            tail: partition.producers.seal(now_s),
+            time_max_ms: append.time_max_ms,
         }
     }
 
@@ -372,7 +391,7 @@ impl<T: Copy> Log<T> {
         self.commits.push(Commit { job, behind, started_us: self.mono_us });
         let Job::Commit(plan) = &self.jobs[&job].job else { unreachable!("just started") };
         for append in &plan.appends {
-            let next = append.base + append.ends.len() as u64;
+            let next = append.next();
             let sent = InflightAppend { job, mark: append.mark, next, ahead_us: append.ahead_us };
             self.cache.partitions[append.partition].inflight.sent(sent);
         }

@@ -17,8 +17,12 @@ use super::{
 };
 use crate::{
     id::{PartitionId, QueueId},
+    kafka::{
+        producers::{Entry, Producers},
+        request::Watermarks,
+    },
     row::{PartitionRow, QueueRow},
-    segment::Segment,
+    segment::{Format, Segment},
     store::JobId,
 };
 
@@ -59,7 +63,45 @@ pub(super) struct Partition {
     /// lost since.
     pub(super) forgotten_by: JobId,
     pub(super) index: Index,
-    segments: BTreeMap<u64, CachedSegment>,
+    pub(super) producers: ProducerState,
+    segments: BTreeMap<SegmentKey, CachedSegment>,
+}
+
+/// The format and the first offset of a cached segment. Messages may be cached in both formats.
+pub(super) type SegmentKey = (Format, u64);
+
+/// A partition's idempotent producers, after the appends in progress. Not valid once the row has to be read again.
+#[derive(Debug)]
+pub(super) enum ProducerState {
+    /// It has none.
+    None,
+    /// They have to be read before the next append.
+    Unread,
+    Known(Box<Producers>),
+}
+
+impl ProducerState {
+    fn of(row: &PartitionRow) -> Self {
+        if row.has_tail { Self::Unread } else { Self::None }
+    }
+
+    /// Adds a batch of the segment that is being built.
+    pub(super) fn append(&mut self, entry: Entry) {
+        if let Self::None = self {
+            *self = Self::Known(Box::default());
+        }
+        let Self::Known(producers) = self else { unreachable!("they are read before an append") };
+        producers.append(entry);
+    }
+
+    /// Ends the segment that is being built, and returns its tail.
+    pub(super) fn seal(&mut self, now_s: u64) -> Vec<u8> {
+        match self {
+            Self::None => Vec::new(),
+            Self::Unread => unreachable!("they are read before an append"),
+            Self::Known(producers) => producers.seal(now_s),
+        }
+    }
 }
 
 /// A cached segment with the hashes of its transaction ids.
@@ -69,8 +111,16 @@ pub(super) struct CachedSegment {
     pub(super) hashes: Arc<[u64]>,
     /// When its messages came, if they were pushed here.
     pub(super) arrivals: Box<[Arrival]>,
-    /// Its position in the order of use, if it was read from the store.
+    /// Its position in the order of use, if it was read from the store or converted.
     used: Option<u64>,
+    /// Whether the store has its messages in the other format.
+    is_converted: bool,
+}
+
+impl CachedSegment {
+    pub(super) fn key(&self) -> SegmentKey {
+        (self.segment.format(), self.segment.base)
+    }
 }
 
 /// The arrival of a push.
@@ -101,23 +151,41 @@ impl Partition {
             confirmed_by: 0,
             forgotten_by: 0,
             index: Index::starting_at(row.next, row.stamp_us),
+            producers: ProducerState::of(row),
             segments: BTreeMap::new(),
         }
     }
 
-    /// The cached segment that holds an offset.
+    pub(super) fn watermarks(&self) -> Watermarks {
+        Watermarks { log_start: self.log_start, high: self.next }
+    }
+
+    /// The cached segment of records that holds an offset.
     pub(super) fn segment(&self, offset: u64) -> Option<&CachedSegment> {
-        let (_, cached) = self.segments.range(..=offset).next_back()?;
-        (offset < cached.segment.next()).then_some(cached)
+        self.segment_in(Format::Records, offset)
+    }
+
+    /// The cached segment in this format that holds an offset.
+    pub(super) fn segment_in(&self, format: Format, offset: u64) -> Option<&CachedSegment> {
+        let (&(found, _), cached) = self.segments.range(..=(format, offset)).next_back()?;
+        (found == format && offset < cached.segment.next()).then_some(cached)
+    }
+
+    /// The cached segment that holds an offset, as the store has it.
+    pub(super) fn stored_segment(&self, offset: u64) -> Option<&CachedSegment> {
+        Format::ALL.into_iter().filter_map(|format| self.segment_in(format, offset)).find(|cached| !cached.is_converted)
     }
 
     /// The offset of the first message with this timestamp or a later one, as far as the cached segments at the end of
     /// the log can tell. It is never too early.
     pub(super) fn cached_offset_at(&self, stamp_us: i64) -> u64 {
-        let newest = self.segments.values().rev().map(|cached| &cached.segment);
-        newest
-            .take_while(|segment| segment.stamp_us >= stamp_us)
-            .fold(self.next, |offset, segment| if segment.next() == offset { segment.base } else { offset })
+        let mut offset = self.next;
+        while let Some(cached) = offset.checked_sub(1).and_then(|last| self.stored_segment(last))
+            && cached.segment.stamp_us >= stamp_us
+        {
+            offset = cached.segment.base;
+        }
+        offset
     }
 }
 
@@ -132,11 +200,11 @@ pub(super) struct Cache {
     partition_ids: HashMap<PartitionId, PartitionSlot>,
     /// Cached segments that were appended here, oldest first. May contain entries of segments that are gone; they are
     /// skipped.
-    segments: VecDeque<(PartitionId, u64)>,
+    segments: VecDeque<(PartitionId, SegmentKey)>,
     segment_count: usize,
     segment_bytes: usize,
     /// Cached segments that were read from the store, in the order of their last use.
-    read: BTreeMap<u64, (PartitionId, u64)>,
+    read: BTreeMap<u64, (PartitionId, SegmentKey)>,
     read_bytes: usize,
     /// The last position in that order.
     last_use: u64,
@@ -213,6 +281,9 @@ impl Cache {
                 self.advance(key, row.next, row.stamp_us);
             }
             let partition = &mut self.partitions[key];
+            if partition.stale || partition.mark != row.mark || row.mark.is_none() {
+                partition.producers = ProducerState::of(row);
+            }
             partition.mark = row.mark;
             // The row does not know yet how far the clock was set back before its last segment was written.
             partition.ahead_us = partition.ahead_us.max(row.ahead_us);
@@ -297,21 +368,34 @@ impl Cache {
         hashes: Arc<[u64]>,
         arrivals: Box<[Arrival]>,
     ) {
-        self.segments.push_back((self.partitions[key].id, segment.base));
-        self.put_segment(key, CachedSegment { segment: Arc::new(segment), hashes, arrivals, used: None });
+        let cached = CachedSegment { segment: Arc::new(segment), hashes, arrivals, used: None, is_converted: false };
+        self.segments.push_back((self.partitions[key].id, cached.key()));
+        self.put_segment(key, cached);
     }
 
     /// Caches segments that were read from the store. The first one will be used first, so it goes to the end of the
     /// order.
     pub(super) fn put_read(&mut self, key: PartitionSlot, read: Vec<(Segment, Arc<[u64]>)>) {
         for (segment, hashes) in read.into_iter().rev() {
-            if !self.partitions[key].segments.contains_key(&segment.base) {
-                self.last_use += 1;
-                self.read.insert(self.last_use, (self.partitions[key].id, segment.base));
-                self.read_bytes += segment.memory_bytes();
-                let (segment, arrivals, used) = (Arc::new(segment), Box::default(), Some(self.last_use));
-                self.put_segment(key, CachedSegment { segment, hashes, arrivals, used });
-            }
+            self.put_used(key, segment, hashes, false);
+        }
+    }
+
+    /// The same for segments that were converted.
+    pub(super) fn put_converted(&mut self, key: PartitionSlot, converted: Vec<Segment>) {
+        for segment in converted.into_iter().rev() {
+            self.put_used(key, segment, Arc::default(), true);
+        }
+    }
+
+    fn put_used(&mut self, key: PartitionSlot, segment: Segment, hashes: Arc<[u64]>, is_converted: bool) {
+        let (segment, arrivals, used) = (Arc::new(segment), Box::default(), Some(self.last_use + 1));
+        let cached = CachedSegment { segment, hashes, arrivals, used, is_converted };
+        if !self.partitions[key].segments.contains_key(&cached.key()) {
+            self.last_use += 1;
+            self.read.insert(self.last_use, (self.partitions[key].id, cached.key()));
+            self.read_bytes += cached.segment.memory_bytes();
+            self.put_segment(key, cached);
         }
     }
 
@@ -319,14 +403,14 @@ impl Cache {
         self.segment_count += 1;
         self.segment_bytes += cached.segment.memory_bytes();
         // A segment that was appended here may have been read from the store before that was known.
-        if let Some(before) = self.partitions[key].segments.insert(cached.segment.base, cached) {
+        if let Some(before) = self.partitions[key].segments.insert(cached.key(), cached) {
             self.subtract(&before);
         }
     }
 
     /// Marks a segment as used, so that others are evicted before it, if it was read from the store.
-    pub(super) fn touch(&mut self, key: PartitionSlot, base: u64) {
-        let Some(cached) = self.partitions[key].segments.get_mut(&base) else { return };
+    pub(super) fn touch(&mut self, key: PartitionSlot, segment: SegmentKey) {
+        let Some(cached) = self.partitions[key].segments.get_mut(&segment) else { return };
         if let Some(used) = cached.used.filter(|&used| used < self.last_use) {
             self.last_use += 1;
             cached.used = Some(self.last_use);
@@ -382,13 +466,13 @@ impl Cache {
         while self.segment_bytes > max_bytes {
             let reads_too_much = self.read_bytes > max_bytes / 2 && self.read.len() > 1;
             let appended = if reads_too_much { None } else { self.segments.pop_front() };
-            let Some((id, base)) = appended.or_else(|| self.read.pop_first().map(|(_, place)| place)) else {
+            let Some((id, segment)) = appended.or_else(|| self.read.pop_first().map(|(_, place)| place)) else {
                 break;
             };
             let Some(&key) = self.partition_ids.get(&id) else { continue };
             let segments = &mut self.partitions[key].segments;
-            if segments.get(&base).is_some_and(|cached| cached.used.is_none() == appended.is_some())
-                && let Some(cached) = segments.remove(&base)
+            if segments.get(&segment).is_some_and(|cached| cached.used.is_none() == appended.is_some())
+                && let Some(cached) = segments.remove(&segment)
             {
                 self.subtract(&cached);
             }
@@ -407,8 +491,8 @@ impl Cache {
     fn tidy(&mut self) {
         if self.segments.len() > 2 * self.segment_count + STALE_ENTRIES_MAX {
             let (ids, partitions) = (&self.partition_ids, &self.partitions);
-            self.segments.retain(|(id, base)| {
-                let cached = ids.get(id).and_then(|&key| partitions[key].segments.get(base));
+            self.segments.retain(|(id, segment)| {
+                let cached = ids.get(id).and_then(|&key| partitions[key].segments.get(segment));
                 cached.is_some_and(|cached| cached.used.is_none())
             });
             self.segments.shrink_to_fit();
@@ -450,11 +534,13 @@ impl Cache {
     pub(super) fn set_log_start(&mut self, key: PartitionSlot, log_start: u64) {
         let partition = &mut self.partitions[key];
         partition.log_start = partition.log_start.max(log_start);
-        while let Some(first) = self.partitions[key].segments.first_entry()
-            && first.get().segment.next() <= log_start
-        {
-            let cached = first.remove();
-            self.subtract(&cached);
+        for format in Format::ALL {
+            while let Some((&first, cached)) = self.partitions[key].segments.range((format, 0)..).next()
+                && cached.segment.next() <= log_start
+            {
+                let cached = self.partitions[key].segments.remove(&first).expect("just found");
+                self.subtract(&cached);
+            }
         }
         let partition = &mut self.partitions[key];
         while partition.index.oldest_ends_by(log_start) {
@@ -496,11 +582,12 @@ mod tests {
             next: 0,
             stamp_us: 0,
             mark: None,
+            has_tail: false,
             ahead_us: 0,
         };
         let key = cache.put_partition(&row, queue);
         for offset in 0..100_000 {
-            let segment = Segment { base: offset, stamp_us: 0, bytes: Arc::new([0; 10]), ends: Arc::new([10]) };
+            let segment = Segment::of_records(offset, 0, [0; 10], vec![10]);
             cache.put_appended(key, segment, Arc::new([7]), Box::default());
             cache.index_appended(key, offset, offset as i64, &[7]);
             cache.set_log_start(key, offset.saturating_sub(10));

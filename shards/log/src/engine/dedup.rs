@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn segments_without_ids_store_no_hashes() {
-        assert_eq!(pack(&[0, 0]), []);
+        assert_eq!(pack(&[0, 0]), b"");
         assert_eq!(unpack(&pack(&[0, u64::MAX])), [0, u64::MAX]);
     }
 }

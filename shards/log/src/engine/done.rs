@@ -9,14 +9,16 @@ use super::{
     dedup,
     group::{CursorState, Scan},
     op::{AckState, Kind, OpKey, PartState, Wait},
+    produce::BatchState,
     table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 use crate::{
     id::PartitionId,
+    kafka::request::BatchOffsets,
     read::ReadAnswer,
     request::{Answer, Failure, Popped, PushPartResult, Pushed, Run, Slice},
     row::{GroupRow, Lease, PartitionRow, QueueRow, SegmentRow},
-    segment::Segment,
+    segment::{Format, Segment},
     store::{Committed, Created, Done, Load, Loaded, StoreFailure},
 };
 
@@ -34,6 +36,10 @@ impl<T: Copy> Log<T> {
         match (job, outcome) {
             (Job::Load(load), Ok(Done::Loaded(loaded))) => self.loaded(&load, loaded),
             (Job::Load(load), Err(failure)) => self.fail_all(&Wait::Load(load), &failure),
+            (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
+                self.converted(partition, &wait, segments)
+            }
+            (Job::Convert(_, wait), Err(failure)) => self.fail_all(&wait, &failure),
             (Job::Create(creates), Ok(Done::Created(created))) => {
                 for ((wait, _), created) in creates.iter().zip(created) {
                     self.created(wait, created);
@@ -107,6 +113,11 @@ impl<T: Copy> Log<T> {
         if let Wait::Load(load) = wait {
             self.scan_failed(load, failure);
         }
+        if let Wait::Load(Load::PartitionById(id)) = wait
+            && self.cache.partition_by_id(*id).is_none()
+        {
+            self.forget_topics();
+        }
         for key in self.release(wait) {
             self.fail(key, failure);
         }
@@ -128,6 +139,7 @@ impl<T: Copy> Log<T> {
                 Answer::Popped(pop.empty())
             }
             (Kind::Ack(ack), _) => Answer::Acked(ack.unavailable()),
+            (Kind::Produce(produce), _) => produce.answer(),
             (_, StoreFailure::Unavailable(why) | StoreFailure::Refused(why)) => {
                 Answer::Failed(Failure::Unavailable(why.clone()))
             }
@@ -187,6 +199,7 @@ impl<T: Copy> Log<T> {
                     self.start_found(*key, *partition, offset);
                 }
             }
+            (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
             (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
             (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
         }
@@ -202,7 +215,7 @@ impl<T: Copy> Log<T> {
         self.wake(&Wait::Load(load.clone()));
     }
 
-    /// Caches segments. Returns `false` if one of them cannot be decoded.
+    /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
     fn take_segments(&mut self, id: PartitionId, from: u64, rows: Vec<SegmentRow>) -> bool {
         let Some(key) = self.cache.partition_by_id(id) else { return true };
         if self.cache.partitions[key].forgotten_by >= self.current_job {
@@ -212,6 +225,7 @@ impl<T: Copy> Log<T> {
         if log_start > from {
             // Retention has removed the requested messages meanwhile.
             self.cache.set_log_start(key, log_start.min(self.cache.partitions[key].next));
+            self.publish_head(key);
         }
         let mut readable = true;
         // Segments may be small when compressed and too large for the cache when decoded. One answer, or the acks for
@@ -224,12 +238,12 @@ impl<T: Copy> Log<T> {
             match self.packer.unpack(&row.data, row.base, row.next, row.stamp_us) {
                 Ok(segment) => {
                     self.counters.segments_loaded += 1;
-                    behind_first += if read.is_empty() { 0 } else { segment.bytes.len() };
+                    behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
                     read.push((segment, dedup::unpack(&row.hashes).into()));
                 }
                 Err(error) => {
                     self.damaged.push((id, error));
-                    readable = false;
+                    readable &= row.base > from;
                 }
             }
         }
@@ -247,6 +261,7 @@ impl<T: Copy> Log<T> {
         for row in groups {
             self.put_group(key, row);
         }
+        self.publish_row(key);
         key
     }
 
@@ -356,7 +371,7 @@ impl<T: Copy> Log<T> {
 
     pub(super) fn appended(&mut self, job: JobId, append: AppendPlan, stamp_us: i64) {
         let key = append.partition;
-        let next = append.base + append.ends.len() as u64;
+        let next = append.next();
         let partition = &mut self.cache.partitions[key];
         partition.inflight.written(job);
         partition.confirmed_by = job;
@@ -370,13 +385,16 @@ impl<T: Copy> Log<T> {
         // If the store's clock had been set back, the timestamp is earlier than planned.
         let earlier_us = (append.planned_us - stamp_us).max(0);
         partition.ahead_us = partition.ahead_us.max(append.ahead_us + earlier_us);
-        let number = partition.number;
+        let (number, log_start) = (partition.number, partition.log_start);
         self.counters.appends += 1;
-        self.counters.messages_in += append.ends.len() as u64;
+        self.counters.messages_in += append.len();
         if self.cache.queues[self.cache.partitions[key].queue].row.options.dedup_window_s > 0 {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
         }
-        let segment = Segment { base: append.base, stamp_us, bytes: append.bytes.into(), ends: append.ends.into() };
+        let segment = match append.format {
+            Format::Records => Segment::of_records(append.base, stamp_us, append.bytes, append.ends),
+            Format::Batches => Segment::of_batches(append.base, stamp_us, append.bytes),
+        };
         let arrivals = append.parts.iter().filter_map(|part| self.arrival(part)).collect();
         self.cache.put_appended(key, segment, append.hashes.into(), arrivals);
         for PartPlan { op, part, messages } in append.parts {
@@ -390,7 +408,7 @@ impl<T: Copy> Log<T> {
                 .collect();
             let new = messages.iter().filter(|message| matches!(message, Pushed::Queued { .. })).count();
             self.counters.duplicates += (messages.len() - new) as u64;
-            self.part_done(op, part, PushPartResult { number, messages });
+            self.part_done(op, part, PushPartResult { number, messages }, log_start);
         }
         self.wake(&Wait::Append(key));
         self.tell_available(key);
@@ -408,11 +426,16 @@ impl<T: Copy> Log<T> {
         Some(Arrival { end: new? + 1, at_us: self.op(part.op)?.due_us - self.config.timeout_us })
     }
 
-    fn part_done(&mut self, key: OpKey, part: usize, result: PushPartResult) {
+    fn part_done(&mut self, key: OpKey, part: usize, result: PushPartResult, log_start: u64) {
         let Some(op) = self.op_mut(key) else { return };
         let push = match &mut op.kind {
             Kind::Push(push) => push,
             Kind::Transaction(tx) => return tx.part_done(part, result),
+            Kind::Produce(produce) => {
+                let (Pushed::Queued { offset: base, .. } | Pushed::Duplicate { offset: base, .. }) = result.messages[0];
+                produce.parts[part] = BatchState::Done(Ok(BatchOffsets { base, log_start }));
+                return self.make_ready(key);
+            }
             _ => unreachable!("only these push"),
         };
         push.parts[part] = PartState::Done { number: result.number, messages: result.messages };
@@ -437,7 +460,12 @@ impl<T: Copy> Log<T> {
     pub(super) fn return_parts(&mut self, append: AppendPlan) {
         let AppendPlan { partition, base, bytes, ends, hashes, parts, .. } = append;
         for PartPlan { op, part, messages } in parts {
-            let Some(op_here) = self.op_mut(op) else { continue };
+            let Some(op_here) = self.ops.get_mut(op.slot).filter(|here| here.serial == op.serial) else { continue };
+            if let Kind::Produce(produce) = &mut op_here.kind {
+                self.lines.join(op, produce, part);
+                self.make_ready(op);
+                continue;
+            }
             // A transaction has kept its records.
             let Kind::Push(push) = &mut op_here.kind else { continue };
             let records = &mut push.request.parts[part].records;
@@ -463,13 +491,13 @@ impl<T: Copy> Log<T> {
         self.commit_is_over(job);
         let retry = matches!(failure, StoreFailure::Refused(_)) && self.bisect(&plan);
         let failure = (!retry).then_some(failure);
+        let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
         for append in plan.appends {
-            let ops: Vec<_> = append.parts.iter().map(|part| part.op).collect();
             // Writes of other brokers were ignored during the append, so the partition's row may be out of date.
             self.append_failed(append);
-            for op in ops {
-                self.fail_or_retry(op, failure);
-            }
+        }
+        for op in ops {
+            self.fail_or_retry(op, failure);
         }
         for pop in &plan.pops {
             if let Some(op) = self.op_mut(pop.op) {
@@ -647,5 +675,6 @@ impl<T: Copy> Log<T> {
             }
         }
         self.wake_fetches(partition);
+        self.publish_head(partition);
     }
 }

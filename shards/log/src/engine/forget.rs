@@ -20,6 +20,7 @@ impl<T: Copy> Log<T> {
         if !self.cache.queues.contains(key) {
             return;
         }
+        self.forget_topic(key);
         let partitions = self.cache.partitions_of(key);
         self.forget_partitions(key, &partitions);
         let groups = self.cache.groups_of(key);
@@ -117,7 +118,7 @@ impl<T: Copy> Log<T> {
         let Some(known) = partition.unconfirmed.take_if(|(next, _)| *next == end) else { return };
         // Two segments may have the same timestamp if the store's clock was set back.
         let is_cached = |newest: &IndexRow| {
-            let cached = newest.next.checked_sub(1).and_then(|last| partition.segment(last));
+            let cached = newest.next.checked_sub(1).and_then(|last| partition.stored_segment(last));
             cached
                 .is_none_or(|cached| cached.segment.base == newest.base && dedup::pack(&cached.hashes) == newest.hashes)
         };

@@ -22,10 +22,12 @@ mod bundles;
 mod cache;
 mod changes;
 mod clock;
+mod consume;
 mod dedup;
 mod done;
 mod fetch;
 mod forget;
+mod formats;
 mod group;
 mod ids;
 mod keys;
@@ -33,6 +35,7 @@ mod op;
 mod others;
 mod pop;
 mod positions;
+mod produce;
 mod push;
 mod read;
 mod refresh;
@@ -41,6 +44,7 @@ mod scan;
 mod settle;
 mod table;
 mod timers;
+mod topics;
 mod transaction;
 mod underway;
 
@@ -63,8 +67,10 @@ use self::{
     group::Group,
     op::{AckOp, FetchOp, Kind, Op, PartState, PopOp, PushOp, Wait},
     positions::GroupsOp,
+    produce::{Lines, ProduceOp},
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
     timers::Timers,
+    topics::{CreateTopicOp, TopicOp, Topics},
     transaction::TransactionOp,
 };
 pub use self::{
@@ -73,12 +79,13 @@ pub use self::{
 };
 use crate::{
     delivery::DeliveryTimes,
-    id::{PartitionId, Uuid},
+    id::{PartitionId, QueueId, Uuid},
     key::KeyName,
+    options::{QueueOptions, namespace_and_task},
     placement::PlacementRule,
     read::Read,
     request::{Answer, Failure, Request, Skipped, Start},
-    segment::{Packer, SegmentError},
+    segment::{Format, Packer, SegmentError},
     store::{Admin, Create, JobId, Load, Work},
     trace::NewTrace,
 };
@@ -125,6 +132,8 @@ pub struct Log<T> {
     /// Operations that only need room in the next batch.
     stalled: Vec<OpKey>,
     waits: HashMap<Wait, Vec<OpKey>>,
+    lines: Lines,
+    topics: Topics,
     next_batch: BatchBuilder,
     /// The batch that is being built to follow a commit in flight.
     chained: Option<(JobId, BatchBuilder)>,
@@ -230,6 +239,7 @@ struct RunningJob {
 /// What a job is for.
 enum Job {
     Load(Load),
+    Convert(PartitionId, Wait),
     Create(Vec<(Wait, Create)>),
     Commit(Box<Plan>),
     Bundles(Vec<BundlePlan>),
@@ -273,6 +283,8 @@ impl<T: Copy> Log<T> {
             ready: VecDeque::new(),
             stalled: Vec::new(),
             waits: HashMap::new(),
+            lines: Lines::default(),
+            topics: Topics::default(),
             next_batch: BatchBuilder::default(),
             chained: None,
             next_bundles: Vec::new(),
@@ -334,6 +346,16 @@ impl<T: Copy> Log<T> {
                 let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
                 (Kind::Fetch(FetchOp { request, refreshed: false, last: Vec::new() }), due_us)
             }
+            Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
+            Request::Consume(request) => (Kind::Consume(request), due_us),
+            Request::Topic(request) => {
+                let op = TopicOp::new(request, mono_us);
+                let due_us = op.until_us + self.config.timeout_us;
+                (Kind::Topic(op), due_us)
+            }
+            Request::CreateTopic { tenant, name, options } => {
+                (Kind::CreateTopic(CreateTopicOp { tenant, name, options, id: None }), due_us)
+            }
             Request::Extend(request) => (Kind::Extend(request), due_us),
             Request::Configure { tenant, queue, patch } => {
                 let id = self.new_id();
@@ -368,6 +390,9 @@ impl<T: Copy> Log<T> {
         if self.ops.len() > self.config.ops_max {
             self.finish(key, Answer::Failed(Failure::Overloaded));
         } else {
+            if let Kind::Produce(produce) = &mut self.ops[slot].kind {
+                (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
+            }
             self.timers.set(due_us, key);
             self.make_ready(key);
         }
@@ -384,6 +409,7 @@ impl<T: Copy> Log<T> {
             Kind::Pop(pop) if op.committing => pop.request.wait_ms = 0,
             Kind::Pop(pop) if pop.request.wait_ms > 0 => self.finish_early(key),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 => self.finish_early(key),
+            Kind::Topic(_) | Kind::Consume(_) => self.finish_early(key),
             _ => {}
         }
     }
@@ -509,7 +535,8 @@ impl<T: Copy> Log<T> {
         if self.clock.is_old(self.mono_us) {
             match self.ops[key.slot].kind {
                 // The store gives messages their timestamps itself.
-                Kind::Push(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
+                Kind::Push(_) | Kind::Produce(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
+                Kind::Consume(_) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.
                 _ => {
                     self.need(key, Load::Clock);
@@ -528,6 +555,10 @@ impl<T: Copy> Log<T> {
                 self.step_requeue(key, *tenant, group, *lease, partitions)
             }
             Kind::Fetch(fetch) => self.step_fetch(key, fetch),
+            Kind::Produce(produce) => self.step_produce(key, produce),
+            Kind::Consume(request) => self.step_consume(key, request),
+            Kind::Topic(topic) => self.step_topic(key, topic),
+            Kind::CreateTopic(create) => self.step_create_topic(key, create),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
             Kind::Extend(extend) => self.step_extend(key, *extend),
             Kind::Read(read) => self.start_read(key, read.take()),
@@ -564,6 +595,8 @@ impl<T: Copy> Log<T> {
             self.answers.push((op.token, answer));
             match op.kind {
                 Kind::Pop(pop) => self.wake_next(&pop.groups),
+                Kind::Produce(produce) => self.leave_lines(key, &produce),
+                Kind::Topic(topic) => self.end_watch(key, &topic),
                 Kind::Transaction(tx) => self.unlock_keys(tx.tenant(), tx.locks),
                 _ => {}
             }
@@ -576,6 +609,7 @@ impl<T: Copy> Log<T> {
         let Some(op) = self.op_mut(key).filter(|op| !op.committing) else { return };
         let answer = match &mut op.kind {
             Kind::Ack(ack) => Answer::Acked(ack.unavailable()),
+            Kind::Produce(produce) => produce.answer(),
             Kind::Pop(pop) if pop.request.wait_ms > 0 => Answer::Popped(pop.empty()),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 && !fetch.last.is_empty() => {
                 Answer::Fetched(mem::take(&mut fetch.last))
@@ -618,8 +652,7 @@ impl<T: Copy> Log<T> {
 
     /// Reads rows for an operation and makes it wait for them.
     fn need(&mut self, key: OpKey, load: Load) {
-        self.read(load.clone());
-        self.wait(key, Wait::Load(load));
+        self.need_in(key, Format::Records, load);
     }
 
     /// Reads rows, unless the same read is in flight. Operations that need them meanwhile wait for the same answer.
@@ -699,6 +732,10 @@ impl<T: Copy> Log<T> {
         self.clock.now_us(self.mono_us)
     }
 
+    fn now_s(&self) -> u64 {
+        self.now_us().max(0).cast_unsigned() / 1_000_000
+    }
+
     /// Draws a random number (xorshift64*). No number comes twice.
     fn draw(&mut self) -> u64 {
         self.random ^= self.random >> 12;
@@ -729,15 +766,25 @@ impl<T: Copy> Log<T> {
         if !make {
             return Resolution::Absent;
         }
-        let wait = Wait::CreateQueue(tenant, Arc::clone(name));
-        if self.wait(key, wait.clone()) {
-            let (namespace, task) = crate::options::namespace_and_task(name);
-            let (namespace, task) = (namespace.into(), task.into());
-            let (id, name) = (self.new_id(), Arc::clone(name));
-            let options = crate::options::QueueOptions::implicit();
-            self.creates.push((wait, Create::Queue { id, tenant, name, namespace, task, options }));
-        }
+        self.create_queue(key, tenant, name, QueueOptions::implicit());
         Resolution::Pending
+    }
+
+    /// Creates a queue unless it exists, and makes the operation wait for that. Returns the id that a new queue gets, or
+    /// `None` if another operation is creating it already.
+    fn create_queue(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        name: &Arc<str>,
+        options: QueueOptions,
+    ) -> Option<QueueId> {
+        let wait = Wait::CreateQueue(tenant, Arc::clone(name));
+        let id = self.wait(key, wait.clone()).then(|| self.new_id())?;
+        let (namespace, task) = namespace_and_task(name);
+        let (name, namespace, task) = (Arc::clone(name), namespace.into(), task.into());
+        self.creates.push((wait, Create::Queue { id, tenant, name, namespace, task, options }));
+        Some(id)
     }
 
     /// Finds a partition by name in the cache, or starts reading it. With `make`, creates it if it does not exist.

@@ -8,14 +8,18 @@ use queen_ids::TenantId;
 use super::{
     changes::ChangeOp,
     positions::GroupsOp,
+    produce::ProduceOp,
     table::{GroupSlot, PartitionSlot},
+    topics::{CreateTopicOp, TopicOp},
     transaction::TransactionOp,
 };
 use crate::{
     id::{LeaseId, PartitionId, QueueId},
+    kafka::request::ConsumeRequest,
     key::KeyName,
     read::Read,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
+    segment::Format,
     store::{Admin, JobId, Load},
 };
 
@@ -81,6 +85,10 @@ pub(super) enum Kind {
         partitions: Vec<PartitionId>,
     },
     Fetch(FetchOp),
+    Produce(ProduceOp),
+    Consume(ConsumeRequest),
+    Topic(TopicOp),
+    CreateTopic(CreateTopicOp),
     /// The job is in flight.
     Admin(Admin),
     Extend(ExtendRequest),
@@ -169,6 +177,8 @@ pub(super) struct FetchOp {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Wait {
     Load(Load),
+    /// The messages of a partition in a format, from an offset on.
+    Conversion(PartitionId, Format, u64),
     CreateQueue(TenantId, Arc<str>),
     CreatePartition(QueueId, Arc<str>),
     CreateGroup(QueueId, Arc<str>),

@@ -99,6 +99,7 @@ impl<T: Copy> Log<T> {
                 let fetched = |partition: &PartitionSlot| queues.contains(&self.cache.partitions[*partition].queue);
                 groups().any(|group| !group.parked.is_empty() || !group.pinned.is_empty())
                     || self.fetchers.keys().any(fetched)
+                    || self.topics.watched().any(|queue| queues.contains(&queue))
             }
         }
     }

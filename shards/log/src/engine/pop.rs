@@ -15,6 +15,7 @@ use super::{
 use crate::{
     request::{Answer, Conflation, PopRequest, Popped, Run, Scope, Skipped, Slice, Start},
     row::{Failures, GroupRow, QUEUE_MODE},
+    segment::Format,
     store::{Create, LeaseWrite, Load},
 };
 
@@ -434,6 +435,10 @@ impl<T: Copy> Log<T> {
         let delayed_s = queue.row.options.delayed_s;
         let stamped_until_us = if delayed_s == 0 { i64::MAX } else { now_us - delayed_s * 1_000_000 };
         let from = if conflates { end - 1 } else { next };
+        if let Some(hole) = row.segment(from).filter(|cached| cached.segment.hole().is_some()) {
+            self.pass_hole(key, group, partition, position, &Arc::clone(&hole.segment));
+            return CandidateCheck::Pending;
+        }
         let range = ReadRange {
             from,
             messages: budget.messages,
@@ -489,6 +494,14 @@ impl<T: Copy> Log<T> {
             if segment.stamp_us > range.stamped_until_us {
                 break;
             }
+            if segment.hole().is_some() {
+                // The slices are consecutive, so they end at a hole or begin behind it.
+                if !slices.is_empty() {
+                    break;
+                }
+                offset = segment.next();
+                continue;
+            }
             let mut to = segment.next().min(offset.saturating_add(left));
             while to > offset + 1 && bytes + segment.bytes_between(offset, to) > range.bytes {
                 to = offset + (to - offset).div_ceil(2);
@@ -503,7 +516,7 @@ impl<T: Copy> Log<T> {
             offset = to;
         }
         for slice in &slices {
-            self.cache.touch(partition, slice.segment.base);
+            self.cache.touch(partition, (Format::Records, slice.segment.base));
         }
         Some((slices, bytes))
     }
@@ -555,7 +568,8 @@ impl<T: Copy> Log<T> {
     /// commit instead of two. Only does so if a pop would certainly get the message afterwards: it is the group's next
     /// one, the partition is not leased, and nothing delays it.
     pub(super) fn claim_on_append(&mut self) {
-        let mut appended: Vec<_> = self.next_batch.appends.keys().copied().collect();
+        let of_records = self.next_batch.appends.values().filter(|append| append.format == Format::Records);
+        let mut appended: Vec<_> = of_records.map(|append| append.partition).collect();
         appended.sort_unstable();
         for partition in appended {
             let queue = self.cache.partitions[partition].queue;

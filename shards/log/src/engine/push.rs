@@ -15,6 +15,7 @@ use super::{
 use crate::{
     record::{Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed},
+    segment::Format,
     store::Load,
 };
 
@@ -73,18 +74,37 @@ impl<T: Copy> Log<T> {
         let Resolution::Found(partition) = self.resolve_partition(key, queue, &part.partition, true) else {
             return PartCheck::Pending;
         };
-        let can_join = self.open_append(partition).is_some_and(|append| !append.is_full());
-        let must_wait = !can_join && self.cache.partitions[partition].inflight.any() && !self.can_follow(partition);
-        if must_wait || self.may_be_in_commit(partition, &part.records) {
+        if self.wait_for_segment(key, partition, Format::Records) {
+            return PartCheck::Pending;
+        }
+        if self.may_be_in_commit(partition, &part.records) {
             self.wait(key, Wait::Append(partition));
             return PartCheck::Pending;
         }
         self.check_ids(key, partition, &part.records)
     }
 
+    /// Makes an operation wait if it can neither join the segment that is being built for a partition nor start one.
+    /// Returns whether it has to.
+    pub(super) fn wait_for_segment(&mut self, key: OpKey, partition: PartitionSlot, format: Format) -> bool {
+        let must_wait = match self.open_append(partition) {
+            Some(append) if append.format != format => {
+                // Otherwise a steady stream in one format would keep the other one out.
+                self.cache.partitions[partition].inflight.reserve(key);
+                true
+            }
+            Some(append) => append.is_full(),
+            None => self.cache.partitions[partition].inflight.any() && !self.can_follow(partition),
+        };
+        if must_wait {
+            self.wait(key, Wait::Append(partition));
+        }
+        must_wait
+    }
+
     /// The last check of a part: finds its duplicates once the end of the partition is known.
     pub(super) fn check_ids(&mut self, key: OpKey, partition: PartitionSlot, records: &Records) -> PartCheck {
-        if self.reread_partition(key, partition) {
+        if self.read_log_end(key, partition) {
             return PartCheck::Pending;
         }
         match self.known_ids(key, partition, records) {
@@ -150,13 +170,8 @@ impl<T: Copy> Log<T> {
         known: Vec<Option<(u64, i64)>>,
     ) {
         let now_us = self.now_us();
-        if self.open_append(key).is_none() {
-            self.begin_append(key);
-        }
         let across_pushes = self.cache.queues[self.cache.partitions[key].queue].row.options.dedup_window_s > 0;
-        let chained = self.chained.as_mut().map(|(_, chained)| chained);
-        let mut batches = [Some(&mut self.next_batch), chained].into_iter().flatten();
-        let batch = batches.find(|batch| batch.appends.contains_key(&key)).expect("just begun");
+        let batch = self.builder_for(key, Format::Records);
         let append = batch.appends.get_mut(&key).expect("just found");
         let before = (append.bytes.len(), append.ends.len());
         let has_ids = records.hashes.iter().any(|&hash| hash != 0);
@@ -177,12 +192,22 @@ impl<T: Copy> Log<T> {
         batch.grew(grown.0, grown.1);
     }
 
+    /// The batch with the segment that is being built for a partition. Starts that segment if necessary.
+    pub(super) fn builder_for(&mut self, key: PartitionSlot, format: Format) -> &mut BatchBuilder {
+        if self.open_append(key).is_none() {
+            self.begin_append(key, format);
+        }
+        let chained = self.chained.as_mut().map(|(_, chained)| chained);
+        let mut batches = [Some(&mut self.next_batch), chained].into_iter().flatten();
+        batches.find(|batch| batch.appends.contains_key(&key)).expect("just begun")
+    }
+
     /// Starts a segment for a partition, behind the one in commit if there is one.
-    fn begin_append(&mut self, key: PartitionSlot) {
+    fn begin_append(&mut self, key: PartitionSlot, format: Format) {
         let mark = self.new_version();
         let partition = &mut self.cache.partitions[key];
         let follows = partition.inflight.begin();
-        let append = AppendPlan::new(key, partition, follows, mark);
+        let append = AppendPlan { format, ..AppendPlan::new(key, partition, follows, mark) };
         let batch = match follows {
             None => &mut self.next_batch,
             Some(sent) => &mut self.chained.get_or_insert_with(|| (sent.job, BatchBuilder::default())).1,
@@ -202,7 +227,10 @@ impl AppendPlan {
             planned_us: 0,
             mark,
             follows: follows.map_or(partition.mark, |sent| Some(sent.mark)),
+            format: Format::Records,
             bytes: Vec::new(),
+            batched: 0,
+            time_max_ms: None,
             ends: Vec::new(),
             hashes: Vec::new(),
             ids: hashbrown::HashMap::new(),

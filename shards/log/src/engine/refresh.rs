@@ -143,6 +143,7 @@ impl<T: Copy> Log<T> {
         for row in &queues {
             if let Some(key) = self.cache.queue_by_id(row.id) {
                 self.cache.queues[key].row = row.clone();
+                self.publish_row(key);
             } else if let Some(old) = self.cache.queue(row.tenant, &row.name) {
                 self.forget_queue(old);
                 found = true;
@@ -152,7 +153,7 @@ impl<T: Copy> Log<T> {
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
             match self.cache.partition_by_id(changed.partition) {
                 Some(key) => found |= self.observe_log_end(key, changed.next, changed.stamp_us),
-                None if self.cache.queues[queue].complete => {
+                None if self.cache.queues[queue].complete || self.is_topic(queue) => {
                     self.read(Load::PartitionById(changed.partition));
                     found = true;
                 }
@@ -204,6 +205,9 @@ impl<T: Copy> Log<T> {
         for load in blocking {
             self.read(load);
         }
-        !groups.is_empty() || !self.awaiting_creation.is_empty() || !self.fetchers.is_empty()
+        !groups.is_empty()
+            || !self.awaiting_creation.is_empty()
+            || !self.fetchers.is_empty()
+            || self.topics.watched().next().is_some()
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Rows per page. Processing one takes some hundred microseconds.
-const PAGE_ROWS: u32 = 1000;
+pub(super) const PAGE_ROWS: u32 = 1000;
 
 impl<T: Copy> Log<T> {
     /// Starts reading a group's candidates, unless that has begun.
@@ -39,11 +39,12 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn scanned_partitions(&mut self, load: &Load, rows: &[PartitionRow]) {
-        let &Load::Partitions { queue: id, limit, .. } = load else { unreachable!("asked for partitions") };
+        let &Load::Partitions { queue: id, after, limit } = load else { unreachable!("asked for partitions") };
         let Some(queue) = self.cache.queue_by_id(id) else { return };
         for row in rows {
             self.put_partition(row, queue);
         }
+        self.topic_page_read(queue, after, rows);
         if rows.len() == limit as usize {
             let after = rows.last().map_or(0, |row| row.number);
             self.read(Load::Partitions { queue: id, after, limit });

@@ -26,6 +26,10 @@ impl Timers {
         self.wakeups.insert((at_us, key));
     }
 
+    pub(super) fn clear_wakeup(&mut self, at_us: u64, key: OpKey) {
+        self.wakeups.remove(&(at_us, key));
+    }
+
     pub(super) fn next_us(&self) -> Option<u64> {
         [self.deadlines.first(), self.wakeups.first()].into_iter().flatten().map(|&(at_us, _)| at_us).min()
     }

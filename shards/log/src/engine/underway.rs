@@ -16,7 +16,7 @@ pub(super) struct InflightAppends {
     /// The highest end of the log that was reported meanwhile, with its timestamp. Either one of these appends or
     /// another broker has caused it.
     deferred_end: Option<(u64, i64)>,
-    /// A transaction that waits for the partition. While it does, no append follows the one in commit.
+    /// An operation that waits for the partition. While it does, no append follows the one in commit.
     reserved_by: Option<OpKey>,
 }
 
@@ -42,7 +42,7 @@ impl InflightAppends {
         self.last
     }
 
-    /// Lets a transaction have the partition before other appends.
+    /// Lets an operation have the partition before other appends.
     pub(super) fn reserve(&mut self, op: OpKey) {
         self.reserved_by = Some(op);
     }

@@ -8,6 +8,7 @@
 mod changes;
 mod clients;
 mod directed;
+mod kafka;
 mod retries;
 mod store;
 mod transactions;

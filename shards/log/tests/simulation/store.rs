@@ -1,13 +1,16 @@
 //! A minimal store in memory. It does what the databases do, and checks the guarantees on every write.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use queen_ids::TenantId;
 use queen_log::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation},
     groups::{ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupStep, SeekTarget},
     id::{PartitionId, QueueId, Uuid},
+    kafka::producers::is_snapshot,
     key::{KeyName, KeyRow},
     options::QueueOptions,
     read::ReadAnswer,
@@ -28,6 +31,7 @@ pub struct Store {
     pub segments: BTreeMap<(PartitionId, u64), SegmentRow>,
     /// The [mark](queen_log::store::Append::mark) of each segment.
     marks: BTreeMap<(PartitionId, u64), i64>,
+    tails: BTreeMap<(PartitionId, u64), Vec<u8>>,
     /// How often a group was registered on a queue of this name.
     pub registrations: BTreeMap<(Arc<str>, Arc<str>), u64>,
     pub cursors: BTreeMap<Key, CursorRow>,
@@ -83,6 +87,7 @@ impl Store {
             Work::Bundles(bundles) => Done::Bundled(self.bundles(bundles, now_us)),
             Work::Create(creates) => Done::Created(creates.iter().map(|create| self.create(create, now_us)).collect()),
             Work::Admin(admin) => Done::Admin(self.admin(admin, now_us)),
+            Work::Convert(conversion) => Done::Converted(conversion.run()),
             Work::Read(_) => Done::Read(ReadAnswer::Queues(Vec::new())),
         }
     }
@@ -243,6 +248,11 @@ impl Store {
                 let first = self.segments_of(*partition).find(|row| row.stamp_us >= *stamp_us);
                 Loaded::Offset(first.map_or(next, |row| row.base))
             }
+            Load::Tails { partition, below } => {
+                let older = self.tails.range((*partition, 0)..(*partition, *below)).rev().map(|(_, tail)| tail);
+                let changes = older.clone().take_while(|tail| !is_snapshot(tail)).count();
+                Loaded::Tails(older.take(changes + 1).cloned().collect())
+            }
             Load::Clock => Loaded::Clock(now_us),
             Load::RetentionQueues => {
                 let retains = |row: &&QueueRow| row.options.retention_enabled || row.options.max_wait_s > 0;
@@ -291,6 +301,8 @@ impl Store {
             partition.stamp_us = stamp_us;
             partition.mark = Some(append.mark);
             partition.ahead_us = append.ahead_us;
+            partition.has_tail = !append.tail.is_empty();
+            self.tails.insert((append.partition, append.base), append.tail.clone());
             let row = SegmentRow {
                 partition: append.partition,
                 base: append.base,
@@ -496,6 +508,7 @@ impl Store {
                     stamp_us: 0,
                     mark: None,
                     ahead_us: 0,
+                    has_tail: false,
                 };
                 self.partitions.insert(*id, row.clone());
                 Created::Partition(row)

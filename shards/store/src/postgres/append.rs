@@ -20,9 +20,7 @@ const APPEND: Sql = Sql {
     text: concat!(
         "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us)
     ",
-        insert_segments!(
-            "$1::uuid[], $2::int8[], $3::int8[], $4::int8[], $5::int8[], $6::int8[], $7::int8[], $8::bytea[], $9::bytea[]"
-        ),
+        insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11"),
         "partition_id, stamp_us, (SELECT now_us FROM clock)"
     ),
     types: &[
@@ -35,6 +33,8 @@ const APPEND: Sql = Sql {
         Type::INT8_ARRAY,
         Type::BYTEA_ARRAY,
         Type::BYTEA_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
     ],
 };
 /// Returns those segments of a batch that are stored, and the time in any case.

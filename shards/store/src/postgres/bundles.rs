@@ -104,9 +104,9 @@ const OPEN: Sql = Sql {
         WHERE id = $1 AND batch = $2 - 1 AND NOT closed",
     types: &[Type::UUID, Type::INT8],
 };
-/// Parameters: 1 lane, 2 batch; 3-11 appends.
+/// Parameters: 1 lane, 2 batch; 3-13 appends.
 const APPEND: Sql = Sql {
-    text: concat!("WITH ", clock!(), " ", insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11"), "1"),
+    text: concat!("WITH ", clock!(), " ", insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13"), "1"),
     types: &[
         Type::UUID,
         Type::INT8,
@@ -119,6 +119,8 @@ const APPEND: Sql = Sql {
         Type::INT8_ARRAY,
         Type::BYTEA_ARRAY,
         Type::BYTEA_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
     ],
 };
 /// Parameters: 1 lane, 2 batch; 3-16 cursors.

@@ -13,7 +13,7 @@ use super::values::Id;
 pub(super) struct Columns<'a>(Vec<Box<dyn ToSql + Sync + 'a>>);
 
 impl<'a> Columns<'a> {
-    /// Nine columns.
+    /// Eleven columns.
     pub(super) fn add_appends(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) {
         self.add(appends.clone(), |append| Id(append.partition));
         self.add(appends.clone(), |append| append.base.cast_signed());
@@ -23,7 +23,9 @@ impl<'a> Columns<'a> {
         self.add(appends.clone(), |append| append.mark);
         self.add(appends.clone(), |append| append.follows);
         self.add(appends.clone(), |append| append.hashes.as_slice());
-        self.add(appends, |append| append.data.as_slice());
+        self.add(appends.clone(), |append| append.data.as_slice());
+        self.add(appends.clone(), |append| append.tail.as_slice());
+        self.add(appends, |append| append.time_max_ms);
     }
 
     /// Partitions, offsets and marks of appends: three columns.

@@ -42,17 +42,18 @@ macro_rules! lane_and_clock {
 )"
     };
 }
-/// Inserts segments from nine columns, with the time in `clock`. A segment is left out if its partition is gone, or if
+/// Inserts segments from eleven columns, with the time in `clock`. A segment is left out if its partition is gone, or if
 /// the newest segment there does not end where this one begins or is not the one that it follows.
 macro_rules! insert_segments {
     ($columns:literal) => {
         concat!(
-            "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data)
+            "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail,
+        time_max_ms, bytes)
     SELECT a.partition_id, a.base, a.next, greatest(a.floor_us, clock.now_us, newest.stamp_us), a.ahead_us, a.mark,
-        a.hashes, a.data
+        a.hashes, a.data, a.tail, a.time_max_ms, octet_length(a.data)
     FROM clock CROSS JOIN unnest(",
             $columns,
-            ") AS a(partition_id, base, next, floor_us, ahead_us, mark, follows, hashes, data)
+            ") AS a(partition_id, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms)
     LEFT JOIN LATERAL (
         SELECT s.next, s.stamp_us, s.mark FROM queen.segment s
         WHERE s.partition_id = a.partition_id ORDER BY s.base DESC LIMIT 1) newest ON true
@@ -189,7 +190,7 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-11 appends; 12-26 cursors; 27-35 dead letters. Returns no row if the lane's row is
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-28 cursors; 29-37 dead letters. Returns no row if the lane's row is
 /// not as expected.
 const COMMIT: Sql = Sql {
     text: concat!(
@@ -197,9 +198,7 @@ const COMMIT: Sql = Sql {
         lane_and_clock!(),
         ", appended AS (
     ",
-        insert_segments!(
-            "$3::uuid[], $4::int8[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::int8[], $10::bytea[], $11::bytea[]"
-        ),
+        insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13"),
         "partition_id
 ), done AS MATERIALIZED (
     SELECT clock.now_us, (SELECT array_agg(a.place)
@@ -210,9 +209,9 @@ const COMMIT: Sql = Sql {
     SELECT w.*, done.now_us, ",
         cursor_place!(),
         "
-    FROM done CROSS JOIN unnest($12::uuid[], $13::text[], $14::int8[], $15::int8[], $16::uuid[], $17::int8[],
-        $18::int8[], $19::uuid[], $20::int8[], $21::int8[], $22::int8[], $23::int8[], $24::int8[], $25::int8[],
-        $26::int8[]) WITH ORDINALITY
+    FROM done CROSS JOIN unnest($14::uuid[], $15::text[], $16::int8[], $17::int8[], $18::uuid[], $19::int8[],
+        $20::int8[], $21::uuid[], $22::int8[], $23::int8[], $24::int8[], $25::int8[], $26::int8[], $27::int8[],
+        $28::int8[]) WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, needs, next, run_end, lease_id, floor_us, for_us, retries,
             consumed, failed_at, failures, lease_length_us, place)
     WHERE w.needs IS NULL OR w.needs IN (SELECT partition_id FROM appended)
@@ -222,15 +221,15 @@ const COMMIT: Sql = Sql {
     ",
         insert_letters!(),
         "
-    FROM done t CROSS JOIN unnest($27::uuid[], $28::int8[], $29::uuid[], $30::int8[], $31::text[], $32::bytea[],
-        $33::bytea[], $34::int8[], $35::bytea[])
+    FROM done t CROSS JOIN unnest($29::uuid[], $30::int8[], $31::uuid[], $32::int8[], $33::text[], $34::bytea[],
+        $35::bytea[], $36::int8[], $37::bytea[])
         AS d(id, place, partition_id, at_offset, group_name, transaction_id, error, retries, record)
     WHERE d.place IN (SELECT place FROM changed)
         OR (d.partition_id, d.group_name) IN (SELECT partition_id, group_name FROM made)
     ON CONFLICT DO NOTHING
 )
 ",
-        outcome_noted!("done", "done.left_out", "$12::uuid[], $13::text[]"),
+        outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
     ),
     types: &[
         Type::UUID,
@@ -245,6 +244,8 @@ const COMMIT: Sql = Sql {
         Type::INT8_ARRAY,
         Type::BYTEA_ARRAY,
         Type::BYTEA_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
         // Cursors.
         Type::UUID_ARRAY,
         Type::TEXT_ARRAY,

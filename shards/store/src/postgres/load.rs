@@ -12,8 +12,8 @@ use super::{
     groups, keys,
     session::{QueryError, Session, Sql},
     values::{
-        self, Id, count, cursor_columns, get, group_columns, id, newest_cursor, partition_columns, partition_from,
-        queue_columns,
+        self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
+        partition_from, queue_columns,
     },
 };
 
@@ -103,7 +103,8 @@ const LEASE: Sql = Sql {
 /// length.
 const SEGMENTS: Sql = Sql {
     text: "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
-        SELECT s.*, row_number() OVER (ORDER BY s.base) AS place, sum(octet_length(s.data)) OVER (ORDER BY s.base) AS up_to
+        SELECT s.*, row_number() OVER (ORDER BY s.base) AS place,
+            sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY s.base) AS up_to
         FROM (
             SELECT s.* FROM queen.partition p JOIN queen.segment s ON s.partition_id = p.id
             WHERE p.id = $1 AND s.partition_id = $1 AND s.next > $2 AND s.next > p.log_start
@@ -112,6 +113,17 @@ const SEGMENTS: Sql = Sql {
             ORDER BY s.base LIMIT 1024) s) s
         WHERE place = 1 OR up_to <= $3 ORDER BY base",
     types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+const TAILS: Sql = Sql {
+    text: concat!(
+        "SELECT tail FROM queen.segment WHERE partition_id = $1 AND base < $2 AND base >= coalesce((
+            SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base < $2 AND ",
+        is_snapshot!(),
+        "
+            ORDER BY s.base DESC LIMIT 1), 0)
+        ORDER BY base DESC"
+    ),
+    types: &[Type::UUID, Type::INT8],
 };
 const INDEXES: Sql = Sql {
     text: "SELECT base, next, stamp_us, hashes FROM queen.segment
@@ -189,7 +201,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&PARTITION_BY_ID, &[&Id(*partition)]).await?;
             Loaded::PartitionById(match rows.first() {
                 Some(row) => {
-                    let (partition, queue) = (values::partition(row, 0)?, values::queue(row, 9)?);
+                    let (partition, queue) = (values::partition(row, 0)?, values::queue(row, 10)?);
                     let with_groups = with_groups(session, vec![queue]).await?.pop();
                     with_groups.map(|(queue, groups)| (partition, queue, groups))
                 }
@@ -222,6 +234,10 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::Indexes { partition, since_us, below } => {
             let rows = session.query(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()]).await?;
             Loaded::Indexes(rows.iter().map(values::index).collect::<Result<_, _>>()?)
+        }
+        Load::Tails { partition, below } => {
+            let rows = session.query(&TAILS, &[&Id(*partition), &below.cast_signed()]).await?;
+            Loaded::Tails(rows.iter().map(|row| get(row, 0)).collect::<Result<_, _>>()?)
         }
         Load::OffsetAt { partition, stamp_us } => {
             let rows = session.query(&OFFSET_AT, &[&Id(*partition), stamp_us]).await?;

@@ -64,7 +64,7 @@ const SPANS: Sql = Sql {
 const SEGMENTS: Sql = Sql {
     text: "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
             SELECT s.*, row_number() OVER (ORDER BY w.place) AS place,
-                sum(octet_length(s.data)) OVER (ORDER BY w.place) AS up_to
+                sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY w.place) AS up_to
             FROM unnest($1, $2) WITH ORDINALITY AS w(id, base, place)
             JOIN queen.segment s ON s.partition_id = w.id AND s.base = w.base) s
         WHERE place = 1 OR up_to <= $3 ORDER BY place",
@@ -98,7 +98,7 @@ pub(super) async fn list(session: &Session, list: &MessageList) -> Result<Messag
         &i64::from(list.partitions_max()),
     ];
     let rows = session.query(&PARTITIONS, &parameters).await?;
-    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, 9)?)));
+    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, 10)?)));
     let partitions = with_groups(session, found.collect::<Result<_, QueryError>>()?, now_us).await?;
     let mut browser = Browser::new(list, partitions, now_us);
     while let Some(read) = browser.next_read() {

@@ -49,6 +49,7 @@ mod socket;
 mod summary;
 mod survey;
 mod tls;
+mod topics;
 mod traces;
 mod trial;
 mod usage;
@@ -240,7 +241,7 @@ impl Postgres {
         self.0.access.config.pool_size
     }
 
-    pub(crate) fn outcomes(&self) -> &Outcomes {
+    pub(crate) fn outcomes(&self) -> &Arc<Outcomes> {
         &self.0.outcomes
     }
 
@@ -472,6 +473,7 @@ async fn execute(session: &Session, job: &Job) -> Result<JobOutput, QueryError> 
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),
         Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, admin).await?),
         Job::Log(Work::Read(read)) => Done::Read(read::read(session, read).await?),
+        Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Commit(_) | Work::Bundles(_)) => unreachable!("lanes commit these"),
         Job::Declare(declaration) => return declarations::declare(session, declaration).await,
         Job::Remove(key) => return declarations::remove(session, key).await,

@@ -15,7 +15,7 @@ use tokio_postgres::{Row, types::Type};
 use super::{
     groups, letters, load, messages,
     session::{QueryError, Session, Sql},
-    summary, traces,
+    summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
 
@@ -57,7 +57,8 @@ macro_rules! oldest_column {
             ORDER BY s.base LIMIT 1) AS oldest_us"
     };
 }
-pub(super) use {count_columns, partitions};
+pub(super) use count_columns;
+pub(super) use partitions;
 
 const QUEUES: Sql = Sql {
     text: concat!(
@@ -76,7 +77,7 @@ const QUEUES: Sql = Sql {
         partitions!(
             "p.queue_id IN (SELECT q.id FROM queen.queue q WHERE q.tenant = $2 AND ($3 IS NULL OR q.name = $3))"
         ),
-        "       CROSS JOIN LATERAL (SELECT sum(octet_length(s.data)) AS bytes, count(*) AS segments
+        "       CROSS JOIN LATERAL (SELECT sum(coalesce(s.bytes, octet_length(s.data))) AS bytes, count(*) AS segments
                     FROM queen.segment s WHERE s.partition_id = p.id AND s.next > p.log_start) k
             ) p GROUP BY p.queue_id
          ) p ON p.queue_id = q.id
@@ -151,6 +152,10 @@ const CHANGED: Sql = Sql {
 /// Runs one read.
 pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, QueryError> {
     Ok(match read {
+        Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(session, *tenant, *id).await?),
+        Read::SegmentAt(partition, target) => {
+            ReadAnswer::SegmentAt(topics::segment_at(session, *partition, *target).await?)
+        }
         Read::Queues { tenant } => ReadAnswer::Queues(queues(session, *tenant, None).await?),
         Read::Queue { tenant, queue } => {
             let queues = queues(session, *tenant, Some(queue)).await?;

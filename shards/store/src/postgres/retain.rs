@@ -5,23 +5,27 @@ use tokio_postgres::types::Type;
 
 use super::{
     session::{QueryError, Session, Sql},
-    values::{Id, count, get, id},
+    values::{Id, count, get, id, is_snapshot},
 };
 use crate::retention::REMOVAL_DELAY_US;
 
 /// Removes segments that an earlier step has released: at most `$2`, from the first `$2` partitions that have any. The
-/// newest segment of a partition stays. If fewer than `$2` were removed, these partitions are finished: their newest
+/// newest segments of a partition stay. If fewer than `$2` were removed, these partitions are finished: their newest
 /// segments are emptied if all their messages are released, and `removed_start` is updated. Partitions that another
 /// broker has locked are skipped. Returns the numbers of segments and partitions.
 const REMOVE: Sql = Sql {
-    text: "WITH due AS MATERIALIZED (
+    text: concat!(
+        "WITH due AS MATERIALIZED (
             SELECT p.id, p.removable_start FROM queen.partition p
             WHERE p.queue_id = $1 AND p.removable_start > p.removed_start
             AND p.removable_us <= (extract(epoch FROM now()) * 1000000)::int8
             ORDER BY p.number LIMIT $2 FOR UPDATE SKIP LOCKED),
         newest AS MATERIALIZED (
             SELECT p.id, p.removable_start, n.base FROM due p CROSS JOIN LATERAL (
-                SELECT s.base FROM queen.segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1) n),
+                SELECT s.base FROM queen.segment s WHERE s.partition_id = p.id AND ",
+        is_snapshot!(),
+        "
+                ORDER BY s.base DESC LIMIT 1) n),
         gone AS (
             DELETE FROM queen.segment WHERE (partition_id, base) IN (
                 SELECT s.partition_id, s.base FROM newest n JOIN queen.segment s ON s.partition_id = n.id
@@ -29,13 +33,14 @@ const REMOVE: Sql = Sql {
             RETURNING 1),
         counted AS MATERIALIZED (SELECT count(*) AS gone FROM gone),
         emptied AS (
-            UPDATE queen.segment s SET data = '' FROM newest n, counted
-            WHERE counted.gone < $2 AND s.partition_id = n.id AND s.base = n.base AND s.next <= n.removable_start
-            AND s.data <> ''),
+            UPDATE queen.segment s SET data = '', bytes = 0 FROM newest n, counted
+            WHERE counted.gone < $2 AND s.partition_id = n.id AND s.base >= n.base AND s.next <= n.removable_start
+            AND coalesce(s.bytes, octet_length(s.data)) > 0),
         done AS (
             UPDATE queen.partition p SET removed_start = due.removable_start FROM due, counted
             WHERE counted.gone < $2 AND p.id = due.id)
-        SELECT counted.gone, (SELECT count(*) FROM due) FROM counted",
+        SELECT counted.gone, (SELECT count(*) FROM due) FROM counted"
+    ),
     types: &[Type::UUID, Type::INT8],
 };
 /// Moves the starts of logs. The new start is the end of the last segment, among the first `$4` retained ones, that is

@@ -56,7 +56,7 @@ const GROUPS: Sql = Sql {
 };
 /// The stored bytes of the tenants `$4` in some partitions.
 const BYTES: Sql = Sql {
-    text: "SELECT q.tenant, sum(octet_length(s.data))::int8
+    text: "SELECT q.tenant, sum(coalesce(s.bytes, octet_length(s.data)))::int8
         FROM unnest($1::uuid[], $2::uuid[], $3::int8[]) AS p(id, queue_id, log_start)
         JOIN queen.queue q ON q.id = p.queue_id
         JOIN queen.segment s ON s.partition_id = p.id AND s.base >= p.log_start

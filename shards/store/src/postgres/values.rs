@@ -59,16 +59,24 @@ macro_rules! queue_columns {
 /// The columns of [`partition`], from [`partition_from`].
 macro_rules! partition_columns {
     () => {
-        "p.id, p.number, p.queue_id, p.name, p.log_start, n.next, n.stamp_us, n.ahead_us, n.mark"
+        "p.id, p.number, p.queue_id, p.name, p.log_start, n.next, n.stamp_us, n.ahead_us, n.mark, n.has_tail"
     };
 }
 /// A partition `p` and its newest segment `n`.
 macro_rules! partition_from {
     () => {
-        "queen.partition p LEFT JOIN LATERAL (SELECT s.next, s.stamp_us, s.ahead_us, s.mark FROM queen.segment s
+        "queen.partition p LEFT JOIN LATERAL (
+         SELECT s.next, s.stamp_us, s.ahead_us, s.mark, s.tail <> '' AS has_tail FROM queen.segment s
          WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1) n ON true"
     };
 }
+/// Whether the tail of a segment `s` [is a snapshot](queen_log::kafka::producers::is_snapshot).
+macro_rules! is_snapshot {
+    () => {
+        "substr(s.tail, 2, 1) <> decode('00', 'hex')"
+    };
+}
+pub(super) use is_snapshot;
 /// The columns of [`group`], from the table `g`.
 macro_rules! group_columns {
     () => {
@@ -110,7 +118,12 @@ macro_rules! newest_cursor {
         )
     };
 }
-pub(super) use {cursor_columns, group_columns, newest_cursor, partition_columns, partition_from, queue_columns};
+pub(super) use cursor_columns;
+pub(super) use group_columns;
+pub(super) use newest_cursor;
+pub(super) use partition_columns;
+pub(super) use partition_from;
+pub(super) use queue_columns;
 
 /// A column of a row, by index.
 pub(super) fn get<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T, QueryError> {
@@ -157,6 +170,7 @@ pub(super) fn partition(row: &Row, at: usize) -> Result<PartitionRow, QueryError
         stamp_us: get::<Option<i64>>(row, at + 6)?.unwrap_or(0),
         ahead_us: get::<Option<i64>>(row, at + 7)?.unwrap_or(0),
         mark: get(row, at + 8)?,
+        has_tail: get::<Option<bool>>(row, at + 9)?.unwrap_or(false),
     })
 }
 

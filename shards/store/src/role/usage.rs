@@ -15,10 +15,7 @@ use std::{
 
 use queen_contracts::{DurableLimits, DurableUsage, store::StoreEvent};
 use queen_ids::TenantId;
-use queen_log::{
-    request::{PushPart, Request},
-    store::StoreFailure,
-};
+use queen_log::{request::Request, store::StoreFailure};
 
 use super::{OnEvent, control::ControlState};
 use crate::database::{Database, Job, JobOutput};
@@ -88,7 +85,7 @@ impl UsageState {
     /// Counts a request.
     pub(super) fn count(&mut self, request: &Request) {
         let Some((tenant, messages)) = counted(request) else { return };
-        let usage = DurableUsage { requests: 1, ..DurableUsage::of_messages(messages) };
+        let usage = DurableUsage { requests: 1, ..messages };
         let state = self.tenants.entry(tenant).or_default();
         state.unwritten += usage;
         state.stored.push(usage.bytes);
@@ -186,13 +183,15 @@ pub(super) fn durable_limits(control: &ControlState) -> &Limits {
 }
 
 /// The tenant and the new messages of a request, if it is one that counts.
-fn counted(request: &Request) -> Option<(TenantId, &[PushPart])> {
+fn counted(request: &Request) -> Option<(TenantId, DurableUsage)> {
     Some(match request {
-        Request::Push(push) => (push.tenant, &push.parts),
-        Request::Transaction(transaction) => (transaction.tenant, &transaction.pushes),
-        Request::Pop(pop) => (pop.tenant, &[]),
-        Request::Fetch(fetch) => (fetch.tenant, &[]),
-        Request::Ack(ack) => (ack.tenant, &[]),
+        Request::Push(push) => (push.tenant, DurableUsage::of_messages(&push.parts)),
+        Request::Produce(produce) => (produce.tenant, DurableUsage::of_batches(&produce.parts)),
+        Request::Consume(consume) => (consume.tenant, DurableUsage::default()),
+        Request::Transaction(transaction) => (transaction.tenant, DurableUsage::of_messages(&transaction.pushes)),
+        Request::Pop(pop) => (pop.tenant, DurableUsage::default()),
+        Request::Fetch(fetch) => (fetch.tenant, DurableUsage::default()),
+        Request::Ack(ack) => (ack.tenant, DurableUsage::default()),
         _ => return None,
     })
 }
@@ -203,7 +202,7 @@ mod tests {
 
     use queen_log::{
         record::{Record, Records},
-        request::PushRequest,
+        request::{PushPart, PushRequest},
     };
 
     use super::*;

@@ -15,7 +15,7 @@ use crate::options_text;
 pub(super) const QUEUE: &str = "q.id, q.tenant, q.name, q.namespace, q.task, q.created_us, q.options";
 /// The columns of [`partition`], to be followed by [`PARTITION_FROM`].
 pub(super) const PARTITION: &str = "p.id, p.number, p.queue_id, p.name, p.log_start, s.next, s.stamp_us, s.ahead_us, \
-    s.mark";
+    s.mark, coalesce(length(s.tail), 0) > 0";
 /// A partition and its newest segment.
 pub(super) const PARTITION_FROM: &str = "partition p LEFT JOIN segment s
     ON s.partition_id = p.id AND s.base = (SELECT max(n.base) FROM segment n WHERE n.partition_id = p.id)";
@@ -69,6 +69,7 @@ pub(super) fn partition(row: &Row<'_>) -> Result<PartitionRow> {
         stamp_us: row.get::<_, Option<i64>>(6)?.unwrap_or(0),
         ahead_us: row.get::<_, Option<i64>>(7)?.unwrap_or(0),
         mark: row.get(8)?,
+        has_tail: row.get(9)?,
     })
 }
 

@@ -62,8 +62,8 @@ pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> R
     let stamp_us = append.floor_us.max(now_us).max(before_us);
     let written = connection
         .prepare_cached(
-            "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data)
-             SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8
+            "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms)
+             SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10
              WHERE EXISTS (SELECT 1 FROM partition WHERE id = ?1)",
         )?
         .execute(params![
@@ -74,7 +74,9 @@ pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> R
             append.ahead_us,
             append.mark,
             append.hashes,
-            append.data
+            append.data,
+            append.tail,
+            append.time_max_ms
         ])?;
     Ok((written == 1).then_some(stamp_us))
 }

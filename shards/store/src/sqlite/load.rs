@@ -2,6 +2,7 @@
 
 use queen_log::{
     id::Uuid,
+    kafka::producers::is_snapshot,
     row::{GroupRow, PartitionRow, QueueRow},
     store::{ChangedPartition, Load, Loaded},
 };
@@ -91,6 +92,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         ),
         Load::Segments { partition, from, max_bytes } => segments(connection, *partition, *from, *max_bytes)?,
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,
+        Load::Tails { partition, below } => tails(connection, *partition, *below)?,
         Load::OffsetAt { partition, stamp_us } => Loaded::Offset(offset_at(connection, *partition, *stamp_us)?),
         Load::Lease { tenant, lease } => Loaded::Cursors(
             connection
@@ -170,6 +172,20 @@ fn indexes(connection: &Connection, partition: Uuid, since_us: i64, below: u64) 
         }
     }
     Ok(Loaded::Indexes(indexes))
+}
+
+/// Loads the tails of segments, the newest first, up to and including the first snapshot.
+fn tails(connection: &Connection, partition: Uuid, below: u64) -> Result<Loaded> {
+    let mut statement = connection
+        .prepare_cached("SELECT tail FROM segment WHERE partition_id = ?1 AND base < ?2 ORDER BY base DESC")?;
+    let mut rows = statement.query(params![partition.0, below.cast_signed()])?;
+    let mut tails: Vec<Vec<u8>> = Vec::new();
+    while !tails.last().is_some_and(|tail| is_snapshot(tail))
+        && let Some(row) = rows.next()?
+    {
+        tails.push(row.get(0)?);
+    }
+    Ok(Loaded::Tails(tails))
 }
 
 /// The first retained offset with a timestamp of `stamp_us` or later, or the high watermark. Timestamps rise with

@@ -22,11 +22,14 @@ mod room;
 mod summary;
 mod survey;
 pub(crate) mod threads;
+mod topics;
 mod traces;
 mod usage;
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use queen_contracts::{Control, store::Declaration};
 use rusqlite::Connection;
@@ -75,6 +78,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_4.sql")),
     // 5.5: tenants' limits for durable queues.
     Migration::Additive(include_str!("schema_5_5.sql")),
+    // 5.6: Kafka's batches and producers.
+    Migration::Additive(include_str!("schema_5_6.sql")),
 ];
 
 /// The version that this broker writes.
@@ -168,10 +173,12 @@ fn migrate(connection: &mut Connection, version: SchemaVersion) -> rusqlite::Res
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use queen_ids::{QueueKey, TenantId};
+
     use super::*;
     use crate::database::{Job, JobOutput};
-    use queen_ids::{QueueKey, TenantId};
-    use std::fs;
 
     fn key(queue: &str) -> QueueKey {
         QueueKey { tenant: TenantId::DEFAULT, queue: queue.into() }

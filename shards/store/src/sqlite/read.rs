@@ -16,7 +16,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
 
 use super::{
     columns::{self, PARTITION, PARTITION_FROM, QUEUE},
-    groups, letters, messages, summary, traces,
+    groups, letters, messages, summary, topics, traces,
 };
 
 /// All partitions: their columns, `next`, `stamp_us`, and the `position` of the slowest group.
@@ -47,6 +47,10 @@ const OLDEST: &str = "(SELECT s.stamp_us FROM segment s WHERE s.partition_id = p
 /// Runs one read. No segment with a timestamp below `safe_us` can still appear.
 pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i64) -> Result<ReadAnswer> {
     Ok(match read {
+        Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(connection, *tenant, *id)?),
+        Read::SegmentAt(partition, target) => {
+            ReadAnswer::SegmentAt(topics::segment_at(connection, *partition, *target)?)
+        }
         Read::Queues { tenant } => ReadAnswer::Queues(queues(connection, *tenant, None, now_us)?),
         Read::Queue { tenant, queue } => {
             let queues = queues(connection, *tenant, Some(queue), now_us)?;
@@ -104,7 +108,7 @@ fn queues(connection: &Connection, tenant: TenantId, name: Option<&Arc<str>>, no
                  coalesce(sum(p.dead), 0)
              FROM queue q LEFT JOIN (
                  SELECT p.id, p.queue_id, {COUNTS},
-                     (SELECT sum(length(s.data)) FROM segment s
+                     (SELECT sum(coalesce(s.bytes, length(s.data))) FROM segment s
                       WHERE s.partition_id = p.id AND s.next > p.log_start) AS bytes,
                      (SELECT count(*) FROM segment s
                       WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments

@@ -66,8 +66,8 @@ pub(super) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
     })
 }
 
-/// Removes released segments: at most `limit`, from at most as many partitions. The newest segment of a partition
-/// stays, and is emptied if all its messages are released. True if there may be more.
+/// Removes released segments: at most `limit`, from at most as many partitions. The newest segments of a partition
+/// stay, and are emptied if all their messages are released. True if there may be more.
 fn remove(connection: &Connection, queue: [u8; 16], limit: u32, now_us: i64) -> Result<bool> {
     let due: Vec<([u8; 16], i64)> = connection
         .prepare_cached(
@@ -76,13 +76,16 @@ fn remove(connection: &Connection, queue: [u8; 16], limit: u32, now_us: i64) -> 
         )?
         .query_map(params![queue, now_us, limit], |row| Ok((row.get(0)?, row.get(1)?)))?
         .collect::<Result<_>>()?;
-    let mut newest = connection.prepare_cached("SELECT coalesce(max(base), 0) FROM segment WHERE partition_id = ?1")?;
+    let mut newest = connection.prepare_cached(
+        "SELECT coalesce((SELECT base FROM segment WHERE partition_id = ?1 AND substr(tail, 2, 1) IS NOT x'00'
+         ORDER BY base DESC LIMIT 1), 0)",
+    )?;
     let mut removed = connection.prepare_cached(
         "DELETE FROM segment WHERE rowid IN (
             SELECT rowid FROM segment WHERE partition_id = ?1 AND next <= ?2 AND base < ?3 LIMIT ?4)",
     )?;
     let mut emptied = connection
-        .prepare_cached("UPDATE segment SET data = x'' WHERE partition_id = ?1 AND base = ?3 AND next <= ?2")?;
+        .prepare_cached("UPDATE segment SET data = x'' WHERE partition_id = ?1 AND base >= ?3 AND next <= ?2")?;
     let mut done = connection.prepare_cached("UPDATE partition SET removed_start = ?2 WHERE id = ?1")?;
     let mut left = limit;
     for (id, start) in &due {

@@ -92,6 +92,7 @@ impl Threads {
     /// Sends a job to the thread for its kind.
     pub(crate) fn start_job(&self, number: u64, job: Job) {
         let worker = match &job {
+            Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
             Job::Log(Work::Load(_)) | Job::Declarations | Job::Control(ControlAsk::Load) => &self.loader,
             Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => &self.reader,
             Job::Log(Work::Commit(_) | Work::Bundles(_) | Work::Create(_) | Work::Admin(_))
@@ -106,7 +107,7 @@ impl Threads {
     }
 
     /// The outcomes of all jobs.
-    pub(crate) fn outcomes(&self) -> &Outcomes {
+    pub(crate) fn outcomes(&self) -> &Arc<Outcomes> {
         &self.outcomes
     }
 }
@@ -308,6 +309,7 @@ fn write_one(transaction: &mut Transaction<'_>, job: &Job, now_us: i64) -> rusql
         Job::Remove(key) => declarations::remove(&savepoint, key, now_us)?,
         Job::Control(ask) => control::control(&savepoint, ask)?,
         Job::AddUsage(used) => JobOutput::Usage(usage::add(&savepoint, used)?),
+        Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Load(_) | Work::Read(_)) | Job::Declarations | Job::Usage { .. } | Job::Survey(_) => {
             unreachable!("the reading threads run these")
         }

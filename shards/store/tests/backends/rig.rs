@@ -260,6 +260,8 @@ pub fn append(partition: &PartitionRow, base: u64, next: u64) -> Append {
         next,
         floor_us: 0,
         ahead_us: 5,
+        tail: Vec::new(),
+        time_max_ms: None,
         mark: number().cast_signed(),
         follows: None,
         hashes: base.to_le_bytes().to_vec(),

@@ -213,6 +213,7 @@ mod tests {
             stamp_us: 0,
             mark: None,
             ahead_us: 0,
+            has_tail: false,
         };
         let mut record = Vec::new();
         encode(&mut record, &Record { id: Some(b"t"), payload: b"[1.50]", ..Record::default() });

@@ -115,7 +115,7 @@ pub(super) mod tests {
         for record in records {
             encoded.push(record);
         }
-        let segment = Segment { base, stamp_us, bytes: encoded.bytes.into(), ends: encoded.ends.into() };
+        let segment = Segment::of_records(base, stamp_us, encoded.bytes, encoded.ends);
         let to = segment.next();
         Slice { segment: Arc::new(segment), from: base, to }
     }

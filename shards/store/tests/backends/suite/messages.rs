@@ -7,7 +7,7 @@ use queen_log::{
     read::{Read, ReadAnswer},
     record::{Record, Records, encode},
     row::{DeadLetter, PartitionRow, QUEUE_MODE},
-    segment::Packer,
+    segment::{Format, Packer},
     store::{Append, Batch, Create, Created, CursorWrite, LeaseWrite},
 };
 
@@ -25,7 +25,7 @@ async fn push(rig: &Rig, partition: &PartitionRow, base: u64, ids: &[Option<&str
     }
     let append = Append {
         hashes: records.hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect(),
-        data: Packer::default().pack(&records.bytes),
+        data: Packer::default().pack(Format::Records, &records.bytes),
         ..append(partition, base, base + ids.len() as u64)
     };
     let batch = Batch { appends: vec![append], ..Batch::default() };

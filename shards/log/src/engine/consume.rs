@@ -1,0 +1,98 @@
+//! Consume: reads batches for Kafka's consumers, as slices of the cache.
+
+use queen_ids::TenantId;
+
+use super::{Log, Resolution, StepResult, op::OpKey, pop::LOAD_BYTES, table::PartitionSlot};
+use crate::{
+    kafka::request::{ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError},
+    request::Answer,
+    segment::Format,
+    store::Load,
+};
+
+/// One request has at most this many partitions read or converted at a time.
+const LOADS_MAX: u32 = 16;
+
+/// What a request may still take.
+struct Budget {
+    bytes: usize,
+    /// Whether it has found a batch, or is waiting for one.
+    has_first: bool,
+    wait_for_more: bool,
+}
+
+impl<T: Copy> Log<T> {
+    pub(super) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
+        let wait_for_more = self.may_wait_for_more(key);
+        let mut budget = Budget { bytes: request.max_bytes, has_first: false, wait_for_more };
+        let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
+        let results = results.collect();
+        if self.ops[key.slot].waits > 0 { StepResult::Pending } else { StepResult::Answer(Answer::Consumed(results)) }
+    }
+
+    /// Reads one entry. The result does not count if the operation has to wait for something.
+    fn consume_entry(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        entry: &ConsumeEntry,
+        budget: &mut Budget,
+    ) -> Result<PartitionBatches, PartitionError> {
+        let Resolution::Found(queue) = self.resolve_topic(key, tenant, &entry.from) else {
+            return Err(PartitionError::UnknownTopic);
+        };
+        let Resolution::Found(partition) = self.resolve_index(key, queue, entry.from.key.index, false) else {
+            let empty = PartitionBatches { is_complete: true, ..PartitionBatches::default() };
+            return if entry.offset == 0 { Ok(empty) } else { Err(PartitionError::OutOfRange) };
+        };
+        let watermarks = self.cache.partitions[partition].watermarks();
+        let mut found = PartitionBatches { watermarks, ..PartitionBatches::default() };
+        if entry.offset > watermarks.high {
+            // Another broker may have written up to there.
+            return if self.is_confirmed(key, partition) { Err(PartitionError::OutOfRange) } else { Ok(found) };
+        }
+        if entry.offset < watermarks.log_start {
+            return Err(PartitionError::OutOfRange);
+        }
+        // While other brokers keep writing, some row is always stale.
+        if !(budget.wait_for_more && self.reread_partition(key, partition)) {
+            self.take_batches(key, partition, entry, budget, &mut found)?;
+        }
+        Ok(found)
+    }
+
+    fn take_batches(
+        &mut self,
+        key: OpKey,
+        partition: PartitionSlot,
+        entry: &ConsumeEntry,
+        budget: &mut Budget,
+        found: &mut PartitionBatches,
+    ) -> Result<(), PartitionError> {
+        let (mut offset, mut room) = (entry.offset, entry.max_bytes.min(budget.bytes));
+        while offset < found.watermarks.high && (room > 0 || !budget.has_first) {
+            let row = &self.cache.partitions[partition];
+            let Some(cached) = row.segment_in(Format::Batches, offset) else {
+                let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
+                if self.is_absent(key, &load) {
+                    return if found.slices.is_empty() { Err(PartitionError::Damaged) } else { Ok(()) };
+                }
+                let is_worth_waiting = budget.wait_for_more && room > entry.max_bytes / 2;
+                if !budget.has_first || is_worth_waiting && self.ops[key.slot].waits < LOADS_MAX {
+                    self.need_in(key, Format::Batches, load);
+                    budget.has_first = true;
+                    budget.bytes -= room.min(LOAD_BYTES as usize);
+                }
+                break;
+            };
+            let Some((slice, next)) = cached.segment.slice(offset, room, !budget.has_first) else { break };
+            self.cache.touch(partition, cached.key());
+            (offset, room) = (next, room.saturating_sub(slice.len()));
+            budget.bytes = budget.bytes.saturating_sub(slice.len());
+            budget.has_first = true;
+            found.slices.push(slice);
+        }
+        found.is_complete = offset >= found.watermarks.high;
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! Serves readers whose protocol needs another format than the one in which messages are stored.
+//!
+//! Converting is like reading from the store: the operation waits, and the result is cached beside the original.
+
+use std::sync::Arc;
+
+use super::{
+    Job, Log,
+    batch::WritePurpose,
+    group::Position,
+    op::{OpKey, Wait},
+    pop::LOAD_BYTES,
+    table::{GroupSlot, PartitionSlot},
+};
+use crate::{
+    id::{PartitionId, message_id},
+    kafka::convert::Conversion,
+    record::{Content, Record, encode},
+    row::{DeadLetter, Failures},
+    segment::{Format, Segment},
+    store::{Load, Work},
+};
+
+impl<T: Copy> Log<T> {
+    /// Reads rows for an operation and makes it wait for them. Segments that are cached in the other format are
+    /// converted instead.
+    pub(super) fn need_in(&mut self, key: OpKey, format: Format, load: Load) {
+        if let Load::Segments { partition, from, .. } = load
+            && let Some(conversion) = self.conversion(partition, from, format)
+        {
+            let wait = Wait::Conversion(partition, format, from);
+            if self.wait(key, wait.clone()) {
+                self.start(Job::Convert(partition, wait), Work::Convert(conversion));
+            }
+        } else {
+            self.read(load.clone());
+            self.wait(key, Wait::Load(load));
+        }
+    }
+
+    /// The conversion that provides the messages from an offset on, if they are cached in the other format.
+    fn conversion(&self, id: PartitionId, from: u64, format: Format) -> Option<Conversion> {
+        let row = &self.cache.partitions[self.cache.partition_by_id(id)?];
+        let (mut sources, mut offset, mut bytes) = (Vec::new(), from, 0);
+        while bytes < LOAD_BYTES as usize
+            && let Some(stored) = row.stored_segment(offset)
+        {
+            if row.segment_in(format, offset).is_none() {
+                sources.push(Arc::clone(&stored.segment));
+            }
+            bytes += stored.segment.memory_bytes();
+            offset = stored.segment.next();
+        }
+        (!sources.is_empty()).then_some(Conversion { from, sources })
+    }
+
+    pub(super) fn converted(&mut self, id: PartitionId, wait: &Wait, segments: Vec<Segment>) {
+        if let Some(key) = self.cache.partition_by_id(id)
+            && self.cache.partitions[key].forgotten_by < self.current_job
+        {
+            self.cache.put_converted(key, segments);
+        }
+        self.wake(wait);
+    }
+
+    /// Moves a group's cursor past a hole, and leaves one dead letter that says why. The pop waits for that.
+    pub(super) fn pass_hole(
+        &mut self,
+        key: OpKey,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        before: Option<Position>,
+        hole: &Segment,
+    ) {
+        let (base, next, reason) = (hole.base, hole.next(), hole.hole().expect("the caller has checked"));
+        let mut record = Vec::new();
+        encode(&mut record, &Record { content: Content::Null, ..Record::default() });
+        let id = self.new_id();
+        let row = &self.cache.partitions[partition];
+        let letter = DeadLetter {
+            id,
+            partition: row.id,
+            offset: base,
+            group: Arc::clone(&self.groups[group].name),
+            transaction_id: message_id(row.number, base, hole.stamp_us).to_string(),
+            error: format!("Cannot read the Kafka batch at offsets {base} to {}: {reason}", next - 1),
+            retries: 0,
+            record,
+        };
+        let after = Position {
+            version: self.new_version(),
+            next,
+            run_end: next,
+            lease: None,
+            failures: Failures::default(),
+            consumed: before.map_or(0, |position| position.consumed) + next - base,
+        };
+        let expect = before.map(|position| position.version);
+        let tag = self.plan_cursor(group, partition, expect, after, None, WritePurpose::Internal { op: key });
+        self.next_batch.cursors[tag].dead = Some(letter);
+        self.counters.dead += 1;
+        self.wait(key, Wait::Cursor(group, partition));
+    }
+}

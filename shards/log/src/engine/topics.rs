@@ -1,0 +1,233 @@
+//! Queues as Kafka's topics: creates them, finds their partitions by index, and tells data shards what changes.
+//!
+//! A shard keeps the watermarks of the topics that its clients read, so an idle fetch never reaches the log. It keeps
+//! them up to date with a watch, which is answered with the partitions that have changed since the last one.
+
+use std::{collections::BTreeMap, mem, sync::Arc};
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+
+use super::{
+    Log, Resolution, StepResult,
+    op::OpKey,
+    scan::PAGE_ROWS,
+    table::{PartitionSlot, QueueSlot},
+};
+use crate::{
+    id::QueueId,
+    kafka::request::{Head, TopicPartition, TopicRequest, TopicUpdate, TopicWait, WATCH_US, index_of},
+    options::QueueOptions,
+    request::Answer,
+    row::{PartitionRow, QueueRow},
+    store::Load,
+};
+
+/// The queues that Kafka's clients have asked for.
+#[derive(Debug, Default)]
+pub(super) struct Topics {
+    views: BTreeMap<QueueSlot, TopicView>,
+    /// The last version that any of them got.
+    version: u64,
+}
+
+/// The Kafka partitions of a queue. Unlike the cache, it keeps those that retention has emptied.
+#[derive(Debug)]
+struct TopicView {
+    /// The queue's row, as the watches know it.
+    row: QueueRow,
+    /// The partitions, by the version of their last change.
+    heads: BTreeMap<u64, Head>,
+    /// That version, by index.
+    versions: HashMap<u32, u64>,
+    /// The version at which the row last changed, or a partition was added.
+    metadata_version: u64,
+    /// The number after which the next page of partitions begins, until all are read.
+    next_page: Option<u64>,
+    watches: Vec<(OpKey, TopicWait)>,
+}
+
+impl Topics {
+    /// The queues that somebody watches.
+    pub(super) fn watched(&self) -> impl Iterator<Item = QueueSlot> {
+        self.views.iter().filter(|(_, view)| !view.watches.is_empty()).map(|(&queue, _)| queue)
+    }
+}
+
+/// The state of a request for a topic.
+#[derive(Debug)]
+pub(super) struct TopicOp {
+    pub(super) request: TopicRequest,
+    /// When a watch is answered even if nothing has changed.
+    pub(super) until_us: u64,
+    refreshed: bool,
+}
+
+impl TopicOp {
+    pub(super) fn new(request: TopicRequest, mono_us: u64) -> Self {
+        let is_watch = request.wait != TopicWait::Refresh;
+        Self { request, until_us: mono_us + if is_watch { WATCH_US } else { 0 }, refreshed: is_watch }
+    }
+}
+
+/// The state of a request to create a topic.
+#[derive(Debug)]
+pub(super) struct CreateTopicOp {
+    pub(super) tenant: TenantId,
+    pub(super) name: Arc<str>,
+    pub(super) options: Box<QueueOptions>,
+    /// The id that the queue has if this request has created it. `None` until it has tried.
+    pub(super) id: Option<QueueId>,
+}
+
+impl<T: Copy> Log<T> {
+    pub(super) fn step_create_topic(&mut self, key: OpKey, op: &mut CreateTopicOp) -> StepResult {
+        if let (Some(id), Some(queue)) = (op.id, self.cache.queue(op.tenant, &op.name)) {
+            return StepResult::Answer(Answer::TopicCreated((self.cache.queues[queue].row.id == id).then_some(id)));
+        }
+        op.id = self.create_queue(key, op.tenant, &op.name, (*op.options).clone());
+        StepResult::Pending
+    }
+
+    pub(super) fn step_topic(&mut self, key: OpKey, op: &mut TopicOp) -> StepResult {
+        let TopicRequest { tenant, ref name, seen, wait } = op.request;
+        let row_load = Load::Queue { tenant, name: Arc::clone(name) };
+        if self.refresh_once(key, &mut op.refreshed, &[]) {
+            // A refresh does not report the deletion of a queue without partitions.
+            self.need(key, row_load);
+            return StepResult::Pending;
+        }
+        if let Some(deleted) = self.cache.queue(tenant, name).filter(|_| self.is_absent(key, &row_load)) {
+            self.forget_queue(deleted);
+        }
+        let queue = match self.resolve_queue(key, tenant, name, false) {
+            Resolution::Found(queue) => queue,
+            Resolution::Pending => return StepResult::Pending,
+            Resolution::Absent => return StepResult::Answer(Answer::Topic(None)),
+        };
+        if self.read_view(key, queue) {
+            return StepResult::Pending;
+        }
+        let view = self.topics.views.get_mut(&queue).expect("just read");
+        let mut changed = view.heads.range(seen + 1..).map(|(_, head)| *head).peekable();
+        let has_news = view.metadata_version > seen || wait == TopicWait::Watermarks && changed.peek().is_some();
+        if has_news || op.until_us <= self.mono_us {
+            let update = TopicUpdate { row: view.row.clone(), version: self.topics.version, heads: changed.collect() };
+            return StepResult::Answer(Answer::Topic(Some(Box::new(update))));
+        }
+        view.watches.push((key, wait));
+        self.timers.wake_at(op.until_us, key);
+        self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
+        StepResult::Pending
+    }
+
+    /// Reads all partitions of a queue, unless that is done. Returns whether the operation has to wait.
+    fn read_view(&mut self, key: OpKey, queue: QueueSlot) -> bool {
+        let view = self.topics.views.entry(queue).or_insert_with(|| {
+            self.topics.version += 1;
+            TopicView {
+                row: self.cache.queues[queue].row.clone(),
+                heads: BTreeMap::new(),
+                versions: HashMap::new(),
+                metadata_version: self.topics.version,
+                next_page: Some(0),
+                watches: Vec::new(),
+            }
+        });
+        let page = view.next_page.map(|after| Load::Partitions { queue: view.row.id, after, limit: PAGE_ROWS });
+        page.map(|page| self.need(key, page)).is_some()
+    }
+
+    /// Removes the traces of a watch that has been answered.
+    pub(super) fn end_watch(&mut self, key: OpKey, op: &TopicOp) {
+        self.timers.clear_wakeup(op.until_us, key);
+        let queue = self.cache.queue(op.request.tenant, &op.request.name);
+        if let Some(view) = queue.and_then(|queue| self.topics.views.get_mut(&queue)) {
+            view.watches.retain(|(watch, _)| *watch != key);
+        }
+    }
+
+    pub(super) fn is_topic(&self, queue: QueueSlot) -> bool {
+        self.topics.views.contains_key(&queue)
+    }
+
+    /// Notes that the page of a queue's partitions after this number has been read.
+    pub(super) fn topic_page_read(&mut self, queue: QueueSlot, after: u64, rows: &[PartitionRow]) {
+        if let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.next_page == Some(after)) {
+            view.next_page = rows.get(PAGE_ROWS as usize - 1).map(|last| last.number);
+        }
+    }
+
+    /// Tells the watches if a queue's row has changed.
+    pub(super) fn publish_row(&mut self, queue: QueueSlot) {
+        let row = &self.cache.queues[queue].row;
+        let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.row != *row) else { return };
+        self.topics.version += 1;
+        (view.row, view.metadata_version) = (row.clone(), self.topics.version);
+        self.wake_watches(queue, |_| true);
+    }
+
+    /// Tells the watches if a partition is new, or its watermarks have changed.
+    pub(super) fn publish_head(&mut self, partition: PartitionSlot) {
+        let row = &self.cache.partitions[partition];
+        let Some(view) = self.topics.views.get_mut(&row.queue) else { return };
+        let Some(index) = index_of(&row.name) else { return };
+        let head = Head { index, id: row.id, watermarks: row.watermarks() };
+        if view.versions.get(&index).is_some_and(|version| view.heads[version] == head) {
+            return;
+        }
+        self.topics.version += 1;
+        view.heads.insert(self.topics.version, head);
+        let before = view.versions.insert(index, self.topics.version);
+        match before {
+            Some(version) => drop(view.heads.remove(&version)),
+            None => view.metadata_version = self.topics.version,
+        }
+        self.wake_watches(row.queue, |wait| before.is_none() || wait == TopicWait::Watermarks);
+    }
+
+    fn wake_watches(&mut self, queue: QueueSlot, is_concerned: impl Fn(TopicWait) -> bool) {
+        while let Some(view) = self.topics.views.get_mut(&queue)
+            && let Some(at) = view.watches.iter().position(|(_, wait)| is_concerned(*wait))
+        {
+            let (key, _) = view.watches.swap_remove(at);
+            self.make_ready(key);
+        }
+    }
+
+    /// Drops the view of a queue. Its watches look for the queue again.
+    pub(super) fn forget_topic(&mut self, queue: QueueSlot) {
+        self.wake_watches(queue, |_| true);
+        self.topics.views.remove(&queue);
+    }
+
+    /// Drops all views, because a partition that another broker has created may have been missed.
+    pub(super) fn forget_topics(&mut self) {
+        for (key, _) in mem::take(&mut self.topics.views).into_values().flat_map(|view| view.watches) {
+            self.make_ready(key);
+        }
+    }
+
+    /// Finds the queue of a Kafka partition. A queue that was created again under the same name is another topic.
+    pub(super) fn resolve_topic(&mut self, key: OpKey, tenant: TenantId, of: &TopicPartition) -> Resolution<QueueSlot> {
+        match self.resolve_queue(key, tenant, &of.name, false) {
+            Resolution::Found(queue) if self.cache.queues[queue].row.id != of.key.topic => Resolution::Absent,
+            resolution => resolution,
+        }
+    }
+
+    /// Finds the partition with this index, or starts reading it. With `make`, creates it if it does not exist.
+    pub(super) fn resolve_index(
+        &mut self,
+        key: OpKey,
+        queue: QueueSlot,
+        index: u32,
+        make: bool,
+    ) -> Resolution<PartitionSlot> {
+        let head = self.topics.views.get(&queue).and_then(|view| view.heads.get(view.versions.get(&index)?));
+        match head.and_then(|head| self.cache.partition_by_id(head.id)) {
+            Some(partition) => Resolution::Found(partition),
+            None => self.resolve_partition(key, queue, &index.to_string().into(), make),
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! Kafka's record batches (magic 2), read in place and built.
+//!
+//! ```text
+//! batch   := base_offset:i64 length:i32 leader_epoch:i32 magic:i8 crc:u32 attributes:i16 last_offset_delta:i32
+//!            base_time:i64 time_max:i64 producer_id:i64 producer_epoch:i16 base_sequence:i32 count:i32 records
+//! record  := length attributes:i8 time_delta offset_delta key value header_count (name value)*
+//! ```
+//!
+//! The integers of a batch are big endian, those of a record are zigzag varints. The records are compressed as one. The
+//! CRC-32C covers everything from the attributes on, so the base offset can be set without computing it again.
+
+use super::compression::{Codec, DecodeError};
+use crate::record::{Producer, Reader, put_zigzag};
+
+/// Size of a batch without its records.
+pub const HEADER_BYTES: usize = 61;
+
+/// The only version of the format that Kafka 4 accepts.
+pub const MAGIC: u8 = 2;
+
+/// The timestamp of a record that has none.
+pub const NO_TIME: i64 = -1;
+
+const LENGTH_AT: usize = 8;
+const LEADER_EPOCH_AT: usize = 12;
+/// Where the version is, in batches and in the formats before them.
+pub const MAGIC_AT: usize = 16;
+const CRC_AT: usize = 17;
+const ATTRIBUTES_AT: usize = 21;
+const LAST_DELTA_AT: usize = 23;
+const BASE_TIME_AT: usize = 27;
+const TIME_MAX_AT: usize = 35;
+const PRODUCER_AT: usize = 43;
+const EPOCH_AT: usize = 51;
+const SEQUENCE_AT: usize = 53;
+const COUNT_AT: usize = 57;
+
+const CODEC: u16 = 0b111;
+const APPEND_TIME: u16 = 1 << 3;
+const TRANSACTIONAL: u16 = 1 << 4;
+const CONTROL: u16 = 1 << 5;
+
+/// A batch that is as long as its header says. Nothing else has been checked.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordBatch<'a>(&'a [u8]);
+
+impl<'a> RecordBatch<'a> {
+    /// The batch at the start of `bytes`, or `None` if it is incomplete.
+    #[must_use]
+    pub fn first(bytes: &'a [u8]) -> Option<Self> {
+        let length = u32::from_be_bytes(*bytes.get(LENGTH_AT..)?.first_chunk()?);
+        bytes.get(..LEADER_EPOCH_AT + length as usize).filter(|batch| batch.len() >= HEADER_BYTES).map(Self)
+    }
+
+    /// The complete batches in `bytes`.
+    pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Self> {
+        std::iter::from_fn(move || Self::first(bytes).inspect(|batch| bytes = &bytes[batch.0.len()..]))
+    }
+
+    /// The whole batch.
+    #[must_use]
+    pub fn bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    fn field<const N: usize>(self, at: usize) -> [u8; N] {
+        *self.0[at..].first_chunk().expect("a batch has a whole header")
+    }
+
+    fn attributes(self) -> u16 {
+        u16::from_be_bytes(self.field(ATTRIBUTES_AT))
+    }
+
+    /// The offset of its first record.
+    #[must_use]
+    pub fn base(self) -> u64 {
+        u64::from_be_bytes(self.field(0))
+    }
+
+    /// How many offsets it takes.
+    #[must_use]
+    pub fn offsets(self) -> u64 {
+        u64::from(u32::from_be_bytes(self.field(LAST_DELTA_AT))) + 1
+    }
+
+    /// How many records it claims to have.
+    #[must_use]
+    pub fn count(self) -> u32 {
+        u32::from_be_bytes(self.field(COUNT_AT))
+    }
+
+    /// Whether its checksum is right.
+    #[must_use]
+    pub fn is_intact(self) -> bool {
+        crc32c::crc32c(&self.0[ATTRIBUTES_AT..]) == u32::from_be_bytes(self.field(CRC_AT))
+    }
+
+    /// How its records are compressed. `None` if the codec is unknown.
+    #[must_use]
+    pub fn codec(self) -> Option<Codec> {
+        Codec::ALL.get(usize::from(self.attributes() & CODEC)).copied()
+    }
+
+    /// Whether it holds a transaction's marker instead of messages.
+    #[must_use]
+    pub fn is_control(self) -> bool {
+        self.attributes() & CONTROL != 0
+    }
+
+    /// Whether it is part of a transaction.
+    #[must_use]
+    pub fn is_transactional(self) -> bool {
+        self.attributes() & TRANSACTIONAL != 0
+    }
+
+    /// Its latest timestamp, in milliseconds since 1970. Some producers leave that out; then it is the first one.
+    #[must_use]
+    pub fn time_max_ms(self) -> i64 {
+        match i64::from_be_bytes(self.field(TIME_MAX_AT)) {
+            NO_TIME => i64::from_be_bytes(self.field(BASE_TIME_AT)),
+            time_ms => time_ms,
+        }
+    }
+
+    /// Its idempotent producer, with the sequence number of the first record.
+    #[must_use]
+    pub fn producer(self) -> Option<Producer> {
+        Some(Producer {
+            id: u64::try_from(i64::from_be_bytes(self.field(PRODUCER_AT))).ok()?,
+            epoch: u16::from_be_bytes(self.field(EPOCH_AT)),
+            sequence: u32::from_be_bytes(self.field(SEQUENCE_AT)),
+        })
+    }
+
+    /// A copy whose header has another latest timestamp. As an append time, that is the timestamp of all its records.
+    #[must_use]
+    pub fn with_time_max(self, time_ms: i64, is_append_time: bool) -> Vec<u8> {
+        let mut batch = self.0.to_vec();
+        let attributes = self.attributes() | if is_append_time { APPEND_TIME } else { 0 };
+        set(&mut batch, ATTRIBUTES_AT, &attributes.to_be_bytes());
+        set(&mut batch, TIME_MAX_AT, &time_ms.to_be_bytes());
+        set_checksum(&mut batch);
+        batch
+    }
+
+    /// Calls `each` with the offset delta and the content of every record, after decompressing them if necessary.
+    ///
+    /// # Errors
+    /// [`DecodeError`]. `each` may have been called for some records by then.
+    pub fn for_each_record(self, mut each: impl FnMut(u32, BatchRecord<'_>)) -> Result<(), DecodeError> {
+        let plain = self.codec().ok_or(DecodeError::Codec)?.decompress(&self.0[HEADER_BYTES..])?;
+        let base_time_ms = i64::from_be_bytes(self.field(BASE_TIME_AT));
+        let append_time_ms = (self.attributes() & APPEND_TIME != 0).then(|| self.time_max_ms());
+        let (mut reader, mut count) = (Reader(&plain), 0);
+        while !reader.0.is_empty() && count < self.count() {
+            let record = reader.batch_record(count, base_time_ms).ok_or(DecodeError::Record(count))?;
+            each(count, BatchRecord { time_ms: append_time_ms.unwrap_or(record.time_ms), ..record });
+            count += 1;
+        }
+        if reader.0.is_empty() && u64::from(count) == self.offsets() { Ok(()) } else { Err(DecodeError::Count) }
+    }
+}
+
+/// Sets the base offset of the batch at the start of `batch`, and its leader epoch, which is always 0.
+pub(crate) fn set_base(batch: &mut [u8], base: u64) {
+    set(batch, 0, &base.to_be_bytes());
+    set(batch, LEADER_EPOCH_AT, &[0; 4]);
+}
+
+fn set(batch: &mut [u8], at: usize, field: &[u8]) {
+    batch[at..at + field.len()].copy_from_slice(field);
+}
+
+fn set_checksum(batch: &mut [u8]) {
+    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    set(batch, CRC_AT, &crc.to_be_bytes());
+}
+
+/// A record of a batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BatchRecord<'a> {
+    /// Its timestamp in milliseconds since 1970, or [`NO_TIME`].
+    pub time_ms: i64,
+    /// Its key.
+    pub key: Option<&'a [u8]>,
+    /// Its value. `None` is a tombstone.
+    pub value: Option<&'a [u8]>,
+    /// Its headers.
+    pub headers: Headers<'a>,
+}
+
+/// The encoded headers of a record. Iterating gives each name with its value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Headers<'a>(pub(super) &'a [u8]);
+
+impl<'a> Iterator for Headers<'a> {
+    type Item = (&'a [u8], Option<&'a [u8]>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let mut reader = Reader(self.0);
+        let header = (reader.nullable()??, reader.nullable()?);
+        self.0 = reader.0;
+        Some(header)
+    }
+}
+
+impl<'a> Reader<'a> {
+    /// Reads bytes behind their length, which is -1 for null.
+    fn nullable(&mut self) -> Option<Option<&'a [u8]>> {
+        match self.zigzag()? {
+            -1 => Some(None),
+            length => self.take(usize::try_from(length).ok()?).map(Some),
+        }
+    }
+
+    /// Reads a record, which must have this offset delta.
+    fn batch_record(&mut self, delta: u32, base_time_ms: i64) -> Option<BatchRecord<'a>> {
+        let mut fields = Reader(self.nullable()??);
+        let _attributes = fields.byte()?;
+        let time_ms = base_time_ms.wrapping_add(fields.zigzag()?);
+        let has_delta = fields.zigzag()? == i64::from(delta);
+        let (key, value, header_count) = (fields.nullable()?, fields.nullable()?, fields.zigzag()?);
+        let (headers, mut rest) = (Headers(fields.0), Headers(fields.0));
+        let is_whole = rest.by_ref().count() as i64 == header_count && rest.0.is_empty();
+        (has_delta && is_whole).then_some(BatchRecord { time_ms, key, value, headers })
+    }
+}
+
+/// Appends bytes behind their length, which is -1 for null.
+pub(super) fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    put_zigzag(out, bytes.map_or(-1, |bytes| bytes.len() as i64));
+    out.extend_from_slice(bytes.unwrap_or_default());
+}
+
+/// Builds an uncompressed batch at the end of a buffer.
+#[derive(Debug)]
+pub struct BatchWriter<'a> {
+    out: &'a mut Vec<u8>,
+    start: usize,
+    count: u32,
+    base_time_ms: i64,
+    time_max_ms: i64,
+    /// The record that is being encoded. Its length has to be written first.
+    record: Vec<u8>,
+}
+
+impl<'a> BatchWriter<'a> {
+    /// Starts a batch with the base offset 0.
+    pub fn new(out: &'a mut Vec<u8>) -> Self {
+        let start = out.len();
+        out.resize(start + HEADER_BYTES, 0);
+        Self { out, start, count: 0, base_time_ms: NO_TIME, time_max_ms: NO_TIME, record: Vec::new() }
+    }
+
+    /// Adds a record.
+    pub fn push(&mut self, record: &BatchRecord<'_>) {
+        if self.count == 0 {
+            self.base_time_ms = record.time_ms;
+        }
+        self.time_max_ms = self.time_max_ms.max(record.time_ms);
+        let fields = &mut self.record;
+        fields.clear();
+        fields.push(0);
+        put_zigzag(fields, record.time_ms.wrapping_sub(self.base_time_ms));
+        put_zigzag(fields, i64::from(self.count));
+        put_nullable(fields, record.key);
+        put_nullable(fields, record.value);
+        put_zigzag(fields, record.headers.count() as i64);
+        fields.extend_from_slice(record.headers.0);
+        put_nullable(self.out, Some(fields));
+        self.count += 1;
+    }
+
+    /// Writes the header. The batch must have a record.
+    pub fn finish(self, producer: Option<Producer>) {
+        let batch = &mut self.out[self.start..];
+        let length = (batch.len() - LEADER_EPOCH_AT) as u32;
+        let producer = producer.unwrap_or(Producer { id: u64::MAX, epoch: u16::MAX, sequence: u32::MAX });
+        set(batch, LENGTH_AT, &length.to_be_bytes());
+        set(batch, MAGIC_AT, &[MAGIC]);
+        set(batch, LAST_DELTA_AT, &(self.count - 1).to_be_bytes());
+        set(batch, BASE_TIME_AT, &self.base_time_ms.to_be_bytes());
+        set(batch, TIME_MAX_AT, &self.time_max_ms.to_be_bytes());
+        set(batch, PRODUCER_AT, &producer.id.to_be_bytes());
+        set(batch, EPOCH_AT, &producer.epoch.to_be_bytes());
+        set(batch, SEQUENCE_AT, &producer.sequence.to_be_bytes());
+        set(batch, COUNT_AT, &self.count.to_be_bytes());
+        set_checksum(batch);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(records: &[BatchRecord<'_>]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut writer = BatchWriter::new(&mut bytes);
+        records.iter().for_each(|record| writer.push(record));
+        writer.finish(None);
+        bytes
+    }
+
+    #[test]
+    fn records_are_read_as_they_were_written_and_a_new_base_keeps_the_checksum() {
+        let records = [
+            BatchRecord { time_ms: 9, key: Some(b"k"), value: None, headers: Headers(b"\x02a\x01\x02a\x02b") },
+            BatchRecord { time_ms: i64::MIN, value: Some(b""), ..BatchRecord::default() },
+        ];
+        let mut bytes = written(&records);
+        set_base(&mut bytes, 7);
+        let batch = RecordBatch::first(&bytes).unwrap();
+        assert!(batch.is_intact());
+        assert_eq!((batch.base(), batch.offsets(), batch.time_max_ms(), batch.producer()), (7, 2, 9, None));
+        assert_eq!(batch.for_each_record(|delta, record| assert_eq!(record, records[delta as usize])), Ok(()));
+    }
+
+    #[test]
+    fn a_count_that_differs_from_the_records_is_an_error() {
+        for count in [1_u32, 3, u32::MAX] {
+            let mut bytes = written(&[BatchRecord::default(); 2]);
+            set(&mut bytes, COUNT_AT, &count.to_be_bytes());
+            set(&mut bytes, LAST_DELTA_AT, &(count - 1).to_be_bytes());
+            assert_eq!(RecordBatch::first(&bytes).unwrap().for_each_record(|_, _| {}), Err(DecodeError::Count));
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! What the log knows of Kafka: record batches, idempotent producers, and queues as topics.
+//!
+//! The log stores a producer's batches as they came, and returns the same bytes to Kafka's consumers. Messages are only
+//! [converted](convert) when they are read over another protocol than the one that they came by.
+
+pub mod batch;
+pub mod compression;
+pub mod convert;
+mod envelope;
+pub mod producers;
+pub mod request;
+pub mod time;

@@ -1,0 +1,199 @@
+//! The requests that Kafka's handlers make of the log, and their answers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use queen_ids::TenantId;
+
+use super::batch::RecordBatch;
+use crate::{
+    id::{PartitionId, QueueId},
+    row::QueueRow,
+};
+
+/// The maximum number of partitions of a topic.
+pub const PARTITIONS_MAX: u32 = 100_000;
+
+/// The index of the Kafka partition that a partition of this name is: a decimal number without leading zeros.
+#[must_use]
+pub fn index_of(name: &str) -> Option<u32> {
+    let is_canonical = name == "0" || name.starts_with(|first| matches!(first, '1'..='9'));
+    name.parse().ok().filter(|&index| is_canonical && index < PARTITIONS_MAX)
+}
+
+/// Identifies a Kafka partition, which need not have a row yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct PartitionKey {
+    /// The topic's id.
+    pub topic: QueueId,
+    /// The partition's index.
+    pub index: u32,
+}
+
+/// A Kafka partition, with the name by which its queue is found.
+#[derive(Clone, Debug)]
+pub struct TopicPartition {
+    /// The queue's name.
+    pub name: Arc<str>,
+    /// The partition.
+    pub key: PartitionKey,
+}
+
+/// Why a partition was not written or read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionError {
+    /// The topic was deleted.
+    UnknownTopic,
+    /// The batch is not the one that its producer has to send next.
+    OutOfOrder,
+    /// The producer has a newer epoch.
+    OldEpoch,
+    /// The offset is below the log start or above the high watermark.
+    OutOfRange,
+    /// The stored segment is damaged.
+    Damaged,
+    /// The store is unavailable. Nothing was written.
+    Unavailable,
+    /// The store has not said in time whether the batch was written.
+    InDoubt,
+}
+
+/// Batches to append. Those for one partition are appended in the order in which they were submitted.
+#[derive(Debug)]
+pub struct ProduceRequest {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The batches.
+    pub parts: Vec<ProducePart>,
+}
+
+/// A batch for one partition.
+#[derive(Debug)]
+pub struct ProducePart {
+    /// The partition.
+    pub to: TopicPartition,
+    /// One batch, whose header the caller has validated.
+    pub bytes: Bytes,
+    /// What [`Pipeline::arrived`](super::producers::Pipeline::arrived) says of it.
+    pub has_predecessor: bool,
+}
+
+impl ProducePart {
+    /// The batch.
+    ///
+    /// # Panics
+    /// If it was not validated.
+    #[must_use]
+    pub fn batch(&self) -> RecordBatch<'_> {
+        RecordBatch::first(&self.bytes).expect("the caller has validated it")
+    }
+}
+
+/// Where a batch is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchOffsets {
+    /// The offset of its first record.
+    pub base: u64,
+    /// The oldest offset that its partition keeps.
+    pub log_start: u64,
+}
+
+/// Batches to read. The request does not wait for new ones.
+#[derive(Debug)]
+pub struct ConsumeRequest {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// What to read.
+    pub entries: Vec<ConsumeEntry>,
+    /// Maximum size in bytes of all entries together. The very first batch is returned whatever its size.
+    pub max_bytes: usize,
+}
+
+/// A position to read from.
+#[derive(Debug)]
+pub struct ConsumeEntry {
+    /// The partition.
+    pub from: TopicPartition,
+    /// The first batch is the one that contains this offset.
+    pub offset: u64,
+    /// Maximum size in bytes of this entry.
+    pub max_bytes: usize,
+}
+
+/// The batches of one entry.
+#[derive(Clone, Debug, Default)]
+pub struct PartitionBatches {
+    /// The offsets that the partition has.
+    pub watermarks: Watermarks,
+    /// Whole batches, in order. They share their memory with the cache.
+    pub slices: Vec<Bytes>,
+    /// Whether they reach the high watermark.
+    pub is_complete: bool,
+}
+
+/// The offsets that a partition has. One without a row has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Watermarks {
+    /// The oldest offset that is kept.
+    pub log_start: u64,
+    /// The offset of the next message.
+    pub high: u64,
+}
+
+/// A request for a queue as a topic.
+#[derive(Debug)]
+pub struct TopicRequest {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The queue.
+    pub name: Arc<str>,
+    /// The [version](TopicUpdate::version) that the caller has, or 0.
+    pub seen: u64,
+    /// When to answer.
+    pub wait: TopicWait,
+}
+
+/// What a [`TopicRequest`] waits for. A watch that sees no change is answered after [`WATCH_US`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicWait {
+    /// Only until the changes of other brokers are known.
+    Refresh,
+    /// A change of the queue's row, or a new partition.
+    Metadata,
+    /// That, or a change of any watermark.
+    Watermarks,
+}
+
+/// How long a watch waits, in microseconds.
+pub const WATCH_US: u64 = 60_000_000;
+
+/// A topic, as far as it differs from the version that the caller has.
+#[derive(Clone, Debug)]
+pub struct TopicUpdate {
+    /// The queue.
+    pub row: QueueRow,
+    /// Rises with every change.
+    pub version: u64,
+    /// The partitions that have changed.
+    pub heads: Vec<Head>,
+}
+
+/// A Kafka partition that has a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// Its index.
+    pub index: u32,
+    /// The row's id.
+    pub id: PartitionId,
+    /// The offsets that it has.
+    pub watermarks: Watermarks,
+}
+
+/// A queue in a list of topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicRow {
+    /// The queue.
+    pub queue: QueueRow,
+    /// One more than the highest [index](index_of) among its partitions, or 0.
+    pub indexes: u32,
+}

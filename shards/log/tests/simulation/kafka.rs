@@ -1,0 +1,353 @@
+//! Idempotent producers, pushes and readers of both formats on two brokers, with commits that are late, skipped, refused
+//! or never answered.
+//!
+//! The model is what a client knows: the batches that it has made, and the offsets that it was told. Each record's value
+//! names its producer and its sequence number, so the log can be checked against that at the end.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use queen_log::{
+    engine::{Log, LogConfig},
+    id::QueueId,
+    kafka::{
+        batch::{BatchRecord, BatchWriter, RecordBatch},
+        producers::Pipeline,
+        request::{
+            BatchOffsets, ConsumeEntry, ConsumeRequest, PartitionError, PartitionKey, ProducePart, ProduceRequest,
+            TopicPartition,
+        },
+    },
+    options::QueueOptions,
+    placement::placement_of,
+    record::{Producer, Record, Records},
+    request::{Answer, FetchEntry, FetchRequest, PushPart, PushRequest, Request, Start},
+    segment::{Format, Packer},
+    store::{Create, Done, JobId, StoreFailure, Work},
+};
+use queen_testing::Random;
+
+use crate::{clients::TENANT, for_seeds, setting, store::Store};
+
+const TOPIC: QueueId = queen_log::id::Uuid([7; 16]);
+const PARTITIONS: usize = 2;
+const IN_FLIGHT_MAX: usize = 5;
+const STEPS: u64 = 5000;
+
+/// A batch that is not acknowledged yet.
+#[derive(Clone, Copy)]
+struct Unacknowledged {
+    sequence: u32,
+    count: u32,
+}
+
+/// What a producer sends to one partition.
+#[derive(Default)]
+struct Stream {
+    next_sequence: u32,
+    batches: VecDeque<Unacknowledged>,
+    /// How many of them are in flight.
+    sent: usize,
+}
+
+/// A producer with its connection.
+#[derive(Default)]
+struct Client {
+    broker: usize,
+    streams: [Stream; PARTITIONS],
+    pipeline: Pipeline,
+    /// The requests in flight: their tokens, and the partitions that they have a batch for.
+    requests: VecDeque<(u64, Vec<usize>)>,
+    /// The partitions in which a batch has failed. As real clients do, it sends them again once nothing is in flight.
+    failed: [bool; PARTITIONS],
+}
+
+type Outcome = Result<Done, StoreFailure>;
+
+struct Broker {
+    log: Log<u64>,
+    jobs: Vec<(JobId, Work, Option<Outcome>)>,
+}
+
+struct World {
+    random: Random,
+    now_us: u64,
+    store: Store,
+    has_faults: bool,
+    brokers: Vec<Broker>,
+    clients: Vec<Client>,
+    tokens: u64,
+    answers: BTreeMap<u64, Vec<Result<BatchOffsets, PartitionError>>>,
+    /// The partition and the offset of each read in flight.
+    reads: BTreeMap<u64, (usize, u64)>,
+    /// The value that a producer or a consumer was told is at an offset of a partition.
+    told: Vec<(usize, u64, Vec<u8>)>,
+    chained: u64,
+}
+
+fn partition(index: usize) -> TopicPartition {
+    TopicPartition { name: "t".into(), key: PartitionKey { topic: TOPIC, index: index as u32 } }
+}
+
+fn producer(client: usize, sequence: u32) -> Producer {
+    Producer { id: client as u64, epoch: 0, sequence }
+}
+
+fn value(client: usize, sequence: u32) -> Vec<u8> {
+    format!("{client}:{sequence}").into_bytes()
+}
+
+fn values(batch: RecordBatch<'_>) -> Vec<Vec<u8>> {
+    let mut values = Vec::new();
+    assert!(batch.is_intact());
+    batch.for_each_record(|_, record| values.extend(record.value.map(<[u8]>::to_vec))).expect("a valid batch");
+    values
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let (mut random, mut store, now_us) = (Random::new(seed), Store::default(), 1_700_000_000_000_000);
+        let (name, namespace, task, options) = ("t".into(), "".into(), "".into(), QueueOptions::default());
+        let queue = Create::Queue { id: TOPIC, tenant: TENANT, name, namespace, task, options };
+        store.work(&Work::Create(vec![queue]), now_us as i64);
+        // With many producers, most tails are not snapshots.
+        let clients = (0..random.pick(&[1, 3, 20])).map(|_| Client::default()).collect();
+        let brokers = (0..2).map(|_| Broker::new(&mut random)).collect();
+        let (answers, reads, told) = Default::default();
+        Self { random, now_us, store, has_faults: true, brokers, clients, tokens: 0, answers, reads, told, chained: 0 }
+    }
+
+    fn step(&mut self) {
+        let (client, broker) = (self.random.below(self.clients.len()), self.random.below(2));
+        match self.random.below(1000) {
+            0..150 => self.send(client),
+            150..940 => self.move_work(broker),
+            _ if !self.has_faults => {}
+            940..955 => self.push(broker),
+            955..975 => self.read(broker),
+            975..990 => self.now_us += self.random.below(50_000),
+            990 => self.now_us += 11_000_000,
+            991 => self.crash(broker),
+            _ => self.reconnect(client),
+        }
+        for broker in 0..2 {
+            self.turn(broker);
+        }
+        for client in 0..self.clients.len() {
+            self.receive(client);
+        }
+    }
+
+    fn submit(&mut self, broker: usize, request: Request) -> u64 {
+        self.tokens += 1;
+        self.brokers[broker].log.submit(self.tokens, request, self.now_us);
+        self.tokens
+    }
+
+    fn send(&mut self, at: usize) {
+        let client = &mut self.clients[at];
+        let (mut parts, mut indexes) = (Vec::new(), Vec::new());
+        for (index, stream) in client.streams.iter_mut().enumerate() {
+            if self.has_faults && stream.batches.len() < IN_FLIGHT_MAX && self.random.chance(70) {
+                let count = 1 + self.random.below(3);
+                stream.batches.push_back(Unacknowledged { sequence: stream.next_sequence, count });
+                stream.next_sequence += count;
+            }
+            let Some(batch) = stream.batches.get(stream.sent).filter(|_| !client.failed[index]) else { continue };
+            stream.sent += 1;
+            let mut bytes = Vec::new();
+            let mut writer = BatchWriter::new(&mut bytes);
+            for sequence in batch.sequence..batch.sequence + batch.count {
+                writer.push(&BatchRecord { value: Some(&value(at, sequence)), ..BatchRecord::default() });
+            }
+            writer.finish(Some(producer(at, batch.sequence)));
+            let has_predecessor = client.pipeline.arrived(index as u64, producer(at, batch.sequence));
+            parts.push(ProducePart { to: partition(index), bytes: bytes.into(), has_predecessor });
+            indexes.push(index);
+        }
+        if !parts.is_empty() {
+            let token =
+                self.submit(self.clients[at].broker, Request::Produce(ProduceRequest { tenant: TENANT, parts }));
+            self.clients[at].requests.push_back((token, indexes));
+        }
+    }
+
+    /// Takes a client's answers, in the order of its requests.
+    fn receive(&mut self, at: usize) {
+        let client = &mut self.clients[at];
+        while let Some(results) = client.requests.front().and_then(|(token, _)| self.answers.remove(token)) {
+            let (_, indexes) = client.requests.pop_front().expect("just seen");
+            for (index, result) in indexes.into_iter().zip(results) {
+                let (stream, failed) = (&mut client.streams[index], &mut client.failed[index]);
+                match result {
+                    _ if *failed => {}
+                    Ok(BatchOffsets { base, .. }) => {
+                        let batch = stream.batches.pop_front().expect("it was sent");
+                        client.pipeline.stored(index as u64, producer(at, batch.sequence));
+                        self.told.push((index, base, value(at, batch.sequence)));
+                    }
+                    Err(PartitionError::Unavailable | PartitionError::InDoubt) => *failed = true,
+                    Err(error) => panic!("{error:?} for the oldest batch of producer {at} in partition {index}"),
+                }
+                stream.sent -= 1;
+                *failed &= stream.sent > 0;
+            }
+        }
+    }
+
+    /// A client gives up its connection. What it has sent is still on its way into the log.
+    fn reconnect(&mut self, at: usize) {
+        let streams = std::mem::take(&mut self.clients[at].streams).map(|stream| Stream { sent: 0, ..stream });
+        self.clients[at] = Client { broker: self.random.below(2), streams, ..Client::default() };
+    }
+
+    fn crash(&mut self, at: usize) {
+        self.brokers[at] = Broker::new(&mut self.random);
+        for client in 0..self.clients.len() {
+            if self.clients[client].broker == at {
+                self.reconnect(client);
+            }
+        }
+    }
+
+    fn push(&mut self, broker: usize) {
+        let mut records = Records::default();
+        records.push(&Record { payload: self.tokens.to_string().as_bytes(), ..Record::default() });
+        let part = PushPart { queue: "t".into(), partition: self.random.below(PARTITIONS).to_string().into(), records };
+        self.submit(broker, Request::Push(PushRequest { tenant: TENANT, parts: vec![part] }));
+    }
+
+    /// Reads at an offset that somebody was told, in either format.
+    fn read(&mut self, broker: usize) {
+        let Some(&(index, offset, _)) = self.told.get(self.random.below(self.told.len() + 1)) else { return };
+        let request = if self.random.chance(50) {
+            let entries = vec![ConsumeEntry { from: partition(index), offset, max_bytes: self.random.below(500) }];
+            Request::Consume(ConsumeRequest { tenant: TENANT, entries, max_bytes: 400 })
+        } else {
+            let entries =
+                vec![FetchEntry { queue: "t".into(), partition: index.to_string().into(), offset, max_bytes: 200 }];
+            Request::Fetch(FetchRequest { tenant: TENANT, entries, max_bytes: 200, max_wait_ms: 0, min_bytes: 0 })
+        };
+        let token = self.submit(broker, request);
+        self.reads.insert(token, (index, offset));
+    }
+
+    fn turn(&mut self, at: usize) {
+        let broker = &mut self.brokers[at];
+        broker.log.turn(self.now_us);
+        broker.jobs.extend(broker.log.take_work().into_iter().map(|(id, work)| (id, work, None)));
+        for (token, answer) in broker.log.take_answers() {
+            match (answer, self.reads.remove(&token)) {
+                (Answer::Produced(results), _) => drop(self.answers.insert(token, results)),
+                (Answer::Consumed(results), Some((index, mut offset))) => {
+                    let found = results[0].as_ref().expect("an offset that was told is in range");
+                    assert!(!found.slices.is_empty() || found.watermarks.high == offset, "the first batch is sent");
+                    for batch in found.slices.iter().flat_map(|slice| RecordBatch::all(slice)) {
+                        assert!((batch.base()..batch.base() + batch.offsets()).contains(&offset), "there is no gap");
+                        offset = batch.base() + batch.offsets();
+                        self.told.extend((batch.base()..).zip(values(batch)).map(|(at, value)| (index, at, value)));
+                    }
+                }
+                (Answer::Fetched(results), Some((_, mut offset))) => {
+                    for slice in &results[0].slices {
+                        assert_eq!((slice.from, slice.segment.format()), (offset, Format::Records));
+                        offset = slice.to;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Does one piece of a broker's work, or delivers its outcome.
+    fn move_work(&mut self, at: usize) {
+        let Broker { log, jobs } = &mut self.brokers[at];
+        if jobs.is_empty() {
+            return;
+        }
+        let mut job = self.random.below(jobs.len());
+        if let Work::Commit(batch) = &jobs[job].1
+            && let Some(before) = jobs.iter().position(|(id, ..)| batch.behind == Some(*id))
+            && (jobs[job].2.is_some() || self.random.chance(90))
+        {
+            self.chained += 1;
+            job = before;
+        }
+        match jobs[job].2.take() {
+            Some(outcome) => log.done(jobs.swap_remove(job).0, outcome, self.now_us),
+            None => {
+                jobs[job].2 = Some(match self.random.below(100) {
+                    0..2 if self.has_faults => Err(StoreFailure::Unavailable("test".into())),
+                    2 if self.has_faults => Err(StoreFailure::Refused("test".into())),
+                    _ => Ok(self.store.work(&jobs[job].1, self.now_us as i64)),
+                });
+            }
+        }
+    }
+
+    /// Ends the faults, and runs until every batch is acknowledged and the brokers are idle.
+    fn finish(&mut self) {
+        self.has_faults = false;
+        for _ in 0..100 * STEPS {
+            let mut streams = self.clients.iter().flat_map(|client| &client.streams);
+            if streams.all(|stream| stream.batches.is_empty()) && self.brokers.iter().all(|it| it.log.usage().ops == 0)
+            {
+                return;
+            }
+            self.step();
+        }
+        panic!("requests are stuck");
+    }
+
+    fn check_log(&self, index: usize) {
+        let id = self.store.partition(TENANT, "t", &index.to_string()).expect("it was written").id;
+        let (mut log, mut packer) = (Vec::new(), Packer::default());
+        for row in self.store.segments.values().filter(|row| row.partition == id) {
+            let segment = packer.unpack(&row.data, row.base, row.next, row.stamp_us).expect("readable");
+            match segment.format() {
+                Format::Batches => log.extend(segment.batches_from(0).flat_map(values)),
+                Format::Records => log.extend((row.base..row.next).map(|at| segment.record(at).payload.to_vec())),
+            }
+        }
+        for (at, client) in self.clients.iter().enumerate() {
+            let prefix = format!("{at}:");
+            let stored = log.iter().filter(|value| value.starts_with(prefix.as_bytes())).cloned();
+            let sent = (0..client.streams[index].next_sequence).map(|sequence| value(at, sequence));
+            assert!(stored.eq(sent), "every record of producer {at} is in partition {index} once, in order");
+        }
+        for (_, offset, value) in self.told.iter().filter(|(of, ..)| *of == index) {
+            assert_eq!(&log[*offset as usize], value, "offset {offset} has what was told");
+        }
+    }
+}
+
+impl Broker {
+    fn new(random: &mut Random) -> Self {
+        let log = Log::new(LogConfig {
+            cache_bytes: 2000 + random.below(20_000),
+            commits_max: 1 + random.below(4),
+            ops_max: 10_000,
+            timeout_us: 10_000_000,
+            refresh_intervals_us: Some((50_000, 1_000_000)),
+            tells: false,
+            answer_bytes_max: 300,
+            default_start: Start::All,
+            placement: placement_of,
+            seed: random.next_u64(),
+        });
+        Self { log, jobs: Vec::new() }
+    }
+}
+
+/// A million steps. `./test --full simulation` runs fifty times as many.
+#[test]
+fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_error() {
+    let eventful_runs: u64 = for_seeds(200, |seed| {
+        let mut world = World::new(seed);
+        (0..STEPS).for_each(|_| world.step());
+        world.finish();
+        (0..PARTITIONS).for_each(|index| world.check_log(index));
+        let has_duplicates = world.brokers.iter().any(|broker| broker.log.counters().duplicates > 0);
+        u64::from(has_duplicates && world.chained > 0 && world.store.conflicts > 0)
+    });
+    assert!(eventful_runs > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had chains, conflicts and repeats");
+}

@@ -1,0 +1,75 @@
+//! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
+
+use queen_ids::TenantId;
+use queen_log::{
+    id::{PartitionId, QueueId},
+    kafka::{
+        request::TopicRow,
+        time::{TimeTarget, TimedSegment},
+    },
+};
+use tokio_postgres::types::Type;
+
+use super::{
+    session::{QueryError, Session, Sql},
+    values::{self, Id, get, queue_columns},
+};
+
+const TOPICS: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        ", p.indexes FROM queen.queue q CROSS JOIN LATERAL (
+            SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes
+            FROM queen.partition WHERE queue_id = q.id) p
+        WHERE q.tenant = $1 AND ($2 IS NULL OR q.id = $2) ORDER BY q.name LIMIT 200000"
+    ),
+    types: &[Type::UUID, Type::UUID],
+};
+
+macro_rules! kept_segments {
+    () => {
+        "SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms FROM queen.segment
+        WHERE partition_id = $1 AND next > (SELECT log_start FROM queen.partition WHERE id = $1)"
+    };
+}
+
+/// The search starts behind the last segment that was stored before `$3`.
+const FIRST_FROM: Sql = Sql {
+    text: concat!(
+        kept_segments!(),
+        " AND coalesce(time_max_ms, stamp_us / 1000) >= $2 AND base >= coalesce((
+            SELECT next FROM queen.segment WHERE partition_id = $1 AND stamp_us < $3 ORDER BY base DESC LIMIT 1), 0)
+        ORDER BY base LIMIT 1"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+const LATEST: Sql = Sql {
+    text: concat!(kept_segments!(), " ORDER BY coalesce(time_max_ms, stamp_us / 1000) DESC, base LIMIT 1"),
+    types: &[Type::UUID],
+};
+
+pub(super) async fn list(
+    session: &Session,
+    tenant: TenantId,
+    id: Option<QueueId>,
+) -> Result<Vec<TopicRow>, QueryError> {
+    let rows = session.query(&TOPICS, &[&Id::from(tenant), &id.map(Id)]).await?;
+    let topic = |row| Ok(TopicRow { queue: values::queue(row, 0)?, indexes: get::<i32>(row, 7)?.cast_unsigned() });
+    rows.iter().map(topic).collect()
+}
+
+pub(super) async fn segment_at(
+    session: &Session,
+    partition: PartitionId,
+    target: TimeTarget,
+) -> Result<Option<TimedSegment>, QueryError> {
+    let rows = match target {
+        TimeTarget::From(time_ms) => {
+            session.query(&FIRST_FROM, &[&Id(partition), &time_ms, &TimeTarget::earliest_stamp_us(time_ms)]).await?
+        }
+        TimeTarget::Latest => session.query(&LATEST, &[&Id(partition)]).await?,
+    };
+    rows.first().map(|row| Ok(TimedSegment { row: values::segment(row)?, time_max_ms: get(row, 6)? })).transpose()
+}

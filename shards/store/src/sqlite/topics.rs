@@ -1,0 +1,57 @@
+//! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
+
+use queen_ids::TenantId;
+use queen_log::{
+    id::{PartitionId, QueueId},
+    kafka::{
+        request::TopicRow,
+        time::{TimeTarget, TimedSegment},
+    },
+};
+use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+
+use super::columns::{self, QUEUE};
+
+/// The latest time in a segment `s`, without reading its data.
+const TIME_MS: &str = "coalesce((SELECT t.time_max_ms FROM segment t INDEXED BY segment_time
+    WHERE t.partition_id = ?1 AND t.base = s.base AND t.time_max_ms IS NOT NULL), s.stamp_us / 1000)";
+
+pub(super) fn list(connection: &Connection, tenant: TenantId, id: Option<QueueId>) -> Result<Vec<TopicRow>> {
+    connection
+        .prepare_cached(&format!(
+            "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
+                WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT))
+             FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.id = ?2) ORDER BY q.name LIMIT 200000"
+        ))?
+        .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
+            Ok(TopicRow { queue: columns::queue(row)?, indexes: row.get(7)? })
+        })?
+        .collect()
+}
+
+pub(super) fn segment_at(
+    connection: &Connection,
+    partition: PartitionId,
+    target: TimeTarget,
+) -> Result<Option<TimedSegment>> {
+    let first_kept = |rule: &str| {
+        connection.prepare_cached(&format!(
+            "SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms FROM segment WHERE rowid = (
+                SELECT s.rowid FROM segment s
+                WHERE s.partition_id = ?1 AND s.next > (SELECT log_start FROM partition WHERE id = ?1) {rule} LIMIT 1)"
+        ))
+    };
+    let segment = |row: &Row<'_>| Ok(TimedSegment { row: columns::segment(row)?, time_max_ms: row.get(6)? });
+    match target {
+        TimeTarget::From(time_ms) => first_kept(&format!(
+            "AND {TIME_MS} >= ?2 AND s.base >= coalesce((
+                SELECT next FROM segment WHERE partition_id = ?1 AND stamp_us < ?3 ORDER BY base DESC LIMIT 1), 0)
+             ORDER BY s.base"
+        ))?
+        .query_row(params![partition.0, time_ms, TimeTarget::earliest_stamp_us(time_ms)], segment),
+        TimeTarget::Latest => {
+            first_kept(&format!("ORDER BY {TIME_MS} DESC, s.base"))?.query_row([partition.0], segment)
+        }
+    }
+    .optional()
+}
