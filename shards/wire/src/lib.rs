@@ -1,5 +1,5 @@
-//! The broker's wire formats as state machines: HTTP/1.1, JSON, the request bodies and queries of the routes, and the
-//! protocols between brokers. No sockets, no clock, no runtime.
+//! The broker's wire formats as state machines: HTTP/1.1, JSON, the request bodies and queries of the routes, Kafka's
+//! messages, and the protocols between brokers. No sockets, no clock, no runtime.
 //!
 //! The data shard is the caller. It reads bytes into its own buffer, gets the next request from
 //! [`http::Decoder::decode`], parses the body with [`body`] or [`durable`] and the query with [`target`], and appends
@@ -24,6 +24,7 @@ pub mod body;
 pub mod durable;
 pub mod http;
 pub mod json;
+pub mod kafka;
 pub mod mesh;
 pub mod name;
 pub mod peer;

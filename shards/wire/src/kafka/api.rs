@@ -1,0 +1,110 @@
+//! The table of APIs: their keys, versions and message types.
+
+use std::{fmt::Debug, ops::RangeInclusive};
+
+use super::field::Field;
+
+/// The `Request` of an API.
+pub trait RequestBody<'a>: Field<'a> + Debug + Default {
+    /// The API that the request belongs to.
+    const API: Api;
+}
+
+/// The `Response` of an API.
+pub trait ResponseBody<'a>: Field<'a> + Debug + Default {
+    /// The API that the response belongs to.
+    const API: Api;
+}
+
+/// Code that works on the messages of any API. See [`Api::visit`].
+pub trait Visitor<'a> {
+    /// Runs the code with the message types of one API.
+    fn visit<Request: RequestBody<'a>, Response: ResponseBody<'a>>(self);
+}
+
+macro_rules! apis {
+    ($($name:ident = $key:literal, $module:ident, $versions:expr, $flexible_from:expr;)*) => {
+        /// A kind of request.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum Api {
+            $(#[doc = concat!("See [`super::", stringify!($module), "`].")] $name,)*
+        }
+
+        impl Api {
+            /// All APIs, ordered by key. `api as usize` is an index into this list.
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// The API with this key, if the codec has it.
+            pub const fn from_key(key: i16) -> Option<Self> {
+                match key {
+                    $($key => Some(Self::$name),)*
+                    _ => None,
+                }
+            }
+
+            /// The number that identifies the API in a request header.
+            pub const fn key(self) -> i16 {
+                match self { $(Self::$name => $key,)* }
+            }
+
+            /// The name that Kafka's documentation uses.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$name => stringify!($name),)* }
+            }
+
+            /// The versions that the codec reads and writes.
+            pub const fn served_versions(self) -> RangeInclusive<i16> {
+                match self { $(Self::$name => $versions,)* }
+            }
+
+            /// The first version with varint lengths and tagged fields.
+            pub const fn first_flexible_version(self) -> Option<i16> {
+                match self { $(Self::$name => $flexible_from,)* }
+            }
+
+            /// Calls `visitor` with this API's message types.
+            pub fn visit<'a>(self, visitor: impl Visitor<'a>) {
+                match self { $(Self::$name => visitor.visit::<super::$module::Request, super::$module::Response>(),)* }
+            }
+        }
+    };
+}
+
+apis! {
+    // Name = key, module, served versions, first flexible version;
+    Produce = 0, produce, 3..=13, Some(9);
+    Fetch = 1, fetch, 4..=17, Some(12);
+    ListOffsets = 2, list_offsets, 1..=10, Some(6);
+    Metadata = 3, metadata, 0..=13, Some(9);
+    FindCoordinator = 10, find_coordinator, 0..=6, Some(3);
+    SaslHandshake = 17, sasl_handshake, 0..=1, None;
+    ApiVersions = 18, api_versions, 0..=4, Some(3);
+    CreateTopics = 19, create_topics, 2..=7, Some(5);
+    DeleteTopics = 20, delete_topics, 1..=6, Some(4);
+    InitProducerId = 22, init_producer_id, 0..=5, Some(2);
+    DescribeConfigs = 32, describe_configs, 1..=4, Some(4);
+    SaslAuthenticate = 36, sasl_authenticate, 0..=2, Some(2);
+    DescribeCluster = 60, describe_cluster, 0..=2, Some(0);
+}
+
+impl Api {
+    /// The versions to list in an ApiVersions response.
+    pub const fn advertised_versions(self) -> RangeInclusive<i16> {
+        match self {
+            // librdkafka up to 2.11.0 silently turns gzip, snappy and lz4 off unless version 0 is listed.
+            Self::Produce => 0..=*self.served_versions().end(),
+            _ => self.served_versions(),
+        }
+    }
+
+    pub(super) fn format(self, version: i16) -> Format {
+        Format { version, is_flexible: self.first_flexible_version().is_some_and(|first| version >= first) }
+    }
+}
+
+/// The layout of a message: the version selects the fields, and flexible versions encode them differently.
+#[derive(Clone, Copy)]
+pub struct Format {
+    pub version: i16,
+    pub is_flexible: bool,
+}

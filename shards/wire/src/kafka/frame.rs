@@ -1,0 +1,137 @@
+//! Whole frames: a length, a header and a body.
+
+use super::{
+    Api, DecodeError, RequestBody, ResponseBody, api::Format, fetch, field::Field, reader::Reader, writer::Writer,
+};
+
+/// The size of the length in front of every frame.
+pub const LENGTH_BYTES: usize = 4;
+
+/// A request header keeps its old encoding up to the client id, even in flexible versions.
+const HEADER_FORMAT: Format = Format { version: 1, is_flexible: false };
+
+/// Returns the first frame of `input` without its length, or `None` if it is incomplete.
+///
+/// The frame occupies [`LENGTH_BYTES`] more than the slice. A bad length is an error as soon as it has arrived.
+pub fn next_frame(input: &[u8], frame_bytes_max: usize) -> Result<Option<&[u8]>, DecodeError> {
+    let Some((prefix, rest)) = input.split_first_chunk() else { return Ok(None) };
+    let len = i32::from_be_bytes(*prefix);
+    if len <= 0 || len as usize > frame_bytes_max {
+        return Err(DecodeError::FrameLength(len));
+    }
+    Ok(rest.get(..len as usize))
+}
+
+/// The fields that every request begins with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestHeader<'a> {
+    /// The kind of request.
+    pub api: Api,
+    /// The version of both the request and its response.
+    pub version: i16,
+    /// The id that the response repeats.
+    pub correlation_id: i32,
+    /// A name that the client chose for itself.
+    pub client_id: Option<&'a str>,
+}
+
+impl<'a> RequestHeader<'a> {
+    /// Splits a frame from [`next_frame`] into its header and its body. Only served versions pass.
+    pub fn decode(frame: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
+        let reader = &mut Reader::for_request(frame, HEADER_FORMAT);
+        let (api_key, version, correlation_id) = (i16::read(reader)?, i16::read(reader)?, i32::read(reader)?);
+        let api = Api::from_key(api_key)
+            .filter(|api| api.served_versions().contains(&version))
+            .ok_or(DecodeError::Unsupported { api_key, version, correlation_id })?;
+        let client_id = reader.string()?;
+        reader.format = api.format(version);
+        reader.skip_tagged_fields()?;
+        Ok((Self { api, version, correlation_id, client_id }, reader.unread))
+    }
+}
+
+/// Decodes the body that follows a [`RequestHeader`]. Bytes after the last field are ignored, as in Apache Kafka.
+pub fn decode_request<'a, R: RequestBody<'a>>(body: &'a [u8], version: i16) -> Result<R, DecodeError> {
+    R::read(&mut Reader::for_request(body, R::API.format(version)))
+}
+
+/// Decodes a frame from [`next_frame`] into a correlation id and a response. `version` is that of the request.
+pub fn decode_response<'a, R: ResponseBody<'a>>(frame: &'a [u8], version: i16) -> Result<(i32, R), DecodeError> {
+    let reader = &mut Reader::for_response(frame, R::API.format(version));
+    let correlation_id = i32::read(reader)?;
+    if response_header_can_have_tags(R::API) {
+        reader.skip_tagged_fields()?;
+    }
+    Ok((correlation_id, R::read(reader)?))
+}
+
+/// Appends a request with its length and header.
+///
+/// # Panics
+///
+/// If the frame reaches 2 GiB.
+pub fn append_request<'a, R: RequestBody<'a>>(
+    out: &mut Vec<u8>,
+    version: i16,
+    correlation_id: i32,
+    client_id: Option<&str>,
+    request: &R,
+) {
+    let mut writer = Writer::begin_frame(out, HEADER_FORMAT);
+    R::API.key().write(&mut writer);
+    version.write(&mut writer);
+    correlation_id.write(&mut writer);
+    client_id.write(&mut writer);
+    writer.format = R::API.format(version);
+    writer.no_tagged_fields();
+    request.write(&mut writer);
+    writer.finish_frame();
+}
+
+/// Appends a response with its length and header.
+///
+/// # Panics
+///
+/// If the frame reaches 2 GiB, or has external records, which need [`append_fetch_response`].
+pub fn append_response<'a>(out: &mut Vec<u8>, version: i16, correlation_id: i32, response: &impl ResponseBody<'a>) {
+    let gaps = append_response_with_gaps(out, version, correlation_id, response);
+    assert!(gaps.is_empty(), "external records need append_fetch_response");
+}
+
+/// Appends a Fetch response without copying its records.
+///
+/// Returns one index into `out` for each [`Records::External`](super::Records::External), in order. The caller sends
+/// those records just before the byte at that index. The frame's length includes them.
+///
+/// # Panics
+///
+/// If the frame reaches 2 GiB.
+#[must_use]
+pub fn append_fetch_response(
+    out: &mut Vec<u8>,
+    version: i16,
+    correlation_id: i32,
+    response: &fetch::Response<'_>,
+) -> Vec<usize> {
+    append_response_with_gaps(out, version, correlation_id, response)
+}
+
+fn append_response_with_gaps<'a, R: ResponseBody<'a>>(
+    out: &mut Vec<u8>,
+    version: i16,
+    correlation_id: i32,
+    response: &R,
+) -> Vec<usize> {
+    let mut writer = Writer::begin_frame(out, R::API.format(version));
+    correlation_id.write(&mut writer);
+    if response_header_can_have_tags(R::API) {
+        writer.no_tagged_fields();
+    }
+    response.write(&mut writer);
+    writer.finish_frame()
+}
+
+/// A client reads the ApiVersions response before it knows the broker's versions, so that header never changes.
+fn response_header_can_have_tags(api: Api) -> bool {
+    api != Api::ApiVersions
+}

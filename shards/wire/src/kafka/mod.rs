@@ -1,0 +1,55 @@
+//! Kafka's requests and responses, encoded and decoded in both directions.
+//!
+//! Each API has a module with a `Request`, a `Response` and their parts. Fields are named as in the JSON schemas of
+//! Apache Kafka 4.1, which define their meaning. Decoded messages borrow from their frame. Record batches are opaque
+//! bytes. Tagged fields are skipped when read and never written.
+//!
+//! To add an API, declare its messages in a new module (`schema.rs` has the notation) and add a row to `api.rs`.
+//!
+//! ```
+//! use queen_wire::kafka::{self, Api, RequestHeader, sasl_handshake};
+//!
+//! let mut input = Vec::new();
+//! kafka::append_request(&mut input, 1, 7, Some("shop"), &sasl_handshake::Request { mechanism: "PLAIN" });
+//!
+//! let frame = kafka::next_frame(&input, 1024)?.expect("the frame is complete");
+//! let (header, body) = RequestHeader::decode(frame)?;
+//! assert_eq!(header.api, Api::SaslHandshake);
+//! let request: sasl_handshake::Request = kafka::decode_request(body, header.version)?;
+//!
+//! let mut output = Vec::new();
+//! let response = sasl_handshake::Response { mechanisms: vec![request.mechanism.into()], ..Default::default() };
+//! kafka::append_response(&mut output, header.version, header.correlation_id, &response);
+//! # Ok::<(), kafka::DecodeError>(())
+//! ```
+
+mod api;
+mod error_code;
+mod field;
+mod frame;
+mod reader;
+mod schema;
+mod writer;
+
+pub mod api_versions;
+pub mod create_topics;
+pub mod delete_topics;
+pub mod describe_cluster;
+pub mod describe_configs;
+pub mod fetch;
+pub mod find_coordinator;
+pub mod init_producer_id;
+pub mod list_offsets;
+pub mod metadata;
+pub mod produce;
+pub mod sasl_authenticate;
+pub mod sasl_handshake;
+
+pub use api::{Api, RequestBody, ResponseBody, Visitor};
+pub use error_code::{ErrorCode, error_message};
+pub use field::{Records, Uuid};
+pub use frame::{
+    LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, decode_request,
+    decode_response, next_frame,
+};
+pub use reader::{DecodeError, REQUEST_ELEMENTS_MAX};

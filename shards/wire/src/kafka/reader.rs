@@ -1,0 +1,164 @@
+//! Reads the primitives of a frame in place. Every length is checked here before anything is allocated for it.
+
+use super::api::Format;
+
+/// The most array elements in one request, over all of its arrays.
+///
+/// An element can take two bytes in the frame and dozens in memory, so the frame's size alone is too weak a limit.
+pub const REQUEST_ELEMENTS_MAX: usize = 262_144;
+
+/// The longest string of the protocol. Flexible versions have the same limit.
+pub(super) const STRING_BYTES_MAX: usize = i16::MAX as usize;
+
+/// The most tagged fields in one struct. No schema has more than a few.
+const TAGGED_FIELDS_MAX: u32 = 64;
+
+/// Why a frame cannot be decoded. The connection has to be closed, unless the variant says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The length in front of a frame is not positive or exceeds the limit.
+    #[error("frame length {0} is out of range")]
+    FrameLength(i32),
+    /// The codec does not have this API, or not this version of it. An ApiVersions request is still answered.
+    #[error("version {version} of API {api_key} is not supported")]
+    Unsupported {
+        /// The key in the request header.
+        api_key: i16,
+        /// The version in the request header.
+        version: i16,
+        /// The id that a response has to repeat.
+        correlation_id: i32,
+    },
+    /// A field or a declared length reaches beyond the frame.
+    #[error("the frame ends in the middle of a field")]
+    Truncated,
+    /// A length is below -1, or too large for a string.
+    #[error("the length of a field is out of range")]
+    FieldLength,
+    /// A field is null in a version that does not allow it.
+    #[error("a required field is null")]
+    UnexpectedNull,
+    /// A varint is too long or too large.
+    #[error("a varint does not fit in 32 bits")]
+    VarintOverflow,
+    /// A string has invalid bytes.
+    #[error("a string is not valid UTF-8")]
+    InvalidUtf8,
+    /// The request exceeds [`REQUEST_ELEMENTS_MAX`].
+    #[error("the request has more than {REQUEST_ELEMENTS_MAX} array elements")]
+    TooManyElements,
+    /// A struct declares an implausible number of tagged fields.
+    #[error("a struct has more than {TAGGED_FIELDS_MAX} tagged fields")]
+    TooManyTaggedFields,
+}
+
+/// A cursor over a frame. Its methods return `None` for null.
+pub struct Reader<'a> {
+    pub format: Format,
+    pub unread: &'a [u8],
+    /// True in responses, where brokers send null and empty arrays interchangeably.
+    pub reads_null_array_as_empty: bool,
+    elements_left: usize,
+}
+
+impl<'a> Reader<'a> {
+    pub fn for_request(unread: &'a [u8], format: Format) -> Self {
+        Self { format, unread, reads_null_array_as_empty: false, elements_left: REQUEST_ELEMENTS_MAX }
+    }
+
+    pub fn for_response(unread: &'a [u8], format: Format) -> Self {
+        Self { format, unread, reads_null_array_as_empty: true, elements_left: usize::MAX }
+    }
+
+    #[inline]
+    pub fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (bytes, unread) = self.unread.split_first_chunk().ok_or(DecodeError::Truncated)?;
+        self.unread = unread;
+        Ok(*bytes)
+    }
+
+    pub fn string(&mut self) -> Result<Option<&'a str>, DecodeError> {
+        let len = if self.format.is_flexible {
+            self.compact_length()?
+        } else {
+            signed_length(i16::from_be_bytes(self.fixed()?).into())?
+        };
+        match len {
+            None => Ok(None),
+            Some(len) if len > STRING_BYTES_MAX => Err(DecodeError::FieldLength),
+            Some(len) => str::from_utf8(self.take(len)?).map(Some).map_err(|_| DecodeError::InvalidUtf8),
+        }
+    }
+
+    #[inline]
+    pub fn bytes(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
+        self.length()?.map(|len| self.take(len)).transpose()
+    }
+
+    /// Reads the length of an array, and checks that the frame and the budget have room for that many elements.
+    #[inline]
+    pub fn array_length(&mut self, element_bytes_min: usize) -> Result<Option<usize>, DecodeError> {
+        let Some(len) = self.length()? else { return Ok(None) };
+        if len.saturating_mul(element_bytes_min) > self.unread.len() {
+            return Err(DecodeError::Truncated);
+        }
+        self.elements_left = self.elements_left.checked_sub(len).ok_or(DecodeError::TooManyElements)?;
+        Ok(Some(len))
+    }
+
+    #[inline]
+    pub fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
+        if !self.format.is_flexible {
+            return Ok(());
+        }
+        match self.varint()? {
+            0 => Ok(()),
+            count @ ..=TAGGED_FIELDS_MAX => (0..count).try_for_each(|_| self.skip_tagged_field()),
+            _ => Err(DecodeError::TooManyTaggedFields),
+        }
+    }
+
+    #[cold]
+    fn skip_tagged_field(&mut self) -> Result<(), DecodeError> {
+        let (_tag, len) = (self.varint()?, self.varint()?);
+        self.take(len as usize).map(drop)
+    }
+
+    #[inline]
+    fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        self.unread.split_off(..len).ok_or(DecodeError::Truncated)
+    }
+
+    #[inline]
+    fn length(&mut self) -> Result<Option<usize>, DecodeError> {
+        if self.format.is_flexible { self.compact_length() } else { signed_length(i32::from_be_bytes(self.fixed()?)) }
+    }
+
+    /// A compact length is stored plus one, which leaves 0 for null.
+    #[inline]
+    fn compact_length(&mut self) -> Result<Option<usize>, DecodeError> {
+        Ok((self.varint()? as usize).checked_sub(1))
+    }
+
+    #[inline]
+    fn varint(&mut self) -> Result<u32, DecodeError> {
+        let mut value = 0;
+        for index in 0..5 {
+            let [byte] = self.fixed()?;
+            value |= u64::from(byte & 0x7f) << (7 * index);
+            if byte < 0x80 {
+                return u32::try_from(value).map_err(|_| DecodeError::VarintOverflow);
+            }
+        }
+        Err(DecodeError::VarintOverflow)
+    }
+}
+
+#[inline]
+fn signed_length(len: i32) -> Result<Option<usize>, DecodeError> {
+    match len {
+        0.. => Ok(Some(len as usize)),
+        -1 => Ok(None),
+        _ => Err(DecodeError::FieldLength),
+    }
+}

@@ -1,0 +1,93 @@
+//! The macro that turns the declaration of an API's messages into structs, decoders and encoders.
+
+/// Declares the request and response of an API, and their parts. Fields are listed in wire order:
+///
+/// ```text
+/// min_bytes: i32,                           in every version
+/// session_epoch: i32 [7..] = -1,            from version 7 on, with a default other than the type's
+/// name: Option<&'a str> {nullable 10..},    before version 10, null is rejected and `None` is written as empty
+/// ```
+///
+/// A field outside its versions is not written, and has its default after reading. An `Option` defaults to `None`.
+/// The lifetime of a struct that borrows must be called `'a`.
+macro_rules! messages {
+    (
+        $api:ident: $request:ty => $response:ty;
+        $(
+            $(#[$doc:meta])*
+            struct $name:ident $(<$lifetime:lifetime>)? {
+                $($field:ident: $type:ty $([$versions:pat])? $({nullable $nullable:pat})? $(= $default:expr)?,)*
+            }
+        )*
+    ) => {
+        use super::{Api, DecodeError, api::Format, field::Field, reader::Reader, writer::Writer};
+
+        impl<'a> super::RequestBody<'a> for $request {
+            const API: Api = Api::$api;
+        }
+
+        impl<'a> super::ResponseBody<'a> for $response {
+            const API: Api = Api::$api;
+        }
+
+        $(
+            $(#[$doc])*
+            #[derive(Clone, Debug, PartialEq, Eq)]
+            pub struct $name $(<$lifetime>)? {
+                $(
+                    #[doc = concat!("Versions: ", messages!(@first $(stringify!($versions),)? "all"))]
+                    pub $field: $type,
+                )*
+            }
+
+            impl $(<$lifetime>)? Default for $name $(<$lifetime>)? {
+                #[inline]
+                fn default() -> Self {
+                    Self { $($field: messages!(@first $($default,)? Default::default()),)* }
+                }
+            }
+
+            impl<'a> Field<'a> for $name $(<$lifetime>)? {
+                #[inline]
+                fn bytes_min(format: Format) -> usize {
+                    let mut bytes = usize::from(format.is_flexible);
+                    $(if messages!(@is_present format $(, $versions)?) {
+                        bytes += <$type>::bytes_min(format);
+                    })*
+                    bytes
+                }
+
+                #[inline]
+                fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
+                    let mut value = Self::default();
+                    $(if messages!(@is_present reader.format $(, $versions)?) {
+                        value.$field = Field::read(reader)?;
+                        $(if value.$field.is_none() && !matches!(reader.format.version, $nullable) {
+                            return Err(DecodeError::UnexpectedNull);
+                        })?
+                    })*
+                    reader.skip_tagged_fields()?;
+                    Ok(value)
+                }
+
+                #[inline]
+                fn write(&self, writer: &mut Writer<'_>) {
+                    $(if messages!(@is_present writer.format $(, $versions)?) {
+                        match &self.$field {
+                            $(None if !matches!(writer.format.version, $nullable) => {
+                                <$type as Field>::write(&Some(Default::default()), writer)
+                            })?
+                            value => Field::write(value, writer),
+                        }
+                    })*
+                    writer.no_tagged_fields();
+                }
+            }
+        )*
+    };
+    (@is_present $format:expr) => { true };
+    (@is_present $format:expr, $versions:pat) => { matches!($format.version, $versions) };
+    (@first $first:expr $(, $fallback:expr)?) => { $first };
+}
+
+pub(super) use messages;

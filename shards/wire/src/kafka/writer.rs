@@ -1,0 +1,86 @@
+//! Appends one frame to a buffer, primitive by primitive.
+
+use super::{LENGTH_BYTES, api::Format, reader::STRING_BYTES_MAX};
+
+/// A frame under construction. Its methods write null for `None`.
+pub struct Writer<'a> {
+    pub format: Format,
+    out: &'a mut Vec<u8>,
+    frame_start: usize,
+    /// The positions in `out` at which the caller inserts bytes when it sends the frame.
+    gaps: Vec<usize>,
+    gap_bytes: usize,
+}
+
+impl<'a> Writer<'a> {
+    pub fn begin_frame(out: &'a mut Vec<u8>, format: Format) -> Self {
+        let frame_start = out.len();
+        out.extend_from_slice(&[0; LENGTH_BYTES]);
+        Self { format, out, frame_start, gaps: Vec::new(), gap_bytes: 0 }
+    }
+
+    /// Fills in the frame's length and returns the positions of its gaps.
+    pub fn finish_frame(self) -> Vec<usize> {
+        let (prefix, frame) = self.out[self.frame_start..].split_at_mut(LENGTH_BYTES);
+        let len = i32::try_from(frame.len() + self.gap_bytes).expect("a frame is smaller than 2 GiB");
+        prefix.copy_from_slice(&len.to_be_bytes());
+        self.gaps
+    }
+
+    #[inline]
+    pub fn raw(&mut self, bytes: &[u8]) {
+        self.out.extend_from_slice(bytes);
+    }
+
+    /// Writes a string, truncated if it is too long for the protocol.
+    pub fn string(&mut self, text: Option<&str>) {
+        let text = text.map(|text| &text[..text.floor_char_boundary(STRING_BYTES_MAX)]);
+        if self.format.is_flexible {
+            self.compact_length(text.map(str::len));
+        } else {
+            self.raw(&text.map_or(-1, |text| text.len() as i16).to_be_bytes());
+        }
+        self.raw(text.unwrap_or_default().as_bytes());
+    }
+
+    #[inline]
+    pub fn bytes(&mut self, bytes: Option<&[u8]>) {
+        self.length(bytes.map(<[u8]>::len));
+        self.raw(bytes.unwrap_or_default());
+    }
+
+    /// Writes the length of a byte field and leaves its content out.
+    #[inline]
+    pub fn gap(&mut self, len: usize) {
+        self.length(Some(len));
+        self.gaps.push(self.out.len());
+        self.gap_bytes += len;
+    }
+
+    /// Writes the length of an array or a byte field.
+    #[inline]
+    pub fn length(&mut self, len: Option<usize>) {
+        if self.format.is_flexible {
+            self.compact_length(len);
+        } else {
+            self.raw(&len.map_or(-1, |len| len as i32).to_be_bytes());
+        }
+    }
+
+    #[inline]
+    pub fn no_tagged_fields(&mut self) {
+        if self.format.is_flexible {
+            self.out.push(0);
+        }
+    }
+
+    #[inline]
+    fn compact_length(&mut self, len: Option<usize>) {
+        let mut value = len.map_or(0, |len| len + 1);
+        while value >= 0x80 {
+            self.out.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.out.push(value as u8);
+    }
+}
