@@ -485,3 +485,23 @@ fn a_rembus_router_sends_only_frames_whatever_it_gets() {
         ],
     );
 }
+
+#[test]
+fn kafka_messages_survive_a_round_trip() {
+    use queen_wire::kafka::{Api, LENGTH_BYTES, RequestBody, ResponseBody, Visitor, append_request};
+    struct Seeds<'a>(&'a mut Vec<Vec<u8>>);
+    impl<'a> Visitor<'a> for Seeds<'_> {
+        fn visit<Request: RequestBody<'a>, Response: ResponseBody<'a>>(self) {
+            for version in Request::API.served_versions() {
+                let mut frame = Vec::new();
+                append_request(&mut frame, version, 1, None, &Request::default());
+                // The zeros become elements when a mutation makes an array longer.
+                self.0.push([&frame[LENGTH_BYTES..], &[0; 64]].concat());
+            }
+        }
+    }
+    let mut seeds = Vec::new();
+    Api::ALL.iter().for_each(|api| api.visit(Seeds(&mut seeds)));
+    let seeds: Vec<&[u8]> = seeds.iter().map(Vec::as_slice).collect();
+    run(queen_fuzz::kafka, &seeds, &[b"\0", b"\x01", b"\x02", b"\x80", b"\0\0\0\x01", b"\xff\xff\xff\xff"]);
+}

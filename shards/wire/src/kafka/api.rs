@@ -5,13 +5,13 @@ use std::{fmt::Debug, ops::RangeInclusive};
 use super::field::Field;
 
 /// The `Request` of an API.
-pub trait RequestBody<'a>: Field<'a> + Debug + Default {
+pub trait RequestBody<'a>: Field<'a> + Debug + Default + PartialEq {
     /// The API that the request belongs to.
     const API: Api;
 }
 
 /// The `Response` of an API.
-pub trait ResponseBody<'a>: Field<'a> + Debug + Default {
+pub trait ResponseBody<'a>: Field<'a> + Debug + Default + PartialEq {
     /// The API that the response belongs to.
     const API: Api;
 }

@@ -29,6 +29,8 @@ mod field;
 mod frame;
 mod reader;
 mod schema;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub mod api_versions;

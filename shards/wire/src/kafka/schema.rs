@@ -83,6 +83,13 @@ macro_rules! messages {
                     writer.no_tagged_fields();
                 }
             }
+
+            #[cfg(test)]
+            impl $(<$lifetime>)? super::tests::Sample for $name $(<$lifetime>)? {
+                fn sample(random: &mut queen_testing::Random) -> Self {
+                    Self { $($field: super::tests::Sample::sample(random),)* }
+                }
+            }
         )*
     };
     (@is_present $format:expr) => { true };
