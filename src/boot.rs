@@ -3,24 +3,32 @@
 //! The order is settings, log, machine, data directory, signals. So each step can report what it needs in the best way
 //! that is available. Called by `main`; `serve` gets a [`Ready`].
 
-use std::backtrace::{Backtrace, BacktraceStatus};
-use std::env;
-use std::io::{self, Write as _};
-use std::panic::{self, PanicHookInfo};
-use std::process::ExitCode;
-use std::sync::Arc;
-use std::thread;
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    env,
+    io::{self, Write as _},
+    panic::{self, PanicHookInfo},
+    process::ExitCode,
+    sync::Arc,
+    thread,
+};
 
-use queen_data::{Tls, TlsError};
-use queen_fabric::memory;
-use queen_fabric::placement::{Available, PlacementError, Roles};
+use queen_data::{Tls, TlsError, TlsPort};
+use queen_fabric::{
+    memory,
+    placement::{Available, PlacementError, Roles},
+};
 
-use crate::checks::{self, CheckError};
-use crate::data_dir::{DataDir, DataDirError};
-use crate::identity::{self, IdentityError};
-use crate::settings::{self, SettingError, Settings};
-use crate::signals::{self, Stop};
-use crate::{audit, auth, cli, log};
+use crate::{
+    audit, auth,
+    checks::{self, CheckError},
+    cli,
+    data_dir::{DataDir, DataDirError},
+    identity::{self, IdentityError},
+    log,
+    settings::{self, SettingError, Settings},
+    signals::{self, Stop},
+};
 
 /// How the process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +62,8 @@ pub struct Ready {
     pub data_dir: DataDir,
     /// The certificate of the HTTP port, if it speaks TLS; SIGHUP reads it again.
     pub tls: Option<Arc<Tls>>,
+    /// The same for the Kafka port.
+    pub kafka_tls: Option<Arc<Tls>>,
     /// This broker's id in its cluster.
     pub server_id: String,
     /// Set by the first SIGTERM or SIGINT.
@@ -164,6 +174,9 @@ fn prepare(settings: Settings) -> Result<Ready, BootError> {
             None => tracing::warn!("unknown setting {name}; --help lists all settings"),
         }
     }
+    for warning in &settings.kafka.warnings {
+        tracing::warn!("ignoring a setting while QUEEN_KAFKA is off: {warning}");
+    }
     if settings.http.tenancy_header && !settings.jwt.enabled {
         tracing::warn!(
             "QUEEN_TENANCY_HEADER is set without JWT_ENABLED: anyone who reaches the port can act for any tenant and use /api/v1/system; let only a proxy reach it"
@@ -173,23 +186,23 @@ fn prepare(settings: Settings) -> Result<Ready, BootError> {
     checks::io_uring()?;
     let data_dir = DataDir::open(&settings.process.data_dir)?;
     let server_id = identity::server_id(settings.mesh.server_id.as_deref(), data_dir.path())?;
-    let tls = load_tls(&settings)?.map(Arc::new);
-    if let Some(tls) = &tls {
-        tls.log_expiry();
-    }
-    let hang_up = {
-        let tls = tls.clone();
-        move || {
-            audit::reopen();
-            reload_on_thread(tls.clone());
-        }
+    let [tls, kafka_tls] = load_tls(&settings)?;
+    let certificates: Vec<_> = tls.iter().chain(&kafka_tls).cloned().collect();
+    certificates.iter().for_each(|tls| tls.log_expiry());
+    let hang_up = move || {
+        audit::reopen();
+        reload_on_thread(certificates.clone());
     };
     let stop = signals::install(hang_up).map_err(BootError::Signals)?;
-    Ok(Ready { settings, open_files, data_dir, tls, server_id, stop })
+    Ok(Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop })
 }
 
-fn load_tls(settings: &Settings) -> Result<Option<Tls>, TlsError> {
-    settings.listen.tls().map(|(certificate, key)| Tls::load(certificate, key)).transpose()
+/// The certificates of the HTTP port and of the Kafka port.
+fn load_tls(settings: &Settings) -> Result<[Option<Arc<Tls>>; 2], TlsError> {
+    let load = |port, files: Option<_>| {
+        files.map(|(certificate, key)| Tls::load(port, certificate, key).map(Arc::new)).transpose()
+    };
+    Ok([load(TlsPort::HTTP, settings.listen.tls())?, load(TlsPort::KAFKA, settings.kafka.tls())?])
 }
 
 /// Checks the files and cores that the settings name, as far as that is possible without serving.
@@ -213,20 +226,23 @@ fn placement(settings: &Settings) -> Result<(), PlacementError> {
 /// Reloads the certificate at SIGHUP. Settings are only read at boot.
 ///
 /// It runs on a thread of its own, because reading a file may take for ever, and the next signal may be one to stop.
-fn reload_on_thread(tls: Option<Arc<Tls>>) {
-    let started = thread::Builder::new().name("queen-reload".into()).spawn(move || reload(tls.as_deref()));
+fn reload_on_thread(certificates: Vec<Arc<Tls>>) {
+    let started = thread::Builder::new().name("queen-reload".into()).spawn(move || reload(&certificates));
     if let Err(error) = started {
         tracing::error!("SIGHUP: reload failed: cannot start a thread: {error}");
     }
 }
 
-fn reload(tls: Option<&Tls>) {
-    let outcome = tls.map(|tls| tls.reload().inspect(|()| tls.log_expiry()));
-    match outcome {
-        None => tracing::info!("SIGHUP: nothing to reload; settings are only read at boot"),
-        Some(Ok(())) => tracing::info!("SIGHUP: reloaded the certificate and its key for new connections"),
-        Some(Err(error)) => {
-            tracing::error!("SIGHUP: kept the old certificate, because the new one cannot be used: {error}")
+fn reload(certificates: &[Arc<Tls>]) {
+    if certificates.is_empty() {
+        tracing::info!("SIGHUP: nothing to reload; settings are only read at boot");
+    }
+    for tls in certificates {
+        match tls.reload().inspect(|()| tls.log_expiry()) {
+            Ok(()) => tracing::info!("SIGHUP: reloaded the certificate and its key for new connections"),
+            Err(error) => {
+                tracing::error!("SIGHUP: kept the old certificate, because the new one cannot be used: {error}")
+            }
         }
     }
 }

@@ -4,6 +4,7 @@
 //! executor per core, and waits for them.
 
 mod drain;
+mod kafka;
 mod mesh;
 mod rembus;
 mod roles;
@@ -30,7 +31,7 @@ use queen_contracts::{
     mesh::{MeshProtocol, ROLE_COUNT},
     store::{Declaration, StoreProtocol},
 };
-use queen_data::{AccessConfig, Auth, DataConfig, Node, RembusConfig, ShardInit};
+use queen_data::{AccessConfig, Auth, DataConfig, KafkaConfig, Node, RembusConfig, ShardInit};
 use queen_ephemeral::EngineConfig;
 use queen_fabric::{
     memory::MemoryReleaser,
@@ -91,9 +92,9 @@ enum ServeError {
     )]
     MeshPort { address: SocketAddr, source: io::Error },
     #[error(
-        "QUEEN_REMBUS_ADDR: cannot listen on {address}: {source}; stop the process that uses it, or set another port or address"
+        "{setting}: cannot listen on {address}: {source}; stop the process that uses it, or set another port or address"
     )]
-    RembusPort { address: SocketAddr, source: io::Error },
+    OtherPort { setting: &'static str, address: SocketAddr, source: io::Error },
     #[error("cannot listen for peers: {0}")]
     MeshListen(io::Error),
     #[error(transparent)]
@@ -120,7 +121,7 @@ impl ServeError {
             Self::Placement(_)
             | Self::Port { .. }
             | Self::MeshPort { .. }
-            | Self::RembusPort { .. }
+            | Self::OtherPort { .. }
             | Self::Cluster(_)
             | Self::Rembus(_) => Exit::Configuration,
             // The limit of open files is too low for the configured number of connections: the setting is wrong.
@@ -147,7 +148,7 @@ pub fn run(ready: Ready) -> Exit {
 }
 
 fn serve(ready: Ready) -> Result<(), ServeError> {
-    let Ready { settings, open_files, data_dir, tls, server_id, stop: signalled } = ready;
+    let Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop: signalled } = ready;
     let available = Available::of_this_thread().map_err(ServeError::Available)?;
     let cores = &settings.cores;
     let roles = Roles::plan(&available, cores.data.as_ref(), cores.mesh, cores.store)?;
@@ -169,15 +170,19 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
 
     let boot_epoch = boot_epoch();
     let mut rembus = rembus::config(&settings)?;
-    let rembus_reserved = rembus
-        .listen
-        .map(|address| reserve(address).map_err(|source| ServeError::RembusPort { address, source }))
-        .transpose()?;
+    let reserve_other = |setting, address: Option<SocketAddr>| {
+        address
+            .map(|address| reserve(address).map_err(|source| ServeError::OtherPort { setting, address, source }))
+            .transpose()
+    };
+    let rembus_reserved = reserve_other("QUEEN_REMBUS_ADDR", rembus.listen)?;
     rembus.listen = rembus_reserved.as_ref().map(ReservedPort::address);
     if let Some(address) = rembus.listen {
         tracing::info!("rembus: components are served on {address}, too");
     }
-    let config = data_config(&settings, reserved.address(), max_connections, rembus);
+    let kafka_reserved = reserve_other("QUEEN_KAFKA_ADDR", settings.kafka.listen.filter(|_| settings.kafka.enabled))?;
+    let kafka = kafka_reserved.as_ref().map(|port| kafka::config(&settings.kafka, port.address(), kafka_tls));
+    let config = data_config(&settings, reserved.address(), max_connections, rembus, kafka);
     let lines = roles::lines(&roles, shards);
     let (auth, _fetcher) = auth::authentication(&settings.jwt)?.map(|found| shard_auth(found, &settings)).unzip();
     let mesh_listen = mesh_reserved.as_ref().map_or(mesh_address, ReservedPort::address);
@@ -261,7 +266,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     }
     let outcome = join(running);
     // The ports stay reserved until the last listener is gone.
-    drop((reserved, mesh_reserved, rembus_reserved));
+    drop((reserved, mesh_reserved, rembus_reserved, kafka_reserved));
     outcome
 }
 
@@ -478,7 +483,13 @@ fn boot_epoch() -> u64 {
     (since_1970.as_millis() as u64) << 20 | random & 0xf_ffff
 }
 
-fn data_config(settings: &Settings, listen: SocketAddr, max_connections: u64, rembus: RembusConfig) -> DataConfig {
+fn data_config(
+    settings: &Settings,
+    listen: SocketAddr,
+    max_connections: u64,
+    rembus: RembusConfig,
+    kafka: Option<Arc<KafkaConfig>>,
+) -> DataConfig {
     let (http, ephemeral) = (&settings.http, &settings.ephemeral);
     DataConfig {
         listen,
@@ -499,6 +510,7 @@ fn data_config(settings: &Settings, listen: SocketAddr, max_connections: u64, re
         ephemeral_burst: ephemeral.burst(),
         shutdown_grace_ms: settings.process.shutdown_grace_ms,
         rembus,
+        kafka,
     }
 }
 

@@ -2,21 +2,27 @@
 //!
 //! A [`Kind`] knows the field that it sets, so a row of the table is all that a setting needs.
 
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use queen_data::CallPolicy;
 use queen_fabric::placement::CpuList;
+use queen_kafka::{cluster::Address, sasl::Mechanism};
 use queen_mesh::{PEERS_MAX, parse_peers};
 use queen_store::SslMode;
 use tracing_subscriber::filter::Targets;
 use ureq::http::Uri;
 
-use super::jwt::{self, PublicKeySource};
-use super::mesh;
-use super::rembus::POLICIES;
-use super::storage::{self, Secret, SubscriptionMode};
-use super::{LogLevel, Settings};
+use super::{
+    LogLevel, Settings,
+    jwt::{self, PublicKeySource},
+    kafka::mechanism_names,
+    mesh,
+    rembus::POLICIES,
+    storage::{self, Secret, SubscriptionMode},
+};
 
 /// A field of [`Settings`], to read and to write.
 pub(super) struct Field<T> {
@@ -51,6 +57,10 @@ pub(super) enum Kind {
     Address(Field<IpAddr>),
     /// An address to bind, with a port.
     AddressAndPort(Field<Option<SocketAddr>>),
+    /// A host and a port that clients dial.
+    Advertised(Field<Option<Address>>),
+    /// A list of SASL mechanisms.
+    Mechanisms(Field<Vec<Mechanism>>),
     /// The name or address of a host.
     Host(Field<Option<String>>),
     /// A list of peers. Only their number is checked here.
@@ -103,7 +113,9 @@ impl Kind {
             Self::Boolean(_) | Self::OptionalBoolean(_) => "one of true, false, 1, 0, yes, no, on, off".into(),
             Self::Address(_) => "an IPv4 or IPv6 address such as 0.0.0.0 or ::".into(),
             Self::AddressAndPort(_) => "an address with a port, such as 0.0.0.0:8338 or [::]:8338".into(),
-            Self::Host(_) => "the name or address of a host, such as queen-1.internal or 10.0.0.7".into(),
+            Self::Advertised(_) => "a host and a port that clients can dial, such as queen-1:9092 or [::1]:9092, and not a wildcard".into(),
+Self::Mechanisms(_) => "plain".into(),
+Self::Host(_) => "the name or address of a host, such as queen-1.internal or 10.0.0.7".into(),
             Self::Peers(_) => {
                 format!("at most {PEERS_MAX} hosts such as queen-1 or queen-1:6633, separated by commas")
             }
@@ -173,7 +185,14 @@ impl Kind {
             Self::Boolean(field) => *(field.get_mut)(settings) = boolean(text)?,
             Self::OptionalBoolean(field) => *(field.get_mut)(settings) = Some(boolean(text)?),
             Self::Address(field) => *(field.get_mut)(settings) = text.parse().ok()?,
-            Self::AddressAndPort(field) => *(field.get_mut)(settings) = Some(text.parse().ok()?),
+            Self::AddressAndPort(field) => {
+                *(field.get_mut)(settings) = Some(text.replace("localhost:", "127.0.0.1:").parse().ok()?)
+            }
+            Self::Advertised(field) => *(field.get_mut)(settings) = Some(Address::parse(text.trim())?),
+            Self::Mechanisms(field) => {
+                *(field.get_mut)(settings) =
+                    text.split(',').map(|name| Mechanism::named(name.trim())).collect::<Option<_>>()?
+            }
             Self::Host(field) => *(field.get_mut)(settings) = Some(mesh::host(text)?),
             Self::Peers(field) => {
                 parse_peers(utf8(text)?, 1).ok()?;
@@ -230,6 +249,8 @@ impl Kind {
             Self::OptionalBoolean(field) => (field.get)(settings).map(|on| on.to_string()),
             Self::Address(field) => Some((field.get)(settings).to_string()),
             Self::AddressAndPort(field) => (field.get)(settings).map(|address| address.to_string()),
+            Self::Advertised(field) => (field.get)(settings).as_ref().map(ToString::to_string),
+            Self::Mechanisms(field) => mechanism_names((field.get)(settings)),
             Self::Directory(field) => Some((field.get)(settings).display().to_string()),
             Self::Cpu(field) => (field.get)(settings).map(|cpu| cpu.to_string()),
             Self::Cpus(field) => (field.get)(settings).as_ref().map(ToString::to_string),

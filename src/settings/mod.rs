@@ -5,6 +5,7 @@
 //! the environment is passed in as a function, so a test passes a closure. Called by `boot` alone.
 
 pub mod jwt;
+pub mod kafka;
 mod kind;
 mod mesh;
 mod rembus;
@@ -13,14 +14,12 @@ mod storage;
 mod table;
 mod unknown;
 
-use std::fmt;
-use std::net::IpAddr;
-use std::path::PathBuf;
-
-use queen_fabric::placement::CpuList;
+use std::{fmt, net::IpAddr, path::PathBuf};
 
 use jwt::Jwt;
+pub use kafka::Kafka;
 pub use mesh::Mesh;
+use queen_fabric::placement::CpuList;
 pub use rembus::Rembus;
 pub use render::{effective, help, markdown, non_default};
 pub use storage::{Storage, SubscriptionMode};
@@ -45,6 +44,8 @@ pub struct Settings {
     pub mesh: Mesh,
     /// How Rembus components are served.
     pub rembus: Rembus,
+    /// How Kafka's clients are served.
+    pub kafka: Kafka,
     /// Who may do what.
     pub jwt: Jwt,
     /// What is logged, and how.
@@ -247,12 +248,15 @@ impl Settings {
             ephemeral: Ephemeral::default(),
             mesh: Mesh::default(),
             rembus: Rembus::default(),
+            kafka: Kafka::default(),
             jwt: Jwt::default(),
             log: Log::default(),
         };
-        let mut errors = Vec::new();
+        let lookup =
+            |name: &str| lookup(name).filter(|value| !(name.starts_with("QUEEN_KAFKA") && value.trim().is_empty()));
+        let mut errors = Vec::from_iter(kafka::unsupported(lookup));
         for row in table::TABLE {
-            if let Err(error) = row.read(&lookup, &mut settings) {
+            if let Err(error) = row.read(lookup, &mut settings) {
                 errors.push(error);
             }
         }
@@ -260,10 +264,15 @@ impl Settings {
         errors.extend(
             contradictions(&settings)
                 .into_iter()
+                .chain(kafka::contradictions(&settings))
                 .filter(|found| !found.involves_any(&errors))
                 .map(|found| found.error)
                 .collect::<Vec<_>>(),
         );
+        if !settings.kafka.enabled {
+            let harmless = errors.extract_if(.., |error| error.name.starts_with(kafka::PREFIX));
+            settings.kafka.warnings = harmless.map(|error| error.to_string()).collect();
+        }
         if errors.is_empty() { Ok(settings) } else { Err(errors) }
     }
 }
@@ -359,15 +368,10 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             found.push(Contradiction { error, others: vec!["QUEEN_MESH_PEERS"] });
         }
     }
-    let half = match (&settings.listen.tls_certificate, &settings.listen.tls_key) {
-        (Some(set), None) => Some(("QUEEN_TLS_CERT", set, "QUEEN_TLS_KEY")),
-        (None, Some(set)) => Some(("QUEEN_TLS_KEY", set, "QUEEN_TLS_CERT")),
-        _ => None,
-    };
-    if let Some((name, value, other)) = half {
-        let expected = format!("unset, or {other} set too: a port that speaks TLS needs both");
-        found.push(Contradiction { error: SettingError { name, value: value.clone(), expected }, others: vec![other] });
-    }
+    found.extend(half_a_certificate(
+        ("QUEEN_TLS_CERT", &settings.listen.tls_certificate),
+        ("QUEEN_TLS_KEY", &settings.listen.tls_key),
+    ));
     let storage = &settings.storage;
     if let (Some(url), Some(_)) = (&storage.url, &storage.host) {
         let expected = "unset where PG_HOST is set: both select the PostgreSQL to use".to_owned();
@@ -407,11 +411,23 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
     found
 }
 
+/// The name of a setting, with its value.
+type Named<'a> = (&'static str, &'a Option<String>);
+
+/// The contradiction if a port has only one of a certificate and a key.
+fn half_a_certificate(certificate: Named<'_>, key: Named<'_>) -> Option<Contradiction> {
+    let (((name, Some(value)), (other, None)) | ((other, None), (name, Some(value)))) = (certificate, key) else {
+        return None;
+    };
+    let expected = format!("unset, or {other} set too: a port that speaks TLS needs both");
+    Some(Contradiction { error: SettingError { name, value: value.clone(), expected }, others: vec![other] })
+}
+
 #[cfg(test)]
 mod tests {
-    use super::jwt::PublicKeySource;
-    use super::*;
     use queen_store::DatabaseConfig;
+
+    use super::{jwt::PublicKeySource, *};
 
     fn read(vars: &[(&str, &str)]) -> Result<Settings, Vec<SettingError>> {
         Settings::from_env(|name| vars.iter().find(|(var, _)| *var == name).map(|(_, value)| (*value).to_owned()))

@@ -1,7 +1,9 @@
 //! The table of all settings: one row each, in the order in which `--help` shows them.
 
-use super::kind::{Kind, field};
-use super::{SettingError, Settings};
+use super::{
+    SettingError, Settings,
+    kind::{Kind, field},
+};
 
 /// What applies when a setting is not set.
 pub(super) enum Unset {
@@ -703,6 +705,94 @@ pub(super) const TABLE: &[Setting] = &[
         unit: "",
         meaning: "A PEM file with the private key that proves this broker's name to Rembus brokers above it: RSA, or on the curve P-256.",
         kind: Kind::Text(field!(rembus.key)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether to serve Kafka's clients, on the durable queues.",
+        kind: Kind::Boolean(field!(kafka.enabled)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA_ADDR",
+        aliases: &[],
+        unset: Unset::Value("0.0.0.0:9092"),
+        unit: "",
+        meaning: "The address to bind for Kafka's clients.",
+        kind: Kind::AddressAndPort(field!(kafka.listen)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA_ADVERTISED_ADDR",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "The host and port at which Kafka's clients reach this broker; `QUEEN_KAFKA` needs it.",
+        kind: Kind::Advertised(field!(kafka.advertised)),
+    },
+    integer!(
+        "QUEEN_KAFKA_DEFAULT_PARTITIONS",
+        "1024",
+        "",
+        1..=100_000,
+        kafka.default_partitions,
+        "The number of partitions of a topic that was not created with one."
+    ),
+    integer!(
+        "QUEEN_KAFKA_MAX_CONNECTIONS",
+        "4096",
+        "",
+        16..=1_000_000,
+        kafka.max_connections,
+        "Open Kafka connections; further ones are closed at once."
+    ),
+    integer!(
+        "QUEEN_KAFKA_MAX_BUFFERED_BYTES",
+        "134217728",
+        "bytes",
+        1_048_576..=1_099_511_627_776,
+        kafka.max_buffered_bytes,
+        "Memory for unanswered Kafka requests; beyond that, large requests are read one at a time."
+    ),
+    Setting {
+        name: "QUEEN_KAFKA_TLS_CERT",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "A PEM file with the certificate chain of the Kafka port, which then speaks TLS; SIGHUP reads it again.",
+        kind: Kind::Text(field!(kafka.tls_certificate)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA_TLS_KEY",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "A PEM file with the private key of that certificate.",
+        kind: Kind::Text(field!(kafka.tls_key)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA_SASL",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "The SASL mechanisms with which Kafka's clients show their tokens: `plain`. It goes with `JWT_ENABLED`.",
+        kind: Kind::Mechanisms(field!(kafka.sasl)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA_FORWARD_SNI_HOST",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Accepted together with TLS, without effect: the tenant comes from the token.",
+        kind: Kind::Boolean(field!(kafka.forwards_sni_host)),
+    },
+    Setting {
+        name: "QUEEN_KAFKA_EMBEDDED",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Only `false`: there is no child process for Kafka. Use `QUEEN_KAFKA`.",
+        kind: Kind::Boolean(field!(kafka.embedded)),
     },
     Setting {
         name: "JWT_ENABLED",

@@ -32,6 +32,18 @@ impl Access {
         Self::ALL.into_iter().find(|access| access.level() == level)
     }
 
+    /// What a caller needs for it, for error messages.
+    #[must_use]
+    pub fn requirement(self) -> &'static str {
+        match self {
+            Self::Open => "a valid token",
+            Self::Read => "the role read-only, read-write or admin",
+            Self::Push => "the role write-only, read-write or admin",
+            Self::ReadWrite => "the role read-write or admin",
+            Self::Admin => "the role admin",
+        }
+    }
+
     /// Whether every role that grants this access also grants the other.
     #[must_use]
     pub fn includes(self, other: Self) -> bool {

@@ -5,8 +5,7 @@
 //! evicted. An entry that is used moves to the younger generation, so a token in use stays. Each step takes a few table
 //! operations.
 
-use std::collections::HashMap;
-use std::rc::Rc;
+use std::{collections::HashMap, rc::Rc};
 
 use crate::{Identity, VerifiedToken};
 
@@ -90,7 +89,7 @@ mod tests {
     use crate::{Roles, TenantClaim};
 
     fn verified(expires_s: Option<u64>) -> VerifiedToken {
-        let identity = Identity { roles: Roles::NONE, subject: None, tenant: TenantClaim::Absent };
+        let identity = Identity { roles: Roles::NONE, subject: None, expires_s: None, tenant: TenantClaim::Absent };
         VerifiedToken { identity, expires_s, by_previous_secret: false }
     }
 

@@ -13,6 +13,8 @@ pub struct Identity {
     pub subject: Option<Box<str>>,
     /// The claim that names the tenant.
     pub tenant: TenantClaim,
+    /// The claim `exp`, in seconds since 1970.
+    pub expires_s: Option<u64>,
 }
 
 impl Identity {

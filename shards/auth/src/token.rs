@@ -6,15 +6,15 @@
 
 use std::borrow::Cow;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::hmac;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::{Deserialize, de::IgnoredAny};
 
-use crate::claims::Claims;
-use crate::public_key::{Algorithm, PublicKey};
-use crate::{Identity, KeySet, Refusal, Secret};
+use crate::{
+    Identity, KeySet, Refusal, Secret,
+    claims::Claims,
+    public_key::{Algorithm, PublicKey},
+};
 
 /// The longest token that is accepted, in bytes. The largest ones that issuers make are half as long.
 pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
@@ -171,7 +171,8 @@ impl Verifier {
             return Err(Refusal::Audience);
         }
         let tenant = claims.tenant(&self.tenant_claim);
-        let identity = Identity { roles: claims.roles(), subject: subject.map(Box::from), tenant };
+        let identity =
+            Identity { roles: claims.roles(), subject: subject.map(Box::from), tenant, expires_s: claims.expires_s()? };
         Ok((identity, expires_s))
     }
 }

@@ -12,6 +12,7 @@
 //! - `run` starts and stops a shard, and `pump` serves the requests of other shards.
 //! - `http` has the connections, the routes and their handlers.
 //! - `rembus` has the links of Rembus components, which begin as HTTP connections.
+//! - `kafka` has the connections of Kafka's clients, and the handlers of their requests.
 //! - `peers` knows the other nodes of a cluster: it forwards requests to them and hands partitions over.
 //! - `shard` has what a shard owns. Its operations have typed results, not HTTP responses.
 //! - `net` has what a connection of any protocol needs.
@@ -30,6 +31,7 @@
 //! - `http::durable` asks the store role through `shard::store`, and renders the answer.
 
 mod http;
+mod kafka;
 mod net;
 mod peers;
 mod pump;
@@ -42,12 +44,12 @@ pub use http::{
     reference::{errors_markdown, routes_markdown},
     routes::{RouteLine, route_lines},
 };
-pub use net::tls::{Tls, TlsError};
+pub use net::tls::{Tls, TlsError, TlsPort};
 pub use queen_rembus::router::Policy as CallPolicy;
 pub use run::run;
 pub use shard::{
     AUDIT_TARGET, ShardInit,
-    config::{DataConfig, PinDigest, RembusConfig},
+    config::{DataConfig, KafkaConfig, PinDigest, RembusConfig},
     error::{ApiError, Code},
     node::{AccessConfig, Auth, Cluster, Node, RoleLine},
     protocol::DataProtocol,

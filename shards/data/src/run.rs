@@ -7,6 +7,7 @@ use queen_runtime as rt;
 
 use crate::{
     http::{Edge, listener::OpenPorts, routes::Route},
+    kafka::Kafka,
     peers::Peers,
     pump,
     shard::{Shard, ShardInit, store, timers},
@@ -66,10 +67,14 @@ pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: imp
         edge.rembus.until_ready().await;
     }
     let ports = OpenPorts::new(&edge, listeners);
+    let kafka_port = edge.kafka.as_ref().map(Kafka::open).transpose()?;
     listening();
     stop.await;
     shard.node.stop();
     let deadline_ms = shard.now_ms() + shard.node.config.shutdown_grace_ms;
+    if let Some((kafka, port)) = edge.kafka.as_ref().zip(kafka_port) {
+        kafka.close(port).await;
+    }
     if shard.node.cluster.is_some() {
         // The ports stay open until the end, because peers may connect to ask for partitions that are to come to them.
         edge.rembus.end_links().await;
@@ -111,7 +116,11 @@ impl Edge {
         self.engine.borrow_mut().release_waiters(&mut &self.outlet);
         self.timers.wake_all_connections();
         let since_ms = self.now_ms();
-        let is_done = || self.clients() == 0 && !self.is_handing_over(self.now_ms() - since_ms);
+        let is_done = || {
+            self.clients() == 0
+                && self.kafka.as_ref().is_none_or(|kafka| kafka.connections() == 0)
+                && !self.is_handing_over(self.now_ms() - since_ms)
+        };
         self.wait_until(is_done, deadline_ms).await;
         self.node.shard_is_drained();
         self.wait_until(|| self.node.all_drained(), deadline_ms).await;

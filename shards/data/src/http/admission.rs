@@ -92,7 +92,7 @@ impl Edge {
                 "none" => "the token has none (claims `role` and `roles`)".to_owned(),
                 role => format!("the token has the role {role}"),
             };
-            let message = format!("Insufficient permissions: this needs {}, but {has}", needs(access));
+            let message = format!("Insufficient permissions: this needs {}, but {has}", access.requirement());
             return Err(ApiError::new(Code::Forbidden, message));
         }
         let covers_all_tenants = tenants && access == Access::Admin && route.surface() != Surface::Durable;
@@ -153,17 +153,6 @@ fn named_tenant(request: &Request<'_>) -> Result<Option<TenantId>, ApiError> {
     TenantId::parse(text).map(Some).ok_or_else(|| ApiError::new(Code::BadTenant, message))
 }
 
-/// What a route with this access level needs, for error messages.
-fn needs(access: Access) -> &'static str {
-    match access {
-        Access::Open => "a valid token",
-        Access::Read => "the role read-only, read-write or admin",
-        Access::Push => "the role write-only, read-write or admin",
-        Access::ReadWrite => "the role read-write or admin",
-        Access::Admin => "the role admin",
-    }
-}
-
 /// The tenant of a request with a token, where `named` is the tenant in the header. A tenant claim in the token
 /// decides, and the header may only repeat it.
 fn tenant_by_token(identity: Option<&Identity>, named: Option<TenantId>) -> Result<TenantId, ApiError> {
@@ -204,7 +193,7 @@ mod tests {
     const OTHER: TenantId = TenantId([2; 16]);
 
     fn token(tenant: TenantClaim, role: &str) -> Identity {
-        Identity { roles: Roles::from_names([role]), subject: None, tenant }
+        Identity { roles: Roles::from_names([role]), subject: None, expires_s: None, tenant }
     }
 
     fn tenant(tenant: TenantClaim, role: &str, named: Option<TenantId>) -> Result<TenantId, Code> {

@@ -1,22 +1,16 @@
-//! Accepts connections. Every shard has a listener of its own on the same port, and the kernel distributes the
-//! connections among them.
+//! The HTTP ports: starts a task for each connection, or refuses it.
 
-use std::{io, net::Shutdown, rc::Rc, sync::LazyLock, time::Duration};
+use std::{net::Shutdown, rc::Rc, sync::LazyLock};
 
-use queen_runtime::{self as rt, Task, TcpListener, TcpStream};
+use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
 use rustix::net::SendFlags;
 
 use crate::{
     http::{Edge, connection},
-    net::stream::Stream,
+    net::{listener::OpenPort, stream::Stream},
     shard::error::Code,
 };
-
-/// The pause after a failed accept, which means that the process lacks file descriptors or memory. It doubles with
-/// every failure, up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The response to a client that speaks plain HTTP on a TLS port.
 static TLS_REQUIRED: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -31,55 +25,28 @@ static TLS_REQUIRED: LazyLock<Vec<u8>> = LazyLock::new(|| {
 /// The shard's open ports. `run` opens them at the start, and closes them on shutdown.
 pub(crate) struct OpenPorts {
     edge: Rc<Edge>,
-    listeners: Vec<(Rc<TcpListener>, Task<()>)>,
+    ports: Vec<OpenPort>,
 }
 
 impl OpenPorts {
     /// Starts to accept connections.
     pub(crate) fn new(edge: &Rc<Edge>, listeners: Vec<TcpListener>) -> Self {
-        let accept = |listener| {
-            let listener = Rc::new(listener);
-            let accepting = rt::spawn_local(accept_all(Rc::clone(edge), Rc::clone(&listener)));
-            (listener, accepting)
+        let open = |listener| {
+            let edge = Rc::clone(edge);
+            OpenPort::new(listener, move |accepted| match accepted {
+                Ok(stream) => start_connection(&edge, stream),
+                Err(error) => edge.accept_failed(&error),
+            })
         };
-        Self { edge: Rc::clone(edge), listeners: listeners.into_iter().map(accept).collect() }
+        Self { edge: Rc::clone(edge), ports: listeners.into_iter().map(open).collect() }
     }
 
-    /// Closes the ports: new connections are refused. Connections that the kernel has accepted by now are still served,
-    /// because their clients may have sent a request already.
+    /// [Closes](OpenPort::close) the ports.
     pub(crate) async fn close(self) {
-        for (listener, accepting) in self.listeners {
-            accepting.cancel().await;
-            loop {
-                match listener.accept_now() {
-                    Ok(Some(stream)) => start_connection(&self.edge, stream),
-                    // This client has disconnected. There may be others.
-                    Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                    Ok(None) | Err(_) => break,
-                }
-            }
+        for port in self.ports {
+            port.close().await;
         }
         self.edge.is_port_closed.set(true);
-    }
-}
-
-/// Accepts connections until it is cancelled.
-async fn accept_all(edge: Rc<Edge>, listener: Rc<TcpListener>) {
-    let mut backoff = BACKOFF_MIN;
-    loop {
-        match listener.accept().await {
-            Ok(stream) => {
-                backoff = BACKOFF_MIN;
-                start_connection(&edge, stream);
-            }
-            Err(error) => {
-                if edge.metrics.accept_failed() {
-                    tracing::warn!(shard = edge.id(), %error, "cannot accept connections; trying again");
-                }
-                rt::sleep(backoff).await;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
-            }
-        }
     }
 }
 

@@ -29,7 +29,7 @@ use queen_auth::Authenticator;
 use queen_wire::{body::Span, http::Limits};
 
 use self::connection::{Buffers, ResponseBuffer};
-use crate::{peers::Peers, rembus::Rembus, shard::node::Auth};
+use crate::{kafka::Kafka, peers::Peers, rembus::Rembus, shard::node::Auth};
 
 /// The largest head of an HTTP request. This and the next limit are at least the defaults of nginx and hyper.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
@@ -41,6 +41,7 @@ const HEADERS_MAX: usize = 100;
 pub(crate) struct Edge {
     peers: Rc<Peers>,
     pub(crate) rembus: Rc<Rembus>,
+    pub(crate) kafka: Option<Rc<Kafka>>,
     limits: Limits,
     /// Verifies tokens. Present if requests need them.
     authenticator: RefCell<Option<Authenticator>>,
@@ -62,6 +63,7 @@ impl Edge {
     pub(crate) fn new(peers: Rc<Peers>) -> Self {
         Self {
             rembus: Rembus::new(Rc::clone(&peers)),
+            kafka: Kafka::new(peers.shard()),
             limits: Limits {
                 head_bytes_max: HEAD_BYTES_MAX,
                 headers_max: HEADERS_MAX,

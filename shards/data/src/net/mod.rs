@@ -3,6 +3,7 @@
 //! This is the lowest layer of the crate. All others use it.
 
 pub(crate) mod budget;
+pub(crate) mod listener;
 pub(crate) mod stream;
 pub(crate) mod tls;
 pub(crate) mod upgrade;

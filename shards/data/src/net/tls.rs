@@ -1,4 +1,4 @@
-//! The TLS certificate of the HTTP port. The broker reads it at boot and again at SIGHUP.
+//! The TLS certificate of the {port} port. The broker reads it at boot and again at SIGHUP.
 //!
 //! A reload applies to new connections. Open ones keep the certificate that they began with, so none is dropped.
 
@@ -30,35 +30,57 @@ const EXPIRES_SOON_S: i64 = 14 * 24 * 3600;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The certificate chain cannot be read.
-    #[error("QUEEN_TLS_CERT: {path:?} {reason}; set it to a PEM file that begins with the broker's certificate")]
+    #[error("{prefix}_CERT: {path:?} {reason}; set it to a PEM file that begins with the broker's certificate")]
     Certificate {
+        /// How the names of the port's settings begin.
+        prefix: &'static str,
         /// The file.
         path: PathBuf,
         /// What is wrong.
         reason: String,
     },
     /// The private key cannot be read.
-    #[error("QUEEN_TLS_KEY: {path:?} {reason}; set it to a PEM file with the certificate's private key, not encrypted")]
+    #[error("{prefix}_KEY: {path:?} {reason}; set it to a PEM file with the certificate's private key, not encrypted")]
     Key {
+        /// How the names of the port's settings begin.
+        prefix: &'static str,
         /// The file.
         path: PathBuf,
         /// What is wrong.
         reason: String,
     },
     /// Both can be read, but the key does not belong to the certificate, or TLS does not support its type.
-    #[error("QUEEN_TLS_CERT, QUEEN_TLS_KEY: {certificate:?} and {key:?} cannot be used together: {reason}")]
+    #[error("{prefix}_CERT, {prefix}_KEY: {certificate:?} and {key:?} cannot be used together: {reason}")]
     Pair {
+        /// How the names of the port's settings begin.
+        prefix: &'static str,
         /// The file of the certificate.
         certificate: PathBuf,
         /// The file of the key.
         key: PathBuf,
         /// The error from rustls.
-        reason: rustls::Error,
+        reason: Box<rustls::Error>,
     },
+}
+
+/// A port that can speak TLS. Each has a certificate of its own.
+#[derive(Clone, Copy, Debug)]
+pub struct TlsPort {
+    name: &'static str,
+    settings_prefix: &'static str,
+    alpn: Option<&'static [u8]>,
+}
+
+impl TlsPort {
+    /// The HTTP port.
+    pub const HTTP: Self = Self { name: "HTTP", settings_prefix: "QUEEN_TLS", alpn: Some(b"http/1.1") };
+    /// The Kafka port.
+    pub const KAFKA: Self = Self { name: "Kafka", settings_prefix: "QUEEN_KAFKA_TLS", alpn: None };
 }
 
 /// The certificate and key for new connections.
 pub struct Tls {
+    port: TlsPort,
     certificate: PathBuf,
     key: PathBuf,
     config: ArcSwap<ServerConfig>,
@@ -77,9 +99,9 @@ impl Tls {
     ///
     /// # Errors
     /// See [`TlsError`].
-    pub fn load(certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
-        let LoadedCertificate { config, expires_s } = read(&certificate, &key)?;
-        Ok(Self { certificate, key, config: ArcSwap::from_pointee(config), expires_s: AtomicI64::new(expires_s) })
+    pub fn load(port: TlsPort, certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
+        let LoadedCertificate { config, expires_s } = read(port, &certificate, &key)?;
+        Ok(Self { port, certificate, key, config: ArcSwap::from_pointee(config), expires_s: AtomicI64::new(expires_s) })
     }
 
     /// Reads the files again, for new connections. Blocks on the disk.
@@ -87,7 +109,7 @@ impl Tls {
     /// # Errors
     /// See [`TlsError`]. The old certificate stays in use then.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let LoadedCertificate { config, expires_s } = read(&self.certificate, &self.key)?;
+        let LoadedCertificate { config, expires_s } = read(self.port, &self.certificate, &self.key)?;
         self.config.store(Arc::new(config));
         self.expires_s.store(expires_s, Ordering::Relaxed);
         Ok(())
@@ -95,17 +117,17 @@ impl Tls {
 
     /// Logs when the certificate expires: as a warning if that is soon or past.
     pub fn log_expiry(&self) {
-        let expires_s = self.expires_s();
+        let (port, expires_s) = (self.port.name, self.expires_s());
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let left_s = expires_s - i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
         let at = UNIX_EPOCH + Duration::from_secs(u64::try_from(expires_s).unwrap_or(0));
         let at = humantime::format_rfc3339_seconds(at);
         if left_s <= 0 {
-            tracing::warn!("TLS certificate of the HTTP port expired at {at}: clients refuse it");
+            tracing::warn!("TLS certificate of the {port} port expired at {at}: clients refuse it");
         } else if left_s < EXPIRES_SOON_S {
-            tracing::warn!("TLS certificate of the HTTP port expires soon, at {at}");
+            tracing::warn!("TLS certificate of the {port} port expires soon, at {at}");
         } else {
-            tracing::info!("TLS certificate of the HTTP port is valid until {at}");
+            tracing::info!("TLS certificate of the {port} port is valid until {at}");
         }
     }
 
@@ -126,8 +148,9 @@ struct LoadedCertificate {
     expires_s: i64,
 }
 
-fn read(certificate: &Path, key: &Path) -> Result<LoadedCertificate, TlsError> {
-    let bad_certificate = |reason: String| TlsError::Certificate { path: certificate.to_owned(), reason };
+fn read(port: TlsPort, certificate: &Path, key: &Path) -> Result<LoadedCertificate, TlsError> {
+    let prefix = port.settings_prefix;
+    let bad_certificate = |reason: String| TlsError::Certificate { prefix, path: certificate.to_owned(), reason };
     let chain = CertificateDer::pem_file_iter(certificate)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| bad_certificate(describe(&error)))?;
@@ -137,12 +160,16 @@ fn read(certificate: &Path, key: &Path) -> Result<LoadedCertificate, TlsError> {
     let (_, parsed) = x509_parser::parse_x509_certificate(own)
         .map_err(|_| bad_certificate("contains an invalid certificate".to_owned()))?;
     let expires_s = parsed.validity().not_after.timestamp();
-    let private = PrivateKeyDer::from_pem_file(key)
-        .map_err(|error| TlsError::Key { path: key.to_owned(), reason: describe(&error) })?;
-    let config = config(chain, private).map_err(|reason| TlsError::Pair {
+    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| TlsError::Key {
+        prefix,
+        path: key.to_owned(),
+        reason: describe(&error),
+    })?;
+    let config = config(port, chain, private).map_err(|reason| TlsError::Pair {
+        prefix,
         certificate: certificate.to_owned(),
         key: key.to_owned(),
-        reason,
+        reason: reason.into(),
     })?;
     Ok(LoadedCertificate { config, expires_s })
 }
@@ -156,14 +183,18 @@ fn describe(error: &pem::Error) -> String {
     }
 }
 
-/// TLS 1.3 and 1.2 with HTTP/1.1 inside. Clients resume sessions by tickets, which they keep themselves. So the broker
+/// TLS 1.3 and 1.2. Clients resume sessions by tickets, which they keep themselves. So the broker
 /// stores no sessions, and all that the shards share is the key of the tickets.
-fn config(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<ServerConfig, rustls::Error> {
+fn config(
+    port: TlsPort,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ServerConfig, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = port.alpn.into_iter().map(<[u8]>::to_vec).collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.ticketer = Ticketer::new()?;
     config.send_tls13_tickets = 1;

@@ -60,6 +60,10 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    pub(crate) fn shard(&self) -> &Rc<Shard> {
+        &self.shard
+    }
+
     pub(crate) fn new(shard: Rc<Shard>) -> Self {
         Self {
             shard,

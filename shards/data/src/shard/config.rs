@@ -2,11 +2,12 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use queen_kafka::{cluster::KafkaNode, sasl::Mechanism};
 use queen_rembus::router::Policy;
 use ring::digest::{SHA256, digest};
 use rustls::{ClientConfig, sign::SigningKey};
 
-use crate::net::upgrade::Address;
+use crate::net::{tls::Tls, upgrade::Address};
 
 /// The settings of a node's data shards. Sizes are in bytes and times in milliseconds.
 #[derive(Debug, Clone)]
@@ -47,6 +48,29 @@ pub struct DataConfig {
     pub shutdown_grace_ms: u64,
     /// How Rembus components are served.
     pub rembus: RembusConfig,
+    /// How Kafka's clients are served, if they are (`QUEEN_KAFKA`).
+    pub kafka: Option<Arc<KafkaConfig>>,
+}
+
+/// The settings of the Kafka listener.
+#[derive(Debug)]
+pub struct KafkaConfig {
+    /// The address to listen on (`QUEEN_KAFKA_ADDR`).
+    pub listen: SocketAddr,
+    /// This broker, as clients are told of it (`QUEEN_KAFKA_NODE_ID`, `QUEEN_KAFKA_ADVERTISED_ADDR`).
+    pub node: KafkaNode,
+    /// The name of its cluster (`QUEEN_KAFKA_CLUSTER`).
+    pub cluster_id: String,
+    /// The width of a topic that was not declared with one (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).
+    pub default_partitions: u32,
+    /// The maximum number of connections of all shards (`QUEEN_KAFKA_MAX_CONNECTIONS`).
+    pub max_connections: u64,
+    /// Memory for the requests of all connections (`QUEEN_KAFKA_MAX_BUFFERED_BYTES`).
+    pub max_buffered_bytes: u64,
+    /// The mechanisms with which clients authenticate (`QUEEN_KAFKA_SASL`). There are some exactly if the node verifies tokens.
+    pub sasl: Vec<Mechanism>,
+    /// The port's certificate, if it speaks TLS.
+    pub tls: Option<Arc<Tls>>,
 }
 
 /// The settings of Rembus.

@@ -3,14 +3,14 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     time::Duration,
 };
 
 use hdrhistogram::Histogram;
-use queen_contracts::observation::DeliveryTimes;
+use queen_contracts::{DurableUsage, observation::DeliveryTimes};
 use queen_ephemeral::Stats;
 use queen_fabric::port::PortCounters;
-
 use queen_rembus::router::Load;
 
 use crate::shard::{
@@ -89,6 +89,7 @@ pub struct Observation {
     /// Durable messages that were stored.
     pub(crate) stored_by_hour: Hours,
     pub(crate) rembus: RembusObservation,
+    pub(crate) kafka: KafkaObservation,
 }
 
 /// Why a frame was dropped.
@@ -106,6 +107,22 @@ impl DropReason {
     /// All reasons, each with its word in the metrics.
     pub(crate) const ALL: [(Self, &str); 3] =
         [(Self::SlowLink, "slow_link"), (Self::Lane, "lane"), (Self::Store, "store")];
+}
+
+/// A shard's share in what Kafka's clients do.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KafkaObservation {
+    pub(crate) connections: u64,
+    pub(crate) connections_refused: u64,
+    /// Connections that were closed because of a client's mistake.
+    pub(crate) connections_failed: u64,
+    pub(crate) buffered_bytes: u64,
+    /// Requests by the name of their API.
+    pub(crate) requests: BTreeMap<&'static str, u64>,
+    /// Partitions that were not written or read, by the name of the error.
+    pub(crate) errors: BTreeMap<&'static str, u64>,
+    pub(crate) produced: DurableUsage,
+    pub(crate) fetched_bytes: u64,
 }
 
 /// A shard's share in what Rembus has to do.

@@ -138,6 +138,13 @@ impl Shard {
         self.lanes.id()
     }
 
+    /// Counts a failure to accept a connection.
+    pub(crate) fn accept_failed(&self, error: &std::io::Error) {
+        if self.metrics.accept_failed() {
+            tracing::warn!(shard = self.id(), %error, "cannot accept connections; trying again");
+        }
+    }
+
     pub(crate) fn now_ms(&self) -> Millis {
         self.clock.now_ms()
     }

@@ -32,8 +32,8 @@ pub(crate) struct DurableQuotas {
 }
 
 /// A limit that a push would exceed.
-#[derive(Debug, PartialEq, Eq)]
-enum Excess {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Excess {
     Messages { wait_ms: u64 },
     Bytes { wait_ms: u64 },
     Stored { bytes: u64 },
@@ -101,10 +101,30 @@ impl Shard {
         parts: &[PushPart],
         now: Instant,
     ) -> Result<(), ApiError> {
-        let Some(limits) = self.grants.durable_limits_of(tenant).filter(|_| !parts.is_empty()) else { return Ok(()) };
+        if parts.is_empty() {
+            return Ok(());
+        }
+        self.charge_durable(tenant, || DurableUsage::of_messages(parts), now).map_err(|(_, error)| error)
+    }
+
+    /// The same for messages of any protocol. `usage` is only called if the tenant has limits.
+    pub(crate) fn charge_durable(
+        &self,
+        tenant: TenantId,
+        usage: impl FnOnce() -> DurableUsage,
+        now: Instant,
+    ) -> Result<(), (Excess, ApiError)> {
+        let Some(limits) = self.grants.durable_limits_of(tenant) else { return Ok(()) };
         let now_ns = now.saturating_duration_since(self.node.boot).as_nanos() as u64;
-        let excess = self.node.quotas.take(tenant, limits, DurableUsage::of_messages(parts), now_ns);
-        excess.map_err(|excess| refusal(&excess, limits))
+        self.node.quotas.take(tenant, limits, usage(), now_ns).map_err(|excess| (excess, refusal(&excess, limits)))
+    }
+
+    /// Checks that a tenant does not store more in durable queues than it may.
+    pub(crate) fn check_durable_storage(&self, tenant: TenantId) -> Result<(), ApiError> {
+        match self.charge_durable(tenant, DurableUsage::default, Instant::now()) {
+            Err((Excess::Stored { .. }, error)) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Applies new limits for durable queues.

@@ -3,6 +3,7 @@
 
 use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc};
 
+use futures_util::FutureExt;
 use queen_contracts::{
     control::Control,
     observation::StoreObservation,
@@ -49,16 +50,16 @@ impl StoreLane {
         self.port.ask_parked(self.role(), StoreAsk::Log(Box::new(request)))
     }
 
-    /// Sends a request for a task of this shard, and waits for the answer, however long it takes.
-    pub(crate) async fn request(&self, request: Request) -> Result<Answer, Failure> {
-        match self.ask_parked(request).await.answer {
+    /// Sends a request for a task of this shard, at once. The future waits for the answer, however long it takes.
+    pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
+        self.ask_parked(request).map(|answered| match answered.answer {
             StoreAnswer::Log(answer) => match *answer {
                 Answer::Failed(failure) => Err(failure),
                 answer => Ok(answer),
             },
             StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
             other => unreachable!("asked the log, got {other:?}"),
-        }
+        })
     }
 
     /// Reads the declarations of this shard's queues. Waits for as long as the database cannot be reached.

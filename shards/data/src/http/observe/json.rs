@@ -39,6 +39,16 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report) -> Repl
             member(body, "topics").number(load.topics);
             member(body, "calls").number(load.calls);
         });
+        if node.config.kafka.is_some() {
+            member(body, "kafka").object(|body| {
+                member(body, "mode").text("shards");
+                member(body, "phase").text(if node.is_stopping() { "stopping" } else { "running" });
+                member(body, "connections").number(sum(|shard| shard.kafka.connections));
+                member(body, "groups").number(0_u64);
+                member(body, "openTransactions").number(0_u64);
+                member(body, "nodes").number(1_u64);
+            });
+        }
         member(body, "mesh").object(|body| append_mesh(body, mesh));
         member(body, "shards").array(node.roles.iter().enumerate(), |(index, role), value| {
             value.object(|body| append_role(body, role, shards.get(index).map(|shard| (index, shard))));

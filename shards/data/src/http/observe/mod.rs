@@ -12,10 +12,9 @@ mod process;
 mod prometheus;
 mod queues;
 
-pub(crate) use probes::is_probe;
-
 use std::{rc::Rc, sync::Arc};
 
+pub(crate) use probes::is_probe;
 use queen_auth::Authenticator;
 use queen_fabric::ShardId;
 use queen_wire::response::ContentType;
@@ -57,6 +56,7 @@ impl Edge {
             store: self.store.counters(),
             stored_by_hour: self.metrics.stored_by_hour(),
             rembus: self.rembus.observe(),
+            kafka: self.kafka.as_ref().map(|kafka| kafka.observe()).unwrap_or_default(),
         }
     }
 

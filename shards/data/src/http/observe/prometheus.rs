@@ -1,6 +1,7 @@
 //! `/metrics/prometheus`: the text exposition format, version 0.0.4.
 
 use std::{
+    collections::BTreeMap,
     fmt::{Display, Write},
     sync::atomic::Ordering,
 };
@@ -17,7 +18,7 @@ use crate::{
     shard::{
         error::Code,
         key_counters::{KeyOpKind, KeyOutcome},
-        metrics::{BUCKETS_US, DropReason, Observation},
+        metrics::{BUCKETS_US, DropReason, KafkaObservation, Observation},
         node::Node,
     },
 };
@@ -76,6 +77,7 @@ pub(super) fn render(node: &Node, shards: &[Observation], mesh: &Report, store: 
     queues::backlogs(&mut page, node, &store.backlogs);
     ephemeral_families(&mut page, node, shards);
     rembus_families(&mut page, shards);
+    kafka_families(&mut page, shards);
     mesh_families(&mut page, mesh);
     shard_families(&mut page, shards);
     lane_families(&mut page, shards);
@@ -310,6 +312,53 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         node.config.ephemeral_max_bytes,
     );
     page.single("queen_ephemeral_queues", "gauge", "Ephemeral queues.", sum(|shard| shard.engine.queues));
+}
+
+/// What Kafka's clients do.
+fn kafka_families(page: &mut Page, shards: &[Observation]) {
+    let mut single = |name, kind, meaning, of: fn(&KafkaObservation) -> u64| {
+        page.single(name, kind, meaning, shards.iter().map(|shard| of(&shard.kafka)).sum::<u64>());
+    };
+    single("queen_kafka_connections", "gauge", "Open Kafka connections.", |kafka| kafka.connections);
+    single(
+        "queen_kafka_connections_refused_total",
+        "counter",
+        "Kafka connections beyond QUEEN_KAFKA_MAX_CONNECTIONS.",
+        |kafka| kafka.connections_refused,
+    );
+    single(
+        "queen_kafka_connections_failed_total",
+        "counter",
+        "Kafka connections that were closed for a bad request or failed authentication.",
+        |kafka| kafka.connections_failed,
+    );
+    single("queen_kafka_buffered_bytes", "gauge", "Memory of unanswered Kafka requests.", |kafka| kafka.buffered_bytes);
+    single("queen_kafka_produced_records_total", "counter", "Acknowledged Kafka records.", |kafka| {
+        kafka.produced.messages
+    });
+    single("queen_kafka_produced_bytes_total", "counter", "Bytes of acknowledged Kafka batches.", |kafka| {
+        kafka.produced.bytes
+    });
+    single("queen_kafka_fetched_bytes_total", "counter", "Bytes of fetched Kafka batches.", |kafka| {
+        kafka.fetched_bytes
+    });
+    let mut labelled = |name, label, meaning, of: fn(&KafkaObservation) -> &BTreeMap<&'static str, u64>| {
+        page.family(name, "counter", meaning);
+        let mut sums = BTreeMap::<_, u64>::new();
+        for (word, count) in shards.iter().flat_map(|shard| of(&shard.kafka)) {
+            *sums.entry(word).or_default() += count;
+        }
+        for (word, count) in sums {
+            page.sample(name, &[(label, word)], count);
+        }
+    };
+    labelled("queen_kafka_requests_total", "api", "Kafka requests, by API.", |kafka| &kafka.requests);
+    labelled(
+        "queen_kafka_partition_errors_total",
+        "error",
+        "Partitions of Kafka requests that were not written or read, by error.",
+        |kafka| &kafka.errors,
+    );
 }
 
 /// What Rembus components have and do.

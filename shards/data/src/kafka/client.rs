@@ -1,0 +1,87 @@
+//! What a connection remembers of its client from one request to the next.
+
+use std::{
+    cell::{Cell, RefCell},
+    future::poll_fn,
+    net::SocketAddr,
+    pin::pin,
+    rc::Rc,
+    task::Poll,
+};
+
+use queen_auth::Roles;
+use queen_ephemeral::Millis;
+use queen_ids::TenantId;
+use queen_kafka::session::Sessions;
+
+use super::{
+    Kafka,
+    handlers::{ProducerState, SaslState},
+};
+
+/// The maximum number of partitions in the fetch sessions of a shard.
+const SESSION_PARTITIONS_MAX: usize = 1_000_000;
+
+/// The client of a connection.
+pub(super) struct Client<'k> {
+    pub(super) kafka: &'k Rc<Kafka>,
+    pub(super) address: SocketAddr,
+    /// Whom it acts for. `None` until it has authenticated.
+    pub(super) principal: Cell<Option<Principal>>,
+    pub(super) sasl: RefCell<SaslState>,
+    pub(super) producer: RefCell<ProducerState>,
+    /// No request of it starts before this time, because its tenant is over its rate.
+    pub(super) muted_until_ms: Cell<Millis>,
+    /// Whether its connection ends once the requests that have arrived are answered.
+    pub(super) is_leaving: Cell<bool>,
+    sessions: RefCell<Sessions>,
+}
+
+/// Whom a client acts for, and what it may do.
+#[derive(Clone, Copy)]
+pub(super) struct Principal {
+    pub(super) tenant: TenantId,
+    pub(super) roles: Roles,
+}
+
+impl<'k> Client<'k> {
+    pub(super) fn new(kafka: &'k Rc<Kafka>, address: SocketAddr) -> Self {
+        let anonymous = Principal { tenant: TenantId::DEFAULT, roles: Roles::from_names(["admin"]) };
+        Self {
+            kafka,
+            address,
+            principal: Cell::new(kafka.authenticator.is_none().then_some(anonymous)),
+            sasl: RefCell::default(),
+            producer: RefCell::default(),
+            muted_until_ms: Cell::new(0),
+            is_leaving: Cell::new(false),
+            sessions: RefCell::default(),
+        }
+    }
+
+    /// Waits for something, unless the client leaves or the node stops first. The connection polls its request after
+    /// either has happened.
+    pub(super) async fn unless_leaving<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        poll_fn(|cx| match future.as_mut().poll(cx) {
+            Poll::Pending if self.is_leaving.get() => Poll::Ready(None),
+            polled => polled.map(Some),
+        })
+        .await
+    }
+
+    /// Changes the fetch sessions. `change` also gets the room that the shard has left for them.
+    pub(super) fn with_sessions<T>(&self, change: impl FnOnce(&mut Sessions, usize) -> T) -> T {
+        let (mut sessions, total) = (self.sessions.borrow_mut(), &self.kafka.session_partitions);
+        let others = total.get() - sessions.size();
+        let result = change(&mut sessions, SESSION_PARTITIONS_MAX - total.get());
+        total.set(others + sessions.size());
+        result
+    }
+}
+
+impl Drop for Client<'_> {
+    fn drop(&mut self) {
+        self.with_sessions(|sessions, _| *sessions = Sessions::default());
+    }
+}

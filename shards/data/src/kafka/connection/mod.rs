@@ -1,0 +1,303 @@
+//! A Kafka connection: reads frames, starts their handlers in order, and sends the responses in that order.
+//!
+//! One request is handled at a time. Produce requests are the exception: the next one starts as soon as the log has the
+//! batches of the one before, so that several share a commit.
+
+mod input;
+mod output;
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    rc::Rc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::future::LocalBoxFuture;
+use queen_ephemeral::Millis;
+use queen_runtime::{self as rt, Deadline};
+use queen_wire::kafka::{Api, DecodeError};
+
+pub(super) use self::input::RequestMemory;
+use self::{
+    input::{Input, REQUESTS_MAX, Room},
+    output::Output,
+};
+use super::{
+    Kafka,
+    client::Client,
+    handlers::{self, Hangup, Reply},
+};
+use crate::{net::stream::Stream, shard::timers::Slot};
+
+/// The maximum size of a request, and of one from a client that has not authenticated.
+const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
+const ANONYMOUS_FRAME_BYTES_MAX: usize = 64 * 1024;
+
+/// The time for the TLS handshake and the first frame, and for authentication.
+const FIRST_FRAME_MS: u64 = 10_000;
+const AUTHENTICATION_MS: u64 = 30_000;
+/// The time for a frame to arrive, from its first byte on.
+const FRAME_MS: u64 = 30_000;
+/// How long a client may leave a response unread, and how long it may send nothing.
+const UNREAD_MS: u64 = 60_000;
+const IDLE_MS: u64 = 600_000;
+
+/// How often a connection checks whether the shard has memory for its request again.
+const MEMORY_CHECK_MS: u64 = 5;
+
+/// How long a client has to read its last response. Some lose it if the connection closes at once.
+const LINGER: Duration = Duration::from_millis(100);
+
+/// Rounds of reading, handling and writing before other tasks get their turn.
+const ROUNDS_PER_TURN: usize = 8;
+
+/// A request in progress, with the size of its frame.
+type Pending<'c> = (LocalBoxFuture<'c, Result<Reply<'c>, Hangup>>, usize);
+
+struct Connection<'c> {
+    client: &'c Client<'c>,
+    stream: Stream,
+    input: Input,
+    output: Output,
+    /// The request whose handler is running.
+    current: Option<Pending<'c>>,
+    /// Produce requests before it, which wait for their commits.
+    committing: VecDeque<Pending<'c>>,
+    opened_ms: Millis,
+    /// When a frame was last completed or bytes were last sent. `None` before the first frame.
+    active_ms: Option<Millis>,
+    /// When the incomplete frame began.
+    partial_since_ms: Millis,
+    /// The timer for timeouts, and a precise one for the end of a pause.
+    timeout: Rc<Slot>,
+    pause: Deadline,
+}
+
+/// Serves a connection until it ends.
+pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr) {
+    let (client, timers) = (Client::new(kafka, address), &kafka.shard.timers);
+    let (slot, timeout) = timers.add_slot();
+    let mut connection = Connection {
+        client: &client,
+        stream,
+        input: Input::new(Rc::clone(&kafka.memory)),
+        output: Output::default(),
+        current: None,
+        committing: VecDeque::new(),
+        opened_ms: kafka.shard.now_ms(),
+        active_ms: None,
+        partial_since_ms: 0,
+        timeout,
+        pause: Deadline::new(),
+    };
+    let ended = poll_fn(|cx| connection.poll(cx)).await;
+    timers.remove_slot(slot);
+    match ended {
+        Ok(()) => connection.linger().await,
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            let hint = "clients need security.protocol=SSL or SASL_SSL, and must trust the certificate";
+            kafka.warn(address.ip(), "TLS failed on the Kafka port", format_args!("{error}; {hint}"));
+        }
+        Err(error) => tracing::debug!(from = %address, %error, "Kafka connection ended"),
+    }
+}
+
+impl<'c> Connection<'c> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let shard = &self.client.kafka.shard;
+        let now_ms = shard.now_ms();
+        if shard.node.is_stopping() {
+            self.client.is_leaving.set(true);
+        }
+        for _ in 0..ROUNDS_PER_TURN {
+            self.pause.set(None);
+            let has_read = self.read(cx, now_ms)?;
+            let has_served = self.serve_requests(cx, now_ms);
+            if self.write(cx, now_ms)? || has_read || has_served {
+                continue;
+            }
+            if self.client.is_leaving.get() && !self.has_requests() && self.output.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            let due_ms = self.due_ms(now_ms);
+            if due_ms <= now_ms {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            self.timeout.arm(due_ms, cx);
+            if self.pause.poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+            break;
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn has_requests(&self) -> bool {
+        self.current.is_some() || !self.committing.is_empty() || !self.input.frames.is_empty()
+    }
+
+    /// When the connection times out.
+    fn due_ms(&self, now_ms: Millis) -> Millis {
+        let by_activity = match self.active_ms {
+            None => self.opened_ms + FIRST_FRAME_MS,
+            Some(active_ms) if !self.output.is_empty() => active_ms + UNREAD_MS,
+            // The client is waiting for the broker.
+            Some(_) if self.has_requests() => return now_ms + IDLE_MS,
+            Some(active_ms) if self.input.has_partial_frame() => self.partial_since_ms.max(active_ms) + FRAME_MS,
+            Some(active_ms) => active_ms + IDLE_MS,
+        };
+        if self.client.principal.get().is_some() {
+            by_activity
+        } else {
+            by_activity.min(self.opened_ms + AUTHENTICATION_MS)
+        }
+    }
+
+    fn pause_until(&mut self, until_ms: Millis) {
+        self.pause.set(Some(self.client.kafka.shard.clock.instant(until_ms)));
+    }
+
+    /// Reads once, if there is room. Returns whether anything has happened.
+    fn read(&mut self, cx: &mut Context<'_>, now_ms: Millis) -> io::Result<bool> {
+        let client = self.client;
+        if client.is_leaving.get() {
+            return Ok(false);
+        }
+        match self.input.reserve() {
+            Room::Available => {}
+            Room::ConnectionIsFull => return Ok(false),
+            Room::ShardIsFull => {
+                if self.stream.may_read_now() {
+                    // The delay is not the client's fault.
+                    self.active_ms = Some(now_ms);
+                }
+                self.pause_until(now_ms + MEMORY_CHECK_MS);
+                return Ok(false);
+            }
+        }
+        let mut scratch = client.kafka.shard.scratch.borrow_mut();
+        let Poll::Ready(read) = self.stream.poll_read(cx, &mut scratch)? else { return Ok(false) };
+        if !self.input.has_partial_frame() {
+            self.partial_since_ms = now_ms;
+        }
+        let bytes_max = if client.principal.get().is_some() { FRAME_BYTES_MAX } else { ANONYMOUS_FRAME_BYTES_MAX };
+        let pushed = self.input.push(&scratch[..read], bytes_max);
+        client.is_leaving.set(read == 0 || pushed.is_err());
+        if let Err(DecodeError::FrameLength(length)) = pushed {
+            self.report(bad_length(length, bytes_max));
+        }
+        Ok(true)
+    }
+
+    /// Moves the requests on as far as they can go. Returns whether any has moved.
+    fn serve_requests(&mut self, cx: &mut Context<'_>, now_ms: Millis) -> bool {
+        let mut has_moved = false;
+        for _ in 0..REQUESTS_MAX {
+            if self.current.is_none() {
+                self.start_request(now_ms);
+            }
+            let (reply, request) = if let Some((handler, _)) = self.committing.front_mut()
+                && let Poll::Ready(reply) = handler.as_mut().poll(cx)
+            {
+                (reply, self.committing.pop_front())
+            } else if let Some((handler, _)) = &mut self.current
+                && let Poll::Ready(reply) = handler.as_mut().poll(cx)
+            {
+                (reply, self.current.take())
+            } else {
+                break;
+            };
+            self.take_reply(reply, request.expect("just polled").1);
+            (has_moved, self.active_ms) = (true, Some(now_ms));
+        }
+        has_moved
+    }
+
+    fn start_request(&mut self, now_ms: Millis) {
+        let Some(frame) = self.input.frames.front() else { return };
+        let is_produce = frame.starts_with(&Api::Produce.key().to_be_bytes());
+        if now_ms < self.client.muted_until_ms.get() && !self.client.is_leaving.get() {
+            self.pause_until(self.client.muted_until_ms.get());
+        } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
+            let (frame_bytes, frame) = (frame.len(), self.input.frames.pop_front().expect("just seen"));
+            self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes));
+            self.active_ms = Some(now_ms);
+        }
+    }
+
+    fn take_reply(&mut self, reply: Result<Reply<'c>, Hangup>, frame_bytes: usize) {
+        match reply {
+            Ok(Reply::AfterCommit(rest)) => return self.committing.push_back((rest, frame_bytes)),
+            Ok(Reply::Now(frame)) => self.output.push(frame),
+            Ok(Reply::Last(frame, hangup)) => {
+                self.output.push(frame);
+                self.hang_up(hangup);
+            }
+            Err(hangup) => self.hang_up(hangup),
+        }
+        self.input.release_frame(frame_bytes);
+    }
+
+    /// Starts no more requests. Those that have started are still answered.
+    fn hang_up(&mut self, hangup: Hangup) {
+        self.report(hangup);
+        self.input.frames.clear();
+        self.client.is_leaving.set(true);
+    }
+
+    fn report(&self, hangup: Hangup) {
+        let (kafka, from) = (self.client.kafka, self.client.address.ip());
+        match hangup {
+            Hangup::Routine(reason) => tracing::debug!(%from, "closing a Kafka connection: {reason}"),
+            Hangup::Fault { event, reason } => {
+                kafka.counters.borrow_mut().connections_failed += 1;
+                kafka.warn(from, event, reason);
+            }
+        }
+    }
+
+    /// Writes once. Returns whether the socket has taken anything.
+    fn write(&mut self, cx: &mut Context<'_>, now_ms: Millis) -> io::Result<bool> {
+        let has_written = !self.output.is_empty() && self.output.poll_write(cx, &mut self.stream)?.is_ready();
+        if has_written {
+            self.active_ms = Some(now_ms);
+        }
+        Ok(has_written)
+    }
+
+    /// Waits a moment for the client to close first. Closing with unread input would reset the connection, and the kernel
+    /// would drop the last responses.
+    async fn linger(mut self) {
+        let scratch = &self.client.kafka.shard.scratch;
+        let discard_input = async {
+            while let Ok(1..) = poll_fn(|cx| self.stream.poll_read_raw(cx, &mut scratch.borrow_mut())).await {
+                rt::yield_now().await;
+            }
+        };
+        rt::timeout(LINGER, discard_input).await;
+        self.stream.finish();
+    }
+}
+
+/// The likely mistake behind the length of a frame that is out of range.
+fn bad_length(length: i32, bytes_max: usize) -> Hangup {
+    match length.to_be_bytes() {
+        [0x16, 0x03, ..] => Hangup::fault(
+            "TLS on the plain Kafka port",
+            "set QUEEN_KAFKA_TLS_CERT and QUEEN_KAFKA_TLS_KEY, or use a security.protocol without SSL",
+        ),
+        // The health checks of load balancers do this.
+        [b'G', b'E', b'T', b' '] | [b'H', b'E', b'A', b'D'] | [b'O', b'P', b'T', b'I'] => {
+            Hangup::Routine("it speaks HTTP")
+        }
+        [b'A'..=b'Z', b'A'..=b'Z', b'A'..=b'Z', _] => {
+            Hangup::fault("HTTP on the Kafka port", "the HTTP API is on PORT")
+        }
+        _ => Hangup::fault("invalid Kafka frame", format_args!("its length is {length}, but must be 1 to {bytes_max}")),
+    }
+}

@@ -1,0 +1,100 @@
+//! CreateTopics: creates queues with a width and topic configs.
+
+use queen_kafka::{
+    KafkaError,
+    config::{self, Configs},
+    topic::{TopicRef, check_name, topic_id},
+};
+use queen_log::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
+use queen_wire::kafka::{
+    ErrorCode,
+    create_topics::{Request, RequestTopic, Response, ResponseConfig, ResponseTopic},
+};
+
+use super::{Call, check_change, for_each, remove_repeats};
+use crate::kafka::topics::Freshness;
+
+pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+    let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
+    let topics = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
+        let created = async {
+            check_change(call, place, repeated.contains(topic.name))?;
+            create_topic(call, topic, request.validate_only).await
+        };
+        created.await.unwrap_or_else(|error| ResponseTopic {
+            name: topic.name.into(),
+            error_code: error.code,
+            error_message: error.message,
+            ..ResponseTopic::default()
+        })
+    });
+    Response { throttle_time_ms: 0, topics: topics.await }
+}
+
+async fn create_topic<'a>(
+    call: Call<'_>,
+    topic: &RequestTopic<'a>,
+    validate_only: bool,
+) -> Result<ResponseTopic<'a>, KafkaError> {
+    let name = topic.name;
+    check_name(name)?;
+    let exists = || KafkaError::new(ErrorCode::TOPIC_ALREADY_EXISTS, format_args!("Topic '{name}' already exists."));
+    let found = call.kafka.topics.find(call.tenant, &TopicRef::Name(name.into()), Freshness::Confirmed).await;
+    if found.map_err(|failure| call.unavailable(&failure))?.is_some() {
+        return Err(exists());
+    }
+    let options = options(call, topic)?;
+    let id = if validate_only {
+        QueueId::default()
+    } else {
+        create(call, name, options.clone()).await?.ok_or_else(exists)?
+    };
+    let configs = config::describe(&options).map(|(definition, value, source)| ResponseConfig {
+        name: definition.name.into(),
+        value: Some(value),
+        config_source: source as i8,
+        ..ResponseConfig::default()
+    });
+    Ok(ResponseTopic {
+        name: name.into(),
+        topic_id: topic_id(id),
+        num_partitions: options.topic.partitions.map_or(-1, u32::cast_signed),
+        replication_factor: 1,
+        configs: configs.collect(),
+        ..ResponseTopic::default()
+    })
+}
+
+/// Creates a topic, unless its tenant stores too much. Returns its id, or `None` if it exists.
+pub(super) async fn create(call: Call<'_>, name: &str, options: QueueOptions) -> Result<Option<QueueId>, KafkaError> {
+    let room = call.kafka.shard.check_durable_storage(call.tenant);
+    room.map_err(|error| KafkaError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, error.message))?;
+    call.kafka.topics.create(call.tenant, name, options).await.map_err(|failure| call.unavailable(&failure))
+}
+
+/// The options of a new topic. Any replication factor is accepted, because replication is up to the database.
+fn options(call: Call<'_>, topic: &RequestTopic<'_>) -> Result<QueueOptions, KafkaError> {
+    if !topic.assignments.is_empty() {
+        return Err(no_assignments());
+    }
+    let mut options =
+        call.kafka.topics.options((topic.num_partitions != -1).then(|| check_width(topic.num_partitions)).transpose()?);
+    let mut configs = Configs::new();
+    topic.configs.iter().try_for_each(|config| config::set(&mut configs, config.name, config.value))?;
+    config::apply(configs, &mut options);
+    Ok(options)
+}
+
+pub(super) fn check_width(count: i32) -> Result<u32, KafkaError> {
+    u32::try_from(count).ok().filter(|count| (1..=PARTITIONS_MAX).contains(count)).ok_or_else(|| {
+        KafkaError::new(
+            ErrorCode::INVALID_PARTITIONS,
+            format_args!("A topic has 1 to {PARTITIONS_MAX} partitions, not {count}"),
+        )
+    })
+}
+
+pub(super) fn no_assignments() -> KafkaError {
+    let message = "Every broker serves every partition: give a number of partitions instead of an assignment";
+    KafkaError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
+}

@@ -1,0 +1,45 @@
+//! DeleteTopics: deletes queues, for HTTP's clients too.
+
+use queen_kafka::{
+    KafkaError,
+    topic::{TopicRef, topic_id},
+};
+use queen_log::{request as log, row::QueueRow};
+use queen_wire::kafka::{
+    Uuid,
+    delete_topics::{Request, RequestTopic, Response, ResponseTopic},
+};
+
+use super::{CHANGES_MAX, Call, check_change, for_each, remove_repeats};
+use crate::kafka::topics::Freshness;
+
+pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+    let mut topics = request.topics;
+    topics.extend(request.topic_names.iter().map(|name| RequestTopic { name: Some(name), topic_id: Uuid::ZERO }));
+    let repeated = remove_repeats(&mut topics, |topic| (topic.name, topic.topic_id));
+    let responses = for_each(topics.into_iter().enumerate(), async |(place, RequestTopic { name, topic_id: id })| {
+        let deleted = async {
+            check_change(call, place, repeated.contains(&(name, id)))?;
+            delete(call, &TopicRef::new(name.unwrap_or_default(), id)).await
+        };
+        let (name, topic_id, error) = match deleted.await {
+            Ok(row) => (Some(row.name.to_string().into()), topic_id(row.id), KafkaError::default()),
+            Err(error) => (name.map(Into::into), id, error),
+        };
+        let response = ResponseTopic { name, topic_id, error_code: error.code, error_message: error.message };
+        if place < CHANGES_MAX {
+            call.audit(response.name.as_deref().unwrap_or_default(), response.error_code);
+        }
+        response
+    });
+    Response { throttle_time_ms: 0, responses: responses.await }
+}
+
+async fn delete(call: Call<'_>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
+    let copy = call.topic(topic, Freshness::Confirmed).await?;
+    let row = copy.get().row.queue.clone();
+    let deleted = call.kafka.shard.store.request(log::Request::Delete { tenant: call.tenant, queue: row.name.clone() });
+    deleted.await.map_err(|failure| call.unavailable(&failure))?;
+    call.kafka.topics.remove(&copy);
+    Ok(row)
+}

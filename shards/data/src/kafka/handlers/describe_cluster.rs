@@ -1,0 +1,43 @@
+//! DescribeCluster: the brokers.
+
+use queen_kafka::access::{Resource, operations};
+use queen_wire::kafka::{
+    ErrorCode,
+    describe_cluster::{Broker, Request, Response},
+};
+
+use super::Call;
+
+/// The kinds of endpoints.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
+
+pub(super) async fn serve(call: Call<'_>, request: Request) -> Response<'_> {
+    if request.endpoint_type != BROKERS {
+        let error_code = if request.endpoint_type == CONTROLLERS {
+            ErrorCode::MISMATCHED_ENDPOINT_TYPE
+        } else {
+            ErrorCode::UNSUPPORTED_ENDPOINT_TYPE
+        };
+        let error_message = Some("There are only brokers: use bootstrap.servers".into());
+        return Response { error_code, error_message, ..Response::default() };
+    }
+    let cluster = call.kafka.cluster();
+    let brokers = cluster.nodes().iter().map(|node| Broker {
+        broker_id: node.id,
+        host: node.address.host.clone().into(),
+        port: node.address.port.into(),
+        ..Broker::default()
+    });
+    Response {
+        cluster_id: call.kafka.config.cluster_id.as_str().into(),
+        controller_id: cluster.controller(),
+        brokers: brokers.collect(),
+        cluster_authorized_operations: operations(
+            call.roles,
+            Resource::Cluster,
+            request.include_cluster_authorized_operations,
+        ),
+        ..Response::default()
+    }
+}

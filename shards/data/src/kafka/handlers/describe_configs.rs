@@ -1,0 +1,92 @@
+//! DescribeConfigs: the configs of topics, and the broker's settings under Kafka's names.
+
+use std::borrow::Cow;
+
+use queen_kafka::{
+    KafkaError,
+    config::{self, Definition, Kind, Source},
+    topic::{TopicRef, check_name, is_internal},
+};
+use queen_wire::kafka::{
+    ErrorCode,
+    describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},
+};
+
+use super::{Call, for_each, remove_repeats};
+use crate::kafka::topics::Freshness;
+
+/// The types of resources.
+pub(super) const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+type Entry = (Definition, Cow<'static, str>, Source);
+
+pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+    remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
+    let results = for_each(&request.resources, async |resource| {
+        let (entries, error) = match entries(call, resource).await {
+            Ok(entries) => (entries, KafkaError::default()),
+            Err(error) => (Vec::new(), error),
+        };
+        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+        let wanted = entries.into_iter().filter(|(definition, ..)| keys.is_empty() || keys.contains(&definition.name));
+        ResponseResource {
+            error_code: error.code,
+            error_message: error.message,
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name.into(),
+            configs: wanted.map(|entry| describe(entry, &request)).collect(),
+        }
+    });
+    Response { throttle_time_ms: 0, results: results.await }
+}
+
+async fn entries(call: Call<'_>, resource: &RequestResource<'_>) -> Result<Vec<Entry>, KafkaError> {
+    call.authorize()?;
+    let (name, id) = (resource.resource_name, call.kafka.config.node.id);
+    let message = match resource.resource_type {
+        TOPIC => {
+            if !is_internal(name) {
+                check_name(name)?;
+            }
+            let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
+            return Ok(config::describe(&topic.get().row.queue.options).collect());
+        }
+        BROKER if name.is_empty() || name == id.to_string() => return Ok(broker_entries(call)),
+        BROKER => format!("Unexpected broker id, expected {id} or empty string, but received {name}"),
+        other => format!("Resource type {other} has no configs: ask for a topic (2) or a broker (4)"),
+    };
+    Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message))
+}
+
+fn broker_entries(call: Call<'_>) -> Vec<Entry> {
+    const INT: Kind = Kind::Int(0, i32::MAX);
+    let config = &call.kafka.config;
+    let entry = |name, kind, value: &dyn ToString, documentation| {
+        (Definition { name, kind, default: None, documentation }, value.to_string().into(), Source::Broker)
+    };
+    vec![
+        entry("auto.create.topics.enable", Kind::Boolean, &true, "Clients that may write create topics by using them."),
+        entry("broker.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
+        entry("default.replication.factor", INT, &1, "Replication is up to the database."),
+        entry("delete.topic.enable", Kind::Boolean, &true, "Clients with the role admin may delete topics."),
+        entry("log.retention.ms", Kind::Long(-1), &-1, "Topics keep their records unless they have a retention.ms."),
+        entry("max.connections", INT, &config.max_connections, "QUEEN_KAFKA_MAX_CONNECTIONS"),
+        entry("node.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
+        entry("num.partitions", INT, &config.default_partitions, "QUEEN_KAFKA_DEFAULT_PARTITIONS"),
+    ]
+}
+
+fn describe((definition, value, source): Entry, request: &Request<'_>) -> Config<'static> {
+    let synonym = || Synonym { name: definition.name.into(), value: Some(value.clone()), source: source as i8 };
+    Config {
+        name: definition.name.into(),
+        synonyms: request.include_synonyms.then(synonym).into_iter().collect(),
+        value: Some(value),
+        read_only: source == Source::Broker,
+        config_source: source as i8,
+        is_sensitive: false,
+        config_type: definition.kind.type_code(),
+        documentation: request.include_documentation.then(|| definition.documentation.into()),
+    }
+}

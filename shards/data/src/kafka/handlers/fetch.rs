@@ -1,0 +1,216 @@
+//! Fetch: reads batches, or waits for them.
+//!
+//! The shard's copies of the topics say which partitions have something new. Only those are read from the log, so a fetch
+//! that waits costs the store role nothing.
+
+use std::{
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use queen_kafka::{
+    session::{FetchSet, FetchTopic},
+    topic::{Topic, check_leader_epoch},
+};
+use queen_log::{
+    kafka::request::{ConsumeEntry, ConsumeRequest, PartitionBatches, Watermarks},
+    request::{self as log, Answer},
+};
+use queen_runtime as rt;
+use queen_wire::kafka::{
+    ErrorCode, Records, append_fetch_response,
+    fetch::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
+};
+
+use super::{Call, Frame, produce::code_of};
+use crate::kafka::{
+    random,
+    topics::{Freshness, TopicCopy, until_changed},
+};
+
+const WAIT_MAX_MS: i32 = 30_000;
+
+/// The maximum size of the batches in a response. The first batch is sent whatever its size.
+const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
+
+/// Batches up to this size do not count towards the node's budget for unsent responses.
+const UNCHARGED_BYTES: usize = 64 * 1024;
+
+/// How long a fetch waits if that budget is used up. It is then answered without batches.
+const BUDGET_PAUSE: Duration = Duration::from_millis(50);
+
+/// One look at the partitions of a fetch.
+#[derive(Default)]
+struct Round {
+    /// One for each partition, in the order of the set.
+    results: Vec<Result<PartitionBatches, ErrorCode>>,
+    /// The partitions that have to be read, with their places in `results`.
+    reads: Vec<(usize, ConsumeEntry)>,
+    /// The topics, with the versions that the results rest on.
+    seen: Vec<(Rc<TopicCopy>, u64)>,
+    bytes: usize,
+    /// Whether waiting cannot improve the response: it has an error, or no room for more.
+    is_final: bool,
+    /// The place after the last partition that has batches.
+    next_rotation: Option<usize>,
+}
+
+pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
+    let wait = Duration::from_millis(request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64);
+    let [min_bytes, max_bytes] =
+        [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
+    let new_id = || ((random() >> 33) as i32).max(1);
+    let mut set = match call.client.with_sessions(|sessions, _| sessions.take(request, call.version, new_id)) {
+        Ok(set) => set,
+        Err(error_code) => return call.frame(&Response { error_code, ..Response::default() }),
+    };
+    // A fetch that does not wait would miss an update that is on its way.
+    let freshness = if wait.is_zero() || min_bytes == 0 { Freshness::Confirmed } else { Freshness::Followed };
+    let deadline = Instant::now() + wait;
+    let mut round = loop {
+        let mut round = Round::default();
+        for topic in &set.topics {
+            round.add_topic(call, topic, freshness).await;
+        }
+        round.read(call, set.rotation, max_bytes).await;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let is_done = round.is_final
+            || round.bytes >= min_bytes
+            || round.results.is_empty()
+            || left.is_zero()
+            || call.client.is_leaving.get();
+        if is_done
+            || call.client.unless_leaving(rt::timeout(left, until_changed(&round.seen))).await.flatten().is_none()
+        {
+            break round;
+        }
+    };
+    let charge = (round.bytes > UNCHARGED_BYTES).then(|| call.kafka.shard.node.unsent.charge(round.bytes));
+    if let Some(None) = charge {
+        round.results.iter_mut().flatten().for_each(|batches| batches.slices.clear());
+        rt::sleep(BUDGET_PAUSE).await;
+    }
+    set.rotation = round.next_rotation.unwrap_or(set.rotation);
+    Frame { chunks: respond(call, set, round.results), charge: charge.flatten() }
+}
+
+impl Round {
+    /// Looks at the watermarks of a topic's partitions.
+    async fn add_topic(&mut self, call: Call<'_>, FetchTopic { topic, partitions }: &FetchTopic, freshness: Freshness) {
+        let index_max = partitions.iter().map(|partition| partition.request.partition).max();
+        let copy = call.topic_with(topic, index_max, freshness).await.map_err(|error| error.code);
+        let topic = copy.as_ref().map(|copy| copy.get());
+        self.results.reserve(partitions.len());
+        for partition in partitions {
+            let result = match &topic {
+                Ok(topic) => self.look_at(topic, &partition.request),
+                Err(code) => Err(**code),
+            };
+            self.is_final |= result.is_err();
+            self.results.push(result.map(|watermarks| PartitionBatches { watermarks, ..PartitionBatches::default() }));
+        }
+        self.seen.extend(copy.iter().map(|copy| (Rc::clone(copy), copy.get().version)));
+    }
+
+    fn look_at(&mut self, topic: &Topic, request: &RequestPartition) -> Result<Watermarks, ErrorCode> {
+        let index = topic.index(request.partition)?;
+        check_leader_epoch(request.current_leader_epoch)?;
+        let offset = u64::try_from(request.fetch_offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
+        let watermarks = topic.watermarks(index);
+        // The copy may be behind, so only the log can say that an offset is too high.
+        if offset != watermarks.high {
+            let max_bytes = request.partition_max_bytes.max(0) as usize;
+            self.reads.push((self.results.len(), ConsumeEntry { from: topic.partition(index), offset, max_bytes }));
+        }
+        Ok(watermarks)
+    }
+
+    /// Reads the partitions that have something new, beginning at this place.
+    async fn read(&mut self, call: Call<'_>, rotation: usize, max_bytes: usize) {
+        if self.reads.is_empty() || call.kafka.shard.grants.is_pop_maintenance() {
+            return;
+        }
+        let first = self.reads.partition_point(|(place, _)| *place < rotation);
+        self.reads.rotate_left(first);
+        let (places, entries): (Vec<_>, _) = self.reads.drain(..).unzip();
+        let request = log::Request::Consume(ConsumeRequest { tenant: call.tenant, entries, max_bytes });
+        let results = match call.kafka.shard.store.request(request).await {
+            Ok(Answer::Consumed(results)) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
+            Ok(other) => unreachable!("asked for batches, got {other:?}"),
+            Err(failure) => vec![Err(call.unavailable(&failure).code); places.len()],
+        };
+        for (place, result) in places.into_iter().zip(results) {
+            self.is_final |= !result.as_ref().is_ok_and(|batches| batches.is_complete);
+            if let Ok(batches) = &result
+                && !batches.slices.is_empty()
+            {
+                self.bytes += size_bytes(batches);
+                self.next_rotation = Some(place + 1);
+            }
+            self.results[place] = result;
+        }
+    }
+}
+
+fn size_bytes(batches: &PartitionBatches) -> usize {
+    batches.slices.iter().map(Bytes::len).sum()
+}
+
+/// The chunks of the response: its encoded fields, and between them the batches as the cache has them.
+fn respond(call: Call<'_>, mut set: FetchSet, results: Vec<Result<PartitionBatches, ErrorCode>>) -> Vec<Bytes> {
+    let (mut results, mut responses, mut records) = (results.into_iter(), Vec::new(), Vec::new());
+    for topic in &mut set.topics {
+        let mut partitions = Vec::with_capacity(if set.session_id == 0 { topic.partitions.len() } else { 0 });
+        for (partition, result) in topic.partitions.iter_mut().zip(&mut results) {
+            let has_changed = partition.report(result.as_ref().ok().map(|batches| batches.watermarks));
+            let has_batches = result.as_ref().is_ok_and(|batches| !batches.slices.is_empty());
+            if has_changed || has_batches {
+                partitions.push(describe(call, partition.request.partition, &result));
+            }
+            if has_batches {
+                records.extend(result.map(|batches| batches.slices));
+            }
+        }
+        if !partitions.is_empty() {
+            let (name, topic_id) = topic.topic.fields();
+            responses.push(ResponseTopic { topic: name.to_owned().into(), topic_id, partitions });
+        }
+    }
+    let session_id = call.client.with_sessions(|sessions, room| sessions.put_back(set, room));
+    let mut fields = Vec::with_capacity(responses.iter().map(|topic| 64 + 48 * topic.partitions.len()).sum());
+    let response = Response { session_id, responses, ..Response::default() };
+    let gaps = append_fetch_response(&mut fields, call.version, call.correlation_id, &response);
+    let (fields, mut chunks, mut start) = (Bytes::from(fields), Vec::new(), 0);
+    for (gap, slices) in gaps.into_iter().zip(records) {
+        chunks.push(fields.slice(start..gap));
+        chunks.extend(slices);
+        start = gap;
+    }
+    chunks.push(fields.slice(start..));
+    chunks
+}
+
+fn describe(
+    call: Call<'_>,
+    partition_index: i32,
+    result: &Result<PartitionBatches, ErrorCode>,
+) -> ResponsePartition<'static> {
+    let mut response = ResponsePartition { partition_index, high_watermark: -1, ..ResponsePartition::default() };
+    match result {
+        Ok(batches) => {
+            response.high_watermark = batches.watermarks.high.cast_signed();
+            response.last_stable_offset = response.high_watermark;
+            response.log_start_offset = batches.watermarks.log_start.cast_signed();
+            if let bytes @ 1.. = size_bytes(batches) {
+                call.kafka.counters.borrow_mut().fetched_bytes += bytes as u64;
+                response.records = Records::External(bytes);
+            }
+        }
+        Err(code) => {
+            call.count_error(*code);
+            response.error_code = *code;
+        }
+    }
+    response
+}

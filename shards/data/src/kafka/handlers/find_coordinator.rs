@@ -1,0 +1,55 @@
+//! FindCoordinator: the broker that coordinates a consumer group.
+
+use queen_kafka::{KafkaError, cluster::KafkaNode};
+use queen_wire::kafka::{
+    ErrorCode,
+    find_coordinator::{Coordinator, Request, Response},
+};
+
+use super::{Call, init_producer_id::no_transactions};
+
+/// The types of keys.
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+
+/// The first version that asks for several keys.
+const BATCHED_VERSION: i16 = 4;
+
+pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+    let coordinator = |key: &'a str| match find(call, request.key_type) {
+        Ok(KafkaNode { id, address }) => Coordinator {
+            key: key.into(),
+            node_id: id,
+            host: address.host.into(),
+            port: address.port.into(),
+            ..Coordinator::default()
+        },
+        Err(error) => Coordinator {
+            key: key.into(),
+            node_id: -1,
+            host: "".into(),
+            port: -1,
+            error_code: error.code,
+            error_message: error.message,
+        },
+    };
+    if call.version >= BATCHED_VERSION {
+        return Response {
+            coordinators: request.coordinator_keys.iter().copied().map(coordinator).collect(),
+            ..Response::default()
+        };
+    }
+    let Coordinator { node_id, host, port, error_code, error_message, .. } = coordinator(request.key);
+    Response { error_code, error_message, node_id, host, port, ..Response::default() }
+}
+
+fn find(call: Call<'_>, key_type: i8) -> Result<KafkaNode, KafkaError> {
+    match key_type {
+        GROUP => Err(KafkaError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, "This broker has no consumer groups")),
+        TRANSACTION => Err(no_transactions(call)),
+        other => Err(KafkaError::new(
+            ErrorCode::INVALID_REQUEST,
+            format_args!("Key type {other} is not supported: use 0, a consumer group"),
+        )),
+    }
+}

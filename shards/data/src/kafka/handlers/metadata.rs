@@ -1,0 +1,166 @@
+//! Metadata: the brokers, and topics with their partitions. It creates the topics that a client asks for.
+
+use std::cell::Cell;
+
+use queen_auth::Access;
+use queen_kafka::{
+    KafkaError,
+    access::{Resource, operations},
+    cluster::Cluster,
+    topic::{TopicRef, check_name, is_internal, topic_id, width},
+};
+use queen_log::{kafka::request::TopicRow, request::Failure};
+use queen_runtime as rt;
+use queen_wire::kafka::{
+    ErrorCode, Uuid,
+    metadata::{Broker, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
+};
+
+use super::{CHANGES_MAX, Call, Hangup, create_topics, for_each, remove_repeats};
+use crate::kafka::topics::Freshness;
+
+/// The maximum number of partitions in a list of all topics, and in a response about named ones.
+const LISTED_PARTITIONS_MAX: u32 = 200_000;
+const NAMED_PARTITIONS_MAX: u32 = 1_000_000;
+
+pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
+    let found = match request.topics.filter(|topics| call.version > 0 || !topics.is_empty()) {
+        Some(topics) => named_topics(call, topics, request.allow_auto_topic_creation).await,
+        // The response has no place for this error, and an empty list would say that all topics were deleted.
+        None => all_topics(call)
+            .await
+            .map_err(|_| Hangup::Routine("the topics cannot be listed"))?
+            .into_iter()
+            .map(Ok)
+            .collect(),
+    };
+    let cluster = call.kafka.cluster();
+    let topic_authorized_operations =
+        operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
+    let mut topics = Vec::with_capacity(found.len());
+    for topic in found {
+        topics.push(match topic {
+            Ok(row) => ResponseTopic { topic_authorized_operations, ..describe(call, &cluster, &row) },
+            Err(refusal) => refusal,
+        });
+        rt::yield_now().await;
+    }
+    let brokers = cluster.nodes().iter().map(|node| Broker {
+        node_id: node.id,
+        host: node.address.host.clone().into(),
+        port: node.address.port.into(),
+        rack: None,
+    });
+    Ok(Response {
+        brokers: brokers.collect(),
+        cluster_id: Some(call.kafka.config.cluster_id.as_str().into()),
+        controller_id: cluster.controller(),
+        topics,
+        cluster_authorized_operations: operations(
+            call.roles,
+            Resource::Cluster,
+            request.include_cluster_authorized_operations,
+        ),
+        ..Response::default()
+    })
+}
+
+fn describe(call: Call<'_>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<'static> {
+    let partitions = (0..width(row, call.kafka.config.default_partitions)).map(|index| {
+        let leader_id = cluster.leader(&row.queue.name, index).id;
+        ResponsePartition {
+            partition_index: index.cast_signed(),
+            leader_id,
+            leader_epoch: 0,
+            replica_nodes: vec![leader_id],
+            isr_nodes: vec![leader_id],
+            ..ResponsePartition::default()
+        }
+    });
+    ResponseTopic {
+        name: Some(row.queue.name.to_string().into()),
+        topic_id: topic_id(row.queue.id),
+        partitions: partitions.collect(),
+        ..ResponseTopic::default()
+    }
+}
+
+/// Takes a topic's partitions from the room that a response has left. Returns `false` if they do not fit.
+fn take_room(call: Call<'_>, room: &Cell<u32>, row: &TopicRow) -> bool {
+    let left = room.get().checked_sub(width(row, call.kafka.config.default_partitions));
+    match left {
+        Some(left) => room.set(left),
+        None => call.warn(
+            "left topics out of a Kafka response",
+            "they have too many partitions; consider a lower QUEEN_KAFKA_DEFAULT_PARTITIONS",
+        ),
+    }
+    left.is_some()
+}
+
+/// The topics that the client may list.
+pub(super) async fn all_topics(call: Call<'_>) -> Result<Vec<TopicRow>, Failure> {
+    if !call.roles.allow(Access::Read) {
+        return Ok(Vec::new());
+    }
+    let mut rows = call.kafka.topics.list(call.tenant, None).await?;
+    let hidden = rows.extract_if(.., |row| check_name(&row.queue.name).is_err()).count();
+    if hidden > 0 {
+        call.warn(
+            "left queues out of the list of Kafka topics",
+            format_args!("{hidden} have names that Kafka does not allow"),
+        );
+    }
+    let room = Cell::new(LISTED_PARTITIONS_MAX);
+    rows.retain(|row| take_room(call, &room, row));
+    Ok(rows)
+}
+
+async fn named_topics<'a>(
+    call: Call<'_>,
+    mut topics: Vec<RequestTopic<'a>>,
+    allows_creation: bool,
+) -> Vec<Result<TopicRow, ResponseTopic<'a>>> {
+    let reference = |topic: &RequestTopic<'_>| match topic.name {
+        Some(name) if !name.is_empty() => TopicRef::new(name, Uuid::ZERO),
+        _ => TopicRef::new("", topic.topic_id),
+    };
+    remove_repeats(&mut topics, reference);
+    let creations_left = (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(CHANGES_MAX));
+    let room = Cell::new(NAMED_PARTITIONS_MAX);
+    for_each(topics, async |topic| {
+        let error_code = match find_or_create(call, &reference(&topic), creations_left.as_ref()).await {
+            Ok(row) if take_room(call, &room, &row) => return Ok(row),
+            Ok(_) => ErrorCode::LEADER_NOT_AVAILABLE,
+            Err(error) => error.code,
+        };
+        Err(ResponseTopic {
+            error_code,
+            name: topic.name.map(Into::into),
+            topic_id: topic.topic_id,
+            ..ResponseTopic::default()
+        })
+    })
+    .await
+}
+
+async fn find_or_create(
+    call: Call<'_>,
+    topic: &TopicRef,
+    creations_left: Option<&Cell<usize>>,
+) -> Result<TopicRow, KafkaError> {
+    let mut found = call.topic(topic, Freshness::Confirmed).await;
+    if let (Err(error), TopicRef::Name(name)) = (&found, topic)
+        && error.code == topic.unknown()
+        && !is_internal(name)
+    {
+        check_name(name)?;
+        if let Some(left) = creations_left {
+            // The client asks for the others again.
+            left.set(left.get().checked_sub(1).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?);
+            create_topics::create(call, name, call.kafka.topics.options(None)).await?;
+            found = call.topic(topic, Freshness::Cached).await;
+        }
+    }
+    Ok(found?.get().row.clone())
+}

@@ -1,0 +1,231 @@
+//! Serves Kafka's requests. Each kind has a file, whose `serve` turns a request into its response.
+
+mod api_versions;
+mod create_topics;
+mod delete_topics;
+mod describe_cluster;
+mod describe_configs;
+mod fetch;
+mod find_coordinator;
+mod init_producer_id;
+mod list_offsets;
+mod metadata;
+mod produce;
+mod sasl;
+
+use std::{collections::HashSet, fmt, hash::Hash, rc::Rc};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, future::LocalBoxFuture, stream};
+use queen_auth::Roles;
+use queen_ids::TenantId;
+use queen_kafka::{KafkaError, access, topic::TopicRef};
+use queen_log::request::Failure;
+use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response, decode_request};
+
+pub(super) use self::{produce::ProducerState, sasl::SaslState};
+use super::{
+    Kafka,
+    client::{Client, Principal},
+    topics::{Freshness, TopicCopy},
+};
+use crate::{net::budget::Charge, shard::AUDIT_TARGET};
+
+/// The maximum number of topics that one request creates or deletes.
+const CHANGES_MAX: usize = 100;
+
+/// How many parts of a request wait for the store at the same time.
+const CONCURRENT_PARTS: usize = 32;
+
+/// The bytes of a response, in chunks. One without chunks stands for no response.
+#[derive(Default)]
+pub(super) struct Frame {
+    pub(super) chunks: Vec<Bytes>,
+    /// What it holds of the node's budget for unsent responses.
+    pub(super) charge: Option<Charge>,
+}
+
+impl Frame {
+    fn of<'a>(version: i16, correlation_id: i32, response: &impl ResponseBody<'a>) -> Self {
+        let mut bytes = Vec::with_capacity(128);
+        append_response(&mut bytes, version, correlation_id, response);
+        Self { chunks: vec![bytes.into()], charge: None }
+    }
+}
+
+/// What a handler has for its client.
+pub(super) enum Reply<'c> {
+    Now(Frame),
+    /// The log has the request. The next one may start before this one is answered.
+    AfterCommit(LocalBoxFuture<'c, Result<Self, Hangup>>),
+    /// The connection ends after this response.
+    Last(Frame, Hangup),
+}
+
+/// Why the broker ends a connection.
+pub(super) enum Hangup {
+    /// Nobody needs to act on it.
+    Routine(&'static str),
+    /// The client has made a mistake, which is logged.
+    Fault { event: &'static str, reason: String },
+}
+
+impl Hangup {
+    pub(super) fn fault(event: &'static str, reason: impl fmt::Display) -> Self {
+        Self::Fault { event, reason: reason.to_string() }
+    }
+}
+
+impl From<DecodeError> for Hangup {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Unsupported { .. } => Self::fault("unsupported Kafka request", error),
+            _ => Self::fault("malformed Kafka request", error),
+        }
+    }
+}
+
+/// A request, except for its body.
+#[derive(Clone, Copy)]
+struct Call<'c> {
+    kafka: &'c Rc<Kafka>,
+    client: &'c Client<'c>,
+    tenant: TenantId,
+    roles: Roles,
+    api: Api,
+    version: i16,
+    correlation_id: i32,
+}
+
+/// Serves a frame.
+pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<Reply<'c>, Hangup> {
+    if client.sasl.borrow().expects_bare_message() {
+        return sasl::serve_bare(client, &frame).await;
+    }
+    let (RequestHeader { api, version, correlation_id, .. }, body) = match RequestHeader::decode(&frame) {
+        Err(DecodeError::Unsupported { api_key, correlation_id, .. }) if api_key == Api::ApiVersions.key() => {
+            return Ok(Reply::Now(Frame::of(0, correlation_id, &api_versions::unsupported())));
+        }
+        decoded => decoded?,
+    };
+    let Principal { tenant, roles } = sasl::admit(client, api)?;
+    let call = Call { kafka: client.kafka, client, tenant, roles, api, version, correlation_id };
+    *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
+    // Boxed, so that the future of a produce request is not as large as that of the largest handler.
+    macro_rules! serve {
+        ($handler:path) => {
+            call.frame(&Box::pin($handler(call, decode_request(body, version)?)).await)
+        };
+    }
+    Ok(Reply::Now(match api {
+        Api::Produce => return Ok(produce::serve(call, decode_request(body, version)?, &frame).await),
+        Api::Fetch => Box::pin(fetch::serve(call, decode_request(body, version)?)).await,
+        Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &decode_request(body, version)?)),
+        Api::SaslAuthenticate => return sasl::serve_authenticate(call, decode_request(body, version)?).await,
+        Api::ApiVersions => serve!(api_versions::serve),
+        Api::CreateTopics => serve!(create_topics::serve),
+        Api::DeleteTopics => serve!(delete_topics::serve),
+        Api::DescribeCluster => serve!(describe_cluster::serve),
+        Api::DescribeConfigs => serve!(describe_configs::serve),
+        Api::FindCoordinator => serve!(find_coordinator::serve),
+        Api::InitProducerId => serve!(init_producer_id::serve),
+        Api::ListOffsets => serve!(list_offsets::serve),
+        Api::Metadata => call.frame(&Box::pin(metadata::serve(call, decode_request(body, version)?)).await?),
+    }))
+}
+
+impl Call<'_> {
+    fn frame<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
+        Frame::of(self.version, self.correlation_id, response)
+    }
+
+    /// Checks whether the client may make this kind of request.
+    fn authorize(self) -> Result<(), KafkaError> {
+        access::authorize(self.roles, self.api)
+            .inspect_err(|error| self.warn("refused a Kafka request", error.message.as_deref().unwrap_or_default()))
+    }
+
+    /// Finds a topic, if the client may make this kind of request.
+    async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
+        self.authorize()?;
+        let found = self.kafka.topics.find(self.tenant, topic, freshness).await;
+        found.map_err(|failure| self.unavailable(&failure))?.ok_or_else(|| topic.unknown().into())
+    }
+
+    /// The same for a request that names partitions up to this index. Another broker may have just added them.
+    async fn topic_with(
+        self,
+        topic: &TopicRef,
+        index_max: Option<i32>,
+        freshness: Freshness,
+    ) -> Result<Rc<TopicCopy>, KafkaError> {
+        let copy = self.topic(topic, freshness).await?;
+        let has_all = index_max.is_none_or(|index| copy.get().index(index).is_ok());
+        if has_all { Ok(copy) } else { self.topic(topic, Freshness::Confirmed).await }
+    }
+
+    /// The error for a failure of the store. Its code is one that clients retry for this kind of request.
+    fn unavailable(self, failure: &Failure) -> KafkaError {
+        let code = match self.api {
+            Api::Produce => ErrorCode::NOT_ENOUGH_REPLICAS,
+            Api::Fetch | Api::ListOffsets => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            _ => ErrorCode::LEADER_NOT_AVAILABLE,
+        };
+        match failure {
+            Failure::Unavailable(_) => KafkaError::new(code, "The broker's database is unavailable; try again"),
+            Failure::Overloaded => KafkaError::new(code, "Too many requests are waiting for the database; try again"),
+        }
+    }
+
+    fn warn(self, event: &'static str, reason: impl fmt::Display) {
+        self.kafka.warn(self.client.address.ip(), event, reason);
+    }
+
+    fn count_error(self, code: ErrorCode) {
+        *self.kafka.counters.borrow_mut().errors.entry(code.name().unwrap_or_default()).or_default() += 1;
+    }
+
+    /// Writes an administrative request to the audit log.
+    fn audit(self, name: &str, outcome: ErrorCode) {
+        tracing::info!(
+            target: AUDIT_TARGET,
+            action = self.api.name(),
+            outcome = if outcome == ErrorCode::NONE { Some("done") } else { outcome.name() },
+            by = self.client.sasl.borrow().subject(),
+            from = %self.client.address,
+            tenant = %self.tenant,
+            name = &name[..name.floor_char_boundary(255)],
+            "administrative request"
+        );
+    }
+}
+
+/// Serves the parts of a request, several at a time. The results are in their order.
+async fn for_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
+    stream::iter(parts).map(|part| serve(part)).buffered(CONCURRENT_PARTS).collect().await
+}
+
+/// Keeps the first part with each key. Returns the keys that there were several parts for.
+fn remove_repeats<P, K: Hash + Eq>(parts: &mut Vec<P>, key: impl Fn(&P) -> K) -> HashSet<K> {
+    let (mut seen, mut repeated) = (HashSet::new(), HashSet::new());
+    parts.retain(|part| seen.replace(key(part)).map(|key| repeated.insert(key)).is_none());
+    repeated
+}
+
+/// Checks the topic at this place in a request that changes topics.
+fn check_change(call: Call<'_>, place: usize, is_repeated: bool) -> Result<(), KafkaError> {
+    call.authorize()?;
+    if is_repeated {
+        return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));
+    }
+    if place >= CHANGES_MAX {
+        // Clients that know this code send the rest again.
+        let knows_quota = matches!((call.api, call.version), (Api::CreateTopics, 6..) | (Api::DeleteTopics, 5..));
+        let code = if knows_quota { ErrorCode::THROTTLING_QUOTA_EXCEEDED } else { ErrorCode::REQUEST_TIMED_OUT };
+        return Err(KafkaError::new(
+            code,
+            format_args!("A request changes at most {CHANGES_MAX} topics; send this one again"),
+        ));
+    }
+    Ok(())
+}

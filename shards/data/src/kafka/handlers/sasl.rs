@@ -1,0 +1,214 @@
+//! SaslHandshake and SaslAuthenticate: a client shows a token, which gives it a tenant and roles.
+//!
+//! It may show another one on the same connection before the first expires (KIP-368).
+
+use std::{rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use queen_auth::{Denial, Identity, Refusal, Roles, TenantClaim};
+use queen_ephemeral::Millis;
+use queen_ids::TenantId;
+use queen_kafka::sasl::{Credentials, Mechanism};
+use queen_runtime as rt;
+use queen_wire::kafka::{Api, ErrorCode, error_message, sasl_authenticate, sasl_handshake};
+
+use super::{Call, Frame, Hangup, Reply};
+use crate::kafka::{
+    client::{Client, Principal},
+    unix_ms,
+};
+
+/// How often the token of a connection is verified again. Its signing key may have been withdrawn.
+const RECHECK_MS: u64 = 10_000;
+
+/// The shortest session. A token is accepted for a moment after its end, because clocks differ.
+const SESSION_MIN_MS: u64 = 1_000;
+
+/// How long to wait for a signing key that is being fetched, and how often to check.
+const KEY_WAIT: Duration = Duration::from_secs(5);
+const KEY_CHECK: Duration = Duration::from_millis(20);
+
+const FAILED: &str = "Kafka authentication failed";
+
+/// How far a client has come with SASL.
+#[derive(Default)]
+pub(in crate::kafka) struct SaslState {
+    /// The exchange that the last handshake has begun.
+    exchange: Option<Exchange>,
+    session: Option<Session>,
+}
+
+struct Exchange {
+    mechanism: Mechanism,
+    /// After version 0 of the handshake, the messages come in frames without a header.
+    is_bare: bool,
+}
+
+struct Session {
+    user: Box<str>,
+    token: Box<str>,
+    identity: Rc<Identity>,
+    recheck_ms: Millis,
+    ends_ms: Option<Millis>,
+}
+
+/// What a client's message leads to.
+enum Step {
+    /// It has a session of this length in milliseconds, or with 0 one without an end.
+    Success(u64),
+    Failure(String),
+}
+
+impl SaslState {
+    pub(super) fn expects_bare_message(&self) -> bool {
+        self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
+    }
+
+    /// The subject of the client's token.
+    pub(super) fn subject(&self) -> Option<&str> {
+        self.session.as_ref()?.identity.subject.as_deref()
+    }
+}
+
+/// Whom a request acts for, if the client may make it at this point.
+pub(super) fn admit(client: &Client<'_>, api: Api) -> Result<Principal, Hangup> {
+    if matches!(api, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) {
+        return Ok(Principal { tenant: TenantId::DEFAULT, roles: Roles::NONE });
+    }
+    if let Some(session) = &mut client.sasl.borrow_mut().session {
+        let now_ms = client.kafka.shard.now_ms();
+        if session.ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms) {
+            return Err(Hangup::Routine("its token has expired"));
+        }
+        if session.recheck_ms <= now_ms {
+            session.recheck_ms = now_ms + RECHECK_MS;
+            verify(client, &session.token).map_err(|_| Hangup::Routine("its token is no longer valid"))?;
+        }
+    }
+    client.principal.get().ok_or_else(|| {
+        Hangup::fault(
+            "Kafka request before authentication",
+            "clients need security.protocol=SASL_SSL or SASL_PLAINTEXT, and a token as their password",
+        )
+    })
+}
+
+pub(super) fn serve_handshake<'c>(call: Call<'c>, request: &sasl_handshake::Request<'_>) -> Reply<'c> {
+    let enabled = &call.kafka.config.sasl;
+    let frame = |error_code| {
+        let mechanisms = enabled.iter().map(|mechanism| mechanism.name().into()).collect();
+        call.frame(&sasl_handshake::Response { error_code, mechanisms })
+    };
+    if enabled.is_empty() {
+        call.warn(FAILED, "the client asks for SASL, but QUEEN_KAFKA_SASL is not set");
+        return Reply::Now(frame(ErrorCode::ILLEGAL_SASL_STATE));
+    }
+    let Some(mechanism) = Mechanism::named(request.mechanism).filter(|mechanism| enabled.contains(mechanism)) else {
+        let reason = error_message(format_args!("QUEEN_KAFKA_SASL does not list the mechanism {}", request.mechanism));
+        return Reply::Last(frame(ErrorCode::UNSUPPORTED_SASL_MECHANISM), Hangup::fault(FAILED, reason));
+    };
+    call.client.sasl.borrow_mut().exchange = Some(Exchange { mechanism, is_bare: call.version == 0 });
+    Reply::Now(frame(ErrorCode::NONE))
+}
+
+pub(super) async fn serve_authenticate<'c>(
+    call: Call<'c>,
+    request: sasl_authenticate::Request<'_>,
+) -> Result<Reply<'c>, Hangup> {
+    use sasl_authenticate::Response;
+    let refuse = |error_code, reason: &str| {
+        let error_message = Some(error_message(format_args!("Authentication failed: {reason}")));
+        Reply::Last(
+            call.frame(&Response { error_code, error_message, ..Response::default() }),
+            Hangup::fault(FAILED, reason),
+        )
+    };
+    if call.client.sasl.borrow().exchange.is_none() {
+        return Ok(refuse(ErrorCode::ILLEGAL_SASL_STATE, "SaslHandshake has to come first"));
+    }
+    Ok(match step(call.client, request.auth_bytes).await? {
+        Step::Success(length_ms) => {
+            Reply::Now(call.frame(&Response { session_lifetime_ms: length_ms.cast_signed(), ..Response::default() }))
+        }
+        Step::Failure(reason) => refuse(ErrorCode::SASL_AUTHENTICATION_FAILED, &reason),
+    })
+}
+
+/// Serves a message without a header. Success is an empty frame.
+pub(super) async fn serve_bare<'c>(client: &Client<'_>, message: &[u8]) -> Result<Reply<'c>, Hangup> {
+    let frame = |content: &'static [u8]| {
+        let length = Bytes::copy_from_slice(&(content.len() as u32).to_be_bytes());
+        Reply::Now(Frame { chunks: vec![length, content.into()], charge: None })
+    };
+    match step(client, message).await? {
+        Step::Success(_) => Ok(frame(&[])),
+        Step::Failure(reason) => Err(Hangup::fault(FAILED, reason)),
+    }
+}
+
+async fn step(client: &Client<'_>, message: &[u8]) -> Result<Step, Hangup> {
+    let exchange = client.sasl.borrow_mut().exchange.take().expect("the caller has checked");
+    let credentials = match exchange.mechanism.credentials(message) {
+        Ok(credentials) => credentials,
+        Err(reason) => return Ok(Step::Failure(reason.to_owned())),
+    };
+    let verified = rt::timeout(KEY_WAIT, async {
+        loop {
+            match verify(client, credentials.token) {
+                Err(Denial::Wait { .. }) => rt::sleep(KEY_CHECK).await,
+                verified => return verified,
+            }
+        }
+    });
+    let reason = match verified.await {
+        Some(Ok(identity)) => match start_session(client, &credentials, identity) {
+            Ok(length_ms) => return Ok(Step::Success(length_ms)),
+            Err(reason) => reason.to_owned(),
+        },
+        Some(Err(Denial::Refused(Refusal::Missing | Refusal::Malformed))) => {
+            "the password must be a token (a JWT)".to_owned()
+        }
+        Some(Err(Denial::Refused(refusal))) => refusal.to_string(),
+        // Clients give up after an error code, but try again if the connection just ends.
+        _ => return Err(Hangup::Routine("the signing keys of tokens are unavailable")),
+    };
+    Ok(Step::Failure(reason))
+}
+
+fn verify(client: &Client<'_>, token: &str) -> Result<Rc<Identity>, Denial> {
+    let authenticator = client.kafka.authenticator.as_ref().expect("SASL is only enabled together with tokens");
+    authenticator.borrow_mut().authenticate(Some(token.as_bytes()), unix_ms().cast_unsigned() / 1000)
+}
+
+/// Lets a client act as the bearer of its token. Returns the length of the session, as in [`Step::Success`].
+fn start_session(
+    client: &Client<'_>,
+    credentials: &Credentials<'_>,
+    identity: Rc<Identity>,
+) -> Result<u64, &'static str> {
+    let tenant = match identity.tenant {
+        _ if !client.kafka.shard.node.config.tenancy_header => TenantId::DEFAULT,
+        TenantClaim::Is(tenant) => tenant,
+        TenantClaim::Absent => TenantId::DEFAULT,
+        TenantClaim::Malformed => return Err("the token's tenant claim is not a UUID"),
+    };
+    let session = &mut client.sasl.borrow_mut().session;
+    if let (Some(before), Some(principal)) = (&*session, client.principal.get())
+        && (&*before.user, &before.identity.subject, principal.tenant) != (credentials.user, &identity.subject, tenant)
+    {
+        return Err("a connection cannot change its user or its tenant");
+    }
+    client.principal.set(Some(Principal { tenant, roles: identity.roles }));
+    let now_ms = client.kafka.shard.now_ms();
+    // Clients convert the length to nanoseconds, so it must not be huge.
+    let left_ms = |expires_s: u64| expires_s.saturating_mul(1000).saturating_sub(unix_ms().cast_unsigned());
+    let length_ms = identity.expires_s.map(|expires_s| left_ms(expires_s).clamp(SESSION_MIN_MS, i32::MAX as u64));
+    *session = Some(Session {
+        user: credentials.user.into(),
+        token: credentials.token.into(),
+        identity,
+        recheck_ms: now_ms + RECHECK_MS,
+        ends_ms: length_ms.map(|length_ms| now_ms + length_ms),
+    });
+    Ok(length_ms.unwrap_or(0))
+}

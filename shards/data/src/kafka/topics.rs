@@ -1,0 +1,279 @@
+//! The shard's copies of the topics that its clients use.
+//!
+//! Each copy has a task that watches the topic in the log. While consumers read the topic, the watch covers its
+//! watermarks too, so a fetch only asks the log for partitions that have something new.
+
+use std::{
+    cell::{Cell, Ref, RefCell},
+    collections::HashMap,
+    future::poll_fn,
+    pin::pin,
+    rc::Rc,
+    sync::Arc,
+    task::{Poll, Waker},
+};
+
+use futures_util::future::{Either, select};
+use queen_ephemeral::Millis;
+use queen_ids::TenantId;
+use queen_kafka::topic::{Topic, TopicRef, check_name};
+use queen_log::{
+    id::QueueId,
+    kafka::request::{TopicRequest, TopicRow, TopicUpdate, TopicWait},
+    options::QueueOptions,
+    read::{Read, ReadAnswer},
+    request::{Answer, Failure, Request},
+};
+use queen_runtime::{self as rt, Notify};
+use slab::Slab;
+
+use crate::shard::Shard;
+
+/// The maximum number of copies. Beyond it, the one that has been unused for longest is dropped.
+const TOPICS_MAX: usize = 10_000;
+
+/// A copy is kept for this long after its last use, and its watermarks are followed for this long after the last fetch
+/// began. No fetch waits as long.
+const IDLE_MS: u64 = 60_000;
+
+/// How recent a copy has to be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Freshness {
+    /// Its watch keeps its options and its width up to date.
+    Cached,
+    /// Its watch keeps the watermarks up to date too, from now on.
+    Followed,
+    /// It shows everything that any broker had done when the request came.
+    Confirmed,
+}
+
+/// The copy of a topic.
+pub(super) struct TopicCopy {
+    topic: RefCell<Topic>,
+    /// Whether the shard has stopped keeping it up to date.
+    is_dropped: Cell<bool>,
+    used_ms: Cell<Millis>,
+    followed_until_ms: Cell<Millis>,
+    /// Makes the task start its watch again.
+    rewatch: Notify,
+    /// The fetches that wait for a change.
+    fetches: RefCell<Slab<Waker>>,
+}
+
+impl TopicCopy {
+    pub(super) fn get(&self) -> Ref<'_, Topic> {
+        self.topic.borrow()
+    }
+
+    /// Applies an update. Returns `false` if the topic was deleted, even if there is a new one with its name.
+    fn apply(&self, update: Option<TopicUpdate>) -> bool {
+        let Some(update) = update.filter(|update| update.row.id == self.get().row.queue.id) else { return false };
+        self.topic.borrow_mut().apply(update);
+        self.wake_fetches();
+        true
+    }
+
+    fn wake_fetches(&self) {
+        self.fetches.borrow().iter().for_each(|(_, waker)| waker.wake_by_ref());
+    }
+
+    fn keys(&self) -> [(TenantId, TopicRef); 2] {
+        let row = &self.get().row.queue;
+        [TopicRef::Name(Arc::clone(&row.name)), TopicRef::Id(row.id)].map(|topic| (row.tenant, topic))
+    }
+}
+
+/// Waits until one of these copies has another version than the one beside it, or is dropped.
+pub(super) async fn until_changed(seen: &[(Rc<TopicCopy>, u64)]) {
+    struct Registration<'a>(&'a TopicCopy, usize);
+    impl Drop for Registration<'_> {
+        fn drop(&mut self) {
+            self.0.fetches.borrow_mut().remove(self.1);
+        }
+    }
+    let mut registrations = Vec::new();
+    poll_fn(|cx| {
+        if seen.iter().any(|(copy, version)| copy.is_dropped.get() || copy.get().version != *version) {
+            return Poll::Ready(());
+        }
+        for (copy, _) in &seen[registrations.len()..] {
+            registrations.push(Registration(copy, copy.fetches.borrow_mut().insert(cx.waker().clone())));
+        }
+        Poll::Pending
+    })
+    .await;
+}
+
+/// The copies of a shard, each under its name and under its id.
+pub(super) struct Topics {
+    shard: Rc<Shard>,
+    default_width: u32,
+    copies: RefCell<HashMap<(TenantId, TopicRef), Rc<TopicCopy>>>,
+}
+
+impl Topics {
+    pub(super) fn new(shard: Rc<Shard>, default_width: u32) -> Rc<Self> {
+        Rc::new(Self { shard, default_width, copies: RefCell::default() })
+    }
+
+    /// Finds a topic of a tenant.
+    pub(super) async fn find(
+        self: &Rc<Self>,
+        tenant: TenantId,
+        topic: &TopicRef,
+        freshness: Freshness,
+    ) -> Result<Option<Rc<TopicCopy>>, Failure> {
+        let now_ms = self.shard.now_ms();
+        let is_followed = |copy: &TopicCopy| now_ms < copy.followed_until_ms.get();
+        let found = match (self.cached(tenant, topic), freshness) {
+            (Some(copy), Freshness::Cached) => Some(copy),
+            (Some(copy), Freshness::Followed) if is_followed(&copy) => Some(copy),
+            (copy, _) => Box::pin(self.load(tenant, topic, copy)).await?,
+        };
+        if let Some(copy) = &found {
+            copy.used_ms.set(now_ms);
+            if freshness == Freshness::Followed {
+                if !is_followed(copy) {
+                    copy.rewatch.notify();
+                }
+                copy.followed_until_ms.set(now_ms + IDLE_MS);
+            }
+        }
+        Ok(found)
+    }
+
+    fn cached(&self, tenant: TenantId, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
+        self.copies.borrow().get(&(tenant, topic.clone())).cloned()
+    }
+
+    /// Brings a copy up to date, or makes a new one.
+    async fn load(
+        self: &Rc<Self>,
+        tenant: TenantId,
+        topic: &TopicRef,
+        copy: Option<Rc<TopicCopy>>,
+    ) -> Result<Option<Rc<TopicCopy>>, Failure> {
+        if let Some(copy) = copy {
+            if copy.apply(self.update_of(&copy, TopicWait::Refresh).await?) && !copy.is_dropped.get() {
+                return Ok(Some(copy));
+            }
+            self.remove(&copy);
+        }
+        let name = match topic {
+            TopicRef::Name(name) => Some(Arc::clone(name)),
+            TopicRef::Id(id) => self.list(tenant, Some(*id)).await?.pop().map(|row| row.queue.name),
+        };
+        let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
+        let update = self.ask(TopicRequest { tenant, name, seen: 0, wait: TopicWait::Refresh }).await?;
+        let copy = update.map(|update| self.insert(update));
+        Ok(copy.filter(|copy| copy.keys().contains(&(tenant, topic.clone()))))
+    }
+
+    fn insert(self: &Rc<Self>, update: TopicUpdate) -> Rc<TopicCopy> {
+        // Another request may have loaded it meanwhile.
+        if let Some(copy) = self.cached(update.row.tenant, &TopicRef::Name(Arc::clone(&update.row.name))) {
+            if copy.apply(Some(update.clone())) {
+                return copy;
+            }
+            self.remove(&copy);
+        }
+        if self.copies.borrow().len() >= 2 * TOPICS_MAX {
+            let oldest = self.copies.borrow().values().min_by_key(|copy| copy.used_ms.get()).cloned();
+            self.remove(&oldest.expect("there are many"));
+        }
+        let copy = Rc::new(TopicCopy {
+            topic: RefCell::new(Topic::new(update, self.default_width)),
+            is_dropped: Cell::new(false),
+            used_ms: Cell::new(self.shard.now_ms()),
+            followed_until_ms: Cell::new(0),
+            rewatch: Notify::new(),
+            fetches: RefCell::default(),
+        });
+        self.copies.borrow_mut().extend(copy.keys().map(|key| (key, Rc::clone(&copy))));
+        rt::spawn_local(Rc::clone(self).watch(Rc::clone(&copy))).detach();
+        copy
+    }
+
+    /// Drops a copy. The next request for its topic asks the log.
+    pub(super) fn remove(&self, copy: &TopicCopy) {
+        if !copy.is_dropped.replace(true) {
+            for key in copy.keys() {
+                self.copies.borrow_mut().remove(&key);
+            }
+            copy.rewatch.notify();
+            copy.wake_fetches();
+        }
+    }
+
+    /// Drops all copies, which ends their watches.
+    pub(super) fn clear(&self) {
+        self.copies.take().values().for_each(|copy| self.remove(copy));
+    }
+
+    /// Keeps a copy up to date while it is in use. If the store fails, the copy is dropped.
+    async fn watch(self: Rc<Self>, copy: Rc<TopicCopy>) {
+        while let now_ms = self.shard.now_ms()
+            && now_ms < copy.used_ms.get() + IDLE_MS
+            && !copy.is_dropped.get()
+            && !self.shard.node.is_stopping()
+        {
+            let wait = if now_ms < copy.followed_until_ms.get() { TopicWait::Watermarks } else { TopicWait::Metadata };
+            if let Either::Right((update, _)) =
+                select(pin!(copy.rewatch.wait()), pin!(self.update_of(&copy, wait))).await
+                && !update.is_ok_and(|update| copy.apply(update))
+            {
+                break;
+            }
+        }
+        self.remove(&copy);
+    }
+
+    fn update_of(
+        &self,
+        copy: &TopicCopy,
+        wait: TopicWait,
+    ) -> impl Future<Output = Result<Option<TopicUpdate>, Failure>> {
+        let Topic { row, version, .. } = &*copy.get();
+        self.ask(TopicRequest { tenant: row.queue.tenant, name: Arc::clone(&row.queue.name), seen: *version, wait })
+    }
+
+    async fn ask(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Failure> {
+        match self.shard.store.request(Request::Topic(request)).await? {
+            Answer::Topic(update) => Ok(update.map(|update| *update)),
+            other => unreachable!("asked for a topic, got {other:?}"),
+        }
+    }
+
+    /// Reads a tenant's queues from the store, or the one with this id. Kafka may not allow some of their names.
+    pub(super) async fn list(&self, tenant: TenantId, id: Option<QueueId>) -> Result<Vec<TopicRow>, Failure> {
+        match self.shard.store.request(Request::Read(Read::Topics { tenant, id })).await? {
+            Answer::Read(ReadAnswer::Topics(rows)) => Ok(rows),
+            other => unreachable!("asked for topics, got {other:?}"),
+        }
+    }
+
+    /// The options of a new topic. Its width is stored, so that it does not change with the broker's default.
+    pub(super) fn options(&self, width: Option<u32>) -> QueueOptions {
+        let mut options = QueueOptions::implicit();
+        Arc::make_mut(&mut options.topic).partitions = Some(width.unwrap_or(self.default_width));
+        options
+    }
+
+    /// Creates a topic and returns its id, or `None` if there is a queue with this name.
+    pub(super) async fn create(
+        &self,
+        tenant: TenantId,
+        name: &str,
+        options: QueueOptions,
+    ) -> Result<Option<QueueId>, Failure> {
+        match self
+            .shard
+            .store
+            .request(Request::CreateTopic { tenant, name: name.into(), options: options.into() })
+            .await?
+        {
+            Answer::TopicCreated(id) => Ok(id),
+            other => unreachable!("asked to create a topic, got {other:?}"),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! What each request needs of a token's roles, in the access levels of the HTTP routes.
+
+use queen_auth::{Access, Roles};
+use queen_wire::kafka::{Api, ErrorCode};
+
+use crate::KafkaError;
+
+/// Checks whether these roles allow a request.
+///
+/// # Errors
+/// The code that clients expect for this kind of request, and the role that is missing.
+pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
+    const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+    let (access, code) = match api {
+        Api::ApiVersions
+        | Api::SaslHandshake
+        | Api::SaslAuthenticate
+        | Api::Metadata
+        | Api::DescribeCluster
+        | Api::FindCoordinator => return Ok(()),
+        Api::DescribeConfigs => (Access::Read, TOPIC),
+        Api::Produce => (Access::Push, TOPIC),
+        Api::InitProducerId => (Access::Push, CLUSTER),
+        Api::Fetch | Api::ListOffsets | Api::CreateTopics => (Access::ReadWrite, TOPIC),
+        Api::DeleteTopics => (Access::Admin, TOPIC),
+    };
+    if roles.allow(access) {
+        return Ok(());
+    }
+    let (api, needs, role) = (api.name(), access.requirement(), roles.strongest());
+    Err(KafkaError::new(code, format_args!("{api} needs {needs}, but the token's role is {role}")))
+}
+
+/// Something on which a client may ask for its authorized operations.
+#[derive(Clone, Copy, Debug)]
+pub enum Resource {
+    /// A topic.
+    Topic,
+    /// The cluster.
+    Cluster,
+}
+
+/// The operations that these roles allow, with a bit for each of Kafka's ACL operations. If the client has not asked for
+/// them, it is the value that says so.
+#[must_use]
+pub fn operations(roles: Roles, resource: Resource, is_requested: bool) -> i32 {
+    const READ: (u8, Access) = (3, Access::ReadWrite);
+    const WRITE: (u8, Access) = (4, Access::Push);
+    const CREATE: (u8, Access) = (5, Access::ReadWrite);
+    const DELETE: (u8, Access) = (6, Access::Admin);
+    const ALTER: (u8, Access) = (7, Access::ReadWrite);
+    const DESCRIBE: (u8, Access) = (8, Access::Open);
+    const DESCRIBE_CONFIGS: (u8, Access) = (10, Access::Read);
+    const ALTER_CONFIGS: (u8, Access) = (11, Access::ReadWrite);
+    const IDEMPOTENT_WRITE: (u8, Access) = (12, Access::Push);
+    let all: &[_] = match resource {
+        _ if !is_requested => return i32::MIN,
+        Resource::Topic => &[READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS],
+        Resource::Cluster => &[CREATE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE],
+    };
+    all.iter().filter(|(_, access)| roles.allow(*access)).map(|(bit, _)| 1 << bit).sum()
+}

@@ -1,0 +1,149 @@
+//! The brokers that clients are told of, and which of them a partition or a group belongs to.
+//!
+//! Every broker can serve every partition, because the log is in one database. Leaders only spread the load.
+
+use std::{fmt, net::IpAddr};
+
+/// The address at which clients reach a broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// A name or an IP address, without brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
+
+impl Address {
+    /// Reads `host:port` or `[v6]:port`. `None` for anything that a client cannot dial, such as a wildcard.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':')?;
+        let is_name = |host: &&str| {
+            host.len() < 256 && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        };
+        let host = match host.strip_prefix('[') {
+            Some(rest) => rest.strip_suffix(']').filter(|host| matches!(host.parse(), Ok(IpAddr::V6(_))))?,
+            None => Some(host).filter(is_name)?,
+        };
+        let is_wildcard = host.is_empty() || host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
+        let port = port.parse().ok().filter(|&port| port > 0 && !is_wildcard)?;
+        Some(Self { host: host.to_owned(), port })
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+    }
+}
+
+/// A broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaNode {
+    /// Its node id. A broker that is not part of a cluster has 0.
+    pub id: i32,
+    /// Its advertised address.
+    pub address: Address,
+}
+
+/// The live brokers, by id. There is at least one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster(Vec<KafkaNode>);
+
+/// What is assigned to a broker. The number is the first byte of the hash.
+#[derive(Clone, Copy)]
+enum Domain {
+    Partition = 1,
+}
+
+impl Cluster {
+    /// This broker and others.
+    pub fn new(own: KafkaNode, others: impl IntoIterator<Item = KafkaNode>) -> Self {
+        let mut nodes: Vec<_> = others.into_iter().chain([own]).collect();
+        nodes.sort_by_key(|node| node.id);
+        Self(nodes)
+    }
+
+    /// The brokers.
+    #[must_use]
+    pub fn nodes(&self) -> &[KafkaNode] {
+        &self.0
+    }
+
+    /// The id of the broker to which clients send administrative requests. Any broker would serve them.
+    #[must_use]
+    pub fn controller(&self) -> i32 {
+        self.0[0].id
+    }
+
+    /// The leader of a partition.
+    #[must_use]
+    pub fn leader(&self, topic: &str, index: u32) -> &KafkaNode {
+        self.owner(Domain::Partition, format_args!("{topic}\0{index}"))
+    }
+
+    /// Rendezvous hashing: the highest score wins, and of equal ones the lowest id.
+    fn owner(&self, domain: Domain, item: fmt::Arguments<'_>) -> &KafkaNode {
+        if let [only] = &self.0[..] {
+            return only;
+        }
+        let item = Fnv::of(domain, item);
+        self.0.iter().rev().max_by_key(|node| item.score(node.id)).expect("there is at least one")
+    }
+}
+
+/// The state of FNV-1a with 64 bits. Brokers of all versions have to agree on the scores, so they never change.
+#[derive(Clone, Copy)]
+struct Fnv(u64);
+
+impl Fnv {
+    fn of(domain: Domain, item: fmt::Arguments<'_>) -> Self {
+        Self(0xcbf2_9ce4_8422_2325).with(format_args!("{}\0{item}\0", domain as u8 as char))
+    }
+
+    fn with(mut self, text: fmt::Arguments<'_>) -> Self {
+        fmt::write(&mut self, text).expect("hashing cannot fail");
+        self
+    }
+
+    /// Adds a node id, and mixes the result with the finalizer of SplitMix64.
+    fn score(self, node: i32) -> u64 {
+        let Self(hash) = self.with(format_args!("{node}"));
+        let hash = (hash ^ hash >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let hash = (hash ^ hash >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        hash ^ hash >> 31
+    }
+}
+
+impl fmt::Write for Fnv {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0 = text.bytes().fold(self.0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn three() -> Cluster {
+        let node = |id| KafkaNode { id, address: Address::parse("[::1]:9092").unwrap() };
+        Cluster::new(node(2), [node(3), node(1)])
+    }
+
+    #[test]
+    fn the_scores_of_partitions_never_change() {
+        let score = |index: u32, node| Fnv::of(Domain::Partition, format_args!("orders\0{index}")).score(node);
+        assert_eq!([score(0, 1), score(0, 2)], [0x0b1a_301a_d570_4724, 0x563e_299a_5ff8_6bb6]);
+        assert_eq!([score(1, 1), score(7, 3)], [0x25b3_8eb2_f1c2_1846, 0x86b9_8cd3_7f13_1fc7]);
+        assert_eq!([0, 7].map(|index| three().leader("orders", index).id), [2, 1]);
+    }
+
+    #[test]
+    fn addresses_that_clients_cannot_dial_are_refused() {
+        for text in ["host", ":9092", "0.0.0.0:9092", "[::]:9092", "::1:9092", "host:0", "host:65536", "SSL://host:1"] {
+            assert_eq!(Address::parse(text), None, "{text}");
+        }
+    }
+}

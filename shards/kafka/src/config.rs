@@ -1,0 +1,313 @@
+//! Topic configs: the names that Apache Kafka 4.1 knows, their valid values, and what they mean for a queue.
+//!
+//! All of them are accepted and kept, because applications declare their topics with them. Only some have an effect.
+
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+
+use queen_log::{kafka::time::AHEAD_MAX_MS, options::QueueOptions};
+use queen_wire::kafka::ErrorCode;
+
+use crate::KafkaError;
+
+/// The configs that were set on a topic, by name.
+pub type Configs = BTreeMap<String, String>;
+
+const VALUE_BYTES_MAX: usize = 4096;
+
+/// The values that a config may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// `true` or `false`.
+    Boolean,
+    /// One of these words.
+    Word(&'static [&'static str]),
+    /// An integer within these bounds.
+    Int(i32, i32),
+    /// An integer from this one on.
+    Long(i64),
+    /// A number from 0 to 1.
+    Ratio,
+    /// Some of these words, separated by commas. If there are none, any words.
+    List(&'static [&'static str]),
+}
+
+impl Kind {
+    /// Its number in a response to DescribeConfigs.
+    #[must_use]
+    pub fn type_code(self) -> i8 {
+        match self {
+            Self::Boolean => 1,
+            Self::Word(_) => 2,
+            Self::Int(..) => 3,
+            Self::Long(_) => 5,
+            Self::Ratio => 6,
+            Self::List(_) => 7,
+        }
+    }
+
+    fn accepts(self, value: &str) -> bool {
+        match self {
+            Self::Boolean => ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(value)),
+            Self::Word(words) => words.contains(&value),
+            Self::Int(min, max) => value.parse().is_ok_and(|number: i32| (min..=max).contains(&number)),
+            Self::Long(min) => value.parse().is_ok_and(|number: i64| number >= min),
+            Self::Ratio => value.parse().is_ok_and(|number: f64| (0.0..=1.0).contains(&number)),
+            Self::List(words) => words.is_empty() || items(value).all(|item| words.contains(&item)),
+        }
+    }
+
+    fn expected(self) -> String {
+        match self {
+            Self::Boolean => "true or false".to_owned(),
+            Self::Word(words) => format!("one of {}", words.join(", ")),
+            Self::Int(min, max) => format!("an integer from {min} to {max}"),
+            Self::Long(min) => format!("an integer of at least {min}"),
+            Self::Ratio => "a number from 0 to 1".to_owned(),
+            Self::List([]) => format!("a list of at most {VALUE_BYTES_MAX} bytes"),
+            Self::List(words) => format!("a list of {}", words.join(", ")),
+        }
+    }
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// A topic config.
+#[derive(Clone, Copy, Debug)]
+pub struct Definition {
+    /// Its name.
+    pub name: &'static str,
+    /// The values that it may have.
+    pub kind: Kind,
+    /// Its value unless one is set. A config without a default is only reported if it is set.
+    pub default: Option<&'static str>,
+    /// What it does.
+    pub documentation: &'static str,
+}
+
+impl Definition {
+    const fn enforced(name: &'static str, kind: Kind, default: &'static str, documentation: &'static str) -> Self {
+        Self { name, kind, default: Some(default), documentation }
+    }
+
+    const fn kept(name: &'static str, kind: Kind) -> Self {
+        Self { name, kind, default: None, documentation: "Kept and reported, but has no effect here." }
+    }
+
+    const fn or(self, default: &'static str) -> Self {
+        Self { default: Some(default), ..self }
+    }
+
+    fn named(name: &str) -> Result<Self, KafkaError> {
+        let found = DEFINITIONS.iter().find(|definition| definition.name == name).copied();
+        found.ok_or_else(|| invalid(format_args!("Unknown topic config name: {name}")))
+    }
+
+    fn value(self, configs: &Configs) -> &str {
+        configs.get(self.name).map(String::as_str).or(self.default).unwrap_or_default()
+    }
+
+    fn number(self, configs: &Configs) -> i64 {
+        self.value(configs).parse().unwrap_or_default()
+    }
+
+    fn lists(self, item: &str, configs: &Configs) -> bool {
+        items(self.value(configs)).any(|listed| listed == item)
+    }
+}
+
+const CLEANUP_POLICY: Definition = Definition::enforced(
+    "cleanup.policy",
+    Kind::List(&["compact", "delete"]),
+    "delete",
+    "With delete, retention.ms applies. With compact, records need a key; older records of a key are still kept.",
+);
+const MAX_MESSAGE_BYTES: Definition = Definition::enforced(
+    "max.message.bytes",
+    Kind::Int(0, 64 * 1024 * 1024),
+    "1048588",
+    "The maximum size of a batch, as the producer sends it.",
+);
+const TIMESTAMP_AFTER_MAX: Definition = Definition::enforced(
+    "message.timestamp.after.max.ms",
+    Kind::Long(0),
+    "3600000",
+    "How far a timestamp may be ahead of the broker's clock. More than an hour counts as an hour.",
+);
+const TIMESTAMP_TYPE: Definition = Definition::enforced(
+    "message.timestamp.type",
+    Kind::Word(&["CreateTime", "LogAppendTime"]),
+    "CreateTime",
+    "Whether records have the producer's time or the broker's.",
+);
+const RETENTION_MS: Definition = Definition::enforced(
+    "retention.ms",
+    Kind::Long(-1),
+    "-1",
+    "How long records are kept after they were stored, rounded up to seconds. -1 keeps them for ever.",
+);
+
+const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
+
+const DEFINITIONS: &[Definition] = &[
+    CLEANUP_POLICY,
+    Definition::kept("compression.gzip.level", Kind::Int(-1, 9)),
+    Definition::kept("compression.lz4.level", Kind::Int(1, 17)),
+    Definition::kept("compression.type", Kind::Word(CODECS)).or("producer"),
+    Definition::kept("compression.zstd.level", Kind::Int(-131_072, 22)),
+    Definition::kept("delete.retention.ms", Kind::Long(0)),
+    Definition::kept("file.delete.delay.ms", Kind::Long(0)),
+    Definition::kept("flush.messages", Kind::Long(1)),
+    Definition::kept("flush.ms", Kind::Long(0)),
+    Definition::kept("follower.replication.throttled.replicas", Kind::List(&[])),
+    Definition::kept("index.interval.bytes", Kind::Int(0, i32::MAX)),
+    Definition::kept("leader.replication.throttled.replicas", Kind::List(&[])),
+    Definition::kept("local.retention.bytes", Kind::Long(-2)),
+    Definition::kept("local.retention.ms", Kind::Long(-2)),
+    Definition::kept("max.compaction.lag.ms", Kind::Long(1)),
+    MAX_MESSAGE_BYTES,
+    TIMESTAMP_AFTER_MAX,
+    Definition::kept("message.timestamp.before.max.ms", Kind::Long(0)),
+    TIMESTAMP_TYPE,
+    Definition::kept("min.cleanable.dirty.ratio", Kind::Ratio),
+    Definition::kept("min.compaction.lag.ms", Kind::Long(0)),
+    Definition::kept("min.insync.replicas", Kind::Int(1, i32::MAX)).or("1"),
+    Definition::kept("preallocate", Kind::Boolean),
+    Definition::kept("remote.log.copy.disable", Kind::Boolean),
+    Definition::kept("remote.log.delete.on.disable", Kind::Boolean),
+    Definition::kept("remote.storage.enable", Kind::Boolean),
+    Definition::kept("retention.bytes", Kind::Long(i64::MIN)).or("-1"),
+    RETENTION_MS,
+    Definition::kept("segment.bytes", Kind::Int(14, i32::MAX)),
+    Definition::kept("segment.index.bytes", Kind::Int(4, i32::MAX)),
+    Definition::kept("segment.jitter.ms", Kind::Long(0)),
+    Definition::kept("segment.ms", Kind::Long(1)),
+    Definition::kept("unclean.leader.election.enable", Kind::Boolean).or("false"),
+];
+
+fn invalid(message: impl std::fmt::Display) -> KafkaError {
+    KafkaError::new(ErrorCode::INVALID_CONFIG, message)
+}
+
+/// Sets a config.
+///
+/// # Errors
+/// `INVALID_CONFIG` for an unknown name or a wrong value.
+pub fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<(), KafkaError> {
+    let kind = Definition::named(name)?.kind;
+    let value =
+        value.ok_or_else(|| invalid(format_args!("Null value not supported for topic configs: {name}")))?.trim();
+    if value.len() > VALUE_BYTES_MAX || !kind.accepts(value) {
+        return Err(invalid(format_args!(
+            "Invalid value {value:.40} for configuration {name}: must be {}",
+            kind.expected()
+        )));
+    }
+    configs.insert(name.to_owned(), value.to_owned());
+    Ok(())
+}
+
+/// The age in seconds at which these configs remove records, or 0 if they keep them.
+fn retention_s(configs: &Configs) -> i64 {
+    match u64::try_from(RETENTION_MS.number(configs)) {
+        Ok(retention_ms) if CLEANUP_POLICY.lists("delete", configs) => {
+            retention_ms.div_ceil(1000).clamp(1, i32::MAX as u64).cast_signed()
+        }
+        _ => 0,
+    }
+}
+
+/// Gives a queue these configs in place of those that it has.
+pub fn apply(configs: Configs, options: &mut QueueOptions) {
+    options.retention_s = retention_s(&configs);
+    options.retention_enabled |= options.retention_s > 0;
+    Arc::make_mut(&mut options.topic).configs = configs;
+}
+
+/// The configs that are set on a queue. Its retention counts too if it was set over HTTP.
+#[must_use]
+pub fn configs_of(options: &QueueOptions) -> Configs {
+    let mut configs = options.topic.configs.clone();
+    match if options.retention_enabled { options.retention_s } else { 0 } {
+        in_force_s if in_force_s == retention_s(&configs) => None,
+        0 => configs.remove(RETENTION_MS.name),
+        in_force_s => configs.insert(RETENTION_MS.name.to_owned(), in_force_s.saturating_mul(1000).to_string()),
+    };
+    configs
+}
+
+/// Where the value of a config comes from, by its number in responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// It was set on the topic.
+    Topic = 1,
+    /// A setting of the broker.
+    Broker = 4,
+    /// It was not set.
+    Default = 5,
+}
+
+/// The configs to report for a queue: those that are set, and those that have a default.
+pub fn describe(options: &QueueOptions) -> impl Iterator<Item = (Definition, Cow<'static, str>, Source)> + use<> {
+    let mut configs = configs_of(options);
+    DEFINITIONS.iter().filter_map(move |&definition| match configs.remove(definition.name) {
+        Some(value) => Some((definition, value.into(), Source::Topic)),
+        None => Some((definition, definition.default?.into(), Source::Default)),
+    })
+}
+
+/// What a topic's configs say about new batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchRules {
+    /// The maximum size of a batch.
+    pub bytes_max: usize,
+    /// How far a timestamp may be ahead of the broker's clock.
+    pub ahead_max_ms: i64,
+    /// Whether records get the broker's time.
+    pub has_append_time: bool,
+    /// Whether every record needs a key.
+    pub needs_keys: bool,
+}
+
+impl BatchRules {
+    /// The rules of a queue.
+    #[must_use]
+    pub fn of(options: &QueueOptions) -> Self {
+        let configs = &options.topic.configs;
+        Self {
+            bytes_max: MAX_MESSAGE_BYTES.number(configs) as usize,
+            ahead_max_ms: TIMESTAMP_AFTER_MAX.number(configs).min(AHEAD_MAX_MS),
+            has_append_time: TIMESTAMP_TYPE.value(configs) == "LogAppendTime",
+            needs_keys: CLEANUP_POLICY.lists("compact", configs),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options_with(pairs: &[(&str, &str)]) -> QueueOptions {
+        let (mut options, mut configs) = (QueueOptions::default(), Configs::new());
+        pairs.iter().for_each(|(name, value)| set(&mut configs, name, Some(value)).unwrap());
+        apply(configs, &mut options);
+        options
+    }
+
+    #[test]
+    fn retention_is_reported_as_it_was_set_until_http_changes_it() {
+        let mut options = options_with(&[("retention.ms", "1500")]);
+        assert_eq!((options.retention_s, &*configs_of(&options)["retention.ms"]), (2, "1500"));
+        options.retention_s = 7;
+        assert_eq!(configs_of(&options)["retention.ms"], "7000");
+        options.retention_enabled = false;
+        assert!(configs_of(&options).is_empty());
+    }
+
+    #[test]
+    fn a_compacted_topic_keeps_everything_unless_its_policy_also_deletes() {
+        assert_eq!(options_with(&[("retention.ms", "0"), ("cleanup.policy", "compact")]).retention_s, 0);
+        assert_eq!(options_with(&[("retention.ms", "0"), ("cleanup.policy", "compact, delete")]).retention_s, 1);
+    }
+}

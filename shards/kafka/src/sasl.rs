@@ -1,0 +1,51 @@
+//! The SASL mechanisms. Each is a way for a client to hand over a token.
+
+/// A SASL mechanism.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mechanism {
+    /// RFC 4616. The password is the token, and the user name is only a label.
+    Plain,
+}
+
+/// What a client has sent to authenticate. It has no `Debug`, so that the token cannot reach a log.
+pub struct Credentials<'a> {
+    /// The name that the client goes by. It may be empty.
+    pub user: &'a str,
+    /// The token.
+    pub token: &'a str,
+}
+
+impl Mechanism {
+    const ALL: [Self; 1] = [Self::Plain];
+
+    /// Its registered name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "PLAIN",
+        }
+    }
+
+    /// The mechanism with this name, in any letter case.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Reads a client's first message.
+    ///
+    /// # Errors
+    /// What is wrong with it. The text never quotes the message.
+    pub fn credentials(self, message: &[u8]) -> Result<Credentials<'_>, &'static str> {
+        let text = std::str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
+        match self {
+            Self::Plain => match text.splitn(4, '\0').collect::<Vec<_>>()[..] {
+                [acting_as, user, token] if acting_as.is_empty() || acting_as == user => {
+                    Ok(Credentials { user, token })
+                }
+                [_, _, _] => Err("the authorization id must be empty or equal to the user name"),
+                _ => Err("PLAIN needs an authorization id, a user name and a password, separated by NUL"),
+            },
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Topics: their names and ids, and what a data shard knows of one.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use queen_log::{
+    id::{self, QueueId},
+    kafka::request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
+};
+use queen_wire::kafka::{ErrorCode, Uuid};
+
+use crate::{KafkaError, config::BatchRules};
+
+const NAME_BYTES_MAX: usize = 249;
+
+/// The topics in which Apache Kafka keeps its own state. They do not exist here, and cannot be created.
+const INTERNAL: [&str; 4] = ["__consumer_offsets", "__transaction_state", "__cluster_metadata", "__share_group_state"];
+
+/// Whether this is the name of one of Apache Kafka's own topics.
+#[must_use]
+pub fn is_internal(name: &str) -> bool {
+    INTERNAL.contains(&name)
+}
+
+/// Checks whether a topic can have this name.
+///
+/// # Errors
+/// `INVALID_TOPIC_EXCEPTION`
+pub fn check_name(name: &str) -> Result<(), KafkaError> {
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let fault = match name {
+        "" | "." | ".." => "it cannot be empty, '.' or '..'",
+        _ if name.len() > NAME_BYTES_MAX => "it can have at most 249 characters",
+        _ if !name.bytes().all(is_legal) => "it can only contain ASCII letters, digits, '.', '_' and '-'",
+        _ if is_internal(name) => "it is reserved",
+        _ => return Ok(()),
+    };
+    Err(KafkaError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format_args!("Topic name is invalid: {fault}")))
+}
+
+/// The topic id of a queue.
+#[must_use]
+pub fn topic_id(queue: QueueId) -> Uuid {
+    Uuid(u128::from_be_bytes(queue.0))
+}
+
+/// How a request refers to a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum TopicRef {
+    /// By name.
+    Name(Arc<str>),
+    /// By id, in newer versions.
+    Id(QueueId),
+}
+
+impl TopicRef {
+    /// From the two fields of a request, of which one is empty.
+    #[must_use]
+    pub fn new(name: &str, id: Uuid) -> Self {
+        if id == Uuid::ZERO { Self::Name(name.into()) } else { Self::Id(id::Uuid(id.0.to_be_bytes())) }
+    }
+
+    /// The two fields for a response.
+    #[must_use]
+    pub fn fields(&self) -> (&str, Uuid) {
+        match self {
+            Self::Name(name) => (name, Uuid::ZERO),
+            Self::Id(id) => ("", topic_id(*id)),
+        }
+    }
+
+    /// The code that says that there is no such topic.
+    #[must_use]
+    pub fn unknown(&self) -> ErrorCode {
+        match self {
+            Self::Name(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            Self::Id(_) => ErrorCode::UNKNOWN_TOPIC_ID,
+        }
+    }
+}
+
+/// The number of partitions that a queue has as a topic. `default` applies if it was not declared with a number.
+#[must_use]
+pub fn width(row: &TopicRow, default: u32) -> u32 {
+    row.queue.options.topic.partitions.unwrap_or(default).max(row.indexes)
+}
+
+/// Checks the leader epoch that a client assumes. It is always 0, and -1 stands for any.
+///
+/// # Errors
+/// The code for an epoch that is too high or too low.
+pub fn check_leader_epoch(epoch: i32) -> Result<(), ErrorCode> {
+    match epoch {
+        -1 | 0 => Ok(()),
+        1.. => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+        _ => Err(ErrorCode::FENCED_LEADER_EPOCH),
+    }
+}
+
+/// A data shard's copy of a topic.
+#[derive(Debug)]
+pub struct Topic {
+    /// The queue.
+    pub row: TopicRow,
+    /// What its configs say about new batches.
+    pub rules: BatchRules,
+    /// The version of the last update.
+    pub version: u64,
+    heads: HashMap<u32, Head>,
+    default_width: u32,
+}
+
+impl Topic {
+    /// A topic from its first update.
+    #[must_use]
+    pub fn new(update: TopicUpdate, default_width: u32) -> Self {
+        let (row, rules) = (TopicRow { queue: update.row.clone(), indexes: 0 }, BatchRules::of(&update.row.options));
+        let mut topic = Self { row, rules, version: 0, heads: HashMap::new(), default_width };
+        topic.apply(update);
+        topic
+    }
+
+    /// Applies an update, unless a newer one has come first.
+    pub fn apply(&mut self, update: TopicUpdate) {
+        if update.version <= self.version {
+            return;
+        }
+        self.version = update.version;
+        if self.row.queue != update.row {
+            self.rules = BatchRules::of(&update.row.options);
+            self.row.queue = update.row;
+        }
+        for head in update.heads {
+            self.row.indexes = self.row.indexes.max(head.index + 1);
+            self.heads.insert(head.index, head);
+        }
+    }
+
+    /// The number of its partitions.
+    #[must_use]
+    pub fn width(&self) -> u32 {
+        width(&self.row, self.default_width)
+    }
+
+    /// Checks a partition index from a request.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC_OR_PARTITION`
+    pub fn index(&self, index: i32) -> Result<u32, ErrorCode> {
+        u32::try_from(index).ok().filter(|&index| index < self.width()).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+    }
+
+    /// A partition, as requests to the log name it.
+    #[must_use]
+    pub fn partition(&self, index: u32) -> TopicPartition {
+        TopicPartition { name: Arc::clone(&self.row.queue.name), key: PartitionKey { topic: self.row.queue.id, index } }
+    }
+
+    /// A partition that has a row.
+    #[must_use]
+    pub fn head(&self, index: u32) -> Option<Head> {
+        self.heads.get(&index).copied()
+    }
+
+    /// The offsets that a partition has.
+    #[must_use]
+    pub fn watermarks(&self, index: u32) -> Watermarks {
+        self.head(index).map(|head| head.watermarks).unwrap_or_default()
+    }
+}

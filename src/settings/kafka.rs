@@ -1,0 +1,125 @@
+//! The settings of the Kafka listener, and the checks that involve several of them.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use queen_kafka::{cluster::Address, sasl::Mechanism};
+
+use super::{Contradiction, SettingError, Settings, half_a_certificate};
+
+/// How the names of these settings begin, except for `QUEEN_KAFKA` itself.
+pub(super) const PREFIX: &str = "QUEEN_KAFKA_";
+
+/// How Kafka's clients are served.
+#[derive(Clone, Debug, Default)]
+pub struct Kafka {
+    /// `QUEEN_KAFKA`
+    pub enabled: bool,
+    /// `QUEEN_KAFKA_ADDR`
+    pub listen: Option<SocketAddr>,
+    /// `QUEEN_KAFKA_ADVERTISED_ADDR`
+    pub advertised: Option<Address>,
+    /// `QUEEN_KAFKA_DEFAULT_PARTITIONS`
+    pub default_partitions: u64,
+    /// `QUEEN_KAFKA_MAX_CONNECTIONS`
+    pub max_connections: u64,
+    /// `QUEEN_KAFKA_MAX_BUFFERED_BYTES`
+    pub max_buffered_bytes: u64,
+    /// `QUEEN_KAFKA_TLS_CERT`
+    pub tls_certificate: Option<String>,
+    /// `QUEEN_KAFKA_TLS_KEY`
+    pub tls_key: Option<String>,
+    /// `QUEEN_KAFKA_SASL`
+    pub sasl: Vec<Mechanism>,
+    /// `QUEEN_KAFKA_FORWARD_SNI_HOST`
+    pub forwards_sni_host: bool,
+    /// `QUEEN_KAFKA_EMBEDDED`
+    pub embedded: bool,
+    /// What is wrong with these settings while the listener is off. It does not stop the boot.
+    pub warnings: Vec<String>,
+}
+
+impl Kafka {
+    /// The files of the certificate and its key, if there is a port that speaks TLS.
+    #[must_use]
+    pub fn tls(&self) -> Option<(PathBuf, PathBuf)> {
+        self.enabled.then_some((self.tls_certificate.as_ref()?.into(), self.tls_key.as_ref()?.into()))
+    }
+}
+
+/// Settings of features that this broker does not have, each with the reason. Ignoring them would hide that.
+pub(super) const UNSUPPORTED: &[(&str, &str)] = {
+    const GROUPS: &str = "this broker has no Kafka consumer groups yet";
+    const CLUSTER: &str = "brokers do not form a Kafka cluster yet";
+    const TRANSACTIONS: &str = "this broker does not support Kafka's transactions yet";
+    const CHILD: &str = "the Kafka listener runs inside the broker, not as a child process";
+    &[
+        ("QUEEN_KAFKA_GROUP_JOIN_DELAY_MS", GROUPS),
+        ("QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", GROUPS),
+        ("QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", GROUPS),
+        ("QUEEN_KAFKA_NODE_ID", CLUSTER),
+        ("QUEEN_KAFKA_CLUSTER", CLUSTER),
+        ("QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS", CLUSTER),
+        ("QUEEN_KAFKA_CLUSTER_TTL_MS", CLUSTER),
+        ("QUEEN_KAFKA_TXN_MAX_BYTES", TRANSACTIONS),
+        ("QUEEN_KAFKA_TXN_MAX_RECORDS", TRANSACTIONS),
+        ("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", TRANSACTIONS),
+        ("QUEEN_KAFKA_TXN_MAX_OPEN", TRANSACTIONS),
+        ("QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS", TRANSACTIONS),
+        ("QUEEN_KAFKA_BIN", CHILD),
+        ("QUEEN_KAFKA_SHUTDOWN_GRACE_MS", CHILD),
+    ]
+};
+
+/// The names of mechanisms, separated by commas. `None` if there are none.
+pub fn mechanism_names(mechanisms: &[Mechanism]) -> Option<String> {
+    let names: Vec<_> = mechanisms.iter().map(|mechanism| mechanism.name().to_lowercase()).collect();
+    (!names.is_empty()).then(|| names.join(","))
+}
+
+/// An error for each unsupported setting that is set.
+pub(super) fn unsupported(lookup: impl Fn(&str) -> Option<String>) -> impl Iterator<Item = SettingError> {
+    UNSUPPORTED.iter().filter_map(move |&(name, reason)| {
+        Some(SettingError { name, value: lookup(name)?, expected: format!("unset: {reason}") })
+    })
+}
+
+pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
+    let kafka = &settings.kafka;
+    let mut found = Vec::from_iter(half_a_certificate(
+        ("QUEEN_KAFKA_TLS_CERT", &kafka.tls_certificate),
+        ("QUEEN_KAFKA_TLS_KEY", &kafka.tls_key),
+    ));
+    let mut refuse = |name, value: &str, expected: &str, other| {
+        let error = SettingError { name, value: value.to_owned(), expected: expected.to_owned() };
+        found.push(Contradiction { error, others: vec![other] });
+    };
+    if kafka.embedded {
+        let expected = "false: with QUEEN_KAFKA=true the broker serves Kafka's clients itself, without a child process";
+        refuse("QUEEN_KAFKA_EMBEDDED", "true", expected, "QUEEN_KAFKA");
+    }
+    if !kafka.enabled {
+        return found;
+    }
+    if kafka.advertised.is_none() {
+        let expected = "set to the host and port at which clients reach this broker, such as localhost:9092: they dial it \
+                        after their first request. QUEEN_KAFKA_ADDR is another thing, the address to bind";
+        refuse("QUEEN_KAFKA_ADVERTISED_ADDR", "", expected, "QUEEN_KAFKA");
+    }
+    if kafka.forwards_sni_host && kafka.tls_certificate.is_none() {
+        let expected = "false, or QUEEN_KAFKA_TLS_CERT set: only TLS has a server name";
+        refuse("QUEEN_KAFKA_FORWARD_SNI_HOST", "true", expected, "QUEEN_KAFKA_TLS_CERT");
+    }
+    match (mechanism_names(&kafka.sasl), settings.jwt.enabled) {
+        (None, true) => refuse(
+            "QUEEN_KAFKA_SASL",
+            "",
+            "plain where JWT_ENABLED is true: clients need SASL to show a token",
+            "JWT_ENABLED",
+        ),
+        (Some(names), false) => {
+            refuse("QUEEN_KAFKA_SASL", &names, "unset, or JWT_ENABLED true: the passwords are tokens", "JWT_ENABLED")
+        }
+        _ => {}
+    }
+    found
+}
