@@ -1,0 +1,107 @@
+"""Apache Kafka from its published jars: one node on free ports, with its data in a temporary directory.
+
+The comparisons measure it, and the tests use it as an oracle. The jars also hold the Java client and Kafka's tools.
+"""
+
+import base64
+import pathlib
+import signal
+import subprocess
+import tempfile
+import uuid
+
+from .children import HOST, Child, Failed, free_port
+from .need import need_commands, target_dir
+
+VERSION = "4.1.1"
+ARTIFACTS = (
+    ("org.apache.kafka", "kafka_2.13", VERSION),
+    ("org.apache.kafka", "kafka-tools", VERSION),
+    ("org.slf4j", "slf4j-simple", "1.7.36"),
+)
+
+# The heap and the collector that Kafka's own start script chooses.
+SERVER_OPTIONS = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35")
+
+# What a cluster of one node needs. Everything else keeps its default.
+SINGLE_NODE = {
+    "process.roles": "broker,controller",
+    "node.id": 1,
+    "controller.listener.names": "CONTROLLER",
+    "inter.broker.listener.name": "CLIENT",
+    "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,CLIENT:PLAINTEXT",
+    "offsets.topic.replication.factor": 1,
+    "transaction.state.log.replication.factor": 1,
+    "transaction.state.log.min.isr": 1,
+    "share.coordinator.state.topic.replication.factor": 1,
+    "share.coordinator.state.topic.min.isr": 1,
+}
+
+
+def jars():
+    """The directory of the jars. Fetches them with Maven if they are missing."""
+    need_commands({"javac": "default-jdk-headless", "mvn": "maven"})
+    directory = target_dir() / "kafka" / f"jars-{VERSION}"
+    if directory.exists():
+        return directory
+    print(f"fetching Apache Kafka {VERSION} into {directory}", flush=True)
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    coordinates = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
+    dependencies = "".join(f"<dependency>{coordinates(*artifact)}</dependency>" for artifact in ARTIFACTS)
+    with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
+        pathlib.Path(scratch, "pom.xml").write_text(
+            f"<project><modelVersion>4.0.0</modelVersion>{coordinates('queen', 'jars', 1)}"
+            f"<dependencies>{dependencies}</dependencies></project>"
+        )
+        run(["mvn", "-q", "dependency:copy-dependencies", "-DincludeScope=runtime", "-DoutputDirectory=jars"], scratch)
+        pathlib.Path(scratch, "jars").rename(directory)
+    return directory
+
+
+def java(main_class, *arguments, options=()):
+    """The command that runs a class from the jars. `options` are for the JVM."""
+    return ["java", *options, "-cp", f"{jars()}/*", main_class, *map(str, arguments)]
+
+
+def run(command, directory):
+    done = subprocess.run(command, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    if done.returncode != 0:
+        raise Failed(f"{' '.join(command)} failed:\n{done.stdout}{done.stderr}")
+
+
+class ApacheKafka(Child):
+    """A node that is ready for clients at `address`. `properties` override its settings; `cpu` confines it."""
+
+    def __init__(self, properties=None, cpu=None):
+        self.port = free_port()
+        self.address = f"{HOST}:{self.port}"
+        self._scratch = tempfile.TemporaryDirectory(prefix="kafka-")
+        file = self._format_storage(properties or {})
+        super().__init__("Apache Kafka", java("kafka.Kafka", file, options=SERVER_OPTIONS), cpu=cpu)
+        try:
+            self.wait_until(lambda: "Kafka Server started" in self.output_text())
+        except BaseException:
+            self.stop()
+            raise
+
+    def stop(self, with_signal=signal.SIGKILL):
+        """Kills it and deletes its data."""
+        super().stop(with_signal)
+        self._scratch.cleanup()
+
+    def _format_storage(self, properties):
+        """Prepares the data directory and returns the path of the properties file."""
+        directory = pathlib.Path(self._scratch.name)
+        controller = f"{HOST}:{free_port()}"
+        properties = {
+            **SINGLE_NODE,
+            "controller.quorum.voters": f"1@{controller}",
+            "listeners": f"CLIENT://{self.address},CONTROLLER://{controller}",
+            "log.dirs": directory / "data",
+            **properties,
+        }
+        file = directory / "kafka.properties"
+        file.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
+        cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+        run(java("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", file), directory)
+        return file
