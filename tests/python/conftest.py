@@ -12,9 +12,11 @@ import random
 import re
 import socket
 import subprocess
+import tempfile
 import threading
 import time
 import urllib.request
+from pathlib import Path
 
 import pytest
 from queen import Queen
@@ -132,6 +134,19 @@ def broker(tmp_path):
     broker.kill()
     # pytest shows the output only for tests that fail.
     print("".join(broker.log))
+
+
+@pytest.fixture
+def database():
+    """The URL of a PostgreSQL server for one test."""
+    script = str(Path(__file__).parent.parent / "postgres")
+    with tempfile.TemporaryDirectory() as parent:
+        # The server may run as another user.
+        Path(parent).chmod(0o755)
+        directory = f"{parent}/postgres"
+        started = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True)
+        yield started.stdout.strip()
+        subprocess.run([script, "stop", directory], check=True)
 
 
 def pytest_pyfunc_call(pyfuncitem):

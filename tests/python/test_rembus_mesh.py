@@ -9,7 +9,6 @@ import os
 import pathlib
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import urllib.request
@@ -449,17 +448,6 @@ async def test_a_broker_proves_itself_above(mesh, begins):
         said = "joined the broker above" if expected else "cannot join the broker above"
         await eventually_async(said, lambda: any(said in line for line in below.log))
         below.kill()
-
-
-@pytest.fixture
-def database():
-    """A PostgreSQL server of its own."""
-    script = str(pathlib.Path(__file__).parents[1] / "postgres")
-    # Not below the test's own directory, which the server's user cannot reach.
-    directory = tempfile.mktemp(prefix="queen-test-")
-    url = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
-    yield url
-    subprocess.run([script, "stop", directory], check=True)
 
 
 async def test_brokers_on_one_database_store_each_publication_once(mesh, database):

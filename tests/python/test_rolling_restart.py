@@ -1,28 +1,12 @@
 """The published Python client, unmodified, while the brokers of a cluster are restarted one after the other."""
 
 import asyncio
-import subprocess
-import tempfile
-from pathlib import Path
 
 import pytest
 from conftest import Broker, eventually, eventually_async, free_ports
 from queen import Queen
 
 GROUPS = [f"group-{number}" for number in range(8)]
-
-
-@pytest.fixture
-def database():
-    """The URL of a PostgreSQL server for one test."""
-    script = str(Path(__file__).parent.parent / "postgres")
-    with tempfile.TemporaryDirectory() as parent:
-        # The server may run as another user.
-        Path(parent).chmod(0o755)
-        directory = f"{parent}/postgres"
-        started = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True)
-        yield started.stdout.strip()
-        subprocess.run([script, "stop", directory], check=True)
 
 
 class Cluster:
