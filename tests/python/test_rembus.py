@@ -21,13 +21,14 @@ import pytest
 import rembus
 import websockets
 from conftest import Broker, connect, eventually_async, free_ports
+from credentials import SECRET, TENANTS, token
 from rembus_link import (
     ACK, ACK2, ACKED, ATTESTATION, CALL, CHALLENGE, COMMAND, FAILED, FIRST_CHALLENGE, IDENTITY, NAME_TAKEN, OK, ONCE,
     ONLY_CALLER, PUBLICATION, REFUSED, REGISTER, RESPONSE, SLOT, TARGET_AWAY, UNAVAILABLE, UNKNOWN_COMMAND,
     UNKNOWN_METHOD, UNKNOWN_TARGET, Link, new_id, url,
 )
 
-from test_tls import SECRET, TENANTS, tls_broker, token  # noqa: F401
+from test_tls import tls_broker  # noqa: F401
 
 
 @pytest.fixture(autouse=True)

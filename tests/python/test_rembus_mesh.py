@@ -19,10 +19,10 @@ import websockets
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from conftest import Broker, eventually_async, free_ports
+from credentials import certify
 from rembus_link import (
     ACK, ACKED, COMMAND, OK, ONCE, PUBLICATION, REFUSED, RESPONSE, UNAVAILABLE, UNKNOWN_METHOD, Link, new_id, url,
 )
-from test_tls import certify
 
 OURS, THEIRS = "ours", "theirs"
 
