@@ -1,0 +1,81 @@
+import static java.lang.Integer.parseInt;
+import static java.lang.System.getenv;
+
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.time.Duration;
+import java.util.List;
+import java.util.Properties;
+import java.util.stream.IntStream;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.serialization.StringDeserializer;
+import org.apache.kafka.common.serialization.StringSerializer;
+
+/** kafka-clients behind the command line of ../README.md. */
+public class Client {
+    public static void main(String[] words) throws Exception {
+        switch (words[0]) {
+            case "create" -> create(words[1], parseInt(words[2]));
+            case "produce" -> produce(words[1]);
+            case "read" -> read(words[1], parseInt(words[2]), parseInt(words[3]));
+            default -> throw new IllegalArgumentException("unknown command " + words[0]);
+        }
+    }
+
+    static Properties config() {
+        var config = new Properties();
+        config.put("bootstrap.servers", getenv("KAFKA_BOOTSTRAP"));
+        config.put("compression.type", getenv().getOrDefault("KAFKA_CODEC", "none"));
+        if (getenv("KAFKA_CA") != null) {
+            config.put("security.protocol", "SASL_SSL");
+            config.put("sasl.mechanism", "PLAIN");
+            config.put("sasl.jaas.config", "org.apache.kafka.common.security.plain.PlainLoginModule required "
+                + "username=\"%s\" password=\"%s\";".formatted(getenv("KAFKA_USERNAME"), getenv("KAFKA_PASSWORD")));
+            config.put("ssl.truststore.type", "PEM");
+            config.put("ssl.truststore.location", getenv("KAFKA_CA"));
+        }
+        return config;
+    }
+
+    static void create(String topic, int partitions) throws Exception {
+        try (var admin = Admin.create(config())) {
+            admin.createTopics(List.of(new NewTopic(topic, partitions, (short) 1))).all().get();
+        }
+    }
+
+    static void produce(String topic) throws Exception {
+        try (var producer = new KafkaProducer<>(config(), new StringSerializer(), new StringSerializer())) {
+            var deliveries = new BufferedReader(new InputStreamReader(System.in)).lines().map(line -> {
+                var fields = line.split(" ");
+                var record = new ProducerRecord<>(topic, fields[0], fields[1]);
+                record.headers().add("origin", "test".getBytes());
+                return producer.send(record);
+            });
+            for (var delivery : deliveries.toList()) {
+                delivery.get();
+            }
+        }
+    }
+
+    static void read(String topic, int partitions, int count) {
+        try (var consumer = new KafkaConsumer<>(config(), new StringDeserializer(), new StringDeserializer())) {
+            consumer.assign(IntStream.range(0, partitions).mapToObj(n -> new TopicPartition(topic, n)).toList());
+            consumer.seekToBeginning(consumer.assignment());
+            while (count > 0) {
+                for (var record : consumer.poll(Duration.ofSeconds(1))) {
+                    var line = record.partition() + " " + record.offset() + " " + record.key() + " " + record.value();
+                    for (var header : record.headers()) {
+                        line += " " + header.key() + "=" + new String(header.value());
+                    }
+                    System.out.println(line);
+                    count--;
+                }
+            }
+        }
+    }
+}

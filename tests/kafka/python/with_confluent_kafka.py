@@ -1,0 +1,49 @@
+"""confluent-kafka, with the librdkafka that it brings."""
+
+from command_line import BOOTSTRAP, CA, CODEC, HEADERS, PASSWORD, USERNAME, input_records, print_record, run
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+
+
+def check(error, _message=None):
+    if error:
+        raise KafkaException(error)
+
+
+CONFIG = {"bootstrap.servers": BOOTSTRAP, "error_cb": check}
+if CA:
+    CONFIG.update({
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanisms": "PLAIN",
+        "sasl.username": USERNAME,
+        "sasl.password": PASSWORD,
+        "ssl.ca.location": CA,
+    })
+
+
+def create(topic, partitions):
+    admin = AdminClient(CONFIG)
+    admin.create_topics([NewTopic(topic, partitions)])[topic].result()
+
+
+def produce(topic):
+    producer = Producer({**CONFIG, "compression.type": CODEC})
+    for key, value in input_records():
+        producer.produce(topic, value, key, headers=HEADERS, on_delivery=check)
+    # Unlike `flush`, `poll` passes on at once what `error_cb` raises.
+    while len(producer):
+        producer.poll(0.1)
+
+
+def read(topic, partitions, count):
+    # The client demands the name of a group, even if it never joins.
+    consumer = Consumer({**CONFIG, "group.id": "unused", "enable.auto.commit": False})
+    consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(partitions)])
+    for _ in range(count):
+        record = consumer.poll()
+        check(record.error())
+        print_record(record.partition(), record.offset(), record.key(), record.value(), record.headers())
+    consumer.close()
+
+
+run(create, produce, read)

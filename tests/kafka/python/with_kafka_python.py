@@ -1,0 +1,29 @@
+"""kafka-python."""
+
+from contextlib import closing
+from itertools import islice
+
+from command_line import HEADERS, connection_options, input_records, print_record, run
+from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
+
+
+def create(topic, partitions):
+    with closing(KafkaAdminClient(**connection_options())) as admin:
+        admin.create_topics({topic: {"num_partitions": partitions, "replication_factor": 1}})
+
+
+def produce(topic):
+    # The client logs a refused login at once, but by default it retries for 30 seconds.
+    with closing(KafkaProducer(**connection_options(), bootstrap_timeout_ms=2000)) as producer:
+        for delivery in [producer.send(topic, value, key, HEADERS) for key, value in input_records()]:
+            delivery.get()
+
+
+def read(topic, partitions, count):
+    with closing(KafkaConsumer(**connection_options(), auto_offset_reset="earliest")) as consumer:
+        consumer.assign([TopicPartition(topic, partition) for partition in range(partitions)])
+        for record in islice(consumer, count):
+            print_record(record.partition, record.offset, record.key, record.value, record.headers)
+
+
+run(create, produce, read)
