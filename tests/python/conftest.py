@@ -21,6 +21,8 @@ from pathlib import Path
 import pytest
 from queen import Queen
 
+pytest_plugins = ["kafka_wire", "kafka_node"]
+
 TIMEOUT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")
 
@@ -31,7 +33,7 @@ PORTS = range(20_000, 32_000)
 class Broker:
     """A running broker."""
 
-    def __init__(self, data_dir, scheme="http", settings=None):
+    def __init__(self, data_dir, scheme="http", settings=None, program=None):
         cores = sorted(os.sched_getaffinity(0))[:2]
         environment = {
             "NO_COLOR": "1",
@@ -46,7 +48,7 @@ class Broker:
         self._listening = threading.Event()
         self.url = None
         self._process = subprocess.Popen(
-            [os.environ["QUEEN_BIN"]], env=environment, stdin=subprocess.DEVNULL,
+            [program or os.environ["QUEEN_BIN"]], env=environment, stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, errors="replace",
         )
         self._reader = threading.Thread(target=self._read_log, daemon=True)

@@ -1,0 +1,129 @@
+"""A broker with a Kafka listener, and the fixtures of the Kafka tests."""
+
+import contextlib
+import json
+import re
+import sqlite3
+import ssl
+import urllib.request
+from pathlib import Path
+
+import pytest
+from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from credentials import SECRET, certify, token
+from kafka_wire import TOPIC, Wire, ok
+
+# The number of partitions of the topic that the fixture `wire` creates.
+WIDTH = 3
+SASL = {"QUEEN_KAFKA_SASL": "plain", "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true"}
+OPERATOR = token(role="admin")
+
+
+def listener_settings(port):
+    address = f"127.0.0.1:{port}"
+    return {"QUEEN_KAFKA": "true", "QUEEN_KAFKA_ADDR": address, "QUEEN_KAFKA_ADVERTISED_ADDR": address}
+
+
+class Node(Broker):
+    """A broker that keeps its Kafka address when it restarts. `ca` is the authority of its certificate, if any."""
+
+    def __init__(self, data_dir, ca=None, program=None, **settings):
+        [self.port] = free_ports(1)
+        self.address = f"127.0.0.1:{self.port}"
+        self.ca = ca
+        self._data_dir = data_dir
+        self._settings = {**listener_settings(self.port), **settings}
+        super().__init__(data_dir, settings=self._settings, program=program)
+
+    def restart(self):
+        """Kills the broker if it still runs, and starts this build in its place."""
+        self.kill()
+        print("".join(self.log))
+        super().__init__(self._data_dir, settings=self._settings)
+
+    def connect(self, password=None):
+        wire = Wire(self.port, self.ca and ssl.create_default_context(cafile=self.ca))
+        if password:
+            ok(wire.log_in(password))
+        return wire
+
+    def wait_for_connections(self, count):
+        eventually(f"{count} Kafka connections", lambda: self.get("/status")["kafka"]["connections"] == count)
+
+    def call(self, method, route, body=None):
+        """Sends an HTTP request as an operator and returns the JSON of the response. Bytes are sent as they are."""
+        data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        headers = {"Authorization": f"Bearer {OPERATOR}"}
+        request = urllib.request.Request(f"{self.url}/api/v1/{route}", data, headers, method=method)
+        with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
+            return json.loads(response.read() or "null")
+
+    def push(self, *payloads, partition=0, queue=TOPIC):
+        """Pushes over HTTP and returns the first offset."""
+        items = [{"queue": queue, "partition": str(partition), "payload": payload} for payload in payloads]
+        return self.call("POST", "push", {"items": items})[0]["offset"]
+
+    def pop(self, query="autoAck=true"):
+        popped = self.call("GET", f"pop/queue/{TOPIC}?group=readers&subscriptionMode=all&{query}")
+        return popped["messages"] if popped else []
+
+    def pop_data(self, count):
+        """Pops and acknowledges until it has `count` messages, and returns their data."""
+        data = []
+        while len(data) < count:
+            messages = self.pop("autoAck=true&wait=true&batch=1000")
+            assert messages, f"only {len(data)} of {count} messages arrived"
+            data += [message["data"] for message in messages]
+        return data
+
+    def stored_bytes(self):
+        """Stops the broker and returns the size of all segments in its SQLite file."""
+        self.stop()
+        with contextlib.closing(sqlite3.connect(self._data_dir / "queen.db")) as database:
+            return database.execute("SELECT sum(length(data)) FROM segment").fetchone()[0]
+
+    def peak_memory_mib(self):
+        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self._process.pid}/status").read_text())[1]) // 1024
+
+
+@pytest.fixture
+def start_node(tmp_path):
+    """Starts nodes that are killed after the test. A panic in one of them fails the test."""
+    nodes = []
+
+    def start(**options):
+        nodes.append(Node(tmp_path / f"node-{len(nodes)}", **options))
+        return nodes[-1]
+
+    yield start
+    for node in nodes:
+        node.kill()
+        print("".join(node.log))
+    assert not [line for node in nodes for line in node.log if "panicked" in line]
+
+
+@pytest.fixture
+def node(start_node):
+    return start_node()
+
+
+@pytest.fixture
+def wire(node):
+    """A connection to `node`, on which TOPIC exists with WIDTH partitions."""
+    wire = node.connect()
+    ok(wire.create(width=WIDTH))
+    return wire
+
+
+@pytest.fixture
+def secure_node(start_node, tmp_path):
+    """A node with TLS, SASL and tenants."""
+    certify(tmp_path)
+    tls = {"QUEEN_KAFKA_TLS_CERT": tmp_path / "broker.pem", "QUEEN_KAFKA_TLS_KEY": tmp_path / "key.pem"}
+    return start_node(ca=tmp_path / "ca.pem", **tls, **SASL)
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def store(request):
+    """The settings for each of the two databases."""
+    return {"DATABASE_URL": request.getfixturevalue("database")} if request.param == "postgres" else {}

@@ -1,0 +1,290 @@
+"""A Kafka client that sends exactly what a test tells it to. kafka-python's classes do the encoding.
+
+Fields have the names of Kafka's schemas, in snake case. A topic is a name or, where the version has them, a UUID.
+"""
+
+import collections
+import contextlib
+import select
+import socket
+import struct
+import uuid
+
+from conftest import TIMEOUT_S
+from kafka.protocol import admin, consumer, metadata, producer, sasl
+from kafka_batches import batch, decode
+
+TOPIC = "orders"
+LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED = -1, -2, -3, -4, -5
+TOPIC_RESOURCE, BROKER_RESOURCE = 2, 4
+MESSAGES = collections.ChainMap(*map(vars, (admin, consumer, metadata, producer, sasl)))
+
+# The versions that the broker serves.
+VERSIONS = {
+    api: range(oldest, newest + 1)
+    for api, oldest, newest in [
+        ("Produce", 3, 13), ("Fetch", 4, 17), ("ListOffsets", 1, 10), ("Metadata", 0, 13), ("ApiVersions", 0, 4),
+        ("SaslHandshake", 0, 1), ("SaslAuthenticate", 0, 2), ("InitProducerId", 0, 5), ("CreateTopics", 2, 7),
+        ("DeleteTopics", 1, 6), ("DescribeConfigs", 1, 4), ("DescribeCluster", 0, 2),
+    ]
+}
+
+
+class Code:
+    """Kafka's error codes. 0 is success."""
+
+    OFFSET_OUT_OF_RANGE = 1
+    CORRUPT_MESSAGE = 2
+    UNKNOWN_TOPIC_OR_PARTITION = 3
+    LEADER_NOT_AVAILABLE = 5
+    NOT_LEADER_OR_FOLLOWER = 6
+    REQUEST_TIMED_OUT = 7
+    MESSAGE_TOO_LARGE = 10
+    INVALID_TOPIC = 17
+    NOT_ENOUGH_REPLICAS = 19
+    NOT_ENOUGH_REPLICAS_AFTER_APPEND = 20
+    INVALID_REQUIRED_ACKS = 21
+    TOPIC_AUTHORIZATION_FAILED = 29
+    INVALID_TIMESTAMP = 32
+    UNSUPPORTED_SASL_MECHANISM = 33
+    ILLEGAL_SASL_STATE = 34
+    UNSUPPORTED_VERSION = 35
+    TOPIC_ALREADY_EXISTS = 36
+    INVALID_PARTITIONS = 37
+    INVALID_REPLICA_ASSIGNMENT = 39
+    INVALID_CONFIG = 40
+    INVALID_REQUEST = 42
+    OUT_OF_ORDER_SEQUENCE_NUMBER = 45
+    INVALID_PRODUCER_EPOCH = 47
+    SASL_AUTHENTICATION_FAILED = 58
+    FETCH_SESSION_ID_NOT_FOUND = 70
+    INVALID_FETCH_SESSION_EPOCH = 71
+    UNSUPPORTED_COMPRESSION_TYPE = 76
+    INVALID_RECORD = 87
+    UNKNOWN_TOPIC_ID = 100
+    FETCH_SESSION_TOPIC_ID_ERROR = 106
+
+
+def request(api, version=None, **fields):
+    """A request, in the newest version by default. Nested structures are given as dictionaries."""
+
+    def convert(kind, value):
+        return {name: convert_field(kind.fields[name], inner) for name, inner in value.items()}
+
+    def convert_field(field, value):
+        if field.is_struct_array() and value:
+            return [field.data_class(**convert(field, item)) for item in value]
+        return value
+
+    kind = MESSAGES[f"{api}Request"]
+    return kind(version=VERSIONS[api][-1] if version is None else version, **convert(kind, fields))
+
+
+def topic_field(topic, name="name"):
+    return {name: None, "topic_id": topic} if isinstance(topic, uuid.UUID) else {name: topic}
+
+
+def produce_request(batches, topic=TOPIC, version=12, acks=-1):
+    """`batches` maps partitions to their bytes."""
+    data = [{"index": index, "records": records} for index, records in batches.items()]
+    topics = [{**topic_field(topic), "partition_data": data}]
+    return request("Produce", version, acks=acks, timeout_ms=TIMEOUT_S * 1000, topic_data=topics)
+
+
+def fetch_request(offsets, topic=TOPIC, version=12, partition_max_bytes=1 << 20, min_bytes=1, forget=(), **fields):
+    """`offsets` maps partitions to where they are read from."""
+
+    def topics(listed):
+        return [{**topic_field(topic, "topic"), "partitions": listed}] if listed else []
+
+    fields["topics"] = topics([
+        {"partition": partition, "fetch_offset": offset, "partition_max_bytes": partition_max_bytes}
+        for partition, offset in offsets.items()
+    ])
+    return request("Fetch", version, min_bytes=min_bytes, forgotten_topics_data=topics(forget), **fields)
+
+
+def offset_request(time_ms, partition=0, topic=TOPIC, version=None, **fields):
+    topics = [{"name": topic, "partitions": [{"partition_index": partition, "timestamp": time_ms}]}]
+    return request("ListOffsets", version, replica_id=-1, topics=topics, **fields)
+
+
+def metadata_request(topics, version=None, create=False, **fields):
+    listed = topics and [topic_field(topic) for topic in topics]
+    return request("Metadata", version, topics=listed, allow_auto_topic_creation=create, **fields)
+
+
+def delete_request(topic, version=None):
+    return request("DeleteTopics", version, topics=[topic_field(topic)], timeout_ms=TIMEOUT_S * 1000)
+
+
+def configs_request(name=TOPIC, keys=None, kind=TOPIC_RESOURCE, version=None):
+    resources = [{"resource_type": kind, "resource_name": name, "configuration_keys": keys}]
+    return request("DescribeConfigs", version, resources=resources, include_documentation=True)
+
+
+def new_topic(name=TOPIC, width=1, configs=None, **fields):
+    """An entry of a CreateTopics request."""
+    configs = [{"name": key, "value": value} for key, value in (configs or {}).items()]
+    return {"name": name, "num_partitions": width, "replication_factor": -1, "configs": configs, **fields}
+
+
+def encode(message, correlation_id=0):
+    message.with_header(correlation_id, "test")
+    return bytes(message.encode(header=True))
+
+
+def header(api_key, version):
+    """A request header without tagged fields, for requests that are written by hand."""
+    return struct.pack(">hhih", api_key, version, 0, -1)
+
+
+def frame(payload):
+    return struct.pack(">i", len(payload)) + payload
+
+
+def produced(answer):
+    """The partitions of a Produce answer, by number."""
+    return {one.index: one for topic in answer.responses for one in topic.partition_responses}
+
+
+def fetched(answer):
+    """The partitions of a Fetch answer, by number."""
+    return {one.partition_index: one for topic in answer.responses for one in topic.partitions}
+
+
+def ok(answer):
+    assert answer.error_code == 0, answer
+    return answer
+
+
+class Wire:
+    """One connection. `tls` is an SSL context."""
+
+    def __init__(self, port, tls=None):
+        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
+        self._correlation_id = 0
+        self._unanswered = collections.deque()
+
+    def send(self, *messages):
+        """Sends requests in one write, without waiting for their answers."""
+        frames = []
+        for message in messages:
+            self._correlation_id += 1
+            frames.append(frame(encode(message, self._correlation_id)))
+            if message.expect_response():
+                self._unanswered.append((self._correlation_id, message))
+        self.socket.sendall(b"".join(frames))
+
+    def receive(self):
+        """The next answer, which has to belong to the oldest unanswered request and to fill its frame."""
+        correlation_id, message = self._unanswered.popleft()
+        payload = self.receive_frame()
+        answer = MESSAGES[message.name.replace("Request", "Response")].decode(payload, message.version, header=True)
+        assert answer.header.correlation_id == correlation_id
+        assert len(answer.encode(header=True)) == len(payload)
+        return answer
+
+    def receive_frame(self):
+        return self._read(int.from_bytes(self._read(4), "big"))
+
+    def _read(self, size):
+        data = bytearray()
+        while len(data) < size:
+            part = self.socket.recv(min(size - len(data), 1 << 16))
+            if not part:
+                raise ConnectionError("the broker closed the connection")
+            data += part
+        return bytes(data)
+
+    def ask(self, message):
+        self.send(message)
+        return self.receive()
+
+    def stays_silent(self, seconds=0.1):
+        return not select.select([self.socket], [], [], seconds)[0]
+
+    def start_waiting(self, offsets, **options):
+        """Sends a Fetch that may wait for 30 seconds, and checks that it does wait."""
+        self.send(fetch_request(offsets, max_wait_ms=30_000, **options))
+        assert self.stays_silent()
+
+    def receive_soon(self):
+        """The answer to such a Fetch, which has to come well before its time is over."""
+        assert not self.stays_silent(15)
+        return self.receive()
+
+    def gets_closed(self, within_s=5):
+        """Whether the broker closes without sending more. The default is below its timeouts for silent clients."""
+        self.socket.settimeout(within_s)
+        with contextlib.suppress(ConnectionResetError):
+            return self.socket.recv(1) == b""
+        return True
+
+    def log_in(self, password, username="test", authzid="", version=None):
+        ok(self.ask(request("SaslHandshake", mechanism="PLAIN")))
+        return self.ask(request("SaslAuthenticate", version, auth_bytes=f"{authzid}\0{username}\0{password}".encode()))
+
+    # Requests about one topic or partition. Each returns that part of the answer.
+
+    def create(self, *arguments, version=None, validate_only=False, **fields):
+        topics = [new_topic(*arguments, **fields)]
+        return self.ask(request("CreateTopics", version, topics=topics, validate_only=validate_only)).topics[0]
+
+    def delete(self, topic=TOPIC, **options):
+        return self.ask(delete_request(topic, **options)).responses[0]
+
+    def describe(self, topic=TOPIC, **options):
+        return self.ask(metadata_request([topic], **options)).topics[0]
+
+    def describe_configs(self, name=TOPIC, **options):
+        return self.ask(configs_request(name, **options)).results[0]
+
+    def produce(self, records, partition=0, **options):
+        return produced(self.ask(produce_request({partition: records}, **options)))[partition]
+
+    def fetch(self, offset=0, partition=0, **options):
+        return fetched(ok(self.ask(fetch_request({partition: offset}, **options))))[partition]
+
+    def offset(self, time_ms, partition=0, **options):
+        return self.ask(offset_request(time_ms, partition, **options)).topics[0].partitions[0]
+
+    def codes_for(self, topic):
+        """The error codes that Metadata, Fetch, Produce and DeleteTopics answer for a topic."""
+        where = {"topic": topic, "version": 13 if isinstance(topic, uuid.UUID) else 12}
+        answers = self.describe(topic), self.fetch(**where), self.produce(batch(b"a"), **where), self.delete(topic)
+        return {answer.error_code for answer in answers}
+
+    # Calls that have to succeed.
+
+    def append(self, records, partition=0, **options):
+        """Produces a batch and returns its offset."""
+        return ok(self.produce(records, partition, **options)).base_offset
+
+    def new_producer(self):
+        return ok(self.ask(request("InitProducerId", transactional_id=None))).producer_id
+
+    def topic_names(self, **options):
+        return sorted(topic.name for topic in self.ask(metadata_request(None, **options)).topics)
+
+    def width(self, topic=TOPIC):
+        return len(ok(self.describe(topic)).partitions)
+
+    def configs(self, name=TOPIC, **options):
+        return {config.name: config.value for config in ok(self.describe_configs(name, **options)).configs}
+
+    def records(self, partition=0, **options):
+        """All records of a partition. Their offsets have to count from 0."""
+        records = []
+        while (answer := ok(self.fetch(len(records), partition, **options))).high_watermark > len(records):
+            assert answer.records
+            for offset, record in decode(answer.records):
+                assert offset == len(records)
+                records.append(record)
+        return records
+
+    def values(self, partition=0, **options):
+        return [record.value for record in self.records(partition, **options)]
