@@ -55,6 +55,7 @@ class Child:
         self.output = tempfile.TemporaryFile()
         as_user = {} if user is None else {"user": user, "group": user, "extra_groups": []}
         confined = [] if cpu is None else ["taskset", "-c", str(cpu)]
+        self.started_s = time.monotonic()
         try:
             self.process = subprocess.Popen(
                 confined + self.command,

@@ -1,0 +1,164 @@
+"""The loads of perf/kafka. Each runs a client against a server and returns its figures by name."""
+
+import base64
+import contextlib
+import itertools
+import json
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import time
+
+from .apache_kafka import java
+from .children import Child, Failed
+
+PARTITIONS = 8
+WIDE_PARTITIONS = 1024
+CLIENT_MAX_S = 180
+# Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is larger than PostgreSQL's buffers.
+HOT_RECORDS = 100_000
+COLD_RECORDS = 300_000
+# Twenty fetches with the clients' default wait.
+IDLE_S = 10
+
+
+class Loads:
+    def __init__(self, loadgen, seconds):
+        self.loadgen = loadgen
+        self.seconds = seconds
+        self.topic_numbers = itertools.count()
+        self.cold_topics = {}
+
+    def first_record(self, server):
+        """The time from the start of the server's process to its first acknowledgement."""
+        kcat(server, f"-P -t {self._new_topic(server, 1)} -X linger.ms=0 -X retry.backoff.ms=10", b"first\n")
+        return {"start_ms": (time.monotonic() - server.child.started_s) * 1e3}
+
+    def warm_up(self, server):
+        """Produces and fetches small and large batches, and checks that every record arrives."""
+        self._loadgen(server, f"push-pop --closed --size 100 --partitions {PARTITIONS}", server.warm_up_s)
+        self._loadgen(server, f"durable-push --closed --size 100 --batch 100 --partitions {PARTITIONS}", 2)
+
+    def produce(self, server, size_bytes, flags, partitions=PARTITIONS):
+        """Produces with loadgen, which leaves most of the CPU time to the server."""
+        arguments = f"push --size {size_bytes} --partitions {partitions} --spread turns {flags}"
+        report = self._loadgen(server, arguments, self.seconds)
+        latencies = {f"{name}_ms": report["latency_us"][name] / 1e3 for name in ("p50", "p99", "p999")}
+        return reported_throughput(report, size_bytes) | latencies
+
+    def produce_with_java(self, server, size_bytes, compression):
+        """Runs ProducerPerformance, which reports every five seconds. The first interval warms the client up."""
+        arguments = (
+            f"--topic {self._new_topic(server, PARTITIONS)} --num-records 1000000000 --record-size {size_bytes}"
+            f" --throughput -1 --producer-props bootstrap.servers={server.address} acks=all batch.size=65536"
+            f" linger.ms=5 compression.type={compression}"
+        )
+        command = java("org.apache.kafka.tools.ProducerPerformance", *arguments.split())
+        with Child("ProducerPerformance", command) as client:
+            intervals = lambda: re.findall(r"(\d+) records sent, (\d+)", client.output_text())
+            client.wait_until(intervals)
+            before_s = server.cpu_s()
+            records, per_s = map(int, client.wait_until(lambda: intervals()[1:])[0])
+            cpu_s = server.cpu_s() - before_s
+            # The tool prints the exception of a failed send and carries on.
+            if re.search(r"^org\.apache\.kafka\.\S+Exception", client.output_text(), re.MULTILINE):
+                raise Failed(f"ProducerPerformance failed on {server.name}:\n{client.output_text()[-2000:]}")
+        return throughput(per_s, size_bytes, cpu_s * 1e6 / records)
+
+    def consume_hot(self, server):
+        """Reads records that were written just before."""
+        topic = self._backlog(server, HOT_RECORDS)
+        server.settle()
+        return consume(server, topic, HOT_RECORDS)
+
+    def consume_cold(self, server):
+        """Reads records from the disk."""
+        if server not in self.cold_topics:
+            self.cold_topics[server] = self._backlog(server, COLD_RECORDS)
+        server.drop_caches()
+        return consume(server, self.cold_topics[server], COLD_RECORDS)
+
+    def idle(self, servers):
+        """The CPU use of each server alone and with a waiting consumer. All idle at the same time."""
+        source = str(pathlib.Path(__file__).with_name("IdleConsumer.java"))
+        consumers = {
+            "java_percent": lambda server: java(source, server.address, "idle"),
+            "kcat_percent": lambda server: ["kcat", "-b", server.address, "-C", "-t", "idle", "-o", "end"],
+        }
+        for server in servers:
+            server.create_topic("idle", WIDE_PARTITIONS)
+            kcat(server, "-P -t idle -X sticky.partitioning.linger.ms=0", b"record\n" * 10 * WIDE_PARTITIONS)
+        figures = {server: {} for server in servers}
+        for name, command in consumers.items():
+            with contextlib.ExitStack() as running:
+                for server in servers:
+                    client = Child(f"the idle consumer of {server.name}", command(server))
+                    running.callback(client.stop, signal.SIGKILL)
+                    client.wait_until(lambda: client.output_text().count("Reached end of topic") >= WIDE_PARTITIONS)
+                record_core_percent(figures, name)
+        record_core_percent(figures, "alone_percent")
+        return figures
+
+    def _new_topic(self, server, partitions):
+        topic = f"topic-{next(self.topic_numbers)}"
+        server.create_topic(topic, partitions)
+        return topic
+
+    def _backlog(self, server, records):
+        """Creates a topic with this many random records of 1 KB."""
+        topic = self._new_topic(server, PARTITIONS)
+        lines = b"\n".join(base64.b64encode(os.urandom(750)) for _ in range(records))
+        kcat(server, f"-P -t {topic} -X batch.size=262144 -X sticky.partitioning.linger.ms=0 -X linger.ms=20", lines)
+        return topic
+
+    def _loadgen(self, server, arguments, seconds):
+        arguments += f" --target kafka://{server.address} --duration {seconds * 1e3:.0f}ms --warmup 500ms"
+        arguments += f" --server-pid {server.child.pid} --quiet --json - --plot {os.devnull}"
+        if server.postgres:
+            arguments += f" --postgres-pid {server.postgres.server.pid}"
+        return json.loads(run([str(self.loadgen), *arguments.split()]))
+
+
+def consume(server, topic, records):
+    """Reads all partitions of a topic with kcat."""
+    # By default librdkafka pauses when its queue is full, and when a fetch names only drained partitions.
+    settings = "-X queued.min.messages=10000000 -X queued.max.messages.kbytes=2000000 -X fetch.wait.max.ms=10"
+    started_s, before_s = time.monotonic(), server.cpu_s()
+    kcat(server, f"-C -t {topic} -o 0 -c {records} -q -f . {settings}")
+    return throughput(records / (time.monotonic() - started_s), 1000, (server.cpu_s() - before_s) * 1e6 / records)
+
+
+def record_core_percent(figures, name):
+    """Adds to the figures of each server the percentage of a core that it uses now."""
+    for server in figures:
+        server.settle()
+    before_s = {server: server.cpu_s() for server in figures}
+    time.sleep(IDLE_S)
+    for server in figures:
+        figures[server][name] = (server.cpu_s() - before_s[server]) / IDLE_S * 100
+
+
+def reported_throughput(report, size_bytes):
+    cpu_us = sum(report[part]["cpu_us_per_message"] for part in ("server", "postgres") if part in report)
+    return throughput(report["rate_per_s"], size_bytes, cpu_us)
+
+
+def throughput(records_per_s, size_bytes, cpu_us):
+    return {"records_per_s": records_per_s, "mb_per_s": records_per_s * size_bytes / 1e6, "cpu_us": cpu_us}
+
+
+def kcat(server, arguments, lines=b""):
+    run(["kcat", "-b", server.address, *arguments.split()], lines)
+
+
+def run(command, stdin=b""):
+    """Runs a client to its end and returns its output."""
+    try:
+        done = subprocess.run(command, input=stdin, capture_output=True, timeout=CLIENT_MAX_S)
+    except subprocess.TimeoutExpired:
+        raise Failed(f"{' '.join(command)} did not end within {CLIENT_MAX_S} s") from None
+    if done.returncode != 0:
+        raise Failed(f"{' '.join(command)} failed:\n{done.stderr[-2000:].decode(errors='replace')}")
+    return done.stdout

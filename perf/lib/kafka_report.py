@@ -1,0 +1,94 @@
+"""The report of perf/kafka: a table for each row, and the goals that the broker has to reach."""
+
+from .kafka_servers import KAFKAS, QUEENS
+from .numbers import Ratio, median
+from .place import machine_text
+
+HEADINGS = {
+    "records_per_s": "records/s",
+    "mb_per_s": "MB/s",
+    "cpu_us": "CPU per record (µs)",
+    "p50_ms": "p50 (ms)",
+    "p99_ms": "p99 (ms)",
+    "p999_ms": "p99.9 (ms)",
+    "memory_mb": "memory (MB)",
+    "start_ms": "start (ms)",
+    "java_percent": "Java consumer (% of a core)",
+    "kcat_percent": "kcat (% of a core)",
+    "alone_percent": "no consumer (% of a core)",
+}
+
+# Each goal: how the names of its rows begin, the figure, and the limit of our ratio to each of `KAFKAS`.
+GOALS = (
+    (("produce", "java", "consume"), "records_per_s", "at least", (1, 2)),
+    (("produce", "java", "consume"), "cpu_us", "below", (1, 1)),
+    ("latency", "p99_ms", "below", (1, 1)),
+    ("memory", "memory_mb", "below", (0.5, 0.5)),
+    ("start", "start_ms", "below", (0.1, 0.1)),
+)
+# The percentage of a core that an idle consumer may add.
+IDLE_PERCENT_MAX = 0.1
+
+
+def markdown(result, titles):
+    """`result["rows"]` holds, by row and by server, a list with the figures of each round."""
+    lines = [
+        f"# Queen and Apache Kafka {result['kafka']}, {result['date'][:10]}",
+        "",
+        f"`{result['command']}` at {result['commit']}, on {machine_text(result['machine'])}.",
+        "",
+        "Medians of the rounds. Ratios are ours over Kafka's in the same round, with their range in brackets.",
+        "CPU time and memory include the database. `kafka` is the only server that acknowledges before it syncs.",
+    ]
+    for row, servers in result["rows"].items():
+        names = [name for name in HEADINGS if any(name in figures for rounds in servers.values() for figures in rounds)]
+        cells = [
+            [server, str(sum(map(bool, rounds))), *(number(median(column(rounds, name))) for name in names)]
+            for server, rounds in servers.items()
+        ]
+        lines += ["", f"**{row}**: {titles[row]}", "", *table(["", "rounds", *map(HEADINGS.get, names)], cells)]
+    lines += ["", "## Goals", "", *table(["row", "figure", "goal", *QUEENS], goals(result["rows"]))]
+    return "\n".join(lines) + "\n"
+
+
+def goals(rows):
+    """Yields the cells of each goal of these rows."""
+    for prefixes, name, side, limits in GOALS:
+        for row in (row for row in rows if row.startswith(prefixes)):
+            columns = {server: column(rows[row].get(server, []), name) for server in QUEENS + KAFKAS}
+            for kafka, limit in zip(KAFKAS, limits):
+                verdicts = (ratio_verdict(Ratio.of(columns[queen], columns[kafka]), side, limit) for queen in QUEENS)
+                yield [row, HEADINGS[name], f"{side} {limit} × {kafka}", *verdicts]
+    if "idle" in rows:
+        for name in ("java_percent", "kcat_percent"):
+            verdicts = (idle_verdict(rows["idle"].get(queen, []), name) for queen in QUEENS)
+            yield ["idle", HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX}", *verdicts]
+
+
+def ratio_verdict(ratio, side, limit):
+    if ratio is None:
+        return "not measured"
+    return verdict(ratio, ratio.median < limit if side == "below" else ratio.median >= limit)
+
+
+def idle_verdict(rounds, name):
+    added = median(figures[name] - figures["alone_percent"] for figures in rounds)
+    return "not measured" if added is None else verdict(f"{added:.3f}", added < IDLE_PERCENT_MAX)
+
+
+def verdict(value, is_reached):
+    return f"{value}: {'reached' if is_reached else '**not reached**'}"
+
+
+def column(rounds, name):
+    return [figures.get(name) for figures in rounds]
+
+
+def number(value):
+    if value is None:
+        return "failed"
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def table(headings, rows):
+    return [f"| {' | '.join(cells)} |" for cells in (headings, ["---"] * len(headings), *rows)]

@@ -1,0 +1,160 @@
+"""The servers that perf/kafka compares. The CPU time and memory of a server include those of its database."""
+
+import contextlib
+import os
+import pathlib
+import re
+import socket
+import struct
+import tempfile
+import time
+
+from .apache_kafka import ApacheKafka
+from .broker import environment, listening
+from .children import HOST, TICKS_PER_S, Child, Failed, answers, free_port
+from .peers import Postgres
+
+QUEENS = ("queen-sqlite", "queen-postgres")
+KAFKAS = ("kafka", "kafka-fsync")
+
+# A server has settled when it uses less than this share of a core.
+QUIET_CORE_SHARE = 0.2
+QUIET_CHECK_S = 0.2
+QUIET_CHECKS_MAX = 15
+
+
+def start(name, broker, running):
+    """Starts the server with this name, and stops it when the exit stack `running` ends."""
+    return Queen(name, broker, running) if name in QUEENS else Kafka(name, running)
+
+
+class Server:
+    """What all servers have in common. Subclasses set `name`, `port`, `child` and `directory`."""
+
+    postgres = None
+
+    @property
+    def address(self):
+        return f"{HOST}:{self.port}"
+
+    def cpu_s(self):
+        """The CPU time so far."""
+        return self._total(process_cpu_s)
+
+    def memory_bytes(self):
+        """The proportional set size (PSS), which counts the memory that PostgreSQL's processes share only once."""
+        return self._total(process_pss_bytes)
+
+    def _total(self, of_process):
+        total = of_process(self.child.pid)
+        if self.postgres:
+            postmaster = self.postgres.server.pid
+            for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
+                try:
+                    if postmaster in (pid, int(stat_fields(pid)[1])):
+                        total += of_process(pid)
+                except PermissionError as error:
+                    raise Failed(f"cannot measure PostgreSQL ({error}); run as a user other than root") from error
+                except OSError:
+                    pass  # The process has just ended.
+        return total
+
+    def settle(self):
+        """Waits for the work that a load has left behind, so that it does not slow down the next server."""
+        for _ in range(QUIET_CHECKS_MAX):
+            before_s = self.cpu_s()
+            time.sleep(QUIET_CHECK_S)
+            if self.cpu_s() - before_s < QUIET_CORE_SHARE * QUIET_CHECK_S:
+                break
+        if self.postgres:
+            self.postgres.run("CHECKPOINT")
+        os.sync()
+
+    def drop_caches(self):
+        """Evicts the server's files from the page cache."""
+        self.settle()
+        for directory, _, names in os.walk(self.directory):
+            for name in names:
+                with contextlib.suppress(OSError), open(os.path.join(directory, name), "rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def create_topic(self, topic, partitions):
+        """Sends CreateTopics version 2. Kafka's own tool would take seconds to start."""
+        name = struct.pack(">h", len(topic)) + topic.encode()
+        header = struct.pack(">hhih", 19, 2, 0, -1)
+        # One topic with one replica, no assignments and no configs; then the timeout and `validate_only`.
+        body = struct.pack(">i", 1) + name + struct.pack(">ihiii?", partitions, 1, 0, 0, 60_000, False)
+        with socket.create_connection((HOST, self.port), timeout=60) as connection, connection.makefile("rb") as stream:
+            connection.sendall(struct.pack(">i", len(header + body)) + header + body)
+            response = stream.read(int.from_bytes(stream.read(4), "big"))
+        # The error code follows the name.
+        if name + b"\0\0" not in response:
+            raise Failed(f"{self.name} did not create the topic {topic}: {response!r}")
+
+
+class Kafka(Server):
+    # The JVM optimises a method only after many thousands of calls.
+    warm_up_s = 35
+
+    def __init__(self, name, running):
+        self.name = name
+        self.directory = running.enter_context(tempfile.TemporaryDirectory())
+        # By default the files of a deleted topic are removed a minute later, during another server's turn.
+        properties = {"log.dirs": self.directory, "log.segment.delete.delay.ms": 100}
+        if name == "kafka-fsync":
+            properties["log.flush.interval.messages"] = 1
+        self.child = running.enter_context(ApacheKafka(properties))
+        self.port = self.child.port
+
+
+class Queen(Server):
+    warm_up_s = 2
+
+    def __init__(self, name, binary, running):
+        self.name = name
+        self.binary = binary
+        self.port = free_port()
+        self.directory = running.enter_context(tempfile.TemporaryDirectory())
+        self.settings = {
+            "PORT": "0",
+            "QUEEN_BIND_ADDR": HOST,
+            "QUEEN_DATA_DIR": self.directory,
+            "QUEEN_KAFKA": "true",
+            "QUEEN_KAFKA_ADDR": self.address,
+            "QUEEN_KAFKA_ADVERTISED_ADDR": self.address,
+            "LOG_LEVEL": "info",
+        }
+        if name == "queen-postgres":
+            self.postgres = Postgres()
+            running.callback(self.postgres.stop)
+            self.directory = self.postgres.scratch
+            self.settings |= self.postgres.settings("postgres")
+        self._start()
+        running.callback(lambda: self.child.stop())
+
+    def _start(self):
+        self.child = listening(Child(self.name, [self.binary], environment(**self.settings)))
+        self.child.wait_until(lambda: answers(self.port))
+
+    def drop_caches(self):
+        """Also restarts the broker, which has a cache of its own."""
+        self.child.stop()
+        self._start()
+        super().drop_caches()
+
+
+def stat_fields(pid):
+    """The fields of /proc/PID/stat that follow the name."""
+    return pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+
+
+def process_cpu_s(pid):
+    """The CPU time of a process and of its ended children. Ticks are too coarse for an idle server, so the process's
+    own time comes from its CPU clock."""
+    cpu_clock = ~pid << 3 | 2  # The id that clock_getcpuclockid(3) returns on Linux.
+    return time.clock_gettime(cpu_clock) + sum(map(int, stat_fields(pid)[13:15])) / TICKS_PER_S
+
+
+def process_pss_bytes(pid):
+    rollup = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text()
+    return 1024 * sum(map(int, re.findall(r"^Pss:\s+(\d+)", rollup, re.MULTILINE)))

@@ -1,0 +1,25 @@
+"""Tests of the verdicts of perf/kafka."""
+
+import unittest
+
+from .kafka_report import goals
+
+
+def verdicts(row, servers):
+    """The verdicts on Queen with SQLite, by goal."""
+    return [cells[3].rpartition(": ")[2] for cells in goals({row: servers})]
+
+
+class Goals(unittest.TestCase):
+    def test_a_rate_has_to_equal_kafka_and_to_double_kafka_with_fsync(self):
+        rates = {"queen-sqlite": 100, "kafka": 100, "kafka-fsync": 51}
+        servers = {name: [{"records_per_s": rate}] for name, rate in rates.items()}
+        self.assertEqual(verdicts("produce-1k", servers)[:2], ["reached", "**not reached**"])
+
+    def test_a_failed_round_reaches_nothing(self):
+        servers = {"queen-sqlite": [{"p99_ms": 1}], "kafka": [{"p99_ms": 2}], "kafka-fsync": [{}]}
+        self.assertEqual(verdicts("latency", servers), ["reached", "not measured"])
+
+    def test_an_idle_consumer_is_charged_with_what_it_adds(self):
+        servers = {"queen-sqlite": [{"alone_percent": 0.2, "java_percent": 0.25, "kcat_percent": 0.35}]}
+        self.assertEqual(verdicts("idle", servers), ["reached", "**not reached**"])
