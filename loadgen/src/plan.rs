@@ -98,6 +98,8 @@ pub enum DriverKind {
     Queen,
     /// HTTP, the durable queues of any Queen broker.
     Durable,
+    /// Kafka topics on a single broker, without consumer groups.
+    Kafka,
     /// Core NATS.
     Nats,
     /// Redis lists: LPUSH and BRPOP.

@@ -115,7 +115,7 @@ fn an_error_names_the_invalid_flag() {
         ("push --size 1024-64", ["--size", "backwards"]),
         ("push --spread zipf:0", ["--spread", "zipf:EXPONENT"]),
         ("push --style quick", ["--style", "verbs"]),
-        ("push --driver kafka", ["--driver", "nats"]),
+        ("push --driver smtp", ["--driver", "nats"]),
         ("push --cpus 3-1", ["--cpus", "backwards"]),
         ("push --seed x", ["--seed", ""]),
         ("push --allow everything", ["--allow", "duplicated"]),

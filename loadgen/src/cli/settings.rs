@@ -26,7 +26,7 @@ pub struct Settings {
     /// The broker [default: http://127.0.0.1:6632]
     #[arg(long, value_name = "URL")]
     pub target: Option<String>,
-    /// Protocol: queen, durable, nats, redis or rembus [default: by the URL; for durable scenarios: durable]
+    /// Protocol: queen, durable, kafka, nats, redis or rembus [default: by the URL; for durable scenarios: durable]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
     pub driver: Option<DriverKind>,

@@ -6,10 +6,11 @@ use super::error::CliError;
 use crate::plan::{DriverKind, Target};
 
 /// The URL scheme of each driver, and the default port of its broker.
-const SCHEMES: [(&str, DriverKind, u16); 5] = [
+const SCHEMES: [(&str, DriverKind, u16); 6] = [
     ("http", DriverKind::Queen, 6632),
     // Durable queues have the same URLs. The scenario or --driver selects them.
     ("http", DriverKind::Durable, 6632),
+    ("kafka", DriverKind::Kafka, 9092),
     ("nats", DriverKind::Nats, 4222),
     ("redis", DriverKind::Redis, 6379),
     ("ws", DriverKind::Rembus, 8338),
@@ -32,7 +33,7 @@ pub fn resolve(url: &str, driver: Option<DriverKind>) -> Result<(Target, DriverK
             SCHEMES
                 .iter()
                 .find(|(known, ..)| *known == scheme)
-                .ok_or_else(|| invalid("a target must begin with http://, nats://, redis:// or ws://"))?
+                .ok_or_else(|| invalid("a target must begin with http://, kafka://, nats://, redis:// or ws://"))?
                 .1,
         ),
     };
@@ -65,6 +66,7 @@ mod tests {
             ("http://127.0.0.1:8080", DriverKind::Queen, "127.0.0.1:8080"),
             ("http://127.0.0.1/", DriverKind::Queen, "127.0.0.1:6632"),
             ("127.0.0.1", DriverKind::Queen, "127.0.0.1:6632"),
+            ("kafka://127.0.0.1", DriverKind::Kafka, "127.0.0.1:9092"),
             ("nats://127.0.0.1", DriverKind::Nats, "127.0.0.1:4222"),
             ("redis://[::1]", DriverKind::Redis, "[::1]:6379"),
             ("redis://[::1]:7000", DriverKind::Redis, "[::1]:7000"),

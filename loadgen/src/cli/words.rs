@@ -60,6 +60,7 @@ impl Keyword for DriverKind {
     const KEYWORDS: &'static [(&'static str, Self)] = &[
         ("queen", Self::Queen),
         ("durable", Self::Durable),
+        ("kafka", Self::Kafka),
         ("nats", Self::Nats),
         ("redis", Self::Redis),
         ("rembus", Self::Rembus),
@@ -234,7 +235,7 @@ mod tests {
     #[test]
     fn an_unknown_keyword_lists_the_known_ones() {
         let error = "redys".parse::<DriverKind>().unwrap_err().to_string();
-        assert_eq!(error, "unknown driver `redys`; expected one of queen, durable, nats, redis, rembus");
+        assert_eq!(error, "unknown driver `redys`; expected one of queen, durable, kafka, nats, redis, rembus");
     }
 
     #[test]

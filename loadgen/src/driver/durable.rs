@@ -93,7 +93,13 @@ impl Driver for Durable {
         self.send_without_body("GET /health", out)
     }
 
-    fn declare(&mut self, queue: &str, _overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
+    fn declare(
+        &mut self,
+        queue: &str,
+        _partitions: usize,
+        _overflow: OverflowPolicy,
+        out: &mut Vec<u8>,
+    ) -> AnswerCount {
         let body = format!("{{\"queue\":\"{queue}\",\"options\":{{}}}}");
         out.extend_from_slice(&post_head("/api/v1/configure", &self.host));
         out.extend_from_slice(format!("{}\r\n\r\n{body}", body.len()).as_bytes());
@@ -244,7 +250,7 @@ mod tests {
     #[test]
     fn a_queue_is_configured_by_the_durable_route() {
         let mut out = Vec::new();
-        Durable::new("h").declare("q", OverflowPolicy::Reject, &mut out);
+        Durable::new("h").declare("q", 1, OverflowPolicy::Reject, &mut out);
         assert!(out.starts_with(b"POST /api/v1/configure HTTP/1.1\r\nHost: h\r\n"));
     }
 

@@ -8,6 +8,7 @@
 mod durable;
 mod exchange;
 mod http;
+mod kafka;
 mod nats;
 mod queen;
 mod redis;
@@ -26,7 +27,12 @@ pub trait Driver {
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount;
 
     /// Appends the request that creates a queue, if the protocol has one.
-    fn declare(&mut self, queue: &str, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount;
+    fn declare(&mut self, queue: &str, partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount;
+
+    /// Appends a request that is refused until a declared queue can be used, if that takes time in the protocol.
+    fn check_ready(&mut self, _queue: &str, _partitions: usize, _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
 
     /// Appends the request that deletes a queue of `partitions` partitions, if the protocol has one.
     fn remove(&mut self, queue: &str, partitions: usize, out: &mut Vec<u8>) -> AnswerCount;
@@ -35,7 +41,7 @@ pub trait Driver {
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount;
 
     /// Appends a push that spreads its messages over these partitions of a queue, round-robin. Only for
-    /// [`DriverKind::Durable`].
+    /// [`DriverKind::Durable`] and [`DriverKind::Kafka`].
     fn push_across(
         &mut self,
         _queue: &str,
@@ -175,7 +181,7 @@ pub enum RoundTrip {
 pub fn round_trip(kind: DriverKind, style: Style) -> RoundTrip {
     match (kind, style) {
         (DriverKind::Nats | DriverKind::Rembus, _) | (DriverKind::Queen, Style::Verbs) => RoundTrip::OneStep,
-        (DriverKind::Queen | DriverKind::Durable | DriverKind::Redis, _) => RoundTrip::PushPop,
+        (DriverKind::Queen | DriverKind::Durable | DriverKind::Kafka | DriverKind::Redis, _) => RoundTrip::PushPop,
     }
 }
 
@@ -185,6 +191,7 @@ pub fn new(kind: DriverKind, target: &Target, subscription: Subscription, overfl
     match kind {
         DriverKind::Queen => Box::new(queen::Queen::new(&target.host)),
         DriverKind::Durable => Box::new(durable::Durable::new(&target.host)),
+        DriverKind::Kafka => Box::new(kafka::Kafka::default()),
         DriverKind::Nats => Box::new(nats::Nats::new(subscription)),
         DriverKind::Redis => Box::new(redis::Redis::new(overflow)),
         DriverKind::Rembus => Box::new(rembus::Rembus::new(&target.host, subscription)),

@@ -86,7 +86,13 @@ impl Driver for Nats {
         self.ping(0, out)
     }
 
-    fn declare(&mut self, _queue: &str, _overflow: OverflowPolicy, _out: &mut Vec<u8>) -> AnswerCount {
+    fn declare(
+        &mut self,
+        _queue: &str,
+        _partitions: usize,
+        _overflow: OverflowPolicy,
+        _out: &mut Vec<u8>,
+    ) -> AnswerCount {
         AnswerCount::None
     }
 

@@ -95,7 +95,7 @@ impl Driver for Queen {
         self.send_without_body("GET /api/v1/ephemeral/queues?limit=1", out)
     }
 
-    fn declare(&mut self, queue: &str, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
+    fn declare(&mut self, queue: &str, _partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
         let (length, policy) = match overflow {
             OverflowPolicy::DropOldest => (KEPT_LENGTH, "dropOldest"),
             OverflowPolicy::Reject => (QUEUE_LENGTH, "reject"),
@@ -395,7 +395,7 @@ mod tests {
     #[test]
     fn a_queue_is_configured_by_the_ephemeral_route() {
         let mut out = Vec::new();
-        Queen::new("h").declare("q", OverflowPolicy::Reject, &mut out);
+        Queen::new("h").declare("q", 1, OverflowPolicy::Reject, &mut out);
         assert!(out.starts_with(b"POST /api/v1/ephemeral/configure HTTP/1.1\r\nHost: h\r\n"));
     }
 

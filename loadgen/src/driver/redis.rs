@@ -101,7 +101,13 @@ impl Driver for Redis {
         AnswerCount::One
     }
 
-    fn declare(&mut self, _queue: &str, _overflow: OverflowPolicy, _out: &mut Vec<u8>) -> AnswerCount {
+    fn declare(
+        &mut self,
+        _queue: &str,
+        _partitions: usize,
+        _overflow: OverflowPolicy,
+        _out: &mut Vec<u8>,
+    ) -> AnswerCount {
         AnswerCount::None
     }
 

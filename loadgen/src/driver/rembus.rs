@@ -85,7 +85,13 @@ impl Driver for Rembus {
         self.ping(0, out)
     }
 
-    fn declare(&mut self, _queue: &str, _overflow: OverflowPolicy, _out: &mut Vec<u8>) -> AnswerCount {
+    fn declare(
+        &mut self,
+        _queue: &str,
+        _partitions: usize,
+        _overflow: OverflowPolicy,
+        _out: &mut Vec<u8>,
+    ) -> AnswerCount {
         AnswerCount::None
     }
 

@@ -276,7 +276,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
             plan.across, plan.partitions
         ));
     }
-    if plan.across > 1 && plan.driver != DriverKind::Durable {
+    if plan.across > 1 && !matches!(plan.driver, DriverKind::Durable | DriverKind::Kafka) {
         return refuse(
             "only durable queues support a push to several partitions: use durable-push, or --across 1".into(),
         );
@@ -294,6 +294,15 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
         }
         (DriverKind::Durable, Scenario::RequestReply | Scenario::Churn, Style::Verbs) => {
             refuse("durable queues have no request and exchange: use --style push-pop".into())
+        }
+        (DriverKind::Kafka, Scenario::Push | Scenario::DurablePush, _) => Ok(()),
+        (
+            DriverKind::Kafka,
+            Scenario::Pop | Scenario::RequestReply | Scenario::Churn | Scenario::Parked | Scenario::Mixed,
+            _,
+        ) => refuse("the Kafka driver runs only push, push-pop, fan-out and the durable scenarios".into()),
+        (DriverKind::Kafka, ..) if plan.depth > 1 => {
+            refuse("a Kafka fetch needs the offsets from the previous one: use --depth 1".into())
         }
         (DriverKind::Nats, Scenario::Pop, _) => {
             refuse("core NATS stores no messages to pop: use push-pop, or another driver".into())
@@ -363,7 +372,8 @@ fn add_flow(
         FlowKind::Push => {}
         FlowKind::Log => (0..queues).for_each(|queue| add(queue, Job::Read { queue })),
         FlowKind::Pop | FlowKind::PushPop | FlowKind::Backlog => {
-            consumers = connections.max(queues);
+            // Without a consumer group, Kafka consumers cannot share a topic.
+            consumers = if plan.driver == DriverKind::Kafka { queues } else { connections.max(queues) };
             (0..consumers).for_each(|consumer| add(consumer, Job::Pop { queue: consumer % queues, group: None }));
         }
         FlowKind::FanOut => {

@@ -3,7 +3,8 @@
 use std::{
     io::{self, Read, Write},
     net::TcpStream,
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use super::{RunError, flow::Flow};
@@ -15,6 +16,10 @@ use crate::{
 /// How long the target may take to answer one of these requests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a declared queue may take to become usable, and how often to check it.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const READY_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Checks that the target speaks the protocol, and declares the queues.
 pub(super) fn prepare(plan: &Plan, flows: &[impl AsRef<Flow>]) -> Result<(), RunError> {
     let mut control = Control::open(plan)?;
@@ -22,7 +27,8 @@ pub(super) fn prepare(plan: &Plan, flows: &[impl AsRef<Flow>]) -> Result<(), Run
     control.ask(|driver, out| driver.probe(out))?;
     for flow in flows.iter().map(AsRef::as_ref).filter(|flow| flow.is_declared()) {
         for queue in &flow.queues {
-            control.ask(|driver, out| driver.declare(queue, flow.overflow_policy(), out))?;
+            control.ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
+            control.wait_until_ready(queue, flow.partitions)?;
         }
     }
     Ok(())
@@ -77,6 +83,7 @@ impl<'a> Control<'a> {
         })?;
         let protocol = match plan.driver {
             DriverKind::Queen | DriverKind::Durable => "HTTP",
+            DriverKind::Kafka => "Kafka",
             DriverKind::Nats => "NATS",
             DriverKind::Redis => "Redis",
             DriverKind::Rembus => "Rembus",
@@ -89,23 +96,37 @@ impl<'a> Control<'a> {
         self.ask(|driver, out| driver.handshake(out))
     }
 
+    fn wait_until_ready(&mut self, queue: &str, partitions: usize) -> Result<(), RunError> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            let mut out = Vec::new();
+            let answer_count = self.driver.check_ready(queue, partitions, &mut out);
+            match self.exchange(&out, answer_count) {
+                Err(Failure::Refused(_)) if Instant::now() < deadline => thread::sleep(READY_INTERVAL),
+                result => return result.map_err(|failure| self.explain(failure)),
+            }
+        }
+    }
+
     /// Sends what `operation` appends, and waits for its answer if there will be one.
     fn ask(&mut self, operation: impl FnOnce(&mut dyn Driver, &mut Vec<u8>) -> AnswerCount) -> Result<(), RunError> {
         let mut out = Vec::new();
         let answer_count = operation(&mut *self.driver, &mut out);
+        self.exchange(&out, answer_count).map_err(|failure| self.explain(failure))
+    }
+
+    fn explain(&self, failure: Failure) -> RunError {
         let url = &self.target.url;
-        self.exchange(&out, answer_count).map_err(|failure| {
-            RunError::Unreachable(match failure {
-                Failure::Io(error) => {
-                    format!("{url} accepted the connection but did not answer ({error}): check the state of the broker")
-                }
-                Failure::Garbled => {
-                    format!("the server at {url} does not speak {}: check --target and --driver", self.protocol)
-                }
-                Failure::Refused(code) => format!(
-                    "{url} refused to prepare the run with {code:?}: check --driver, and see the log of the broker"
-                ),
-            })
+        RunError::Unreachable(match failure {
+            Failure::Io(error) => {
+                format!("{url} accepted the connection but did not answer ({error}): check the state of the broker")
+            }
+            Failure::Garbled => {
+                format!("the server at {url} does not speak {}: check --target and --driver", self.protocol)
+            }
+            Failure::Refused(code) => {
+                format!("{url} refused to prepare the run with {code:?}: check --driver, and see the log of the broker")
+            }
         })
     }
 

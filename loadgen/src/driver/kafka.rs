@@ -1,0 +1,306 @@
+//! The Kafka protocol, for a single broker that leads every partition.
+//!
+//! A queue is a topic. A push is an uncompressed Produce with `acks=all` and without idempotence. A pop is a Fetch of
+//! all partitions, without a session. There are no consumer groups: the driver keeps its own offsets, starting at 0.
+
+use std::{
+    collections::VecDeque,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use queen_log::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
+use queen_wire::kafka::{
+    self, Api, ErrorCode, Records, RequestBody, ResponseBody, api_versions, create_topics, delete_topics, fetch,
+    list_offsets, produce,
+};
+
+use super::{AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source};
+
+/// Timeouts and sizes are the defaults of Apache Kafka and its Java client.
+const TIMEOUT_MS: i32 = 30_000;
+const FRAME_BYTES_MAX: usize = 100 << 20;
+const FETCH_BYTES_MAX: i32 = 50 << 20;
+const PARTITION_FETCH_BYTES_MAX: i32 = 1 << 20;
+
+const ACKS_ALL: i16 = -1;
+const LATEST_TIMESTAMP: i64 = -1;
+
+/// The version in which an API is used. All of them identify topics by name, and Kafka has them since 2.8.
+fn version(api: Api) -> i16 {
+    match api {
+        Api::Produce => 9,
+        Api::Fetch => 12,
+        _ => *api.served_versions().start(),
+    }
+}
+
+/// A request that is not answered yet.
+struct PendingRequest {
+    api: Api,
+    correlation_id: i32,
+    /// The number of records that it produces.
+    records: u64,
+}
+
+/// The client side of one connection.
+#[derive(Default)]
+pub(super) struct Kafka {
+    pending: VecDeque<PendingRequest>,
+    correlation_id: i32,
+    /// The next offset to fetch from each partition.
+    offsets: Vec<i64>,
+    /// The record batches of the push that is being encoded.
+    batches: Batch,
+}
+
+impl Kafka {
+    fn send<'a, R: RequestBody<'a>>(&mut self, request: &R, records: usize, out: &mut Vec<u8>) -> AnswerCount {
+        self.correlation_id = self.correlation_id.wrapping_add(1);
+        let (api, correlation_id) = (R::API, self.correlation_id);
+        kafka::append_request(out, version(api), correlation_id, Some("loadgen"), request);
+        self.pending.push_back(PendingRequest { api, correlation_id, records: records as u64 });
+        AnswerCount::One
+    }
+
+    /// Decodes the response to a request, and returns its first error.
+    fn decode_response(
+        &mut self,
+        request: &PendingRequest,
+        frame: &[u8],
+        on: &mut dyn FnMut(Event<'_>),
+    ) -> Result<ErrorCode, ProtocolError> {
+        Ok(match request.api {
+            Api::ApiVersions => request.decode::<api_versions::Response>(frame)?.error_code,
+            Api::CreateTopics => {
+                let response: create_topics::Response = request.decode(frame)?;
+                first_error(response.topics.iter().map(|topic| topic.error_code))
+            }
+            Api::DeleteTopics => {
+                let response: delete_topics::Response = request.decode(frame)?;
+                first_error(response.responses.iter().map(|topic| topic.error_code))
+            }
+            Api::ListOffsets => {
+                let response: list_offsets::Response = request.decode(frame)?;
+                let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+                first_error(partitions.map(|partition| partition.error_code))
+            }
+            Api::Produce => {
+                let response: produce::Response = request.decode(frame)?;
+                let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+                first_error(partitions.map(|partition| partition.error_code))
+            }
+            Api::Fetch => {
+                let response: fetch::Response = request.decode(frame)?;
+                let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+                partitions.clone().try_for_each(|partition| self.deliver(partition, on))?;
+                first_error(partitions.map(|partition| partition.error_code).chain([response.error_code]))
+            }
+            api => unreachable!("the driver never sends {}", api.name()),
+        })
+    }
+
+    /// Passes on the new records of a partition, and advances its offset.
+    fn deliver(
+        &mut self,
+        partition: &fetch::ResponsePartition<'_>,
+        on: &mut dyn FnMut(Event<'_>),
+    ) -> Result<(), ProtocolError> {
+        let next_offset = self.offsets.get_mut(partition.partition_index as usize).ok_or(ProtocolError)?;
+        let Records::Inline(batches) = partition.records else { unreachable!("decoded records are inline") };
+        for_each_record(batches, |offset, payload| {
+            // The first batch may begin before the requested offset.
+            if offset >= *next_offset {
+                *next_offset = offset.saturating_add(1);
+                on(Event::Message { payload, reply_to: None });
+            }
+        })
+    }
+}
+
+impl PendingRequest {
+    fn decode<'a, R: ResponseBody<'a>>(&self, frame: &'a [u8]) -> Result<R, ProtocolError> {
+        match kafka::decode_response(frame, version(self.api)) {
+            Ok((correlation_id, response)) if correlation_id == self.correlation_id => Ok(response),
+            _ => Err(ProtocolError),
+        }
+    }
+}
+
+impl Driver for Kafka {
+    fn handshake(&mut self, _out: &mut Vec<u8>) -> AnswerCount {
+        self.pending.clear();
+        AnswerCount::None
+    }
+
+    fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
+        self.send(&api_versions::Request::default(), 0, out)
+    }
+
+    fn declare(&mut self, name: &str, partitions: usize, _overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
+        let num_partitions = partitions as i32;
+        let topic = create_topics::RequestTopic { name, num_partitions, replication_factor: 1, ..Default::default() };
+        self.send(&create_topics::Request { topics: vec![topic], ..Default::default() }, 0, out)
+    }
+
+    fn check_ready(&mut self, name: &str, partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
+        let partitions = (0..partitions as i32).map(|partition_index| list_offsets::RequestPartition {
+            partition_index,
+            timestamp: LATEST_TIMESTAMP,
+            ..Default::default()
+        });
+        let topics = vec![list_offsets::RequestTopic { name, partitions: partitions.collect() }];
+        self.send(&list_offsets::Request { replica_id: -1, topics, ..Default::default() }, 0, out)
+    }
+
+    fn remove(&mut self, name: &str, _partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
+        let request = delete_topics::Request { topic_names: vec![name], timeout_ms: TIMEOUT_MS, ..Default::default() };
+        self.send(&request, 0, out)
+    }
+
+    fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount {
+        self.push_across(to.queue, &[to.partition.unwrap_or(0)], messages, out)
+    }
+
+    fn push_across(&mut self, name: &str, partitions: &[usize], messages: &Batch, out: &mut Vec<u8>) -> AnswerCount {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+        let payloads: Vec<_> = messages.iter().collect();
+        let mut batches = std::mem::take(&mut self.batches);
+        batches.clear();
+        for first in 0..partitions.len().min(payloads.len()) {
+            batches.add(|out| append_batch(payloads[first..].iter().step_by(partitions.len()).copied(), now_ms, out));
+        }
+        let partition_data = partitions
+            .iter()
+            .zip(batches.iter())
+            .map(|(&index, batch)| produce::RequestPartition { index: index as i32, records: Some(batch) })
+            .collect();
+        let topic_data = vec![produce::RequestTopic { name, partition_data, ..Default::default() }];
+        let request = produce::Request { transactional_id: None, acks: ACKS_ALL, timeout_ms: TIMEOUT_MS, topic_data };
+        let answer_count = self.send(&request, messages.len(), out);
+        self.batches = batches;
+        answer_count
+    }
+
+    /// A Fetch is limited in bytes, not in records.
+    fn pop(&mut self, from: Source<'_>, _max: usize, wait_ms: u64, out: &mut Vec<u8>) -> AnswerCount {
+        self.offsets.resize(from.partitions, 0);
+        let partitions = (0..).zip(&self.offsets).map(|(partition, &fetch_offset)| fetch::RequestPartition {
+            partition,
+            fetch_offset,
+            partition_max_bytes: PARTITION_FETCH_BYTES_MAX,
+            ..Default::default()
+        });
+        let topic = fetch::RequestTopic { topic: from.queue, partitions: partitions.collect(), ..Default::default() };
+        let request = fetch::Request {
+            max_wait_ms: wait_ms as i32,
+            min_bytes: 1,
+            max_bytes: FETCH_BYTES_MAX,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        self.send(&request, 0, out)
+    }
+
+    fn request(&mut self, _queue: &str, _payload: &[u8], _timeout_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
+        unreachable!("plans with round trips are rejected for this driver")
+    }
+
+    fn exchange(&mut self, _: &Replies, _: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
+        unreachable!("plans with round trips are rejected for this driver")
+    }
+
+    fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
+        let mut consumed = 0;
+        while let Some(frame) = kafka::next_frame(&input[consumed..], FRAME_BYTES_MAX).map_err(|_| ProtocolError)? {
+            consumed += kafka::LENGTH_BYTES + frame.len();
+            let request = self.pending.pop_front().ok_or(ProtocolError)?;
+            match self.decode_response(&request, frame, on)? {
+                ErrorCode::NONE => on(Event::Answered { pushed: request.records }),
+                error => on(Event::Refused { code: &error.to_string() }),
+            }
+        }
+        Ok(consumed)
+    }
+}
+
+fn first_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
+    codes.find(|code| *code != ErrorCode::NONE).unwrap_or(ErrorCode::NONE)
+}
+
+fn append_batch<'a>(values: impl Iterator<Item = &'a [u8]>, time_ms: i64, out: &mut Vec<u8>) {
+    let mut writer = BatchWriter::new(out);
+    values.for_each(|value| writer.push(&BatchRecord { time_ms, value: Some(value), ..Default::default() }));
+    writer.finish(None);
+}
+
+/// Calls `each` with the offset and value of every record. A broker may cut the last batch short; it is skipped.
+fn for_each_record(batches: &[u8], mut each: impl FnMut(i64, &[u8])) -> Result<(), ProtocolError> {
+    for batch in RecordBatch::all(batches) {
+        let offset = |delta: u32| (batch.base() as i64).saturating_add(delta.into());
+        batch
+            .for_each_record(|delta, record| each(offset(delta), record.value.unwrap_or_default()))
+            .map_err(|_| ProtocolError)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::testing::{OwnedEvent, assert_decodes},
+        *,
+    };
+
+    const SOURCE: Source<'_> = Source { queue: "q", partitions: 1, partitions_max: 1, group: None };
+
+    fn push_across(driver: &mut Kafka, partitions: &[usize]) -> Vec<u8> {
+        let (mut messages, mut out) = (Batch::default(), Vec::new());
+        b"abc".iter().for_each(|&letter| messages.add(|out| out.push(letter)));
+        driver.push_across("q", partitions, &messages, &mut out);
+        out
+    }
+
+    #[test]
+    fn a_push_has_one_batch_for_each_partition() {
+        let out = push_across(&mut Kafka::default(), &[7, 2]);
+        let (header, body) = kafka::RequestHeader::decode(&out[kafka::LENGTH_BYTES..]).unwrap();
+        let request: produce::Request = kafka::decode_request(body, header.version).unwrap();
+        let mut records = Vec::new();
+        for partition in &request.topic_data[0].partition_data {
+            for_each_record(partition.records.unwrap(), |_, value| records.push((partition.index, value[0]))).unwrap();
+        }
+        assert_eq!(records, [(7, b'a'), (7, b'c'), (2, b'b')]);
+    }
+
+    #[test]
+    fn a_fetch_skips_older_records_and_a_truncated_last_batch() {
+        let requested = || {
+            let mut driver = Kafka { offsets: vec![1], ..Kafka::default() };
+            driver.pop(SOURCE, 1, 0, &mut Vec::new());
+            driver
+        };
+        let (mut batches, mut input) = (Vec::new(), Vec::new());
+        append_batch([&b"old"[..], b"new"].into_iter(), 0, &mut batches);
+        batches.extend_from_within(..batches.len() - 1);
+        let partitions = vec![fetch::ResponsePartition { records: Records::Inline(&batches), ..Default::default() }];
+        let responses = vec![fetch::ResponseTopic { partitions, ..Default::default() }];
+        let response = fetch::Response { responses, ..Default::default() };
+        kafka::append_response(&mut input, version(Api::Fetch), 1, &response);
+        assert_decodes(requested, &input, &[OwnedEvent::Message("new".into(), None), OwnedEvent::Answered(0)]);
+    }
+
+    #[test]
+    fn a_push_fails_if_any_partition_fails() {
+        let requested = || {
+            let mut driver = Kafka::default();
+            push_across(&mut driver, &[0, 1]);
+            driver
+        };
+        let partition = |error_code| produce::ResponsePartition { error_code, ..Default::default() };
+        let partition_responses = vec![partition(ErrorCode::NONE), partition(ErrorCode::MESSAGE_TOO_LARGE)];
+        let responses = vec![produce::ResponseTopic { partition_responses, ..Default::default() }];
+        let (response, mut input) = (produce::Response { responses, throttle_time_ms: 0 }, Vec::new());
+        kafka::append_response(&mut input, version(Api::Produce), 1, &response);
+        assert_decodes(requested, &input, &[OwnedEvent::Refused("MESSAGE_TOO_LARGE (10)".into())]);
+    }
+}
