@@ -69,10 +69,18 @@ impl Codec {
     }
 }
 
-fn read_up_to(decoder: impl Read, limit: usize) -> Result<Vec<u8>, DecodeError> {
+fn read_up_to(mut decoder: impl Read, limit: usize) -> Result<Vec<u8>, DecodeError> {
     let mut plain = Vec::new();
-    decoder.take(limit as u64 + 1).read_to_end(&mut plain).map_err(|_| DecodeError::Codec)?;
-    if plain.len() > limit { Err(DecodeError::TooLarge(limit)) } else { Ok(plain) }
+    for step_limit in [PLAIN_BYTES_MIN, limit] {
+        let room = (step_limit + 1 - plain.len()) as u64;
+        decoder.by_ref().take(room).read_to_end(&mut plain).map_err(|_| DecodeError::Codec)?;
+        if plain.len() <= step_limit {
+            return Ok(plain);
+        }
+        // Doubling the buffer up to the limit would take several times as much memory.
+        plain.reserve_exact(limit + 1 - plain.len());
+    }
+    Err(DecodeError::TooLarge(limit))
 }
 
 fn snappy(bytes: &[u8], limit: usize) -> Result<Vec<u8>, DecodeError> {

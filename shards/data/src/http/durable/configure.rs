@@ -174,6 +174,7 @@ mod tests {
         assert_eq!(
             options,
             QueueOptions {
+                topic: Default::default(),
                 lease_s: 1,
                 retry_limit: 2,
                 delayed_s: 3,
