@@ -76,14 +76,34 @@ apis! {
     Fetch = 1, fetch, 4..=17, Some(12);
     ListOffsets = 2, list_offsets, 1..=10, Some(6);
     Metadata = 3, metadata, 0..=13, Some(9);
+    OffsetCommit = 8, offset_commit, 2..=9, Some(8);
+    OffsetFetch = 9, offset_fetch, 1..=9, Some(6);
     FindCoordinator = 10, find_coordinator, 0..=6, Some(3);
+    JoinGroup = 11, join_group, 0..=9, Some(6);
+    Heartbeat = 12, heartbeat, 0..=4, Some(4);
+    LeaveGroup = 13, leave_group, 0..=5, Some(4);
+    SyncGroup = 14, sync_group, 0..=5, Some(4);
+    DescribeGroups = 15, describe_groups, 0..=6, Some(5);
+    ListGroups = 16, list_groups, 0..=5, Some(3);
     SaslHandshake = 17, sasl_handshake, 0..=1, None;
     ApiVersions = 18, api_versions, 0..=4, Some(3);
     CreateTopics = 19, create_topics, 2..=7, Some(5);
     DeleteTopics = 20, delete_topics, 1..=6, Some(4);
     InitProducerId = 22, init_producer_id, 0..=5, Some(2);
+    OffsetForLeaderEpoch = 23, offset_for_leader_epoch, 2..=4, Some(4);
+    DescribeAcls = 29, describe_acls, 1..=3, Some(2);
+    CreateAcls = 30, create_acls, 1..=3, Some(2);
+    DeleteAcls = 31, delete_acls, 1..=3, Some(2);
     DescribeConfigs = 32, describe_configs, 1..=4, Some(4);
+    AlterConfigs = 33, alter_configs, 0..=2, Some(2);
+    DescribeLogDirs = 35, describe_log_dirs, 1..=4, Some(2);
     SaslAuthenticate = 36, sasl_authenticate, 0..=2, Some(2);
+    CreatePartitions = 37, create_partitions, 0..=3, Some(2);
+    DeleteGroups = 42, delete_groups, 0..=2, Some(2);
+    ElectLeaders = 43, elect_leaders, 0..=2, Some(2);
+    IncrementalAlterConfigs = 44, incremental_alter_configs, 0..=1, Some(1);
+    ListPartitionReassignments = 46, list_partition_reassignments, 0..=0, Some(0);
+    OffsetDelete = 47, offset_delete, 0..=0, None;
     DescribeCluster = 60, describe_cluster, 0..=2, Some(0);
 }
 

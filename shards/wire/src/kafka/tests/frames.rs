@@ -101,3 +101,9 @@ fn error_messages_are_short_and_printable() {
     assert_eq!(error_message("a\nb\0c\u{9b}d"), "a b c d");
     assert_eq!(error_message("é".repeat(200)), "é".repeat(127));
 }
+
+#[test]
+fn the_topics_of_a_subscription_are_read_in_any_version() {
+    assert_eq!(consumer_protocol::subscribed_topics(b"\0\x09\0\0\0\x02\0\x01a\0\x02bcmore"), Ok(vec!["a", "bc"]));
+    assert_eq!(consumer_protocol::subscribed_topics(b"\0\0\0\0\0\x02\0\x01a"), Err(DecodeError::Truncated));
+}

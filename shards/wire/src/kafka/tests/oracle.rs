@@ -39,14 +39,34 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 Fetch: fetch, FetchRequest;
                 ListOffsets: list_offsets, ListOffsetsRequest;
                 Metadata: metadata, MetadataRequest;
+                OffsetCommit: offset_commit, OffsetCommitRequest;
+                OffsetFetch: offset_fetch, OffsetFetchRequest;
                 FindCoordinator: find_coordinator, FindCoordinatorRequest;
+                JoinGroup: join_group, JoinGroupRequest;
+                Heartbeat: heartbeat, HeartbeatRequest;
+                LeaveGroup: leave_group, LeaveGroupRequest;
+                SyncGroup: sync_group, SyncGroupRequest;
+                DescribeGroups: describe_groups, DescribeGroupsRequest;
+                ListGroups: list_groups, ListGroupsRequest;
                 SaslHandshake: sasl_handshake, SaslHandshakeRequest;
                 ApiVersions: api_versions, ApiVersionsRequest;
                 CreateTopics: create_topics, CreateTopicsRequest;
                 DeleteTopics: delete_topics, DeleteTopicsRequest;
                 InitProducerId: init_producer_id, InitProducerIdRequest;
+                OffsetForLeaderEpoch: offset_for_leader_epoch, OffsetForLeaderEpochRequest;
+                DescribeAcls: describe_acls, DescribeAclsRequest;
+                CreateAcls: create_acls, CreateAclsRequest;
+                DeleteAcls: delete_acls, DeleteAclsRequest;
                 DescribeConfigs: describe_configs, DescribeConfigsRequest;
+                AlterConfigs: alter_configs, AlterConfigsRequest;
+                DescribeLogDirs: describe_log_dirs, DescribeLogDirsRequest;
                 SaslAuthenticate: sasl_authenticate, SaslAuthenticateRequest;
+                CreatePartitions: create_partitions, CreatePartitionsRequest;
+                DeleteGroups: delete_groups, DeleteGroupsRequest;
+                ElectLeaders: elect_leaders, ElectLeadersRequest;
+                IncrementalAlterConfigs: incremental_alter_configs, IncrementalAlterConfigsRequest;
+                ListPartitionReassignments: list_partition_reassignments, ListPartitionReassignmentsRequest;
+                OffsetDelete: offset_delete, OffsetDeleteRequest;
                 DescribeCluster: describe_cluster, DescribeClusterRequest;
             }
         }
