@@ -11,6 +11,7 @@ use crate::KafkaError;
 /// The code that clients expect for this kind of request, and the role that is missing.
 pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
     const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
     const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
     let (access, code) = match api {
         Api::ApiVersions
@@ -20,10 +21,23 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         | Api::DescribeCluster
         | Api::FindCoordinator => return Ok(()),
         Api::DescribeConfigs => (Access::Read, TOPIC),
+        Api::ListGroups | Api::DescribeGroups => (Access::Read, GROUP),
+        Api::DescribeLogDirs | Api::DescribeAcls | Api::ListPartitionReassignments => (Access::Read, CLUSTER),
         Api::Produce => (Access::Push, TOPIC),
         Api::InitProducerId => (Access::Push, CLUSTER),
-        Api::Fetch | Api::ListOffsets | Api::CreateTopics => (Access::ReadWrite, TOPIC),
+        Api::Fetch
+        | Api::ListOffsets
+        | Api::OffsetForLeaderEpoch
+        | Api::CreateTopics
+        | Api::CreatePartitions
+        | Api::AlterConfigs
+        | Api::IncrementalAlterConfigs => (Access::ReadWrite, TOPIC),
+        Api::JoinGroup | Api::SyncGroup | Api::Heartbeat | Api::LeaveGroup | Api::OffsetCommit | Api::OffsetFetch => {
+            (Access::ReadWrite, GROUP)
+        }
         Api::DeleteTopics => (Access::Admin, TOPIC),
+        Api::DeleteGroups | Api::OffsetDelete => (Access::Admin, GROUP),
+        Api::CreateAcls | Api::DeleteAcls | Api::ElectLeaders => (Access::Admin, CLUSTER),
     };
     if roles.allow(access) {
         return Ok(());
@@ -37,6 +51,8 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
 pub enum Resource {
     /// A topic.
     Topic,
+    /// A consumer group.
+    Group,
     /// The cluster.
     Cluster,
 }
@@ -57,6 +73,7 @@ pub fn operations(roles: Roles, resource: Resource, is_requested: bool) -> i32 {
     let all: &[_] = match resource {
         _ if !is_requested => return i32::MIN,
         Resource::Topic => &[READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS],
+        Resource::Group => &[READ, DELETE, DESCRIBE],
         Resource::Cluster => &[CREATE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE],
     };
     all.iter().filter(|(_, access)| roles.allow(*access)).map(|(bit, _)| 1 << bit).sum()
