@@ -6,6 +6,7 @@
 pub mod access;
 pub mod cluster;
 pub mod config;
+pub mod group;
 pub mod sasl;
 pub mod session;
 pub mod topic;

@@ -1,0 +1,292 @@
+//! The classic group protocol: the state machine of one group.
+//!
+//! A rebalance has two phases. First all members join, which starts a new generation. Then they sync: the leader sends
+//! the assignments, and each member receives its own.
+//!
+//! Joins and syncs may have to wait for other members, so each carries a token that comes back with exactly one reply.
+//! After every change, the caller sends what [`Group::take_replies`] returns and sets its timer to [`Group::due_ms`].
+
+mod join;
+mod messages;
+mod profile;
+mod rebalance;
+mod roster;
+mod sync;
+
+use std::mem;
+
+use queen_wire::kafka::{ErrorCode, consumer_protocol, describe_groups};
+
+pub use messages::{Join, MemberRef, Reply, SyncRequest};
+use rebalance::Phase;
+use roster::{Member, MemberId, Roster, Waiter};
+
+/// The most members of a group, including clients that have received an id and not yet joined with it.
+pub const MEMBERS_MAX: usize = 5_000;
+
+/// The most memory for the members of a group, with their metadata and assignments.
+pub const GROUP_BYTES_MAX: usize = 16 << 20;
+
+/// The broker's settings for groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupConfig {
+    /// How long the first rebalance of an empty group waits for more members.
+    pub join_delay_ms: u64,
+    /// The shortest session timeout that a member may ask for.
+    pub session_min_ms: u64,
+    /// The longest session timeout that a member may ask for.
+    pub session_max_ms: u64,
+}
+
+/// The state of a group, as clients see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupState {
+    /// The group has no members.
+    Empty,
+    /// The group waits for its members to join.
+    PreparingRebalance,
+    /// The group waits for the leader's assignments.
+    CompletingRebalance,
+    /// Every member has an assignment.
+    Stable,
+}
+
+impl GroupState {
+    /// The name in DescribeGroups and ListGroups.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::PreparingRebalance => "PreparingRebalance",
+            Self::CompletingRebalance => "CompletingRebalance",
+            Self::Stable => "Stable",
+        }
+    }
+}
+
+/// One group. `T` is the token that tells the caller where to send a reply.
+#[derive(Debug)]
+pub struct Group<T> {
+    config: GroupConfig,
+    phase: Phase,
+    generation: i32,
+    protocol_type: String,
+    /// The protocol of the current generation.
+    protocol_name: String,
+    /// The leader of the current generation. It may have left if a rebalance has begun since.
+    leader: MemberId,
+    roster: Roster<T>,
+    replies: Vec<(T, Reply)>,
+}
+
+impl<T: Copy> Group<T> {
+    /// An empty group in generation 0.
+    pub fn new(config: GroupConfig) -> Self {
+        Self {
+            config,
+            phase: Phase::Empty,
+            generation: 0,
+            protocol_type: String::new(),
+            protocol_name: String::new(),
+            leader: MemberId::default(),
+            roster: Roster::new(),
+            replies: Vec::new(),
+        }
+    }
+
+    /// Renews a member's session. The code tells the member whether it has to join again.
+    pub fn heartbeat(&mut self, member: &MemberRef, generation: i32, now_ms: u64) -> ErrorCode {
+        match self.check_in(member, generation, now_ms) {
+            Ok(()) if self.state() == GroupState::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
+            Ok(()) => ErrorCode::NONE,
+            Err(code) => code,
+        }
+    }
+
+    /// Removes a member or a pending id. The instance id alone is enough to name a static member.
+    pub fn leave(&mut self, member: &MemberRef, now_ms: u64) -> ErrorCode {
+        let id = match &member.instance_id {
+            None if self.roster.is_pending(&member.member_id) => Ok(member.member_id.as_str().into()),
+            Some(instance_id) if member.member_id.is_empty() => {
+                self.roster.get_static(instance_id).map(|member| member.id.clone()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)
+            }
+            _ => self.roster.identify(member).map(|member| member.id.clone()),
+        };
+        match id {
+            Ok(id) => {
+                self.evict(&id, now_ms);
+                ErrorCode::NONE
+            }
+            Err(code) => code,
+        }
+    }
+
+    /// Checks whether a client may commit offsets. A member's commit also counts as a heartbeat.
+    ///
+    /// # Errors
+    /// The client is not in the current generation, or that has no assignments yet. As an exception, anybody may commit
+    /// to an empty group with a negative generation.
+    pub fn check_commit(&mut self, member: &MemberRef, generation: i32, now_ms: u64) -> Result<(), ErrorCode> {
+        if generation < 0 && self.roster.is_empty() {
+            return Ok(());
+        }
+        self.check_in(member, generation, now_ms)?;
+        match self.state() {
+            GroupState::CompletingRebalance => Err(ErrorCode::REBALANCE_IN_PROGRESS),
+            _ => Ok(()),
+        }
+    }
+
+    /// Answers a waiting request whose connection has closed. A token that does not wait is ignored.
+    ///
+    /// The member has its session timeout to come back. A dynamic member that never learnt its id is removed.
+    pub fn cancel(&mut self, token: T, now_ms: u64)
+    where
+        T: PartialEq,
+    {
+        let waiters = [Some(Waiter::Join(token)), Some(Waiter::Sync(token))];
+        let Some(member) = self.roster.iter().find(|member| waiters.contains(&member.session.waiter)) else { return };
+        let (id, can_return) = (member.id.clone(), member.session.knows_id || member.instance_id.is_some());
+        self.fail_waiter(&id, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        if can_return {
+            self.roster.renew(&id, now_ms);
+        } else {
+            self.evict(&id, now_ms);
+        }
+    }
+
+    /// Answers every waiting request with this code, and forgets all members.
+    pub fn close(&mut self, code: ErrorCode) {
+        for id in self.roster.ids_where(|member| member.session.waiter.is_some()) {
+            self.fail_waiter(&id, code);
+        }
+        self.roster = Roster::new();
+        self.phase = Phase::Empty;
+    }
+
+    /// Handles the timeouts that have passed, oldest first.
+    pub fn tick(&mut self, now_ms: u64) {
+        while let Some(due_ms) = self.due_ms().filter(|due_ms| *due_ms <= now_ms) {
+            if self.phase.due_ms() == Some(due_ms) {
+                self.handle_phase_timeout(now_ms);
+            } else if let Some((_, id)) = self.roster.next_expiry().cloned() {
+                self.evict(&id, now_ms);
+            }
+        }
+    }
+
+    /// When to call [`Self::tick`] next. Only a vacant group has no deadline.
+    pub fn due_ms(&self) -> Option<u64> {
+        let expires_ms = self.roster.next_expiry().map(|(expires_ms, _)| *expires_ms);
+        expires_ms.into_iter().chain(self.phase.due_ms()).min()
+    }
+
+    /// The replies that are ready, each with the token of its request.
+    pub fn take_replies(&mut self) -> Vec<(T, Reply)> {
+        mem::take(&mut self.replies)
+    }
+
+    /// The current state.
+    pub fn state(&self) -> GroupState {
+        match self.phase {
+            Phase::Empty => GroupState::Empty,
+            Phase::JoinDelay { .. } | Phase::Joining { .. } => GroupState::PreparingRebalance,
+            Phase::Syncing { .. } => GroupState::CompletingRebalance,
+            Phase::Stable { .. } => GroupState::Stable,
+        }
+    }
+
+    /// The current generation.
+    pub fn generation(&self) -> i32 {
+        self.generation
+    }
+
+    /// The number of members.
+    pub fn members(&self) -> usize {
+        self.roster.len()
+    }
+
+    /// Whether the group has neither members nor pending ids.
+    pub fn is_vacant(&self) -> bool {
+        self.roster.ids_in_use() == 0
+    }
+
+    /// The protocol type of the members. An empty group keeps the last one.
+    pub fn protocol_type(&self) -> &str {
+        &self.protocol_type
+    }
+
+    /// An estimate of the group's size in memory, computed in constant time.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.protocol_type.len() + self.protocol_name.len() + self.roster.memory_bytes()
+    }
+
+    /// The entry for DescribeGroups, without group id and operations. Only a stable group shows its protocol, metadata
+    /// and assignments.
+    pub fn describe(&self) -> describe_groups::Group<'static> {
+        let protocol = (self.state() == GroupState::Stable).then_some(self.protocol_name.as_str());
+        let describe_member = |member: &Member<T>| describe_groups::Member {
+            member_id: member.id.to_string().into(),
+            group_instance_id: member.instance_id.as_ref().map(|id| id.to_string().into()),
+            client_id: member.profile.client_id.clone().into(),
+            client_host: member.profile.client_host.clone().into(),
+            member_metadata: protocol.map(|name| member.profile.metadata(name)).unwrap_or_default().to_vec().into(),
+            member_assignment: member.session.assignment.clone().into(),
+        };
+        describe_groups::Group {
+            group_state: self.state().name().into(),
+            protocol_type: self.protocol_type.clone().into(),
+            protocol_data: protocol.unwrap_or_default().to_owned().into(),
+            members: self.roster.iter().map(describe_member).collect(),
+            ..Default::default()
+        }
+    }
+
+    /// Whether a member subscribes to the topic. Metadata that is not a readable subscription counts as every topic.
+    pub fn is_subscribed(&self, topic: &str) -> bool {
+        self.roster.iter().any(|member| !self.is_consumer_group() || member.profile.is_subscribed(topic))
+    }
+
+    fn is_consumer_group(&self) -> bool {
+        self.protocol_type == consumer_protocol::PROTOCOL_TYPE
+    }
+
+    /// Checks that the sender is a member of the current generation, and renews its session.
+    fn check_in(&mut self, sender: &MemberRef, generation: i32, now_ms: u64) -> Result<(), ErrorCode> {
+        self.roster.identify(sender)?;
+        if generation != self.generation {
+            return Err(ErrorCode::ILLEGAL_GENERATION);
+        }
+        self.roster.renew(&sender.member_id, now_ms);
+        Ok(())
+    }
+
+    fn check_memory(&self, added_bytes: usize, freed_bytes: usize) -> Result<(), ErrorCode> {
+        if self.roster.memory_bytes() + added_bytes - freed_bytes > GROUP_BYTES_MAX {
+            return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+        }
+        Ok(())
+    }
+
+    /// Answers the member's waiting request, if it has one, with an error.
+    fn fail_waiter(&mut self, id: &str, code: ErrorCode) {
+        match self.roster.update(id, |session| session.waiter.take()) {
+            // As in Kafka, a removed member does not get its id back.
+            Some(Waiter::Join(token)) if code == ErrorCode::UNKNOWN_MEMBER_ID => {
+                self.replies.push((token, Reply::join_error(code, "")))
+            }
+            Some(Waiter::Join(token)) => self.replies.push((token, Reply::join_error(code, id))),
+            Some(Waiter::Sync(token)) => self.replies.push((token, Reply::sync_error(code))),
+            None => {}
+        }
+    }
+
+    /// Removes a pending id, or removes a member and rebalances the others.
+    fn evict(&mut self, id: &str, now_ms: u64) {
+        if !self.roster.remove_pending(id) {
+            self.fail_waiter(id, ErrorCode::UNKNOWN_MEMBER_ID);
+            self.roster.remove(id);
+            self.start_rebalance(now_ms);
+        }
+        self.complete_join_if_ready(now_ms);
+    }
+}
