@@ -1,17 +1,30 @@
 //! The configuration of the Kafka listener, and what the boot log says about it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use queen_data::{KafkaConfig, Tls};
-use queen_kafka::cluster::KafkaNode;
+use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing};
+use queen_store::DatabaseConfig;
 
-use crate::settings::{self, kafka::mechanism_names};
+use crate::settings::{Settings, kafka::mechanism_names};
 
-pub(super) fn config(kafka: &settings::Kafka, listen: SocketAddr, tls: Option<Arc<Tls>>) -> Arc<KafkaConfig> {
+pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tls>>) -> Arc<KafkaConfig> {
+    let kafka = &settings.kafka;
     let config = KafkaConfig {
         listen,
-        node: KafkaNode { id: 0, address: kafka.advertised.clone().expect("the listener is not enabled without it") },
-        cluster_id: "queen".to_owned(),
+        node: KafkaNode {
+            id: kafka.node_id.unwrap_or(0) as i32,
+            address: kafka.advertised.clone().expect("the listener is not enabled without it"),
+        },
+        cluster_id: kafka.cluster.as_deref().unwrap_or("queen").to_owned(),
+        cluster: kafka.node_id.map(|_| Timing { heartbeat_ms: kafka.heartbeat_ms, ttl_ms: kafka.ttl_ms }),
+        groups: GroupConfig {
+            join_delay_ms: kafka.join_delay_ms,
+            session_min_ms: kafka.session_min_ms,
+            session_max_ms: kafka.session_max_ms,
+        },
+        offsets_retention: kafka.offsets_retention_minutes.map(Duration::from_mins),
+        store: if matches!(settings.storage.config(), DatabaseConfig::Postgres(_)) { "postgres" } else { "sqlite" },
         default_partitions: kafka.default_partitions as u32,
         max_connections: kafka.max_connections,
         max_buffered_bytes: kafka.max_buffered_bytes,
@@ -24,6 +37,7 @@ pub(super) fn config(kafka: &settings::Kafka, listen: SocketAddr, tls: Option<Ar
         %listen,
         advertised = %config.node.address,
         default_partitions = config.default_partitions,
+        group_join_delay_ms = kafka.join_delay_ms,
         tls = config.tls.is_some(),
         sasl = %mechanism_names(&config.sasl).as_deref().unwrap_or("none"),
         forward_sni_host = kafka.forwards_sni_host,
@@ -33,6 +47,11 @@ pub(super) fn config(kafka: &settings::Kafka, listen: SocketAddr, tls: Option<Ar
     );
     if !config.sasl.is_empty() && config.tls.is_none() {
         tracing::warn!("QUEEN_KAFKA_SASL is set without QUEEN_KAFKA_TLS_CERT: tokens cross the network unencrypted");
+    }
+    if config.cluster.is_none() && super::mesh::alone(settings).is_none() {
+        tracing::warn!(
+            "QUEEN_KAFKA_NODE_ID is not set although this broker has peers: a Kafka group would form on each of them"
+        );
     }
     if kafka.forwards_sni_host {
         tracing::warn!("QUEEN_KAFKA_FORWARD_SNI_HOST has no effect: the listener makes no HTTP requests");

@@ -79,6 +79,8 @@ enum ServeError {
     Cluster(#[from] mesh::ClusterError),
     #[error(transparent)]
     Rembus(#[from] rembus::RembusError),
+    #[error("QUEEN_KAFKA_NODE_ID: the live broker at {0} has the same id; give each broker its own")]
+    KafkaNodeId(String),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -123,6 +125,7 @@ impl ServeError {
             | Self::MeshPort { .. }
             | Self::OtherPort { .. }
             | Self::Cluster(_)
+            | Self::KafkaNodeId(_)
             | Self::Rembus(_) => Exit::Configuration,
             // The limit of open files is too low for the configured number of connections: the setting is wrong.
             Self::Check(CheckError::OpenFiles { .. }) => Exit::Configuration,
@@ -181,7 +184,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         tracing::info!("rembus: components are served on {address}, too");
     }
     let kafka_reserved = reserve_other("QUEEN_KAFKA_ADDR", settings.kafka.listen.filter(|_| settings.kafka.enabled))?;
-    let kafka = kafka_reserved.as_ref().map(|port| kafka::config(&settings.kafka, port.address(), kafka_tls));
+    let kafka = kafka_reserved.as_ref().map(|port| kafka::config(&settings, port.address(), kafka_tls));
     let config = data_config(&settings, reserved.address(), max_connections, rembus, kafka);
     let lines = roles::lines(&roles, shards);
     let (auth, _fetcher) = auth::authentication(&settings.jwt)?.map(|found| shard_auth(found, &settings)).unzip();
@@ -267,7 +270,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let outcome = join(running);
     // The ports stay reserved until the last listener is gone.
     drop((reserved, mesh_reserved, rembus_reserved, kafka_reserved));
-    outcome
+    node.kafka_duplicate().map_or(outcome, |address| Err(ServeError::KafkaNodeId(address.to_string())))
 }
 
 /// What shards need to verify tokens, and the fetcher of the keys, which runs until it is dropped.

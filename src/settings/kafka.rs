@@ -34,6 +34,22 @@ pub struct Kafka {
     pub forwards_sni_host: bool,
     /// `QUEEN_KAFKA_EMBEDDED`
     pub embedded: bool,
+    /// `QUEEN_KAFKA_GROUP_JOIN_DELAY_MS`
+    pub join_delay_ms: u64,
+    /// `QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS`
+    pub session_min_ms: u64,
+    /// `QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS`
+    pub session_max_ms: u64,
+    /// `QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`
+    pub offsets_retention_minutes: Option<u64>,
+    /// `QUEEN_KAFKA_NODE_ID`
+    pub node_id: Option<u64>,
+    /// `QUEEN_KAFKA_CLUSTER`
+    pub cluster: Option<String>,
+    /// `QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS`
+    pub heartbeat_ms: u64,
+    /// `QUEEN_KAFKA_CLUSTER_TTL_MS`
+    pub ttl_ms: u64,
     /// What is wrong with these settings while the listener is off. It does not stop the boot.
     pub warnings: Vec<String>,
 }
@@ -48,18 +64,9 @@ impl Kafka {
 
 /// Settings of features that this broker does not have, each with the reason. Ignoring them would hide that.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = {
-    const GROUPS: &str = "this broker has no Kafka consumer groups yet";
-    const CLUSTER: &str = "brokers do not form a Kafka cluster yet";
     const TRANSACTIONS: &str = "this broker does not support Kafka's transactions yet";
     const CHILD: &str = "the Kafka listener runs inside the broker, not as a child process";
     &[
-        ("QUEEN_KAFKA_GROUP_JOIN_DELAY_MS", GROUPS),
-        ("QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", GROUPS),
-        ("QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", GROUPS),
-        ("QUEEN_KAFKA_NODE_ID", CLUSTER),
-        ("QUEEN_KAFKA_CLUSTER", CLUSTER),
-        ("QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS", CLUSTER),
-        ("QUEEN_KAFKA_CLUSTER_TTL_MS", CLUSTER),
         ("QUEEN_KAFKA_TXN_MAX_BYTES", TRANSACTIONS),
         ("QUEEN_KAFKA_TXN_MAX_RECORDS", TRANSACTIONS),
         ("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", TRANSACTIONS),
@@ -96,6 +103,39 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
     if kafka.embedded {
         let expected = "false: with QUEEN_KAFKA=true the broker serves Kafka's clients itself, without a child process";
         refuse("QUEEN_KAFKA_EMBEDDED", "true", expected, "QUEEN_KAFKA");
+    }
+    if kafka.session_min_ms > kafka.session_max_ms {
+        let other = "QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS";
+        refuse(
+            "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
+            &kafka.session_min_ms.to_string(),
+            &format!("at most {other} ({})", kafka.session_max_ms),
+            other,
+        );
+    }
+    if kafka.ttl_ms < 3 * kafka.heartbeat_ms {
+        let other = "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS";
+        refuse(
+            "QUEEN_KAFKA_CLUSTER_TTL_MS",
+            &kafka.ttl_ms.to_string(),
+            &format!("at least three times {other} ({})", kafka.heartbeat_ms),
+            other,
+        );
+    }
+    if let Some(name) = &kafka.cluster {
+        if name.len() > 64 || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+            refuse("QUEEN_KAFKA_CLUSTER", name, "at most 64 ASCII letters, digits, '.', '_' and '-'", "QUEEN_KAFKA");
+        } else if kafka.node_id.is_none() {
+            refuse("QUEEN_KAFKA_CLUSTER", name, "unset, or QUEEN_KAFKA_NODE_ID set too", "QUEEN_KAFKA_NODE_ID");
+        }
+    }
+    if let (Some(id), None, None) = (kafka.node_id, &settings.storage.url, &settings.storage.host) {
+        refuse(
+            "QUEEN_KAFKA_NODE_ID",
+            &id.to_string(),
+            "unset, or DATABASE_URL set: the brokers of a cluster share one PostgreSQL",
+            "DATABASE_URL",
+        );
     }
     if !kafka.enabled {
         return found;

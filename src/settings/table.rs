@@ -775,9 +775,73 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "The SASL mechanisms with which Kafka's clients show their tokens: `plain`. It goes with `JWT_ENABLED`.",
+        meaning: "The SASL mechanisms with which Kafka's clients show their tokens: `plain`, `oauthbearer` or both. It goes with `JWT_ENABLED`.",
         kind: Kind::Mechanisms(field!(kafka.sasl)),
     },
+    integer!(
+        "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS",
+        "3000",
+        "ms",
+        0..=3_600_000,
+        kafka.join_delay_ms,
+        "How long an empty Kafka group waits for more members before its first assignment."
+    ),
+    integer!(
+        "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
+        "6000",
+        "ms",
+        1..=3_600_000,
+        kafka.session_min_ms,
+        "The shortest `session.timeout.ms` that a member may ask for."
+    ),
+    integer!(
+        "QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS",
+        "300000",
+        "ms",
+        1..=3_600_000,
+        kafka.session_max_ms,
+        "The longest `session.timeout.ms` that a member may ask for."
+    ),
+    Setting {
+        name: "QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES",
+        aliases: &[],
+        unset: Unset::Derived("for ever"),
+        unit: "minutes",
+        meaning: "How long the offsets of a Kafka group are kept after its last member and its last commit.",
+        kind: Kind::OptionalInteger { min: 1, max: 52_560_000, field: field!(kafka.offsets_retention_minutes) },
+    },
+    Setting {
+        name: "QUEEN_KAFKA_NODE_ID",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "This broker's id among the Kafka brokers on one PostgreSQL. Each needs its own.",
+        kind: Kind::OptionalInteger { min: 1, max: 64, field: field!(kafka.node_id) },
+    },
+    Setting {
+        name: "QUEEN_KAFKA_CLUSTER",
+        aliases: &[],
+        unset: Unset::Derived("`queen`"),
+        unit: "",
+        meaning: "The name of the Kafka cluster, which clients see as its id; it needs a node id.",
+        kind: Kind::Text(field!(kafka.cluster)),
+    },
+    integer!(
+        "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS",
+        "2000",
+        "ms",
+        500..=30_000,
+        kafka.heartbeat_ms,
+        "How often a Kafka broker renews its registration and looks for the others."
+    ),
+    integer!(
+        "QUEEN_KAFKA_CLUSTER_TTL_MS",
+        "10000",
+        "ms",
+        3_000..=120_000,
+        kafka.ttl_ms,
+        "How long after a Kafka broker's last heartbeat the others take over its groups."
+    ),
     Setting {
         name: "QUEEN_KAFKA_FORWARD_SNI_HOST",
         aliases: &[],

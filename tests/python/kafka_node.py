@@ -67,6 +67,11 @@ class Node(Broker):
         popped = self.call("GET", f"pop/queue/{TOPIC}?group=readers&subscriptionMode=all&{query}")
         return popped["messages"] if popped else []
 
+    def metric(self, name):
+        """The sum of a metric's samples."""
+        with urllib.request.urlopen(f"{self.url}/metrics/prometheus", timeout=TIMEOUT_S) as response:
+            return sum(float(line.split()[-1]) for line in response if line.startswith(name.encode()))
+
     def pop_data(self, count):
         """Pops and acknowledges until it has `count` messages, and returns their data."""
         data = []

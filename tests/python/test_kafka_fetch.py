@@ -203,9 +203,11 @@ def test_a_session_refuses_a_wrong_epoch_and_a_switch_between_names_and_ids(wire
     assert Session(wire, {0: 0}, **by_id).fetch({1: 0}).error_code == Code.FETCH_SESSION_TOPIC_ID_ERROR
 
 
-def test_a_shard_keeps_a_thousand_sessions_and_serves_further_fetches_without_one(wire):
-    ids = [ok(wire.ask(fetch_request({0: 0}, session_epoch=0))).session_id for _ in range(1001)]
-    assert ids[0] > 0 and ids[-1] == 0
+def test_a_connection_keeps_its_four_newest_sessions(wire):
+    oldest, *newest = [Session(wire, {0: 0}) for _ in range(5)]
+    assert oldest.fetch().error_code == Code.FETCH_SESSION_ID_NOT_FOUND
+    for session in newest:
+        ok(session.fetch())
 
 
 def look_up(wire, time_ms, **options):

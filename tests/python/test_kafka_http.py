@@ -98,9 +98,11 @@ def test_a_push_wakes_a_waiting_fetch(node, wire):
 
 
 def test_a_produce_wakes_a_waiting_pop(node, wire):
+    wire.append(batch(b"first"))
+    assert node.pop_data(1) == [envelope(b"first")]
     with ThreadPoolExecutor() as pool:
         popping = pool.submit(node.pop_data, 1)
-        eventually("the group", lambda: node.call("GET", "consumer-groups"))
+        eventually("the pop to wait", lambda: node.metric("queen_parked_long_polls") == 1)
         wire.append(batch(b"a"))
         assert popping.result(timeout=15) == [envelope(b"a")]
 

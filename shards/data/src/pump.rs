@@ -39,6 +39,8 @@ impl Edge {
                     self.cancel_here(place);
                     // The other shard discards this answer, but every ticket needs one.
                     self.lanes.answer(ticket, Answer::Popped(Box::new(PopResult::nothing())));
+                } else if let Some(kafka) = &self.kafka {
+                    kafka.cancel_forwarded(ticket);
                 }
             }
             Incoming::Tell { tell: Tell::Confirm(claim), .. } => self.confirm_here(claim),
@@ -83,6 +85,9 @@ impl Edge {
             Ask::Rembus(batch) => {
                 self.rembus.take(*batch);
                 Answer::Taken
+            }
+            Ask::KafkaGroup(ask) => {
+                return self.kafka.as_ref().expect("all shards have the listener").serve_forwarded(ticket, *ask);
             }
             Ask::Observe => Answer::Observed(Box::new(self.observe_here())),
         };

@@ -72,8 +72,8 @@ pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: imp
     stop.await;
     shard.node.stop();
     let deadline_ms = shard.now_ms() + shard.node.config.shutdown_grace_ms;
-    if let Some((kafka, port)) = edge.kafka.as_ref().zip(kafka_port) {
-        kafka.close(port).await;
+    if let Some(port) = kafka_port {
+        port.close().await;
     }
     if shard.node.cluster.is_some() {
         // The ports stay open until the end, because peers may connect to ask for partitions that are to come to them.

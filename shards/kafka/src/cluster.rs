@@ -55,6 +55,7 @@ pub struct Cluster(Vec<KafkaNode>);
 #[derive(Clone, Copy)]
 enum Domain {
     Partition = 1,
+    Group = 2,
 }
 
 impl Cluster {
@@ -81,6 +82,12 @@ impl Cluster {
     #[must_use]
     pub fn leader(&self, topic: &str, index: u32) -> &KafkaNode {
         self.owner(Domain::Partition, format_args!("{topic}\0{index}"))
+    }
+
+    /// The coordinator of a group. The tenant plays no part.
+    #[must_use]
+    pub fn coordinator(&self, group: &str) -> &KafkaNode {
+        self.owner(Domain::Group, format_args!("{group}"))
     }
 
     /// Rendezvous hashing: the highest score wins, and of equal ones the lowest id.
@@ -138,6 +145,13 @@ mod tests {
         assert_eq!([score(0, 1), score(0, 2)], [0x0b1a_301a_d570_4724, 0x563e_299a_5ff8_6bb6]);
         assert_eq!([score(1, 1), score(7, 3)], [0x25b3_8eb2_f1c2_1846, 0x86b9_8cd3_7f13_1fc7]);
         assert_eq!([0, 7].map(|index| three().leader("orders", index).id), [2, 1]);
+    }
+
+    #[test]
+    fn the_scores_of_groups_never_change() {
+        let scores = [1, 2, 3].map(|node| Fnv::of(Domain::Group, format_args!("orders-consumer")).score(node));
+        assert_eq!(scores, [0x3437_e6ea_2005_0dc2, 0xff65_307c_19dd_155e, 0x8f3d_a208_4947_94ac]);
+        assert_eq!(three().coordinator("orders-consumer").id, 2);
     }
 
     #[test]

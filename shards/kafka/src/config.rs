@@ -2,9 +2,12 @@
 //!
 //! All of them are accepted and kept, because applications declare their topics with them. Only some have an effect.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap};
 
-use queen_log::{kafka::time::AHEAD_MAX_MS, options::QueueOptions};
+use queen_log::{
+    kafka::time::AHEAD_MAX_MS,
+    options::{Change, OptionsPatch, QueueOptions, TopicPatch},
+};
 use queen_wire::kafka::ErrorCode;
 
 use crate::KafkaError;
@@ -208,6 +211,34 @@ pub fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<(),
     Ok(())
 }
 
+/// Applies an operation of IncrementalAlterConfigs.
+///
+/// # Errors
+/// As for [`set`], and `INVALID_REQUEST` for an unknown operation.
+pub fn alter(configs: &mut Configs, name: &str, operation: i8, value: Option<&str>) -> Result<(), KafkaError> {
+    const SET: i8 = 0;
+    const DELETE: i8 = 1;
+    const APPEND: i8 = 2;
+    const SUBTRACT: i8 = 3;
+    let definition = Definition::named(name)?;
+    match (operation, definition.kind, value) {
+        (DELETE, ..) => {
+            configs.remove(name);
+            Ok(())
+        }
+        (APPEND | SUBTRACT, Kind::List(_), Some(given)) if given.len() <= VALUE_BYTES_MAX => {
+            let kept = items(definition.value(configs))
+                .filter(|item| operation == APPEND || items(given).all(|other| other != *item));
+            let added = items(given).filter(|item| operation == APPEND && !definition.lists(item, configs));
+            let list = kept.chain(added).collect::<Vec<_>>().join(",");
+            set(configs, name, Some(&list))
+        }
+        (SET, ..) | (APPEND | SUBTRACT, Kind::List(_), _) => set(configs, name, value),
+        (APPEND | SUBTRACT, ..) => Err(invalid(format_args!("{name} is not a list: set it instead"))),
+        _ => Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "The operation must be 0 (set) to 3 (subtract)")),
+    }
+}
+
 /// The age in seconds at which these configs remove records, or 0 if they keep them.
 fn retention_s(configs: &Configs) -> i64 {
     match u64::try_from(RETENTION_MS.number(configs)) {
@@ -218,16 +249,34 @@ fn retention_s(configs: &Configs) -> i64 {
     }
 }
 
-/// Gives a queue these configs in place of those that it has.
-pub fn apply(configs: Configs, options: &mut QueueOptions) {
-    options.retention_s = retention_s(&configs);
-    options.retention_enabled |= options.retention_s > 0;
-    Arc::make_mut(&mut options.topic).configs = configs;
+/// The patch for a change of a queue's configs. It names only what changes, so that concurrent changes add up.
+///
+/// # Errors
+/// The error of `change`.
+pub fn patch(
+    options: &QueueOptions,
+    change: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
+) -> Result<OptionsPatch, KafkaError> {
+    let before = configs_of(options);
+    let mut after = before.clone();
+    change(&mut after)?;
+    let changed = DEFINITIONS
+        .iter()
+        .map(|definition| definition.name)
+        .filter(|&name| options.topic.configs.get(name) != after.get(name));
+    let configs = changed.map(|name| (name.to_owned(), after.get(name).cloned())).collect();
+    let mut patch = OptionsPatch::from(TopicPatch { configs, ..TopicPatch::default() });
+    if [RETENTION_MS, CLEANUP_POLICY].iter().any(|definition| definition.value(&before) != definition.value(&after)) {
+        let age_s = retention_s(&after);
+        patch.retention_s = Change::Set(age_s);
+        patch.retention_enabled =
+            Change::Set(age_s > 0 || options.retention_enabled && options.completed_retention_s > 0);
+    }
+    Ok(patch)
 }
 
 /// The configs that are set on a queue. Its retention counts too if it was set over HTTP.
-#[must_use]
-pub fn configs_of(options: &QueueOptions) -> Configs {
+fn configs_of(options: &QueueOptions) -> Configs {
     let mut configs = options.topic.configs.clone();
     match if options.retention_enabled { options.retention_s } else { 0 } {
         in_force_s if in_force_s == retention_s(&configs) => None,
@@ -289,10 +338,10 @@ mod tests {
     use super::*;
 
     fn options_with(pairs: &[(&str, &str)]) -> QueueOptions {
-        let (mut options, mut configs) = (QueueOptions::default(), Configs::new());
-        pairs.iter().for_each(|(name, value)| set(&mut configs, name, Some(value)).unwrap());
-        apply(configs, &mut options);
-        options
+        let options = QueueOptions::default();
+        let patch =
+            patch(&options, |configs| pairs.iter().try_for_each(|(name, value)| set(configs, name, Some(value))));
+        patch.unwrap().apply(&options, "", "").0
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub mod access;
 pub mod cluster;
 pub mod config;
 pub mod group;
+pub mod registry;
 pub mod sasl;
 pub mod session;
 pub mod topic;

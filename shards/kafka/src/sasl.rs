@@ -5,6 +5,8 @@
 pub enum Mechanism {
     /// RFC 4616. The password is the token, and the user name is only a label.
     Plain,
+    /// RFC 7628. Clients get the token from their own source, and renew it.
+    OAuthBearer,
 }
 
 /// What a client has sent to authenticate. It has no `Debug`, so that the token cannot reach a log.
@@ -16,13 +18,14 @@ pub struct Credentials<'a> {
 }
 
 impl Mechanism {
-    const ALL: [Self; 1] = [Self::Plain];
+    const ALL: [Self; 2] = [Self::Plain, Self::OAuthBearer];
 
     /// Its registered name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
+            Self::OAuthBearer => "OAUTHBEARER",
         }
     }
 
@@ -30,6 +33,12 @@ impl Mechanism {
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name))
+    }
+
+    /// What to send a client whose token is refused. It has to confirm that before it is told why.
+    #[must_use]
+    pub fn refusal_challenge(self) -> Option<&'static [u8]> {
+        (self == Self::OAuthBearer).then_some(br#"{"status":"invalid_token"}"#)
     }
 
     /// Reads a client's first message.
@@ -46,6 +55,14 @@ impl Mechanism {
                 [_, _, _] => Err("the authorization id must be empty or equal to the user name"),
                 _ => Err("PLAIN needs an authorization id, a user name and a password, separated by NUL"),
             },
+            Self::OAuthBearer => {
+                let value = text.split('\x01').skip(1).find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '));
+                let bearer =
+                    value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer") && text.starts_with("n,"));
+                bearer
+                    .map(|(_, token)| Credentials { user: "", token })
+                    .ok_or("OAUTHBEARER needs a GS2 header and auth=Bearer with a token")
+            }
         }
     }
 }

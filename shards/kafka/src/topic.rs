@@ -1,11 +1,15 @@
 //! Topics: their names and ids, and what a data shard knows of one.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_log::{
     id::{self, QueueId},
-    kafka::request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
+    kafka::{
+        groups::{CommittedOffset, OffsetWrite, QueueOffsets},
+        request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
+    },
+    options::Indexing,
 };
 use queen_wire::kafka::{ErrorCode, Uuid};
 
@@ -82,7 +86,10 @@ impl TopicRef {
 /// The number of partitions that a queue has as a topic. `default` applies if it was not declared with a number.
 #[must_use]
 pub fn width(row: &TopicRow, default: u32) -> u32 {
-    row.queue.options.topic.partitions.unwrap_or(default).max(row.indexes)
+    match row.indexing() {
+        Indexing::Numbered => row.queue.options.topic.partitions.unwrap_or(default).max(row.indexes),
+        Indexing::Ranked => row.partitions.max(1),
+    }
 }
 
 /// Checks the leader epoch that a client assumes. It is always 0, and -1 stands for any.
@@ -114,7 +121,8 @@ impl Topic {
     /// A topic from its first update.
     #[must_use]
     pub fn new(update: TopicUpdate, default_width: u32) -> Self {
-        let (row, rules) = (TopicRow { queue: update.row.clone(), indexes: 0 }, BatchRules::of(&update.row.options));
+        let (row, rules) =
+            (TopicRow { queue: update.row.clone(), indexes: 0, partitions: 0 }, BatchRules::of(&update.row.options));
         let mut topic = Self { row, rules, version: 0, heads: HashMap::new(), default_width };
         topic.apply(update);
         topic
@@ -134,6 +142,7 @@ impl Topic {
             self.row.indexes = self.row.indexes.max(head.index + 1);
             self.heads.insert(head.index, head);
         }
+        self.row.partitions = self.heads.len() as u32;
     }
 
     /// The number of its partitions.
@@ -160,6 +169,27 @@ impl Topic {
     #[must_use]
     pub fn head(&self, index: u32) -> Option<Head> {
         self.heads.get(&index).copied()
+    }
+
+    /// The write that commits an offset in a partition, or deletes it.
+    #[must_use]
+    pub fn offset_write(&self, index: u32, offset: Option<CommittedOffset>) -> OffsetWrite {
+        OffsetWrite { queue: self.row.queue.id, index, partition: self.head(index).map(|head| head.id), offset }
+    }
+
+    /// A group's stored offsets, by the index of their partition.
+    #[must_use]
+    pub fn committed(&self, stored: &QueueOffsets) -> BTreeMap<u32, CommittedOffset> {
+        let indexes: HashMap<_, _> = self.heads.values().map(|head| (head.id, head.index)).collect();
+        let mut offsets: BTreeMap<_, _> =
+            stored.ranges.0.iter().map(|&index| (index, CommittedOffset::bare(0))).collect();
+        offsets.extend(stored.cursors.iter().filter_map(|cursor| {
+            Some((
+                *indexes.get(&cursor.partition)?,
+                cursor.committed().unwrap_or_else(|| CommittedOffset::bare(cursor.next)),
+            ))
+        }));
+        offsets
     }
 
     /// The offsets that a partition has.

@@ -3,12 +3,13 @@
 //! A tenant may have many partitions. Reads go through them page by page, so that no statement reads a whole table.
 //! Changes go through the queues, and each queue is changed completely or not at all.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
 
 use crate::{
     id::{LeaseId, PartitionId, QueueId},
+    kafka::groups::Presence,
     row::GroupRow,
 };
 
@@ -61,6 +62,8 @@ pub struct GroupsFound {
     pub sums: Vec<GroupSum>,
     /// For the other views, sorted by queue, partition and group.
     pub positions: Vec<GroupPosition>,
+    /// The groups that Kafka's clients have used, by name.
+    pub kafka: BTreeMap<Arc<str>, Presence>,
     /// Where the next request continues, if there may be more.
     pub next: Option<Place>,
 }
@@ -149,6 +152,14 @@ pub struct GroupChange {
     pub queue: Option<Arc<str>>,
     /// What to do.
     pub action: GroupAction,
+}
+
+impl GroupChange {
+    /// Whether nothing is left of the group afterwards.
+    #[must_use]
+    pub fn deletes_group(&self) -> bool {
+        self.queue.is_none() && self.action == GroupAction::Delete { registration: true }
+    }
 }
 
 /// What to do with a group.

@@ -62,6 +62,53 @@ pub struct TopicOptions {
     pub partitions: Option<u32>,
     /// The topic configs that were set, by Kafka's names.
     pub configs: BTreeMap<String, String>,
+    /// How its partitions get their indexes. Once set, it never changes.
+    pub indexing: Option<Indexing>,
+    /// Whether HTTP's consumers get the values of Kafka's records instead of envelopes.
+    pub plain_payloads: bool,
+}
+
+/// Which partition of a queue is the Kafka partition *n*.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Indexing {
+    /// The one whose name is that number.
+    Numbered,
+    /// The *n*-th in the order of creation, whatever its name.
+    Ranked,
+}
+
+/// Changes of [`TopicOptions`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicPatch {
+    /// The number of partitions, if it is higher than before.
+    pub partitions: Option<u32>,
+    /// Configs to set, or with `None` to remove.
+    pub configs: Vec<(String, Option<String>)>,
+    /// `kafkaPartitions`, unless the queue has a value.
+    pub indexing: Option<Indexing>,
+    /// `kafkaPayload`
+    pub plain_payloads: Change<bool>,
+}
+
+impl From<TopicPatch> for OptionsPatch {
+    fn from(topic: TopicPatch) -> Self {
+        Self { topic, ..Self::default() }
+    }
+}
+
+impl TopicPatch {
+    fn apply(self, topic: &mut TopicOptions) {
+        topic.partitions = topic.partitions.max(self.partitions);
+        topic.indexing = topic.indexing.or(self.indexing);
+        self.plain_payloads.apply(&mut topic.plain_payloads, false);
+        for (name, value) in self.configs {
+            match value {
+                Some(value) => topic.configs.insert(name, value),
+                None => topic.configs.remove(&name),
+            };
+        }
+    }
 }
 
 impl Default for QueueOptions {
@@ -175,6 +222,8 @@ pub struct OptionsPatch {
     pub retention_sink_hold: Change<bool>,
     /// `retentionSinkHoldMaxSeconds`
     pub retention_sink_hold_max_s: Change<i64>,
+    /// What only concerns Kafka's clients.
+    pub topic: TopicPatch,
 }
 
 impl OptionsPatch {
@@ -183,8 +232,9 @@ impl OptionsPatch {
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {
         let default = QueueOptions::default();
         let (mut options, mut namespace, mut task) = if self.replace {
-            // HTTP cannot name the options of a topic, so it does not reset them.
-            (QueueOptions { topic: Arc::clone(&options.topic), ..default.clone() }, String::new(), String::new())
+            // Kafka's clients rely on the other options of a topic, which HTTP could not set again.
+            let topic = Arc::new(TopicOptions { plain_payloads: false, ..(*options.topic).clone() });
+            (QueueOptions { topic, ..default.clone() }, String::new(), String::new())
         } else {
             (options.clone(), namespace.to_owned(), task.to_owned())
         };
@@ -209,6 +259,7 @@ impl OptionsPatch {
         self.retry_delay_ms.apply(&mut options.retry_delay_ms, default.retry_delay_ms);
         self.retention_sink_hold.apply(&mut options.retention_sink_hold, default.retention_sink_hold);
         self.retention_sink_hold_max_s.apply(&mut options.retention_sink_hold_max_s, default.retention_sink_hold_max_s);
+        self.topic.apply(Arc::make_mut(&mut options.topic));
         (options, namespace, task)
     }
 }

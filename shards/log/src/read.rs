@@ -112,6 +112,8 @@ pub enum Read {
     },
     /// The segment of a partition that holds a record: [`ReadAnswer::SegmentAt`].
     SegmentAt(PartitionId, TimeTarget),
+    /// The stored bytes of a queue's first 100,000 partitions: [`ReadAnswer::PartitionBytes`].
+    PartitionBytes(QueueId),
 }
 
 /// A queue of a [`Read::Changed`].
@@ -220,6 +222,8 @@ pub enum ReadAnswer {
     Topics(Vec<TopicRow>),
     /// The segment, if there is such a record.
     SegmentAt(Option<TimedSegment>),
+    /// The names of partitions with their sizes, in the order of creation.
+    PartitionBytes(Vec<(Arc<str>, u64)>),
     /// Queues.
     Queues(Vec<QueueStats>),
     /// The queue, or `None` if it does not exist.

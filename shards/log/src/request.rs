@@ -7,8 +7,12 @@ use queen_ids::TenantId;
 use crate::{
     groups::{GroupChange, GroupChanged, GroupsFound, GroupsRequest},
     id::{LeaseId, PartitionId, QueueId, Uuid},
-    kafka::request::{
-        BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicRequest, TopicUpdate,
+    kafka::{
+        groups::{GroupJob, GroupOutcome},
+        request::{
+            BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicPartition,
+            TopicRequest, TopicUpdate,
+        },
     },
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
@@ -40,6 +44,10 @@ pub enum Request {
     Consume(ConsumeRequest),
     /// Describe a queue as a topic, or wait until it changes.
     Topic(TopicRequest),
+    /// Give Kafka partitions their rows, unless they have them.
+    CreatePartitions(TenantId, Vec<TopicPartition>),
+    /// Read or write Kafka's groups.
+    KafkaGroups(GroupJob),
     /// Create a queue, unless it exists.
     CreateTopic {
         /// The tenant.
@@ -136,6 +144,8 @@ pub struct PopRequest {
     pub start: Option<Start>,
     /// Whether the group should conflate. `None` if the client does not specify it.
     pub conflation: Option<bool>,
+    /// Whether to refuse it if the group has Kafka members.
+    pub yields_to_kafka: bool,
 }
 
 /// Where a pop takes messages from.
@@ -227,6 +237,8 @@ pub struct Run {
     pub redelivered_below: u64,
     /// The failures of its messages.
     pub failures: Failures,
+    /// The queue's [option](crate::options::TopicOptions::plain_payloads) for Kafka's records.
+    pub plain_payloads: bool,
     /// The messages, as one slice per segment.
     pub slices: Vec<Slice>,
 }
@@ -398,6 +410,8 @@ pub struct FetchEntry {
 pub struct Fetched {
     /// The error, if there is one.
     pub error: Option<FetchError>,
+    /// The queue's [option](crate::options::TopicOptions::plain_payloads) for Kafka's records.
+    pub plain_payloads: bool,
     /// The partition's number, which is part of its message ids.
     pub number: u64,
     /// The messages.
@@ -468,6 +482,10 @@ pub enum Answer {
     Topic(Option<Box<TopicUpdate>>),
     /// To the creation of a topic: its id, or `None` if the queue existed.
     TopicCreated(Option<QueueId>),
+    /// To the creation of partitions: the id of each, unless its topic is gone.
+    PartitionsCreated(Vec<Option<PartitionId>>),
+    /// To a job for Kafka's groups.
+    KafkaGroups(GroupOutcome),
     /// To a configuration.
     Configured(QueueRow),
     /// To a deletion: whether the queue existed.
@@ -494,4 +512,7 @@ pub enum Failure {
     /// Too many requests are waiting for the store.
     #[error("too many requests are waiting for the store")]
     Overloaded,
+    /// The consumer group has Kafka members, which would not notice a pop or a seek.
+    #[error("the consumer group has live Kafka members: stop them first, or pop with takeover=true")]
+    KafkaMembers,
 }

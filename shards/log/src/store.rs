@@ -20,7 +20,10 @@ use crate::{
     bundle::{Bundle, Bundled},
     groups::{ChangedGroup, GroupChanged, GroupStep},
     id::{LeaseId, PartitionId, QueueId},
-    kafka::convert::Conversion,
+    kafka::{
+        convert::Conversion,
+        groups::{GroupId, GroupJob, GroupOutcome},
+    },
     key::{KeyName, KeyRange, KeyRow},
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
@@ -148,6 +151,8 @@ pub enum Load {
     },
     /// Whether a receipt is kept: [`Loaded::Receipt`].
     Receipt(TenantId, Receipt),
+    /// Whether a group has live Kafka members: [`Loaded::KafkaMembers`].
+    KafkaMembers(GroupId),
     /// The store's time: [`Loaded::Clock`].
     Clock,
     /// The queues of all tenants that have retention configured, at most 10,000, without their groups:
@@ -197,6 +202,8 @@ pub enum Loaded {
     },
     /// Whether the receipt is kept.
     Receipt(bool),
+    /// Whether the group has any.
+    KafkaMembers(bool),
     /// Microseconds since 1970.
     Clock(i64),
     /// What has changed.
@@ -424,6 +431,8 @@ pub enum Admin {
     Retain(Retain),
     /// Changes a consumer group on some queues: [`AdminOutcome::Group`].
     Group(GroupStep),
+    /// Reads or writes Kafka's groups: [`AdminOutcome::KafkaGroups`].
+    KafkaGroups(Arc<GroupJob>),
     /// Stores a trace: [`AdminOutcome::Traced`].
     Trace(Arc<NewTrace>),
     /// Removes expired keys, receipts and traces: [`AdminOutcome::Pruned`].
@@ -471,6 +480,8 @@ pub enum AdminOutcome {
     },
     /// What has changed.
     Group(GroupChanged),
+    /// The outcome of the job.
+    KafkaGroups(GroupOutcome),
     /// The trace is stored.
     Traced,
     /// Expired keys, receipts and traces were removed.

@@ -103,6 +103,7 @@ impl Node {
                 lease_s: None,
                 start: Some(Start::All),
                 conflation: None,
+                yields_to_kafka: false,
             }));
             let Answer::Popped(popped) = answer else { panic!("{answer:?}") };
             if popped.runs.is_empty() {

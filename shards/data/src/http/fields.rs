@@ -59,6 +59,9 @@ const POP_MEMBERS: [Field; 8] = [QUEUE, ANY_PARTITION, GROUP, CONSUMER_GROUP, BA
 /// The query of an ephemeral pop.
 pub(crate) const POP: &[Field] = &POP_MEMBERS;
 
+const KAFKA: Field =
+    field("kafka", Kind::Word(&["plain", "envelope"]), "Whether Kafka's records come as their values or in envelopes.");
+
 /// The query of an ephemeral depth.
 pub(crate) const DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP, CLUSTER];
 
@@ -152,6 +155,8 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     ),
     field("subscriptionFrom", Kind::Text, "Where a new group begins: a time such as `2026-11-30T02:47:04Z`."),
     field("conflation", Kind::Boolean, "Whether to return only the newest message of each partition."),
+    field("takeover", Kind::Boolean, "Whether to pop although the group has live Kafka members."),
+    KAFKA,
     field("autopilot", Kind::Boolean, "Whether the broker chooses `batch` and `partitions`."),
     field("namespace", Kind::Text, "Without a queue in the path: messages of all queues of this namespace."),
     field("task", Kind::Text, "Without a queue in the path: messages of all queues of this task."),
@@ -303,6 +308,12 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field("completedRetentionSeconds", Kind::Integer(0), "The age at which a consumed message is removed."),
             field("deadLetterQueue", Kind::Boolean, "Whether dead letters are kept."),
             field("dlqAfterMaxRetries", Kind::Boolean, "Whether a message that used up its retries is a dead letter."),
+            field(
+                "kafkaPartitions",
+                Kind::Word(&["numbered", "ranked"]),
+                "Whether Kafka's partition n has the name n or is the n-th. It can be set once.",
+            ),
+            field("kafkaPayload", Kind::Word(&["envelope", "plain"]), "How Kafka's records come over HTTP."),
         ]),
         "What to change. `null` is the default.",
     ),
@@ -455,6 +466,7 @@ pub(crate) const DELETE_LETTERS: &[Field] = &[
 /// The query of the list of messages.
 pub(crate) const MESSAGES: &[Field] = &[
     field("queue", Kind::Text, "Only messages of this queue."),
+    KAFKA,
     ANY_PARTITION,
     field("namespace", Kind::Text, "Only messages of queues with this namespace."),
     field("ns", Kind::Text, "The same as `namespace`."),

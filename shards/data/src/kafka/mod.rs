@@ -1,12 +1,15 @@
 //! Kafka's clients: their port, their connections and the handlers of their requests.
 //!
 //! A connection stays on the shard that has accepted it. [`connection`] cuts its bytes into frames and keeps the
-//! responses in order, [`handlers`] serves each frame, and [`topics`] has the shard's copies of the topics in use. The
-//! rules are in `queen_kafka`, and the records in the log of the store role.
+//! responses in order, [`handlers`] serves each frame, and [`topics`] has the shard's copies of the topics in use.
+//! [`groups`] coordinates consumer groups, and [`registry`] finds out which of them belong to this broker. The rules are
+//! in `queen_kafka`, and the records in the log of the store role.
 
 mod client;
 mod connection;
+mod groups;
 mod handlers;
+mod registry;
 mod topics;
 
 use std::{
@@ -21,13 +24,13 @@ use std::{
 
 use queen_auth::Authenticator;
 use queen_ephemeral::Millis;
-use queen_kafka::cluster::Cluster;
-use queen_runtime::{self as rt, TcpListener, TcpStream};
+use queen_kafka::registry::View;
+use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
 
-use self::{connection::RequestMemory, topics::Topics};
+use self::{connection::RequestMemory, groups::Groups, topics::Topics};
 use crate::{
     net::{listener::OpenPort, stream::Stream},
-    shard::{Shard, config::KafkaConfig, metrics::KafkaObservation, node::Auth},
+    shard::{Shard, config::KafkaConfig, kafka::KafkaShared, metrics::KafkaObservation, node::Auth},
 };
 
 /// A shard logs at most one warning of each kind for an address within this time, and at most [`WARNINGS_MAX`] in all.
@@ -39,14 +42,38 @@ pub(crate) struct Kafka {
     shard: Rc<Shard>,
     config: Arc<KafkaConfig>,
     topics: Rc<Topics>,
+    groups: Groups,
+    /// Tells the task that keeps this broker registered to leave.
+    closing: Notify,
     authenticator: Option<RefCell<Authenticator>>,
     memory: Rc<RequestMemory>,
     /// The number of partitions in all fetch sessions.
     session_partitions: Cell<usize>,
     /// The warnings that were logged lately, and when they are forgotten.
-    warnings: RefCell<HashSet<(IpAddr, &'static str)>>,
+    warnings: RefCell<HashSet<(Option<IpAddr>, &'static str)>>,
     warnings_until_ms: Cell<Millis>,
     counters: RefCell<KafkaObservation>,
+}
+
+/// A shard's open Kafka port.
+pub(crate) struct KafkaPort {
+    kafka: Rc<Kafka>,
+    port: OpenPort,
+    registration: Option<Task<()>>,
+    _expiry: Option<Task<()>>,
+}
+
+impl KafkaPort {
+    /// Closes the port once the node is stopping, and hands the node id back. Connections end when their requests are
+    /// answered.
+    pub(crate) async fn close(self) {
+        self.port.close().await;
+        self.kafka.topics.clear();
+        self.kafka.closing.notify();
+        if let Some(registration) = self.registration {
+            registration.await;
+        }
+    }
 }
 
 impl Kafka {
@@ -58,6 +85,8 @@ impl Kafka {
             topics: Topics::new(Rc::clone(shard), config.default_partitions),
             authenticator: shard.node.auth.as_ref().map(Auth::authenticator).map(RefCell::new),
             memory: RequestMemory::new(config.max_buffered_bytes as usize / shard.lanes.shards()),
+            groups: Groups::default(),
+            closing: Notify::new(),
             session_partitions: Cell::new(0),
             warnings: RefCell::default(),
             warnings_until_ms: Cell::new(0),
@@ -66,19 +95,21 @@ impl Kafka {
         }))
     }
 
-    /// Starts to accept connections.
-    pub(crate) fn open(self: &Rc<Self>) -> io::Result<OpenPort> {
+    /// Starts to accept connections. The first shard also starts the tasks that a node has only once.
+    pub(crate) fn open(self: &Rc<Self>) -> io::Result<KafkaPort> {
         let kafka = Rc::clone(self);
-        Ok(OpenPort::new(TcpListener::bind(self.config.listen)?, move |accepted| match accepted {
+        let port = OpenPort::new(TcpListener::bind(self.config.listen)?, move |accepted| match accepted {
             Ok(stream) => kafka.start_connection(stream),
             Err(error) => kafka.shard.accept_failed(&error),
-        }))
-    }
-
-    /// Closes the port, once the node is stopping. Connections end when their requests are answered.
-    pub(crate) async fn close(&self, port: OpenPort) {
-        port.close().await;
-        self.topics.clear();
+        });
+        let is_first = self.shard.id() == 0;
+        let timing = self.config.cluster.filter(|_| is_first);
+        Ok(KafkaPort {
+            kafka: Rc::clone(self),
+            port,
+            registration: timing.map(|timing| rt::spawn_local(Rc::clone(self).stay_registered(timing))),
+            _expiry: is_first.then(|| rt::spawn_local(Rc::clone(self).expire_groups())),
+        })
     }
 
     fn start_connection(self: &Rc<Self>, tcp: TcpStream) {
@@ -88,7 +119,7 @@ impl Kafka {
             Some(Ok(session)) => Stream::tls(tcp, session, &[]),
             Some(Err(error)) => return tracing::error!(%error, "cannot start a TLS session"),
         };
-        if self.shard.node.kafka_connections.take(1) == 0 {
+        if self.shared().connections.take(1) == 0 {
             self.counters.borrow_mut().connections_refused += 1;
             return self.warn(address.ip(), "refused a Kafka connection", "QUEEN_KAFKA_MAX_CONNECTIONS is reached");
         }
@@ -97,14 +128,17 @@ impl Kafka {
         rt::spawn_local(async move {
             connection::serve(&kafka, stream, address).await;
             kafka.counters.borrow_mut().connections -= 1;
-            kafka.shard.node.kafka_connections.give(1);
+            kafka.shared().connections.give(1);
         })
         .detach();
     }
 
-    /// The live brokers.
-    fn cluster(&self) -> Cluster {
-        Cluster::new(self.config.node.clone(), [])
+    fn shared(&self) -> &KafkaShared {
+        self.shard.node.kafka.as_ref().expect("the node serves Kafka's clients")
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.shared().view.load_full()
     }
 
     pub(crate) fn connections(&self) -> u64 {
@@ -112,19 +146,26 @@ impl Kafka {
     }
 
     pub(crate) fn observe(&self) -> KafkaObservation {
-        KafkaObservation { buffered_bytes: self.memory.used() as u64, ..self.counters.borrow().clone() }
+        let view = self.view();
+        let nodes = if self.shard.id() == 0 && self.shard.now_ms() < view.lease_ms.end {
+            view.cluster.nodes().len() as u64
+        } else {
+            0
+        };
+        KafkaObservation { nodes, buffered_bytes: self.memory.used() as u64, ..self.counters.borrow().clone() }
     }
 
     /// Logs what a client does wrong, because many clients only show a timeout. They also retry without end, so
     /// repetitions are left out.
-    fn warn(&self, from: IpAddr, event: &'static str, reason: impl fmt::Display) {
+    fn warn(&self, from: impl Into<Option<IpAddr>>, event: &'static str, reason: impl fmt::Display) {
+        let from = from.into();
         let (mut warnings, now_ms) = (self.warnings.borrow_mut(), self.shard.now_ms());
         if now_ms >= self.warnings_until_ms.get() {
             warnings.clear();
             self.warnings_until_ms.set(now_ms + WARNING_INTERVAL_MS);
         }
         if warnings.len() < WARNINGS_MAX && warnings.insert((from, event)) {
-            tracing::warn!(%from, "{event}: {reason}");
+            tracing::warn!(from = from.map(tracing::field::display), "{event}: {reason}");
         }
     }
 }

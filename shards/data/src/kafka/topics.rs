@@ -20,9 +20,10 @@ use queen_kafka::topic::{Topic, TopicRef, check_name};
 use queen_log::{
     id::QueueId,
     kafka::request::{TopicRequest, TopicRow, TopicUpdate, TopicWait},
-    options::QueueOptions,
+    options::{Indexing, OptionsPatch, QueueOptions, TopicOptions, TopicPatch},
     read::{Read, ReadAnswer},
     request::{Answer, Failure, Request},
+    row::QueueRow,
 };
 use queen_runtime::{self as rt, Notify};
 use slab::Slab;
@@ -67,7 +68,10 @@ impl TopicCopy {
 
     /// Applies an update. Returns `false` if the topic was deleted, even if there is a new one with its name.
     fn apply(&self, update: Option<TopicUpdate>) -> bool {
-        let Some(update) = update.filter(|update| update.row.id == self.get().row.queue.id) else { return false };
+        let identity = |row: &QueueRow| (row.id, row.options.topic.indexing);
+        let Some(update) = update.filter(|update| identity(&update.row) == identity(&self.get().row.queue)) else {
+            return false;
+        };
         self.topic.borrow_mut().apply(update);
         self.wake_fetches();
         true
@@ -164,7 +168,16 @@ impl Topics {
             TopicRef::Id(id) => self.list(tenant, Some(*id)).await?.pop().map(|row| row.queue.name),
         };
         let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
-        let update = self.ask(TopicRequest { tenant, name, seen: 0, wait: TopicWait::Refresh }).await?;
+        let read = || self.ask(TopicRequest { tenant, name: Arc::clone(&name), seen: 0, wait: TopicWait::Refresh });
+        let mut update = read().await?;
+        // At a queue's first contact with Kafka, the names of its partitions decide on their indexes for good.
+        if let Some(undecided) = update.as_ref().filter(|update| update.row.options.topic.indexing.is_none())
+            && let Some(row) = self.list(tenant, Some(undecided.row.id)).await?.pop()
+        {
+            let patch = TopicPatch { indexing: Some(row.indexing()), ..TopicPatch::default() };
+            self.configure(tenant, row.queue.name, patch.into()).await?;
+            update = read().await?;
+        }
         let copy = update.map(|update| self.insert(update));
         Ok(copy.filter(|copy| copy.keys().contains(&(tenant, topic.clone()))))
     }
@@ -254,9 +267,20 @@ impl Topics {
 
     /// The options of a new topic. Its width is stored, so that it does not change with the broker's default.
     pub(super) fn options(&self, width: Option<u32>) -> QueueOptions {
-        let mut options = QueueOptions::implicit();
-        Arc::make_mut(&mut options.topic).partitions = Some(width.unwrap_or(self.default_width));
-        options
+        let (partitions, indexing) = (Some(width.unwrap_or(self.default_width)), Some(Indexing::Numbered));
+        QueueOptions {
+            topic: Arc::new(TopicOptions { partitions, indexing, ..TopicOptions::default() }),
+            ..QueueOptions::implicit()
+        }
+    }
+
+    pub(super) async fn configure(
+        &self,
+        tenant: TenantId,
+        queue: Arc<str>,
+        patch: OptionsPatch,
+    ) -> Result<(), Failure> {
+        self.shard.store.request(Request::Configure { tenant, queue, patch: Box::new(patch) }).await.map(drop)
     }
 
     /// Creates a topic and returns its id, or `None` if there is a queue with this name.

@@ -362,6 +362,7 @@ impl AcceptedLink {
             | protocol::Answer::Deleted(_)
             | protocol::Answer::Piece(_)
             | protocol::Answer::Observed(_)
+            | protocol::Answer::KafkaGroup(_)
             | protocol::Answer::Taken => {
                 unreachable!("other nodes do not ask for this")
             }

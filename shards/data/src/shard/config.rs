@@ -1,8 +1,8 @@
 //! The settings of the data shards. The broker computes them once at boot; all shards of the node share them.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use queen_kafka::{cluster::KafkaNode, sasl::Mechanism};
+use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing, sasl::Mechanism};
 use queen_rembus::router::Policy;
 use ring::digest::{SHA256, digest};
 use rustls::{ClientConfig, sign::SigningKey};
@@ -61,6 +61,14 @@ pub struct KafkaConfig {
     pub node: KafkaNode,
     /// The name of its cluster (`QUEEN_KAFKA_CLUSTER`).
     pub cluster_id: String,
+    /// The intervals of that cluster. `None` without a node id.
+    pub cluster: Option<Timing>,
+    /// The timeouts of consumer groups (`QUEEN_KAFKA_GROUP_…`).
+    pub groups: GroupConfig,
+    /// How long the offsets of an unused group are kept (`QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`). `None` is for ever.
+    pub offsets_retention: Option<Duration>,
+    /// The kind of database, which tools show as the log directory.
+    pub store: &'static str,
     /// The width of a topic that was not declared with one (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).
     pub default_partitions: u32,
     /// The maximum number of connections of all shards (`QUEEN_KAFKA_MAX_CONNECTIONS`).

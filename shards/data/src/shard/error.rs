@@ -77,6 +77,8 @@ codes! {
     QueueNotFound 404 "queue_not_found" None;
     /// The durable queue has no such partition.
     PartitionNotFound 404 "partition_not_found" None;
+    /// The consumer group has live Kafka members, which would not notice a pop or a seek.
+    KafkaMembers 409 "kafka_members" None;
     /// The partition has no such message, or the message has no dead letter.
     MessageNotFound 404 "message_not_found" None;
     /// Another request already waits at the inbox that the requester chose.
@@ -252,6 +254,7 @@ impl ApiError {
         let code = match failure {
             Failure::Unavailable(_) => Code::StoreUnavailable,
             Failure::Overloaded => Code::Overloaded,
+            Failure::KafkaMembers => Code::KafkaMembers,
         };
         Self::new(code, failure.to_string())
     }

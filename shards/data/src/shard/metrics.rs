@@ -123,6 +123,12 @@ pub(crate) struct KafkaObservation {
     pub(crate) errors: BTreeMap<&'static str, u64>,
     pub(crate) produced: DurableUsage,
     pub(crate) fetched_bytes: u64,
+    /// Groups that have members, and their members.
+    pub(crate) groups: u64,
+    pub(crate) members: u64,
+    pub(crate) rebalances: u64,
+    /// The live brokers. Only the first shard counts them.
+    pub(crate) nodes: u64,
 }
 
 /// A shard's share in what Rembus has to do.

@@ -14,6 +14,7 @@ pub(crate) mod error;
 pub(crate) mod grants;
 pub(crate) mod health;
 pub(crate) mod hours;
+pub(crate) mod kafka;
 pub(crate) mod key_counters;
 pub(crate) mod listing;
 pub(crate) mod mesh;

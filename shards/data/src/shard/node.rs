@@ -16,6 +16,7 @@ use queen_auth::{Authenticator, SharedKeys, Verifier};
 use queen_contracts::store::{StoreEvent, StoreFault};
 use queen_fabric::budget::Pool;
 use queen_ids::QueueKey;
+use queen_kafka::cluster::Address;
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
@@ -25,6 +26,7 @@ use crate::{
         config::DataConfig,
         grants::TenantPools,
         health::{Health, Phase},
+        kafka::KafkaShared,
         quotas::DurableQuotas,
         rate::Rates,
     },
@@ -137,7 +139,7 @@ pub struct Node {
     pub(crate) queues: Pool,
     pub(crate) parked: Pool,
     pub(crate) connections: Pool,
-    pub(crate) kafka_connections: Pool,
+    pub(crate) kafka: Option<KafkaShared>,
     pub(crate) buffered: Pool,
     pub(crate) unsent: UnsentBudget,
     pub(crate) rates: Rates,
@@ -177,7 +179,7 @@ impl Node {
             queues: Pool::new(config.ephemeral_max_queues),
             parked: Pool::new(config.ephemeral_max_parked),
             connections: Pool::new(config.max_connections),
-            kafka_connections: Pool::new(config.kafka.as_ref().map_or(0, |kafka| kafka.max_connections)),
+            kafka: config.kafka.as_deref().map(KafkaShared::new),
             buffered: Pool::new(config.max_buffered_bytes),
             unsent: UnsentBudget::new(config.max_unsent_bytes),
             rates: Rates::default(),
@@ -223,6 +225,11 @@ impl Node {
     pub(crate) fn store_faults(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let words = StoreFault::WORDS.iter().map(|(_, word)| *word);
         words.zip(self.store_faults.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// The address of another broker with this one's Kafka node id, if that has made the node stop.
+    pub fn kafka_duplicate(&self) -> Option<&Address> {
+        self.kafka.as_ref()?.duplicate.get()
     }
 
     /// Records that the broker knows the keys and private topics of Rembus components.

@@ -137,6 +137,7 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             | Answer::Empty
             | Answer::Piece(_)
             | Answer::Observed(_)
+            | Answer::KafkaGroup(_)
             | Answer::Taken => {
                 unreachable!("only tasks receive these answers, not operations")
             }

@@ -16,7 +16,12 @@ use queen_wire::{
     peer::{Declaration, DepthShare, QueueShare},
 };
 
-use crate::shard::{error::ApiError, metrics::Observation, reply::PopResult};
+use crate::shard::{
+    error::ApiError,
+    kafka::{GroupAsk, GroupResult},
+    metrics::Observation,
+    reply::PopResult,
+};
 
 /// The protocol between data shards.
 #[derive(Debug)]
@@ -62,6 +67,8 @@ pub enum Ask {
     Observe,
     /// Take messages of Rembus links, or for them. Answered by [`Answer::Taken`].
     Rembus(Box<RelayBatch>),
+    /// Serve a request for a Kafka group. Answered by [`Answer::KafkaGroup`].
+    KafkaGroup(Box<GroupAsk>),
 }
 
 /// What has happened on a Rembus link.
@@ -149,6 +156,8 @@ pub enum Answer {
     Observed(Box<Observation>),
     /// A batch of messages has arrived.
     Taken,
+    /// What the group's coordinator has answered.
+    KafkaGroup(Box<GroupResult>),
 }
 
 /// The message ids of a request's acks, in their order. Each has its outcome, or `None` if its owner could not be

@@ -15,9 +15,8 @@ mod sync;
 
 use std::mem;
 
-use queen_wire::kafka::{ErrorCode, consumer_protocol, describe_groups};
-
 pub use messages::{Join, MemberRef, Reply, SyncRequest};
+use queen_wire::kafka::{ErrorCode, consumer_protocol, describe_groups};
 use rebalance::Phase;
 use roster::{Member, MemberId, Roster, Waiter};
 
@@ -154,15 +153,6 @@ impl<T: Copy> Group<T> {
         }
     }
 
-    /// Answers every waiting request with this code, and forgets all members.
-    pub fn close(&mut self, code: ErrorCode) {
-        for id in self.roster.ids_where(|member| member.session.waiter.is_some()) {
-            self.fail_waiter(&id, code);
-        }
-        self.roster = Roster::new();
-        self.phase = Phase::Empty;
-    }
-
     /// Handles the timeouts that have passed, oldest first.
     pub fn tick(&mut self, now_ms: u64) {
         while let Some(due_ms) = self.due_ms().filter(|due_ms| *due_ms <= now_ms) {
@@ -193,6 +183,11 @@ impl<T: Copy> Group<T> {
             Phase::Syncing { .. } => GroupState::CompletingRebalance,
             Phase::Stable { .. } => GroupState::Stable,
         }
+    }
+
+    /// Lets a new group go on from the last generation of its previous coordinator, so that no number is used twice.
+    pub fn continue_after(&mut self, generation: i32) {
+        self.generation = generation;
     }
 
     /// The current generation.

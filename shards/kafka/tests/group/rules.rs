@@ -295,14 +295,6 @@ fn a_cancelled_join_keeps_only_a_member_that_can_return() {
 }
 
 #[test]
-fn closing_answers_the_waiting_requests() {
-    let mut f = Fixture::new();
-    let token = f.join(dynamic());
-    f.group.close(ErrorCode::NOT_COORDINATOR);
-    assert_eq!(f.code(token), Some(ErrorCode::NOT_COORDINATOR));
-}
-
-#[test]
 fn unreadable_metadata_subscribes_to_every_topic() {
     let unreadable = Join { protocols: vec![("range".into(), Bytes::new())], ..dynamic() };
     let connector = Join { protocol_type: "connect".into(), ..dynamic() };

@@ -115,6 +115,7 @@ impl<T: Copy> Log<T> {
                 self.finish(key, Answer::Extended(Extended { renewed, until_us }));
             }
             AdminOutcome::Group(step) => self.group_step_done(key, step),
+            AdminOutcome::KafkaGroups(outcome) => self.group_job_done(key, outcome),
             AdminOutcome::Traced => {
                 if let Some(Kind::Admin(Admin::Trace(new))) = self.op(key).map(|op| &op.kind) {
                     let id = new.id;

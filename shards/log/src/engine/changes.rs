@@ -8,13 +8,13 @@
 use std::{mem, sync::Arc};
 
 use super::{
-    Log, News,
+    Log, News, StepResult,
     group::{CursorState, Scan},
     op::{Kind, OpKey, Wait},
     table::GroupSlot,
 };
 use crate::{
-    groups::{ChangedGroup, GroupChange, GroupChanged, GroupStep},
+    groups::{ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupStep},
     request::Answer,
     store::Admin,
 };
@@ -35,14 +35,21 @@ impl ChangeOp {
     pub(super) fn new(change: GroupChange) -> Self {
         Self { change, after: None, done: GroupChanged::default() }
     }
-
-    /// The next step.
-    pub(super) fn step(&self) -> Admin {
-        Admin::Group(GroupStep { change: self.change.clone(), after: self.after.clone(), limit: STEP_QUEUES })
-    }
 }
 
 impl<T: Copy> Log<T> {
+    pub(super) fn step_change(&mut self, key: OpKey, op: &ChangeOp) -> StepResult {
+        if let GroupAction::Seek { .. } = op.change.action
+            && let Some(step) = self.yield_to_kafka(key, op.change.tenant, &op.change.group)
+        {
+            return step;
+        }
+        self.start_admin(
+            key,
+            Admin::Group(GroupStep { change: op.change.clone(), after: op.after.clone(), limit: STEP_QUEUES }),
+        )
+    }
+
     /// Processes the outcome of a step. The cache is updated even if the operation has timed out.
     pub(super) fn group_step_done(&mut self, key: OpKey, step: GroupChanged) {
         for changed in &step.groups {

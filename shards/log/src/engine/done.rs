@@ -200,6 +200,9 @@ impl<T: Copy> Log<T> {
                 }
             }
             (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
+            (Load::KafkaMembers(group), Loaded::KafkaMembers(any)) => {
+                self.note_members(group.clone(), any, self.current_job)
+            }
             (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
             (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
         }

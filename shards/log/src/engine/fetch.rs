@@ -86,6 +86,7 @@ impl<T: Copy> Log<T> {
         let row = &self.cache.partitions[partition];
         let mut fetched = Fetched {
             error: None,
+            plain_payloads: self.cache.queues[queue].row.options.topic.plain_payloads,
             number: row.number,
             slices: Vec::new(),
             high_watermark: row.next,

@@ -31,6 +31,7 @@ mod formats;
 mod group;
 mod ids;
 mod keys;
+mod members;
 mod op;
 mod others;
 mod pop;
@@ -133,6 +134,7 @@ pub struct Log<T> {
     stalled: Vec<OpKey>,
     waits: HashMap<Wait, Vec<OpKey>>,
     lines: Lines,
+    kafka_members: members::KafkaMembers,
     topics: Topics,
     next_batch: BatchBuilder,
     /// The batch that is being built to follow a commit in flight.
@@ -284,6 +286,7 @@ impl<T: Copy> Log<T> {
             stalled: Vec::new(),
             waits: HashMap::new(),
             lines: Lines::default(),
+            kafka_members: members::KafkaMembers::default(),
             topics: Topics::default(),
             next_batch: BatchBuilder::default(),
             chained: None,
@@ -356,6 +359,8 @@ impl<T: Copy> Log<T> {
             Request::CreateTopic { tenant, name, options } => {
                 (Kind::CreateTopic(CreateTopicOp { tenant, name, options, id: None }), due_us)
             }
+            Request::CreatePartitions(tenant, partitions) => (Kind::CreatePartitions(tenant, partitions), due_us),
+            Request::KafkaGroups(job) => (Kind::Admin(Admin::KafkaGroups(Arc::new(job))), due_us),
             Request::Extend(request) => (Kind::Extend(request), due_us),
             Request::Configure { tenant, queue, patch } => {
                 let id = self.new_id();
@@ -559,11 +564,15 @@ impl<T: Copy> Log<T> {
             Kind::Consume(request) => self.step_consume(key, request),
             Kind::Topic(topic) => self.step_topic(key, topic),
             Kind::CreateTopic(create) => self.step_create_topic(key, create),
+            Kind::CreatePartitions(tenant, partitions) => self.step_create_partitions(key, *tenant, partitions),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
             Kind::Extend(extend) => self.step_extend(key, *extend),
             Kind::Read(read) => self.start_read(key, read.take()),
-            Kind::Groups(groups) => self.start_read(key, Some(Read::Positions(groups.page()))),
-            Kind::ChangeGroup(change) => self.start_admin(key, change.step()),
+            Kind::Groups(groups) => match groups.take_kafka_job() {
+                Some(job) => self.start_admin(key, job),
+                None => self.start_read(key, Some(Read::Positions(groups.page()))),
+            },
+            Kind::ChangeGroup(change) => self.step_change(key, change),
         };
         self.ops[key.slot].kind = kind;
         step

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     id::{LeaseId, PartitionId, QueueId},
-    kafka::request::ConsumeRequest,
+    kafka::request::{ConsumeRequest, TopicPartition},
     key::KeyName,
     read::Read,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
@@ -89,6 +89,7 @@ pub(super) enum Kind {
     Consume(ConsumeRequest),
     Topic(TopicOp),
     CreateTopic(CreateTopicOp),
+    CreatePartitions(TenantId, Vec<TopicPartition>),
     /// The job is in flight.
     Admin(Admin),
     Extend(ExtendRequest),

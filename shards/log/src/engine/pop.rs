@@ -124,6 +124,12 @@ impl<T: Copy> Log<T> {
         }
         let now_us = self.now_us();
         pop.arrived_us.get_or_insert(now_us);
+        if pop.request.yields_to_kafka
+            && let Some(step) = self.yield_to_kafka(key, pop.request.tenant, &pop.request.group)
+        {
+            return step;
+        }
+        pop.request.yields_to_kafka = false;
         let one = match self.targets(key, pop) {
             Targets::Pending => return StepResult::Pending,
             Targets::Absent => return self.found_nothing(key, pop, None),
@@ -540,6 +546,7 @@ impl<T: Copy> Log<T> {
                 number: row.number,
                 redelivered_below: before.map_or(0, |position| position.run_end),
                 failures: before.map_or(Failures::default(), |position| position.failures),
+                plain_payloads: queue.options.topic.plain_payloads,
                 slices: claim.slices,
             };
             let after = Position {

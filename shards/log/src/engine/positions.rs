@@ -8,7 +8,9 @@ use super::{
 };
 use crate::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, Place, Positions, PositionsPage},
+    kafka::groups::{GroupJob, Presence},
     request::Answer,
+    store::Admin,
 };
 
 /// Number of partitions per page.
@@ -22,6 +24,8 @@ const PARTITIONS_MAX: u32 = 50_000;
 pub(super) struct GroupsOp {
     request: GroupsRequest,
     found: GroupsFound,
+    /// Whether the store was asked which groups are Kafka's.
+    has_asked_for_kafka: bool,
     /// The sums of the queue that is being read, by group.
     queue: BTreeMap<Arc<str>, GroupSum>,
     /// Number of partitions that were read.
@@ -30,7 +34,23 @@ pub(super) struct GroupsOp {
 
 impl GroupsOp {
     pub(super) fn new(request: GroupsRequest) -> Self {
-        Self { request, found: GroupsFound::default(), queue: BTreeMap::new(), partitions: 0 }
+        Self {
+            request,
+            found: GroupsFound::default(),
+            queue: BTreeMap::new(),
+            partitions: 0,
+            has_asked_for_kafka: false,
+        }
+    }
+
+    /// The job that finds out which groups are Kafka's. It comes before the first page.
+    pub(super) fn take_kafka_job(&mut self) -> Option<Admin> {
+        let job = GroupJob::List(self.request.tenant, self.page().group);
+        (!mem::replace(&mut self.has_asked_for_kafka, true)).then(|| Admin::KafkaGroups(Arc::new(job)))
+    }
+
+    pub(super) fn set_kafka_groups(&mut self, groups: Vec<(Arc<str>, Option<Presence>)>) {
+        self.found.kafka = groups.into_iter().filter_map(|(name, presence)| Some((name, presence?))).collect();
     }
 
     /// The page to read next.

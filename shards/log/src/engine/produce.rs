@@ -94,12 +94,11 @@ impl<T: Copy> Log<T> {
 
     /// Plans or answers the first batch in a line, unless it has to wait.
     fn step_batch(&mut self, key: OpKey, tenant: TenantId, index: usize, part: &ProducePart) -> BatchState {
-        let partition = match self.resolve_topic(key, tenant, &part.to) {
-            Resolution::Found(queue) => self.resolve_index(key, queue, part.to.key.index, true),
+        let partition = match self.make_partition(key, tenant, &part.to) {
+            Resolution::Found(partition) => partition,
             Resolution::Pending => return BatchState::InLine,
             Resolution::Absent => return BatchState::Done(Err(PartitionError::UnknownTopic)),
         };
-        let Resolution::Found(partition) = partition else { return BatchState::InLine };
         if self.wait_for_segment(key, partition, Format::Batches) || self.read_log_end(key, partition) {
             return BatchState::InLine;
         }

@@ -16,12 +16,15 @@ use super::{
 };
 use crate::{
     id::QueueId,
-    kafka::request::{Head, TopicPartition, TopicRequest, TopicUpdate, TopicWait, WATCH_US, index_of},
-    options::QueueOptions,
+    kafka::request::{Head, PARTITIONS_MAX, TopicPartition, TopicRequest, TopicUpdate, TopicWait, WATCH_US, index_of},
+    options::{Indexing, QueueOptions},
     request::Answer,
     row::{PartitionRow, QueueRow},
     store::Load,
 };
+
+/// The partition that a ranked queue gets if it has none. Pushes that name no partition go there too.
+const FIRST_RANKED: &str = "Default";
 
 /// The queues that Kafka's clients have asked for.
 #[derive(Debug, Default)]
@@ -44,7 +47,32 @@ struct TopicView {
     metadata_version: u64,
     /// The number after which the next page of partitions begins, until all are read.
     next_page: Option<u64>,
+    /// Only if its partitions are ranked.
+    ranks: Option<Ranks>,
     watches: Vec<(OpKey, TopicWait)>,
+}
+
+/// The partitions of a ranked queue. They only get their ranks from pages of the store, which have no gaps.
+#[derive(Debug, Default)]
+struct Ranks {
+    /// Their numbers and names, by rank.
+    partitions: Vec<(u64, Arc<str>)>,
+    /// The highest number of a partition that was seen without a rank since the last page.
+    unranked: u64,
+}
+
+impl Ranks {
+    fn last_number(&self) -> u64 {
+        self.partitions.last().map_or(0, |(number, _)| *number)
+    }
+
+    fn room(&self) -> usize {
+        PARTITIONS_MAX as usize - self.partitions.len()
+    }
+}
+
+fn is_ranked(row: &QueueRow) -> bool {
+    row.options.topic.indexing == Some(Indexing::Ranked)
 }
 
 impl Topics {
@@ -131,6 +159,7 @@ impl<T: Copy> Log<T> {
                 versions: HashMap::new(),
                 metadata_version: self.topics.version,
                 next_page: Some(0),
+                ranks: is_ranked(&self.cache.queues[queue].row).then(Ranks::default),
                 watches: Vec::new(),
             }
         });
@@ -153,8 +182,15 @@ impl<T: Copy> Log<T> {
 
     /// Notes that the page of a queue's partitions after this number has been read.
     pub(super) fn topic_page_read(&mut self, queue: QueueSlot, after: u64, rows: &[PartitionRow]) {
-        if let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.next_page == Some(after)) {
-            view.next_page = rows.get(PAGE_ROWS as usize - 1).map(|last| last.number);
+        let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.next_page == Some(after)) else { return };
+        view.next_page = rows.get(PAGE_ROWS as usize - 1).map(|last| last.number);
+        let Some(ranks) = &mut view.ranks else { return };
+        ranks.partitions.extend(rows.iter().take(ranks.room()).map(|row| (row.number, Arc::clone(&row.name))));
+        // The page may have been read before the newest partition was created.
+        let has_more = mem::take(&mut ranks.unranked) > ranks.last_number() || view.next_page.is_some();
+        view.next_page = (has_more && ranks.room() > 0).then(|| ranks.last_number());
+        for row in rows {
+            self.publish_head(self.cache.partition_by_id(row.id).expect("the page was just cached"));
         }
     }
 
@@ -162,6 +198,9 @@ impl<T: Copy> Log<T> {
     pub(super) fn publish_row(&mut self, queue: QueueSlot) {
         let row = &self.cache.queues[queue].row;
         let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.row != *row) else { return };
+        if is_ranked(row) != is_ranked(&view.row) {
+            return self.forget_topic(queue);
+        }
         self.topics.version += 1;
         (view.row, view.metadata_version) = (row.clone(), self.topics.version);
         self.wake_watches(queue, |_| true);
@@ -171,7 +210,18 @@ impl<T: Copy> Log<T> {
     pub(super) fn publish_head(&mut self, partition: PartitionSlot) {
         let row = &self.cache.partitions[partition];
         let Some(view) = self.topics.views.get_mut(&row.queue) else { return };
-        let Some(index) = index_of(&row.name) else { return };
+        let index = match &mut view.ranks {
+            None => index_of(&row.name),
+            Some(ranks) if row.number > ranks.last_number() && ranks.room() > 0 => {
+                ranks.unranked = ranks.unranked.max(row.number);
+                view.next_page = Some(ranks.last_number());
+                return self.wake_watches(row.queue, |_| true);
+            }
+            Some(ranks) => {
+                ranks.partitions.binary_search_by_key(&row.number, |(number, _)| *number).ok().map(|rank| rank as u32)
+            }
+        };
+        let Some(index) = index else { return };
         let head = Head { index, id: row.id, watermarks: row.watermarks() };
         if view.versions.get(&index).is_some_and(|version| view.heads[version] == head) {
             return;
@@ -225,9 +275,47 @@ impl<T: Copy> Log<T> {
         make: bool,
     ) -> Resolution<PartitionSlot> {
         let head = self.topics.views.get(&queue).and_then(|view| view.heads.get(view.versions.get(&index)?));
-        match head.and_then(|head| self.cache.partition_by_id(head.id)) {
-            Some(partition) => Resolution::Found(partition),
-            None => self.resolve_partition(key, queue, &index.to_string().into(), make),
+        if let Some(partition) = head.and_then(|head| self.cache.partition_by_id(head.id)) {
+            return Resolution::Found(partition);
         }
+        if !is_ranked(&self.cache.queues[queue].row) {
+            return self.resolve_partition(key, queue, &index.to_string().into(), make);
+        }
+        if self.read_view(key, queue) {
+            return Resolution::Pending;
+        }
+        let ranked = self.topics.views[&queue].ranks.as_ref().and_then(|ranks| ranks.partitions.get(index as usize));
+        match ranked.map(|(_, name)| Arc::clone(name)).or_else(|| (index == 0).then(|| FIRST_RANKED.into())) {
+            Some(name) => self.resolve_partition(key, queue, &name, make),
+            None => Resolution::Absent,
+        }
+    }
+
+    /// Finds a Kafka partition, and gives it a row if it has none.
+    pub(super) fn make_partition(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        of: &TopicPartition,
+    ) -> Resolution<PartitionSlot> {
+        match self.resolve_topic(key, tenant, of) {
+            Resolution::Found(queue) => self.resolve_index(key, queue, of.key.index, true),
+            Resolution::Pending => Resolution::Pending,
+            Resolution::Absent => Resolution::Absent,
+        }
+    }
+
+    pub(super) fn step_create_partitions(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        partitions: &[TopicPartition],
+    ) -> StepResult {
+        let ids = partitions.iter().map(|partition| match self.make_partition(key, tenant, partition) {
+            Resolution::Found(partition) => Some(self.cache.partitions[partition].id),
+            Resolution::Pending | Resolution::Absent => None,
+        });
+        let answer = Answer::PartitionsCreated(ids.collect());
+        if self.ops[key.slot].waits > 0 { StepResult::Pending } else { StepResult::Answer(answer) }
     }
 }

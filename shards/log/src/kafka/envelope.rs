@@ -68,7 +68,7 @@ struct Base64<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// Reads envelopes into buffers that it reuses.
 #[derive(Default)]
-pub(super) struct EnvelopeReader {
+pub struct EnvelopeReader {
     key: Vec<u8>,
     value: Vec<u8>,
     headers: Vec<u8>,
@@ -76,7 +76,7 @@ pub(super) struct EnvelopeReader {
 
 impl EnvelopeReader {
     /// The record in a payload, if that has exactly the shape of an envelope.
-    pub(super) fn read(&mut self, json: &[u8]) -> Option<BatchRecord<'_>> {
+    pub fn read(&mut self, json: &[u8]) -> Option<BatchRecord<'_>> {
         // The first name rules out most payloads, without the cost of a parser's error.
         let members = json.trim_ascii_start().strip_prefix(b"{")?.trim_ascii_start();
         let [b'"', b'h' | b'k' | b't' | b'v', b'"', ..] = members else { return None };

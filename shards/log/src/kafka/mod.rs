@@ -6,7 +6,8 @@
 pub mod batch;
 pub mod compression;
 pub mod convert;
-mod envelope;
+pub mod envelope;
+pub mod groups;
 pub mod producers;
 pub mod request;
 pub mod time;

@@ -8,6 +8,7 @@ use queen_ids::TenantId;
 use super::batch::RecordBatch;
 use crate::{
     id::{PartitionId, QueueId},
+    options::Indexing,
     row::QueueRow,
 };
 
@@ -196,4 +197,19 @@ pub struct TopicRow {
     pub queue: QueueRow,
     /// One more than the highest [index](index_of) among its partitions, or 0.
     pub indexes: u32,
+    /// The number of its partitions, counted up to [`PARTITIONS_MAX`].
+    pub partitions: u32,
+}
+
+impl TopicRow {
+    /// How its partitions get their indexes. If that is not stored yet, their names decide.
+    #[must_use]
+    pub fn indexing(&self) -> Indexing {
+        let has_only_other_names = self.partitions > 0 && self.indexes == 0;
+        self.queue.options.topic.indexing.unwrap_or(if has_only_other_names {
+            Indexing::Ranked
+        } else {
+            Indexing::Numbered
+        })
+    }
 }

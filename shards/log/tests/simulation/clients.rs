@@ -1,8 +1,10 @@
 //! The simulated world: brokers, their clients, the work in flight, and the clock.
 
-use std::collections::{BTreeMap, HashMap};
-use std::iter::Sum;
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, HashMap},
+    iter::Sum,
+    sync::Arc,
+};
 
 use queen_ids::TenantId;
 use queen_log::{
@@ -481,6 +483,7 @@ impl World {
             lease_s: self.chance(30).then_some(2),
             start: GROUPS[group].1,
             conflation: None,
+            yields_to_kafka: false,
         };
         let mut done = self.done.clone();
         done.retain(|(_, group), _| *group != MOVED);
@@ -700,6 +703,7 @@ impl World {
                         lease_s: None,
                         start,
                         conflation: None,
+                        yields_to_kafka: false,
                     };
                     let before = self.done.clone();
                     let broker = self.below(self.brokers.len() as u64) as usize;

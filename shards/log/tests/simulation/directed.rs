@@ -244,6 +244,7 @@ pub fn pop(wait_ms: u64, auto_ack: bool) -> Request {
         lease_s: None,
         start: Some(Start::All),
         conflation: None,
+        yields_to_kafka: false,
     })
 }
 

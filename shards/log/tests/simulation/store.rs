@@ -253,6 +253,7 @@ impl Store {
                 let changes = older.clone().take_while(|tail| !is_snapshot(tail)).count();
                 Loaded::Tails(older.take(changes + 1).cloned().collect())
             }
+            Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
             Load::Clock => Loaded::Clock(now_us),
             Load::RetentionQueues => {
                 let retains = |row: &&QueueRow| row.options.retention_enabled || row.options.max_wait_s > 0;
@@ -584,6 +585,7 @@ impl Store {
             }
             Admin::Retain(retain) => self.retain(retain, now_us),
             Admin::Group(step) => AdminOutcome::Group(self.change_group(step, now_us)),
+            Admin::KafkaGroups(_) => unreachable!("the tests of the databases cover these"),
             Admin::Trace(_) => AdminOutcome::Traced,
             Admin::Prune { .. } => {
                 self.receipts.retain(|_, until_us| *until_us > now_us);

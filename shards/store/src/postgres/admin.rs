@@ -10,7 +10,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     create::{self, NewQueue},
-    groups, keys, load, retain,
+    groups, kafka_groups, keys, load, retain,
     session::{QueryError, Session, Sql},
     traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
@@ -82,6 +82,7 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
             Ok(AdminOutcome::Pruned { more })
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(session, step).await?)),
+        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(session, job).await?)),
         Admin::Trace(new) => {
             traces::store(session, new).await?;
             Ok(AdminOutcome::Traced)

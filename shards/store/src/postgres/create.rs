@@ -49,10 +49,11 @@ const QUEUES: Sql = Sql {
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
-/// Locks the queues, so that none is deleted meanwhile and leaves a partition behind.
+/// Locks the queues, so that none is deleted meanwhile and leaves a partition behind. The lock also makes a queue's
+/// partitions appear in the order of their numbers, which gives them their ranks as Kafka partitions.
 const MAKE_PARTITIONS: Sql = Sql {
     text: "WITH live AS MATERIALIZED (
-            SELECT id FROM queen.queue WHERE id = ANY($2) ORDER BY id FOR KEY SHARE)
+            SELECT id FROM queen.queue WHERE id = ANY($2) ORDER BY id FOR NO KEY UPDATE)
         INSERT INTO queen.partition (id, queue_id, name, created_us)
         SELECT w.id, w.queue_id, w.name, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
         FROM unnest($1::uuid[], $2::uuid[], $3::text[]) AS w(id, queue_id, name)

@@ -18,6 +18,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    kafka_groups,
     session::{QueryError, Session, Sql},
     values::{self, Id, count, get, group_columns, id, partition_from, text},
 };
@@ -83,6 +84,8 @@ macro_rules! locked_cursor {
         )
     };
 }
+
+pub(super) use locked_cursor;
 
 /// Notes the queues in `changed` on which the group `$2` was changed. A later change always has a later time.
 macro_rules! noted {
@@ -282,6 +285,9 @@ pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupC
             changed_us: get(row, 2)?,
             row: registration(row, 5)?,
         });
+    }
+    if step.change.deletes_group() && changed.next.is_none() {
+        kafka_groups::forget(session, *tenant, group).await?;
     }
     Ok(changed)
 }

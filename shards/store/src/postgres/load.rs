@@ -9,7 +9,7 @@ use queen_log::{
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
-    groups, keys,
+    groups, kafka_groups, keys,
     session::{QueryError, Session, Sql},
     values::{
         self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -248,6 +248,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let row = |row| Ok((count(row, 12)?, values::cursor(row, 0)?));
             Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
         }
+        Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),
         Load::Keys(names) => keys::load(session, names).await?,
         Load::KeyPage { tenant, range, max_bytes } => keys::page(session, *tenant, range, *max_bytes).await?,
         Load::Receipt(tenant, receipt) => keys::has_receipt(session, *tenant, *receipt).await?,

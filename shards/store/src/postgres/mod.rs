@@ -34,6 +34,7 @@ mod declarations;
 mod faults;
 mod groups;
 mod housekeeping;
+mod kafka_groups;
 mod keys;
 mod lane;
 mod letters;
@@ -41,6 +42,7 @@ mod load;
 mod messages;
 mod pool;
 mod read;
+mod registry;
 mod retain;
 mod rights;
 mod schema;
@@ -65,7 +67,10 @@ use std::{
 };
 
 use queen_contracts::{Control, store::Declaration};
-use queen_log::store::{Admin, Done, StoreFailure, Work};
+use queen_log::{
+    kafka::groups::GroupJob,
+    store::{Admin, Done, StoreFailure, Work},
+};
 use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
 
@@ -189,6 +194,9 @@ struct Server {
     outcomes: Arc<Outcomes>,
     lanes: RefCell<Lanes>,
     changer: SharedConnection,
+    /// For Kafka's groups, and for its registry. Neither may wait behind retention, nor one behind the other.
+    kafka_groups: SharedConnection,
+    registry: SharedConnection,
     loaders: [SharedConnection; LOADERS],
     reader: SharedConnection,
     /// The index of the connection for the next load.
@@ -220,6 +228,8 @@ impl Postgres {
             outcomes,
             lanes: RefCell::default(),
             changer: SharedConnection::new(Purpose::Change),
+            kafka_groups: SharedConnection::new(Purpose::Change),
+            registry: SharedConnection::new(Purpose::Change),
             loaders: std::array::from_fn(|_| SharedConnection::new(Purpose::Load)),
             reader: SharedConnection::new(Purpose::Read),
             next_loader: Cell::new(0),
@@ -272,6 +282,11 @@ impl Server {
                 &self.loaders[loader]
             }
             Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => &self.reader,
+            Job::Log(Work::Admin(Admin::KafkaGroups(job))) => match **job {
+                GroupJob::Write(_) | GroupJob::Offsets(..) => &self.kafka_groups,
+                GroupJob::List(..) | GroupJob::Idle { .. } => &self.reader,
+                GroupJob::Heartbeat(..) | GroupJob::Leave(..) => &self.registry,
+            },
             _ => &self.changer,
         };
         let mut tries = 0;

@@ -156,6 +156,7 @@ pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, Q
         Read::SegmentAt(partition, target) => {
             ReadAnswer::SegmentAt(topics::segment_at(session, *partition, *target).await?)
         }
+        Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(session, *queue).await?),
         Read::Queues { tenant } => ReadAnswer::Queues(queues(session, *tenant, None).await?),
         Read::Queue { tenant, queue } => {
             let queues = queues(session, *tenant, Some(queue)).await?;

@@ -31,6 +31,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_4.sql")),
     Migration::Additive(include_str!("schema_3_5.sql")),
     Migration::Additive(include_str!("schema_3_6.sql")),
+    Migration::Additive(include_str!("schema_3_7.sql")),
 ];
 
 /// The version that this broker writes.

@@ -1,5 +1,7 @@
 //! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
 
+use std::sync::Arc;
+
 use queen_ids::TenantId;
 use queen_log::{
     id::{PartitionId, QueueId},
@@ -19,12 +21,20 @@ const TOPICS: Sql = Sql {
     text: concat!(
         "SELECT ",
         queue_columns!(),
-        ", p.indexes FROM queen.queue q CROSS JOIN LATERAL (
-            SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes
+        ", p.indexes, p.partitions FROM queen.queue q CROSS JOIN LATERAL (
+            SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes,
+                least(count(*), 100000)::int4 AS partitions
             FROM queen.partition WHERE queue_id = q.id) p
         WHERE q.tenant = $1 AND ($2 IS NULL OR q.id = $2) ORDER BY q.name LIMIT 200000"
     ),
     types: &[Type::UUID, Type::UUID],
+};
+
+const BYTES: Sql = Sql {
+    text: "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, octet_length(s.data))), 0)::int8 FROM queen.segment s
+            WHERE s.partition_id = p.id AND s.next > p.log_start)
+        FROM queen.partition p WHERE p.queue_id = $1 ORDER BY p.number LIMIT 100000",
+    types: &[Type::UUID],
 };
 
 macro_rules! kept_segments {
@@ -56,7 +66,13 @@ pub(super) async fn list(
     id: Option<QueueId>,
 ) -> Result<Vec<TopicRow>, QueryError> {
     let rows = session.query(&TOPICS, &[&Id::from(tenant), &id.map(Id)]).await?;
-    let topic = |row| Ok(TopicRow { queue: values::queue(row, 0)?, indexes: get::<i32>(row, 7)?.cast_unsigned() });
+    let topic = |row| {
+        Ok(TopicRow {
+            queue: values::queue(row, 0)?,
+            indexes: get::<i32>(row, 7)?.cast_unsigned(),
+            partitions: get::<i32>(row, 8)?.cast_unsigned(),
+        })
+    };
     rows.iter().map(topic).collect()
 }
 
@@ -72,4 +88,9 @@ pub(super) async fn segment_at(
         TimeTarget::Latest => session.query(&LATEST, &[&Id(partition)]).await?,
     };
     rows.first().map(|row| Ok(TimedSegment { row: values::segment(row)?, time_max_ms: get(row, 6)? })).transpose()
+}
+
+pub(super) async fn partition_bytes(session: &Session, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>, QueryError> {
+    let rows = session.query(&BYTES, &[&Id(queue)]).await?;
+    rows.iter().map(|row| Ok((values::text(row, 0)?, values::count(row, 1)?))).collect()
 }

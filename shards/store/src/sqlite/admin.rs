@@ -11,7 +11,7 @@ use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 use super::{
     columns::{self, CURSOR},
     create::{self, NewQueue},
-    groups, keys, retain, traces,
+    groups, kafka_groups, keys, retain, traces,
 };
 use crate::{options_text, random};
 
@@ -27,6 +27,7 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, now_us: i64) -> Resu
             Ok(AdminOutcome::Pruned { more })
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(connection, step, now_us)?)),
+        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(connection, job, now_us)?)),
         Admin::Trace(new) => {
             traces::store(connection, new, now_us)?;
             Ok(AdminOutcome::Traced)

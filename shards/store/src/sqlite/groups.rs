@@ -12,7 +12,10 @@ use queen_log::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params};
 
-use super::columns::{self, GROUP};
+use super::{
+    columns::{self, GROUP},
+    kafka_groups,
+};
 use crate::random;
 
 /// The partitions of a page with their groups, and each partition once without a group, so that its end is known.
@@ -134,6 +137,9 @@ pub(super) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> 
             changed.groups.push(ChangedGroup { queue, queue_name, group, changed_us: now_us, row });
         }
     }
+    if step.change.deletes_group() && changed.next.is_none() {
+        kafka_groups::forget(connection, *tenant, group, now_us)?;
+    }
     Ok(changed)
 }
 
@@ -176,7 +182,7 @@ fn change_on(connection: &Connection, queue: QueueId, group: &str, action: &Grou
     Ok((cursors as u64, registrations as u64))
 }
 
-fn registration(connection: &Connection, queue: QueueId, group: &str) -> Result<Option<GroupRow>> {
+pub(super) fn registration(connection: &Connection, queue: QueueId, group: &str) -> Result<Option<GroupRow>> {
     connection
         .prepare_cached(&format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2"))?
         .query_row(params![queue.0, group], columns::group)

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
-    keys,
+    kafka_groups, keys,
 };
 
 /// The maximum number of segments in a result.
@@ -103,6 +103,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
                 .query_map(params![lease.0, tenant.0], |row| Ok((columns::count(row, 12)?, columns::cursor(row)?)))?
                 .collect::<Result<_>>()?,
         ),
+        Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(connection, group, now_us)?),
         Load::Keys(names) => keys::load(connection, names, now_us)?,
         Load::KeyPage { tenant, range, max_bytes } => keys::page(connection, *tenant, range, *max_bytes, now_us)?,
         Load::Receipt(tenant, receipt) => keys::has_receipt(connection, *tenant, *receipt, now_us)?,

@@ -12,6 +12,7 @@ mod control;
 mod create;
 mod declarations;
 mod groups;
+mod kafka_groups;
 mod keys;
 mod letters;
 mod load;
@@ -80,6 +81,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_5.sql")),
     // 5.6: Kafka's batches and producers.
     Migration::Additive(include_str!("schema_5_6.sql")),
+    // 5.7: Kafka's groups.
+    Migration::Additive(include_str!("schema_5_7.sql")),
 ];
 
 /// The version that this broker writes.

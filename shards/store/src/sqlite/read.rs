@@ -51,6 +51,7 @@ pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i
         Read::SegmentAt(partition, target) => {
             ReadAnswer::SegmentAt(topics::segment_at(connection, *partition, *target)?)
         }
+        Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(connection, *queue)?),
         Read::Queues { tenant } => ReadAnswer::Queues(queues(connection, *tenant, None, now_us)?),
         Read::Queue { tenant, queue } => {
             let queues = queues(connection, *tenant, Some(queue), now_us)?;

@@ -1,5 +1,7 @@
 //! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
 
+use std::sync::Arc;
+
 use queen_ids::TenantId;
 use queen_log::{
     id::{PartitionId, QueueId},
@@ -20,11 +22,12 @@ pub(super) fn list(connection: &Connection, tenant: TenantId, id: Option<QueueId
     connection
         .prepare_cached(&format!(
             "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
-                WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT))
+                WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT)),
+                (SELECT min(count(*), 100000) FROM partition p WHERE p.queue_id = q.id)
              FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.id = ?2) ORDER BY q.name LIMIT 200000"
         ))?
         .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
-            Ok(TopicRow { queue: columns::queue(row)?, indexes: row.get(7)? })
+            Ok(TopicRow { queue: columns::queue(row)?, indexes: row.get(7)?, partitions: row.get(8)? })
         })?
         .collect()
 }
@@ -54,4 +57,15 @@ pub(super) fn segment_at(
         }
     }
     .optional()
+}
+
+pub(super) fn partition_bytes(connection: &Connection, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>> {
+    connection
+        .prepare_cached(
+            "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
+                WHERE s.partition_id = p.id AND s.next > p.log_start)
+             FROM partition p WHERE p.queue_id = ?1 ORDER BY p.number LIMIT 100000",
+        )?
+        .query_map([queue.0], |row| Ok((columns::text(row, 0)?, columns::count(row, 1)?)))?
+        .collect()
 }

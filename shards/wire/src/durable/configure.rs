@@ -6,10 +6,14 @@
 use std::borrow::Cow;
 
 use super::{SECONDS_MAX, queue};
-use crate::body::fields::{self, Member, required};
-use crate::body::{BodyError, Context};
-use crate::json::{JsonError, RawString, Scanner};
-use crate::name::NameError;
+use crate::{
+    body::{
+        BodyError, Context,
+        fields::{self, Member, required},
+    },
+    json::{JsonError, RawString, Scanner},
+    name::NameError,
+};
 
 /// The changes that a call to `configure` asks for. Options that it does not name are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +30,10 @@ pub struct Configure<'a> {
     pub numbers: Vec<(Number, Given<i64>)>,
     /// The options that are true or false.
     pub switches: Vec<(Switch, Given<bool>)>,
+    /// Whether `kafkaPartitions` is `ranked` rather than `numbered`.
+    pub ranked: Option<Given<bool>>,
+    /// Whether `kafkaPayload` is `plain` rather than `envelope`.
+    pub plain_payloads: Option<Given<bool>>,
 }
 
 /// The value that a call gives for an option.
@@ -138,7 +146,7 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
             if key.is("queue") {
                 queue_name = queue(scanner, depth_max)?;
             } else if key.is("mode") {
-                replace = mode(scanner, depth_max)?;
+                replace = MODE.read(scanner, depth_max)?.map(Option::unwrap_or_default);
             } else if key.is("options") {
                 nested = fields::part(scanner, "options", depth_max, |scanner| {
                     let mut options = Options::default();
@@ -160,6 +168,8 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                 replace,
                 namespace: options.namespace.or(namespace).transpose()?,
                 task: options.task.or(task).transpose()?,
+                ranked: options.ranked.transpose()?,
+                plain_payloads: options.plain_payloads.transpose()?,
                 numbers: given_options(options.numbers, &NUMBERS.map(|(_, number, _)| number))?,
                 switches: given_options(options.switches, &SWITCHES.map(|(_, switch)| switch))?,
             })
@@ -167,15 +177,28 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
     })
 }
 
-fn mode(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Result<bool, BodyError>, JsonError> {
-    let wrong = BodyError::Wrong { field: "mode".into(), expected: "\"merge\" or \"replace\"" };
-    let Ok(word) = fields::string(scanner, || "mode".into(), depth_max)? else { return Ok(Err(wrong)) };
-    Ok(match word {
-        None => Ok(false),
-        Some(word) if word.is("merge") => Ok(false),
-        Some(word) if word.is("replace") => Ok(true),
-        Some(_) => Err(wrong),
-    })
+/// A member that is one of two words.
+struct Choice {
+    field: &'static str,
+    words: [&'static str; 2],
+    expected: &'static str,
+}
+
+const MODE: Choice = Choice { field: "mode", words: ["merge", "replace"], expected: r#""merge" or "replace""# };
+const KAFKA_PARTITIONS: Choice =
+    Choice { field: "kafkaPartitions", words: ["numbered", "ranked"], expected: r#""numbered" or "ranked""# };
+const KAFKA_PAYLOAD: Choice =
+    Choice { field: "kafkaPayload", words: ["envelope", "plain"], expected: r#""envelope" or "plain""# };
+
+impl Choice {
+    /// Reads whether it is the second word.
+    fn read(&self, scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<bool>, JsonError> {
+        Ok(match fields::string(scanner, || self.field.into(), depth_max)? {
+            Ok(None) => Ok(None),
+            Ok(Some(word)) if self.words.iter().any(|known| word.is(known)) => Ok(Some(word.is(self.words[1]))),
+            _ => Err(BodyError::Wrong { field: self.field.into(), expected: self.expected }),
+        })
+    }
 }
 
 /// The result of reading one option.
@@ -188,6 +211,8 @@ struct Options<'a> {
     task: Option<Read<Cow<'a, str>>>,
     numbers: [Option<Read<i64>>; NUMBERS.len()],
     switches: [Option<Read<bool>>; SWITCHES.len()],
+    ranked: Option<Read<bool>>,
+    plain_payloads: Option<Read<bool>>,
 }
 
 /// The options that were given, each with its key; or the first error among them.
@@ -207,6 +232,10 @@ impl<'a> Options<'a> {
             self.numbers[at] = Some(number(scanner, name, range, depth_max)?);
         } else if let Some(at) = SWITCHES.iter().position(|(name, _)| key.is(name)) {
             self.switches[at] = Some(given(fields::boolean(scanner, SWITCHES[at].0, depth_max)?));
+        } else if key.is(KAFKA_PARTITIONS.field) {
+            self.ranked = Some(given(KAFKA_PARTITIONS.read(scanner, depth_max)?));
+        } else if key.is(KAFKA_PAYLOAD.field) {
+            self.plain_payloads = Some(given(KAFKA_PAYLOAD.read(scanner, depth_max)?));
         } else if key.is("namespace") {
             self.namespace = Some(label(scanner, "namespace", depth_max)?);
         } else if key.is("task") {

@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 
 use super::SECONDS_MAX;
-use crate::body::BodyError;
-use crate::name::{self, NameError};
-use crate::target::{self, Query, TIMEOUT_DEFAULT_MS};
-use crate::time;
+use crate::{
+    body::BodyError,
+    name::{self, NameError},
+    target::{self, Query, TIMEOUT_DEFAULT_MS},
+    time,
+};
 
 /// The default `batch` without and with autopilot.
 const BATCH: u32 = 200;
@@ -42,6 +44,8 @@ pub struct PopQuery<'a> {
     pub unknown_mode: Option<Cow<'a, str>>,
     /// Whether only each partition's newest message is wanted; `None` if the client did not say.
     pub conflation: Option<bool>,
+    /// `takeover`: whether to pop although the group has Kafka members.
+    pub takeover: bool,
     /// Whether the broker chose the parameters that the client did not send.
     pub autopilot: bool,
     /// For discovery: only queues of this namespace.
@@ -72,7 +76,7 @@ impl<'a> PopQuery<'a> {
     pub fn parse(query: Option<&'a str>, pinned: bool) -> Result<Self, BodyError> {
         let (mut group, mut batch, mut partitions) = (None, None, None);
         let (mut wait, mut timeout_ms, mut auto_ack, mut lease_s) = (None, None, None, None);
-        let (mut mode, mut from, mut conflation, mut autopilot) = (None, None, None, None);
+        let (mut mode, mut from, mut conflation, mut autopilot, mut takeover) = (None, None, None, None, None);
         let (mut namespace, mut task) = (None, None);
         for parameter in Query::new(query) {
             let (parameter, value) = parameter?;
@@ -89,6 +93,7 @@ impl<'a> PopQuery<'a> {
                 "leaseSeconds" => target::once(&mut lease_s, "leaseSeconds", signed(&value, "leaseSeconds")?)?,
                 "subscriptionMode" => target::once(&mut mode, "subscriptionMode", value)?,
                 "subscriptionFrom" => target::once(&mut from, "subscriptionFrom", value)?,
+                "takeover" => target::once(&mut takeover, "takeover", target::boolean(&value, "takeover")?)?,
                 "conflation" => target::once(&mut conflation, "conflation", target::boolean(&value, "conflation")?)?,
                 "autopilot" => target::once(&mut autopilot, "autopilot", target::boolean(&value, "autopilot")?)?,
                 "namespace" => target::once(&mut namespace, "namespace", label(value, "namespace")?)?,
@@ -119,6 +124,7 @@ impl<'a> PopQuery<'a> {
             start,
             unknown_mode: mode.filter(|mode| start == Some(Start::All) && mode != "all"),
             conflation,
+            takeover: takeover.unwrap_or(false),
             autopilot,
             namespace: namespace.flatten(),
             task: task.flatten(),
@@ -181,6 +187,7 @@ mod tests {
                 start: None,
                 unknown_mode: None,
                 conflation: None,
+                takeover: false,
                 autopilot: false,
                 namespace: None,
                 task: None,
@@ -206,6 +213,7 @@ mod tests {
                 start: Some(Start::All),
                 unknown_mode: None,
                 conflation: Some(true),
+                takeover: false,
                 autopilot: false,
                 namespace: Some("n".into()),
                 task: Some("t".into()),

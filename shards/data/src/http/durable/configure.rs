@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use queen_log::{
-    options::{Change, OptionsPatch},
+    options::{Change, Indexing, OptionsPatch, TopicPatch},
     request::Request,
     row::QueueRow,
 };
@@ -45,6 +45,15 @@ fn patch(configure: durable::Configure<'_>) -> OptionsPatch {
         replace: configure.replace,
         namespace: text(configure.namespace),
         task: text(configure.task),
+        topic: TopicPatch {
+            indexing: match configure.ranked {
+                Some(Given::Value(true)) => Some(Indexing::Ranked),
+                Some(Given::Value(false)) => Some(Indexing::Numbered),
+                None | Some(Given::Default) => None,
+            },
+            plain_payloads: configure.plain_payloads.map_or(Change::Keep, change),
+            ..TopicPatch::default()
+        },
         ..OptionsPatch::default()
     };
     for (number, given) in configure.numbers {
@@ -125,6 +134,12 @@ impl ConfigurePlan {
 /// Appends the members of the options object.
 fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     let options = &row.options;
+    if let Some(indexing) = options.topic.indexing {
+        member(body, "kafkaPartitions").plain(if indexing == Indexing::Ranked { "ranked" } else { "numbered" });
+    }
+    if options.topic.plain_payloads {
+        member(body, "kafkaPayload").plain("plain");
+    }
     for (name, value) in [
         ("leaseTime", options.lease_s),
         ("retryLimit", options.retry_limit),

@@ -9,7 +9,10 @@ use queen_wire::{
     json::write::{Value, member},
 };
 
-use super::{Plan, render::append_records};
+use super::{
+    Plan,
+    render::{Payloads, append_records},
+};
 use crate::{
     http::{
         Edge,
@@ -25,6 +28,7 @@ use crate::{
 pub(super) struct FetchPlan {
     tenant: TenantId,
     positions: Vec<Position>,
+    plain_payloads: Option<bool>,
     max_bytes: u64,
 }
 
@@ -46,7 +50,12 @@ impl Edge {
             offset: entry.offset,
             max_bytes: entry.max_bytes,
         });
-        let plan = FetchPlan { tenant: call.tenant, positions: positions.collect(), max_bytes: fetch.max_bytes };
+        let plan = FetchPlan {
+            tenant: call.tenant,
+            positions: positions.collect(),
+            plain_payloads: call.plain_payloads()?,
+            max_bytes: fetch.max_bytes,
+        };
         if fetch.max_wait_ms == 0 || fetch.min_bytes == 0 || self.node.is_stopping() {
             return Ok(call.later(self.fetch_now(plan)?));
         }
@@ -85,7 +94,8 @@ impl FetchPlan {
         out.with_body(frame, 200, |body| {
             Value::new(body).object(|body| {
                 member(body, "entries").array(self.positions.iter().zip(entries), |(position, fetched), value| {
-                    value.object(|body| position.append(body, fetched));
+                    let payloads = Payloads::new(self.plain_payloads.unwrap_or(fetched.plain_payloads));
+                    value.object(|body| position.append(body, fetched, payloads));
                 });
             });
         });
@@ -93,10 +103,10 @@ impl FetchPlan {
 }
 
 impl Position {
-    fn append(&self, body: &mut Vec<u8>, fetched: &Fetched) {
+    fn append(&self, body: &mut Vec<u8>, fetched: &Fetched, payloads: Payloads) {
         member(body, "queue").text(&self.queue);
         member(body, "partition").text(&self.partition);
-        member(body, "records").elements(|body| append_records(body, fetched.number, &fetched.slices));
+        member(body, "records").elements(|body| append_records(body, fetched.number, &fetched.slices, payloads));
         member(body, "highWatermark").number(fetched.high_watermark);
         member(body, "logStartOffset").number(fetched.log_start);
         match fetched.error {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use queen_log::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView},
+    kafka::groups::Presence,
     request::Request,
     row::QUEUE_MODE,
 };
@@ -74,23 +75,30 @@ impl GroupsPlan {
     pub(super) fn write(&self, found: &GroupsFound, frame: &Frame, out: &mut ResponseBuffer) {
         let link = found.next.as_ref().map(|next| paging::link_to_next(&self.query, next));
         out.with_body(&frame.with_header_lines(&link.unwrap_or_default()), 200, |body| match self.list {
-            List::Groups => Value::new(body).array(&found.sums, append_sum),
-            List::Lagging => Value::new(body).array(&found.positions, append_lagging),
-            List::Partitions => Value::new(body).object(|body| append_by_queue(body, &found.positions)),
+            List::Groups => {
+                Value::new(body).array(&found.sums, |sum, value| append_sum(sum, found.kafka.get(&sum.group), value))
+            }
+            List::Lagging => Value::new(body)
+                .array(&found.positions, |row, value| append_lagging(row, found.kafka.get(&row.group), value)),
+            List::Partitions => Value::new(body).object(|body| append_by_queue(body, found)),
         });
     }
 }
 
 /// Whether a row is about a named group, or about the consumers that name none.
-fn kind(group: &str) -> &'static str {
-    if group == QUEUE_MODE { "queueMode" } else { "group" }
+fn kind(group: &str, kafka: Option<&Presence>) -> &'static str {
+    match kafka {
+        Some(_) => "kafka",
+        None if group == QUEUE_MODE => "queueMode",
+        None => "group",
+    }
 }
 
 fn seconds(age_us: Option<i64>) -> u64 {
     (age_us.unwrap_or(0) / US_PER_S).unsigned_abs()
 }
 
-fn append_sum(sum: &GroupSum, value: Value<'_>) {
+fn append_sum(sum: &GroupSum, kafka: Option<&Presence>, value: Value<'_>) {
     let state = match sum.age_us {
         Some(age_us) if age_us > LAGGING_US => "Lagging",
         _ if sum.consumed > 0 => "Stable",
@@ -98,15 +106,15 @@ fn append_sum(sum: &GroupSum, value: Value<'_>) {
     };
     value.object(|body| {
         member(body, "name").text(&sum.group);
-        member(body, "kind").plain(kind(&sum.group));
+        member(body, "kind").plain(kind(&sum.group, kafka));
         member(body, "queueName").text(&sum.queue);
         member(body, "topics").array([&sum.queue], |queue, value| value.text(queue));
-        member(body, "members").number(sum.cursors);
+        member(body, "members").number(kafka.map_or(sum.cursors, |kafka| kafka.members.into()));
         member(body, "partitionCursors").number(sum.cursors);
         member(body, "partitionsWithLag").number(sum.behind);
         member(body, "totalLag").number(sum.pending);
         member(body, "maxTimeLag").number(seconds(sum.age_us));
-        member(body, "state").plain(state);
+        member(body, "state").text(kafka.map_or(state, |kafka| &kafka.state));
         member(body, "storage").plain("segments");
         member(body, "conflation").boolean(sum.row.as_ref().is_some_and(|row| row.conflation));
         member(body, "subscriptionMode").or_null(sum.row.as_ref(), |value, row| value.text(&row.mode));
@@ -128,11 +136,11 @@ fn append_time_with_zone(value: Value<'_>, us: i64) {
     value.plain(text);
 }
 
-fn append_lagging(row: &GroupPosition, value: Value<'_>) {
+fn append_lagging(row: &GroupPosition, kafka: Option<&Presence>, value: Value<'_>) {
     let lag_s = seconds(row.age_us);
     value.object(|body| {
         member(body, "consumer_group").text(&row.group);
-        member(body, "kind").plain(kind(&row.group));
+        member(body, "kind").plain(kind(&row.group, kafka));
         member(body, "queue_name").text(&row.place.queue);
         member(body, "partition_name").text(&row.partition);
         member(body, "partition_id").plain(row.id.text());
@@ -146,8 +154,8 @@ fn append_lagging(row: &GroupPosition, value: Value<'_>) {
 }
 
 /// Appends a member for each queue, with the group's partitions.
-fn append_by_queue(body: &mut Vec<u8>, positions: &[GroupPosition]) {
-    for rows in positions.chunk_by(|one, next| one.place.queue == next.place.queue) {
+fn append_by_queue(body: &mut Vec<u8>, found: &GroupsFound) {
+    for rows in found.positions.chunk_by(|one, next| one.place.queue == next.place.queue) {
         let first = &rows[0];
         if !matches!(body.last(), Some(b'{')) {
             body.push(b',');
@@ -155,7 +163,12 @@ fn append_by_queue(body: &mut Vec<u8>, positions: &[GroupPosition]) {
         Value::new(body).text(&first.place.queue);
         body.push(b':');
         Value::new(body).object(|body| {
-            member(body, "kind").plain(kind(&first.group));
+            let kafka = found.kafka.get(&first.group);
+            member(body, "kind").plain(kind(&first.group, kafka));
+            if let Some(kafka) = kafka {
+                member(body, "members").number(kafka.members.into());
+                member(body, "state").text(&kafka.state);
+            }
             member(body, "conflation").boolean(first.row.as_ref().is_some_and(|row| row.conflation));
             member(body, "partitions").elements(|body| {
                 for row in rows {
@@ -196,7 +209,7 @@ mod tests {
         let row = (group != QUEUE_MODE).then_some(row);
         let (queue, group) = ("q".into(), group.into());
         let sum = GroupSum { queue, group, row, cursors: 3, behind: 2, pending: 9, age_us, consumed };
-        text(|body| append_sum(&sum, Value::new(body)))
+        text(|body| append_sum(&sum, None, Value::new(body)))
     }
 
     #[test]
@@ -237,12 +250,15 @@ mod tests {
         let partition = r#""workerId":"22222222-2222-2222-2222-222222222222","totalConsumed":4,"offsetLag":2,"timeLagSeconds":9,"leaseActive":true,"lastConsumedAt":null}"#;
         let rows = [row("a\"", "p"), row("a\"", "r"), row("b", "p")];
         assert_eq!(
-            text(|body| Value::new(body).object(|body| append_by_queue(body, &rows))),
+            text(|body| Value::new(body).object(|body| append_by_queue(
+                body,
+                &GroupsFound { positions: rows.to_vec(), ..GroupsFound::default() }
+            ))),
             format!(
                 r#"{{"a\"":{{"kind":"group","conflation":false,"partitions":[{{"partition":"p",{partition},{{"partition":"r",{partition}]}},"b":{{"kind":"group","conflation":false,"partitions":[{{"partition":"p",{partition}]}}}}"#
             )
         );
-        let lagging = text(|body| append_lagging(&rows[2], Value::new(body)));
+        let lagging = text(|body| append_lagging(&rows[2], None, Value::new(body)));
         let expected = r#""offset_lag":2,"time_lag_seconds":9,"lag_hours":0.00,"oldest_unconsumed_at":"1970-01-01T00:00:01.500Z","last_consumed_at":null}"#;
         assert!(lagging.ends_with(expected), "{lagging}");
     }

@@ -8,7 +8,7 @@ use queen_log::{
         digest_of_id,
     },
     read::{Read, ReadAnswer},
-    record::decode,
+    record::{Content, Record, decode},
     request::Request,
     row::QUEUE_MODE,
 };
@@ -19,7 +19,7 @@ use queen_wire::{
 
 use super::{
     Plan,
-    render::{append_payload, append_transaction_id},
+    render::{Payloads, append_transaction_id},
 };
 use crate::{
     http::{
@@ -31,9 +31,8 @@ use crate::{
 };
 
 /// What was asked for.
-pub(super) enum MessagesPlan {
-    List,
-    One,
+pub(super) struct MessagesPlan {
+    plain_payloads: Option<bool>,
 }
 
 impl Edge {
@@ -46,7 +45,7 @@ impl Edge {
         let status = query.status.as_deref().map(MessageStatus::from_word);
         if status == Some(None) {
             // No message has an unknown status.
-            out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default()));
+            out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default(), None));
             return Ok(HandlerOutcome::Done);
         }
         let name = |name: Option<std::borrow::Cow<'_, str>>| name.map(|name| Arc::from(&*name));
@@ -62,21 +61,27 @@ impl Edge {
             skip: query.page.offset,
             limit: query.page.limit,
         };
-        self.serve_from_store(call, Request::Read(Read::Messages(list)), Plan::Messages(MessagesPlan::List))
+        self.serve_from_store(
+            call,
+            Request::Read(Read::Messages(list)),
+            Plan::Messages(MessagesPlan { plain_payloads: call.plain_payloads()? }),
+        )
     }
 
     pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let request = Request::Read(Read::Message(call.message_address()?));
-        self.serve_from_store(call, request, Plan::Messages(MessagesPlan::One))
+        self.serve_from_store(call, request, Plan::Messages(MessagesPlan { plain_payloads: call.plain_payloads()? }))
     }
 }
 
 impl MessagesPlan {
     pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
         match answer {
-            ReadAnswer::Messages(page) => out.with_body(frame, 200, |body| append_page(body, &page)),
+            ReadAnswer::Messages(page) => {
+                out.with_body(frame, 200, |body| append_page(body, &page, self.plain_payloads))
+            }
             ReadAnswer::Message(Some(detail)) => out.with_body(frame, 200, |body| {
-                Value::new(body).object(|body| append_detail(body, &detail));
+                Value::new(body).object(|body| append_detail(body, &detail, self.plain_payloads));
             }),
             ReadAnswer::Message(None) => {
                 out.reply(frame, &ApiError::new(Code::MessageNotFound, "Message not found").into());
@@ -87,9 +92,9 @@ impl MessagesPlan {
 }
 
 /// `{"messages":[…],"mode":{…},"total","more"}`. `total` is the number of messages on the page.
-fn append_page(body: &mut Vec<u8>, page: &MessagePage) {
+fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>) {
     Value::new(body).object(|body| {
-        member(body, "messages").array(&page.rows, |row, value| value.object(|body| append_row(body, row)));
+        member(body, "messages").array(&page.rows, |row, value| value.object(|body| append_row(body, row, plain)));
         append_mode(body, page.rows.iter().map(|row| &*row.progress));
         member(body, "total").number(page.rows.len() as u64);
         member(body, "more").boolean(page.more);
@@ -114,7 +119,7 @@ fn append_mode<'p>(body: &mut Vec<u8>, partitions: impl Iterator<Item = &'p Part
 }
 
 /// Appends what the list and the details have in common.
-fn append_message(body: &mut Vec<u8>, row: &MessageRow) {
+fn append_message(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
     let (queue, partition, id) = (&row.progress.queue, &row.progress.partition, row.id());
     let record = decode(&row.record).map(|(record, _)| record).unwrap_or_default();
     member(body, "id").plain(id.text());
@@ -131,15 +136,17 @@ fn append_message(body: &mut Vec<u8>, row: &MessageRow) {
     member(body, "createdAt").time_with_ms(row.stamp_us);
     let leased_until_us = row.progress.groups.iter().filter_map(|group| group.leased_until_us(row.offset)).max();
     member(body, "leaseExpiresAt").or_null(leased_until_us, Value::time_with_ms);
-    for name in ["data", "payload"] {
-        let payload = Some(&record).filter(|_| !row.record.is_empty());
-        member(body, name).or_null(payload, append_payload);
-    }
+    let record = if row.record.is_empty() { Record { content: Content::Null, ..record } } else { record };
+    Payloads::new(plain.unwrap_or(row.progress.queue.options.topic.plain_payloads)).append(
+        body,
+        &["data", "payload"],
+        &record,
+    );
     member(body, "isEncrypted").boolean(false);
 }
 
-fn append_row(body: &mut Vec<u8>, row: &MessageRow) {
-    append_message(body, row);
+fn append_row(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
+    append_message(body, row, plain);
     let record = decode(&row.record).map(|(record, _)| record).unwrap_or_default();
     let digest = digest_of_id(record.id.unwrap_or(&row.id().text()));
     member(body, "txnHash").plain(digest.to_string().replace('-', ""));
@@ -157,8 +164,8 @@ fn append_row(body: &mut Vec<u8>, row: &MessageRow) {
     });
 }
 
-fn append_detail(body: &mut Vec<u8>, MessageDetail { row, letter }: &MessageDetail) {
-    append_message(body, row);
+fn append_detail(body: &mut Vec<u8>, MessageDetail { row, letter }: &MessageDetail, plain: Option<bool>) {
+    append_message(body, row, plain);
     member(body, "errorMessage").or_null(letter.as_ref(), |value, (error, _)| value.text(error));
     member(body, "retryCount").signed(letter.as_ref().map_or(0, |(_, retries)| *retries));
     append_mode(body, std::iter::once(&*row.progress));
@@ -235,7 +242,7 @@ mod tests {
     #[test]
     fn a_row_says_what_became_of_the_message_in_each_kind_of_group() {
         let row = row(vec![group(QUEUE_MODE, 6, None), group("a", 6, None), group("b", 2, Some((7, 2_000_000)))]);
-        let text = text(|body| append_row(body, &row));
+        let text = text(|body| append_row(body, &row, None));
         for part in [
             r#""queuePath":"q/p\"","namespace":"n","task":"","status":"processing""#,
             r#""leaseExpiresAt":"1970-01-01T00:00:02.000Z","data":[1.50],"payload":[1.50],"isEncrypted":false"#,
@@ -264,7 +271,7 @@ mod tests {
     #[test]
     fn details_name_each_group_and_the_error_of_the_dead_letter() {
         let detail = MessageDetail { row: row(vec![group("a", 6, None)]), letter: Some(("no".to_owned(), 3)) };
-        let text = text(|body| append_detail(body, &detail));
+        let text = text(|body| append_detail(body, &detail, None));
         for part in [
             r#""errorMessage":"no","retryCount":3"#,
             r#""queueConfig":{"leaseTime":300,"retryLimit":3,"retryDelay":1000,"ttl":3600,"priority":0}"#,
@@ -277,7 +284,7 @@ mod tests {
     #[test]
     fn a_damaged_message_has_no_payload() {
         let row = MessageRow { record: Vec::new(), ..row(Vec::new()) };
-        let text = text(|body| append_row(body, &row));
+        let text = text(|body| append_row(body, &row, None));
         assert!(
             text.contains(r#""data":null,"payload":null"#) && text.contains(r#""payloadAvailable":false"#),
             "{text}"

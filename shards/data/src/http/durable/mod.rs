@@ -43,7 +43,7 @@ use queen_log::{
     id::Uuid,
     request::{Answer, Failure, Request},
 };
-use queen_wire::{body::BodyError, name, target};
+use queen_wire::{body::BodyError, name, target, target::Query};
 
 use self::{
     ack::AckPlan, changed::ChangedPlan, configure::ConfigurePlan, delete::DeletePlan, fetch::FetchPlan,
@@ -200,6 +200,16 @@ impl Answered {
 }
 
 impl Call<'_> {
+    /// Whether the query asks for Kafka's records with plain payloads or in envelopes. `None` leaves it to the queue.
+    fn plain_payloads(&self) -> Result<Option<bool>, ApiError> {
+        match Query::new(self.request.query).once("kafka").map_err(|fault| ApiError::bad_request(&fault))?.as_deref() {
+            None => Ok(None),
+            Some("plain") => Ok(Some(true)),
+            Some("envelope") => Ok(Some(false)),
+            Some(_) => Err(ApiError::new(Code::BadRequest, "`kafka` must be `plain` or `envelope`")),
+        }
+    }
+
     /// A named segment of the path, decoded and checked. `None` if the route has none with this index.
     fn path_segment(
         &self,

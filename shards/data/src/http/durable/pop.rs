@@ -13,7 +13,10 @@ use queen_wire::{
     name,
 };
 
-use super::{Plan, new_id, render::append_run};
+use super::{
+    Plan, new_id,
+    render::{Payloads, append_run},
+};
 use crate::{
     http::{
         Edge,
@@ -41,6 +44,7 @@ pub(super) struct PopPlan {
     conflates: bool,
     /// Partitions and batch of the pop, if the broker chose one of them.
     autopilot: Option<(u32, u32)>,
+    plain_payloads: Option<bool>,
 }
 
 impl Edge {
@@ -68,6 +72,7 @@ impl Edge {
         if pop.auto_ack && !self.node.unsent.has_room() {
             return Err(ApiError::unsent());
         }
+        pop.yields_to_kafka &= self.kafka.is_some();
         if self.node.is_stopping() {
             pop.wait_ms = 0;
         }
@@ -105,6 +110,7 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
         group: Arc::clone(&group),
         conflates: query.conflation == Some(true),
         autopilot: query.autopilot.then_some((query.partitions, query.batch)),
+        plain_payloads: call.plain_payloads().map_err(|error| error.message)?,
     };
     let pop = PopRequest {
         tenant: call.tenant,
@@ -121,6 +127,7 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
             durable::Start::From(us) => Start::From(us),
         }),
         conflation: query.conflation,
+        yields_to_kafka: query.group.is_some() && !query.takeover,
     };
     Ok((pop, plan))
 }
@@ -186,7 +193,19 @@ impl PopPlan {
             member(body, "leaseId").plain(lease);
             member(body, "consumerGroup").json(&group);
             member(body, "messages").elements(|body| {
-                count = popped.runs.iter().map(|run| append_run(body, run, lease, &group)).sum();
+                count = popped
+                    .runs
+                    .iter()
+                    .map(|run| {
+                        append_run(
+                            body,
+                            run,
+                            lease,
+                            &group,
+                            Payloads::new(self.plain_payloads.unwrap_or(run.plain_payloads)),
+                        )
+                    })
+                    .sum();
             });
             member(body, "partitionsClaimed").number(popped.runs.len() as u64);
             if conflates {
@@ -228,7 +247,7 @@ mod tests {
     };
 
     fn plan() -> PopPlan {
-        PopPlan { queue: Some("q".into()), group: "g".into(), conflates: false, autopilot: None }
+        PopPlan { plain_payloads: None, queue: Some("q".into()), group: "g".into(), conflates: false, autopilot: None }
     }
 
     fn claimed(count: usize) -> Run {

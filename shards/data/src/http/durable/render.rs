@@ -2,16 +2,24 @@
 
 use queen_log::{
     id::{Uuid, message_id},
+    kafka::envelope::EnvelopeReader,
     record::{Content, Record},
     request::{Run, Slice},
 };
 use queen_wire::{
+    json,
     json::write::{Value, element, member},
     time,
 };
 
 /// Size in bytes of a rendered message, without its payload and the members that its whole run shares.
 const MESSAGE_BYTES: usize = 248;
+
+/// A Kafka record's value that is nested more deeply is returned as a string, so that the client can parse the response.
+const VALUE_DEPTH_MAX: u32 = 100;
+
+/// The first time that has no text form.
+const YEAR_10000_MS: i64 = 253_402_300_800_000;
 
 /// Appends a record's transaction id. A record without one has its message id instead.
 pub(super) fn append_transaction_id(value: Value<'_>, record: &Record<'_>, id: Uuid) {
@@ -28,6 +36,47 @@ pub(super) fn append_payload(value: Value<'_>, record: &Record<'_>) {
         Content::Json => value.json(record.payload),
         Content::Bytes => value.base64(record.payload),
         Content::Null => value.null(),
+    }
+}
+
+/// Appends payloads as they are stored, or with Kafka's records taken out of their envelopes.
+pub(super) struct Payloads(Option<EnvelopeReader>);
+
+impl Payloads {
+    pub(super) fn new(are_plain: bool) -> Self {
+        Self(are_plain.then(EnvelopeReader::default))
+    }
+
+    /// Appends a record's payload to an object, under each of these names. The rest of an envelope goes beside it.
+    pub(super) fn append(&mut self, out: &mut Vec<u8>, names: &[&str], record: &Record<'_>) {
+        let Some(kafka) =
+            self.0.as_mut().filter(|_| record.content == Content::Json).and_then(|reader| reader.read(record.payload))
+        else {
+            return names.iter().for_each(|name| append_payload(member(out, name), record));
+        };
+        for name in names {
+            match kafka.value {
+                Some(value) if json::validate(value, VALUE_DEPTH_MAX).is_ok() => member(out, name).json(value),
+                value => member(out, name).or_null(value, append_bytes),
+            }
+        }
+        member(out, "key").or_null(kafka.key, append_bytes);
+        member(out, "headers").array(kafka.headers, |(key, value), header| {
+            header.object(|out| {
+                append_bytes(member(out, "key"), key);
+                member(out, "value").or_null(value, append_bytes);
+            })
+        });
+        let produced_us = (0..YEAR_10000_MS).contains(&kafka.time_ms).then(|| kafka.time_ms * 1000);
+        member(out, "producedAt").or_null(produced_us, Value::time_with_ms);
+    }
+}
+
+/// Appends bytes as a string if they are UTF-8, and otherwise as `{"$base64":…}`.
+fn append_bytes(value: Value<'_>, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => value.text(text),
+        Err(_) => value.object(|out| member(out, "$base64").base64(bytes)),
     }
 }
 
@@ -56,7 +105,7 @@ fn encoded_bytes(slices: &[Slice]) -> usize {
 /// Appends the messages of a claimed run to an array and returns their number.
 ///
 /// `lease` is the lease id as text, empty with autoAck. `group` is the group as a JSON string.
-pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8]) -> u64 {
+pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8], mut payloads: Payloads) -> u64 {
     // The members that all these messages share are rendered once.
     let mut shared = Vec::with_capacity(160 + run.partition.len() + group.len());
     shared.push(b'{');
@@ -76,7 +125,7 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
             member(out, "id").plain(id.text());
             append_transaction_id(member(out, "transactionId"), &record, id);
             member(out, "traceId").or_null(record.trace, |value, trace| value.plain(trace.text()));
-            append_payload(member(out, "data"), &record);
+            payloads.append(out, &["data"], &record);
             member(out, "producerSub").or_null(record.sub, |value, sub| value.text(&String::from_utf8_lossy(sub)));
             member(out, "createdAt").plain(timestamp);
             out.push(b',');
@@ -89,13 +138,13 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
 }
 
 /// Appends the records of a fetched entry to an array.
-pub(super) fn append_records(out: &mut Vec<u8>, number: u64, slices: &[Slice]) {
+pub(super) fn append_records(out: &mut Vec<u8>, number: u64, slices: &[Slice], mut payloads: Payloads) {
     out.reserve(encoded_bytes(slices));
     for_each_message(slices, |offset, stamp_us, timestamp, record| {
         element(out).object(|out| {
             member(out, "offset").number(offset);
             append_transaction_id(member(out, "transactionId"), &record, message_id(number, offset, stamp_us));
-            append_payload(member(out, "payload"), &record);
+            payloads.append(out, &["payload"], &record);
             member(out, "ts").plain(timestamp);
         });
     });
@@ -126,6 +175,7 @@ pub(super) mod tests {
             partition: "p\"".into(),
             partition_id: Uuid([0x11; 16]),
             number: 3,
+            plain_payloads: false,
             redelivered_below: u64::MAX,
             failures: Failures::default(),
             slices,
@@ -134,7 +184,7 @@ pub(super) mod tests {
 
     fn rendered(run: &Run) -> String {
         let mut out = b"[".to_vec();
-        append_run(&mut out, run, b"L", b"\"g\"");
+        append_run(&mut out, run, b"L", b"\"g\"", Payloads::new(false));
         out.push(b']');
         String::from_utf8(out).expect("text")
     }
@@ -163,7 +213,7 @@ pub(super) mod tests {
         let tombstone = Record { content: Content::Null, key: Some(b"k"), ..Record::default() };
         let control = Record { control: true, payload: b"x", ..Record::default() };
         let mut out = b"[".to_vec();
-        append_records(&mut out, 3, &[slice(0, 0, &[bytes, control, tombstone])]);
+        append_records(&mut out, 3, &[slice(0, 0, &[bytes, control, tombstone])], Payloads::new(false));
         let ids = [message_id(3, 0, 0), message_id(3, 2, 0)];
         assert_eq!(
             String::from_utf8(out).expect("text"),

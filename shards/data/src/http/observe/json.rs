@@ -44,9 +44,9 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report) -> Repl
                 member(body, "mode").text("shards");
                 member(body, "phase").text(if node.is_stopping() { "stopping" } else { "running" });
                 member(body, "connections").number(sum(|shard| shard.kafka.connections));
-                member(body, "groups").number(0_u64);
-                member(body, "openTransactions").number(0_u64);
-                member(body, "nodes").number(1_u64);
+                member(body, "groups").number(sum(|shard| shard.kafka.groups));
+                member(body, "openTransactions").number(0);
+                member(body, "nodes").number(sum(|shard| shard.kafka.nodes));
             });
         }
         member(body, "mesh").object(|body| append_mesh(body, mesh));

@@ -342,6 +342,14 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
     single("queen_kafka_fetched_bytes_total", "counter", "Bytes of fetched Kafka batches.", |kafka| {
         kafka.fetched_bytes
     });
+    single("queen_kafka_groups", "gauge", "Kafka groups with members on this broker.", |kafka| kafka.groups);
+    single("queen_kafka_group_members", "gauge", "The members of those groups.", |kafka| kafka.members);
+    single("queen_kafka_rebalances_total", "counter", "Completed rebalances of Kafka groups.", |kafka| {
+        kafka.rebalances
+    });
+    single("queen_kafka_nodes", "gauge", "Live Kafka brokers; 0 while the registry cannot be reached.", |kafka| {
+        kafka.nodes
+    });
     let mut labelled = |name, label, meaning, of: fn(&KafkaObservation) -> &BTreeMap<&'static str, u64>| {
         page.family(name, "counter", meaning);
         let mut sums = BTreeMap::<_, u64>::new();

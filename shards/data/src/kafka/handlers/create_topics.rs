@@ -1,8 +1,7 @@
 //! CreateTopics: creates queues with a width and topic configs.
 
 use queen_kafka::{
-    KafkaError,
-    config::{self, Configs},
+    KafkaError, config,
     topic::{TopicRef, check_name, topic_id},
 };
 use queen_log::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
@@ -77,12 +76,12 @@ fn options(call: Call<'_>, topic: &RequestTopic<'_>) -> Result<QueueOptions, Kaf
     if !topic.assignments.is_empty() {
         return Err(no_assignments());
     }
-    let mut options =
+    let options =
         call.kafka.topics.options((topic.num_partitions != -1).then(|| check_width(topic.num_partitions)).transpose()?);
-    let mut configs = Configs::new();
-    topic.configs.iter().try_for_each(|config| config::set(&mut configs, config.name, config.value))?;
-    config::apply(configs, &mut options);
-    Ok(options)
+    let patch = config::patch(&options, |configs| {
+        topic.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
+    })?;
+    Ok(patch.apply(&options, "", "").0)
 }
 
 pub(super) fn check_width(count: i32) -> Result<u32, KafkaError> {

@@ -22,7 +22,7 @@ pub(super) async fn serve(call: Call<'_>, request: Request) -> Response<'_> {
         let error_message = Some("There are only brokers: use bootstrap.servers".into());
         return Response { error_code, error_message, ..Response::default() };
     }
-    let cluster = call.kafka.cluster();
+    let cluster = &call.kafka.view().cluster;
     let brokers = cluster.nodes().iter().map(|node| Broker {
         broker_id: node.id,
         host: node.address.host.clone().into(),

@@ -16,7 +16,7 @@ const TRANSACTION: i8 = 1;
 const BATCHED_VERSION: i16 = 4;
 
 pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
-    let coordinator = |key: &'a str| match find(call, request.key_type) {
+    let coordinator = |key: &'a str| match find(call, request.key_type, key) {
         Ok(KafkaNode { id, address }) => Coordinator {
             key: key.into(),
             node_id: id,
@@ -43,9 +43,9 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<
     Response { error_code, error_message, node_id, host, port, ..Response::default() }
 }
 
-fn find(call: Call<'_>, key_type: i8) -> Result<KafkaNode, KafkaError> {
+fn find(call: Call<'_>, key_type: i8, key: &str) -> Result<KafkaNode, KafkaError> {
     match key_type {
-        GROUP => Err(KafkaError::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, "This broker has no consumer groups")),
+        GROUP => Ok(call.kafka.view().coordinator(key, call.kafka.shard.now_ms())?.clone()),
         TRANSACTION => Err(no_transactions(call)),
         other => Err(KafkaError::new(
             ErrorCode::INVALID_REQUEST,

@@ -34,13 +34,13 @@ pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Re
             .map(Ok)
             .collect(),
     };
-    let cluster = call.kafka.cluster();
+    let cluster = &call.kafka.view().cluster;
     let topic_authorized_operations =
         operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
     let mut topics = Vec::with_capacity(found.len());
     for topic in found {
         topics.push(match topic {
-            Ok(row) => ResponseTopic { topic_authorized_operations, ..describe(call, &cluster, &row) },
+            Ok(row) => ResponseTopic { topic_authorized_operations, ..describe(call, cluster, &row) },
             Err(refusal) => refusal,
         });
         rt::yield_now().await;

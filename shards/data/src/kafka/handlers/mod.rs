@@ -1,15 +1,27 @@
-//! Serves Kafka's requests. Each kind has a file, whose `serve` turns a request into its response.
+//! Serves Kafka's requests. Each kind, or family of small ones, has a file whose `serve` turns a request into its response.
 
+mod acls;
+mod alter_configs;
 mod api_versions;
+mod create_partitions;
 mod create_topics;
+mod delete_groups;
 mod delete_topics;
 mod describe_cluster;
 mod describe_configs;
+mod describe_groups;
+mod describe_log_dirs;
 mod fetch;
 mod find_coordinator;
 mod init_producer_id;
+mod leadership;
+mod list_groups;
 mod list_offsets;
+mod membership;
 mod metadata;
+mod offset_commit;
+mod offset_delete;
+mod offset_fetch;
 mod produce;
 mod sasl;
 
@@ -20,7 +32,12 @@ use futures_util::{StreamExt, future::LocalBoxFuture, stream};
 use queen_auth::Roles;
 use queen_ids::TenantId;
 use queen_kafka::{KafkaError, access, topic::TopicRef};
-use queen_log::request::Failure;
+use queen_log::{
+    kafka::groups::{GroupId, Presence},
+    options::OptionsPatch,
+    request::Failure,
+    row::QUEUE_MODE,
+};
 use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response, decode_request};
 
 pub(super) use self::{produce::ProducerState, sasl::SaslState};
@@ -29,10 +46,18 @@ use super::{
     client::{Client, Principal},
     topics::{Freshness, TopicCopy},
 };
-use crate::{net::budget::Charge, shard::AUDIT_TARGET};
+use crate::{
+    net::budget::Charge,
+    shard::{
+        AUDIT_TARGET,
+        kafka::{GroupRequest, GroupResult},
+    },
+};
 
-/// The maximum number of topics that one request creates or deletes.
+/// The maximum number of topics or groups that one request creates or deletes.
 const CHANGES_MAX: usize = 100;
+
+const GROUP_CHARS_MAX: usize = 255;
 
 /// How many parts of a request wait for the store at the same time.
 const CONCURRENT_PARTS: usize = 32;
@@ -102,7 +127,7 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
     if client.sasl.borrow().expects_bare_message() {
         return sasl::serve_bare(client, &frame).await;
     }
-    let (RequestHeader { api, version, correlation_id, .. }, body) = match RequestHeader::decode(&frame) {
+    let (RequestHeader { api, version, correlation_id, client_id }, body) = match RequestHeader::decode(&frame) {
         Err(DecodeError::Unsupported { api_key, correlation_id, .. }) if api_key == Api::ApiVersions.key() => {
             return Ok(Reply::Now(Frame::of(0, correlation_id, &api_versions::unsupported())));
         }
@@ -113,8 +138,8 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
     *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
     macro_rules! serve {
-        ($handler:path) => {
-            call.frame(&Box::pin($handler(call, decode_request(body, version)?)).await)
+        ($handler:path $(, $more:expr)?) => {
+            call.frame(&Box::pin($handler(call, decode_request(body, version)? $(, $more)?)).await)
         };
     }
     Ok(Reply::Now(match api {
@@ -122,15 +147,35 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
         Api::Fetch => Box::pin(fetch::serve(call, decode_request(body, version)?)).await,
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &decode_request(body, version)?)),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, decode_request(body, version)?).await,
+        Api::Metadata => call.frame(&Box::pin(metadata::serve(call, decode_request(body, version)?)).await?),
+        Api::AlterConfigs => serve!(alter_configs::serve),
         Api::ApiVersions => serve!(api_versions::serve),
+        Api::CreateAcls => serve!(acls::serve_create),
+        Api::CreatePartitions => serve!(create_partitions::serve),
         Api::CreateTopics => serve!(create_topics::serve),
+        Api::DeleteAcls => serve!(acls::serve_delete),
+        Api::DeleteGroups => serve!(delete_groups::serve),
         Api::DeleteTopics => serve!(delete_topics::serve),
+        Api::DescribeAcls => serve!(acls::serve_describe),
         Api::DescribeCluster => serve!(describe_cluster::serve),
         Api::DescribeConfigs => serve!(describe_configs::serve),
+        Api::DescribeGroups => serve!(describe_groups::serve),
+        Api::DescribeLogDirs => serve!(describe_log_dirs::serve),
+        Api::ElectLeaders => serve!(leadership::serve_election),
         Api::FindCoordinator => serve!(find_coordinator::serve),
+        Api::Heartbeat => serve!(membership::serve_heartbeat),
+        Api::IncrementalAlterConfigs => serve!(alter_configs::serve_incremental),
         Api::InitProducerId => serve!(init_producer_id::serve),
+        Api::JoinGroup => serve!(membership::serve_join, client_id.unwrap_or_default()),
+        Api::LeaveGroup => serve!(membership::serve_leave),
+        Api::ListGroups => serve!(list_groups::serve),
         Api::ListOffsets => serve!(list_offsets::serve),
-        Api::Metadata => call.frame(&Box::pin(metadata::serve(call, decode_request(body, version)?)).await?),
+        Api::ListPartitionReassignments => serve!(leadership::serve_reassignments),
+        Api::OffsetCommit => serve!(offset_commit::serve),
+        Api::OffsetDelete => serve!(offset_delete::serve),
+        Api::OffsetFetch => serve!(offset_fetch::serve),
+        Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
+        Api::SyncGroup => serve!(membership::serve_sync),
     }))
 }
 
@@ -164,17 +209,53 @@ impl Call<'_> {
         if has_all { Ok(copy) } else { self.topic(topic, Freshness::Confirmed).await }
     }
 
+    /// Changes the options of a topic. The client's next request sees the change.
+    async fn configure(self, name: &str, patch: OptionsPatch) -> Result<(), KafkaError> {
+        self.kafka
+            .topics
+            .configure(self.tenant, name.into(), patch)
+            .await
+            .map_err(|failure| self.unavailable(&failure))?;
+        self.audit(name, ErrorCode::NONE);
+        self.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await.map(drop)
+    }
+
+    /// The group with this name, if the client may make this kind of request.
+    fn group(self, name: &str) -> Result<GroupId, ErrorCode> {
+        self.authorize().map_err(|error| error.code)?;
+        let is_valid = (1..=GROUP_CHARS_MAX).contains(&name.chars().count())
+            && !name.contains(char::is_control)
+            && name != QUEUE_MODE;
+        is_valid.then(|| GroupId { tenant: self.tenant, name: name.into() }).ok_or(ErrorCode::INVALID_GROUP_ID)
+    }
+
+    /// The same, if this broker coordinates it.
+    fn own_group(self, name: &str) -> Result<GroupId, ErrorCode> {
+        let group = self.group(name)?;
+        self.kafka.check_coordinator(name).map(|()| group)
+    }
+
+    /// What the store has of such a group.
+    async fn stored_group(self, name: &str) -> Result<Presence, ErrorCode> {
+        self.own_group(name)?;
+        let found = self.kafka.stored_groups(self.tenant, Some(name)).await?.pop();
+        found.map(|(_, presence)| presence).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)
+    }
+
+    async fn ask_group(self, name: &str, request: GroupRequest) -> GroupResult {
+        self.kafka.ask_group(self.own_group(name)?, request).await
+    }
+
     /// The error for a failure of the store. Its code is one that clients retry for this kind of request.
     fn unavailable(self, failure: &Failure) -> KafkaError {
         let code = match self.api {
             Api::Produce => ErrorCode::NOT_ENOUGH_REPLICAS,
-            Api::Fetch | Api::ListOffsets => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            Api::OffsetCommit | Api::OffsetDelete => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             _ => ErrorCode::LEADER_NOT_AVAILABLE,
         };
-        match failure {
-            Failure::Unavailable(_) => KafkaError::new(code, "The broker's database is unavailable; try again"),
-            Failure::Overloaded => KafkaError::new(code, "Too many requests are waiting for the database; try again"),
-        }
+        let cause = if *failure == Failure::Overloaded { "overloaded" } else { "unavailable" };
+        KafkaError::new(code, format_args!("The broker's database is {cause}; try again"))
     }
 
     fn warn(self, event: &'static str, reason: impl fmt::Display) {
@@ -220,7 +301,10 @@ fn check_change(call: Call<'_>, place: usize, is_repeated: bool) -> Result<(), K
     }
     if place >= CHANGES_MAX {
         // Clients that know this code send the rest again.
-        let knows_quota = matches!((call.api, call.version), (Api::CreateTopics, 6..) | (Api::DeleteTopics, 5..));
+        let knows_quota = matches!(
+            (call.api, call.version),
+            (Api::CreateTopics, 6..) | (Api::DeleteTopics, 5..) | (Api::CreatePartitions, 3..)
+        );
         let code = if knows_quota { ErrorCode::THROTTLING_QUOTA_EXCEEDED } else { ErrorCode::REQUEST_TIMED_OUT };
         return Err(KafkaError::new(
             code,

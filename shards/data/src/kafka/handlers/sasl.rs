@@ -42,6 +42,8 @@ struct Exchange {
     mechanism: Mechanism,
     /// After version 0 of the handshake, the messages come in frames without a header.
     is_bare: bool,
+    /// Why the token was refused, while the client has yet to confirm that.
+    refusal: Option<String>,
 }
 
 struct Session {
@@ -56,6 +58,7 @@ struct Session {
 enum Step {
     /// It has a session of this length in milliseconds, or with 0 one without an end.
     Success(u64),
+    Challenge(&'static [u8]),
     Failure(String),
 }
 
@@ -107,7 +110,7 @@ pub(super) fn serve_handshake<'c>(call: Call<'c>, request: &sasl_handshake::Requ
         let reason = error_message(format_args!("QUEEN_KAFKA_SASL does not list the mechanism {}", request.mechanism));
         return Reply::Last(frame(ErrorCode::UNSUPPORTED_SASL_MECHANISM), Hangup::fault(FAILED, reason));
     };
-    call.client.sasl.borrow_mut().exchange = Some(Exchange { mechanism, is_bare: call.version == 0 });
+    call.client.sasl.borrow_mut().exchange = Some(Exchange { mechanism, is_bare: call.version == 0, refusal: None });
     Reply::Now(frame(ErrorCode::NONE))
 }
 
@@ -130,6 +133,9 @@ pub(super) async fn serve_authenticate<'c>(
         Step::Success(length_ms) => {
             Reply::Now(call.frame(&Response { session_lifetime_ms: length_ms.cast_signed(), ..Response::default() }))
         }
+        Step::Challenge(challenge) => {
+            Reply::Now(call.frame(&Response { auth_bytes: challenge.into(), ..Response::default() }))
+        }
         Step::Failure(reason) => refuse(ErrorCode::SASL_AUTHENTICATION_FAILED, &reason),
     })
 }
@@ -142,12 +148,16 @@ pub(super) async fn serve_bare<'c>(client: &Client<'_>, message: &[u8]) -> Resul
     };
     match step(client, message).await? {
         Step::Success(_) => Ok(frame(&[])),
+        Step::Challenge(challenge) => Ok(frame(challenge)),
         Step::Failure(reason) => Err(Hangup::fault(FAILED, reason)),
     }
 }
 
 async fn step(client: &Client<'_>, message: &[u8]) -> Result<Step, Hangup> {
     let exchange = client.sasl.borrow_mut().exchange.take().expect("the caller has checked");
+    if let Some(reason) = exchange.refusal {
+        return Ok(Step::Failure(reason));
+    }
     let credentials = match exchange.mechanism.credentials(message) {
         Ok(credentials) => credentials,
         Err(reason) => return Ok(Step::Failure(reason.to_owned())),
@@ -172,7 +182,9 @@ async fn step(client: &Client<'_>, message: &[u8]) -> Result<Step, Hangup> {
         // Clients give up after an error code, but try again if the connection just ends.
         _ => return Err(Hangup::Routine("the signing keys of tokens are unavailable")),
     };
-    Ok(Step::Failure(reason))
+    let Some(challenge) = exchange.mechanism.refusal_challenge() else { return Ok(Step::Failure(reason)) };
+    client.sasl.borrow_mut().exchange = Some(Exchange { refusal: Some(reason), ..exchange });
+    Ok(Step::Challenge(challenge))
 }
 
 fn verify(client: &Client<'_>, token: &str) -> Result<Rc<Identity>, Denial> {

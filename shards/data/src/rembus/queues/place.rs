@@ -76,6 +76,7 @@ impl Place {
             lease_s: Some(LEASE_S as i64),
             start: Some(self.start),
             conflation: None,
+            yields_to_kafka: false,
         };
         match rembus.shard.store.request(Request::Pop(request)).await {
             Ok(Answer::Popped(popped)) => Some(popped),

@@ -1,0 +1,318 @@
+//! The coordinator of one group: a task that drives the group's state machine and writes to the store.
+//!
+//! In each turn it applies the requests that have come, writes once, and only then answers those that depend on the
+//! write. So commits that come together share a transaction, and the members of a new generation find all offsets of the
+//! old one. A coordinator that another broker has fenced can neither commit nor start a generation.
+
+use std::{
+    cell::RefCell,
+    collections::{HashMap, VecDeque},
+    mem,
+    rc::Rc,
+    sync::atomic::Ordering,
+    time::Duration,
+};
+
+use futures_channel::oneshot::{self, Sender};
+use queen_ephemeral::Millis;
+use queen_kafka::group::{Group, GroupState};
+use queen_log::{
+    groups::{GroupAction, GroupChange},
+    kafka::groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, PRESENCE_US, Presence},
+    request::Request,
+};
+use queen_runtime::{self as rt, Notify};
+use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
+
+use super::UNAVAILABLE;
+use crate::{
+    kafka::Kafka,
+    shard::kafka::{GroupAnswer, GroupRequest, GroupResult},
+};
+
+/// The maximum number of requests that wait for a coordinator's next turn.
+const REQUESTS_MAX: usize = 10_000;
+
+/// How often the presence is written if nothing changes.
+const RENEW_MS: u64 = PRESENCE_US as u64 / 1000 / 3;
+
+/// How often a coordinator checks that it still is one while requests wait, and whether their clients are still there.
+const CHECK_MS: u64 = 500;
+
+/// How long the coordinator of a group without members stays. Consumers that choose their partitions commit more often.
+const VACANT_MS: u64 = 10_000;
+
+/// The requests for a coordinator.
+#[derive(Default)]
+pub(super) struct Mailbox {
+    requests: RefCell<VecDeque<(GroupRequest, Sender<GroupResult>)>>,
+    arrived: Notify,
+}
+
+impl Mailbox {
+    pub(super) async fn ask(&self, request: GroupRequest) -> GroupResult {
+        if self.requests.borrow().len() >= REQUESTS_MAX {
+            return Err(UNAVAILABLE);
+        }
+        let (sender, answer) = oneshot::channel();
+        self.requests.borrow_mut().push_back((request, sender));
+        self.arrived.notify();
+        answer.await.unwrap_or(Err(UNAVAILABLE))
+    }
+
+    fn next(&self) -> Option<(GroupRequest, Sender<GroupResult>)> {
+        self.requests.borrow_mut().pop_front()
+    }
+}
+
+struct Coordinator<'k> {
+    kafka: &'k Kafka,
+    id: GroupId,
+    group: Group<u64>,
+    /// The broker's fence and the start of its lease when it took the group over.
+    fence: Option<i64>,
+    lease_start_ms: Millis,
+    /// The joins and syncs that are not answered yet, by their tokens.
+    waiting: HashMap<u64, Sender<GroupResult>>,
+    last_token: u64,
+    /// The offsets for the next write, and the answers that wait for it.
+    offsets: Vec<OffsetWrite>,
+    after_write: Vec<(Sender<GroupResult>, GroupAnswer)>,
+    /// What the store has, and when it has to be written again.
+    stored: Presence,
+    renew_ms: Millis,
+    check_ms: Millis,
+    asked_ms: Millis,
+    /// What the shard's totals have of this group.
+    counted_bytes: u64,
+    counted_members: u64,
+}
+
+/// Coordinates a group until it is unused, deleted or another broker's.
+pub(super) async fn run(kafka: Rc<Kafka>, id: GroupId, mailbox: Rc<Mailbox>) {
+    let mut coordinator = Coordinator {
+        kafka: &kafka,
+        id,
+        group: Group::new(kafka.config.groups),
+        fence: kafka.view().fence,
+        lease_start_ms: kafka.view().lease_ms.start,
+        waiting: HashMap::new(),
+        last_token: 0,
+        offsets: Vec::new(),
+        after_write: Vec::new(),
+        stored: Presence::default(),
+        renew_ms: 0,
+        check_ms: 0,
+        asked_ms: 0,
+        counted_bytes: 0,
+        counted_members: 0,
+    };
+    let code = coordinator.serve(&mailbox).await.err().unwrap_or(UNAVAILABLE);
+    coordinator.count(0, 0);
+    kafka.coordinator_has_ended(&coordinator.id);
+    let unserved = mailbox.requests.take().into_iter().map(|(_, sender)| sender);
+    coordinator.waiting.into_values().chain(unserved).for_each(|sender| answer(sender, Err(code)));
+}
+
+fn answer(sender: Sender<GroupResult>, result: GroupResult) {
+    let _sent_or_gone = sender.send(result);
+}
+
+impl Coordinator<'_> {
+    async fn serve(&mut self, mailbox: &Mailbox) -> Result<(), ErrorCode> {
+        // This write fences the previous coordinator.
+        let generation = self.write().await?;
+        self.group.continue_after(generation);
+        self.stored.generation = generation;
+        loop {
+            self.kafka.check_coordinator(&self.id.name)?;
+            if self.kafka.view().lease_ms.start != self.lease_start_ms {
+                // Another broker may have had the group meanwhile.
+                return Err(ErrorCode::NOT_COORDINATOR);
+            }
+            let now_ms = self.kafka.shard.now_ms();
+            while let Some((request, sender)) = mailbox.next() {
+                if matches!(request, GroupRequest::Delete) && self.group.members() == 0 {
+                    answer(sender, self.delete().await);
+                    return Ok(());
+                }
+                self.apply(request, sender, now_ms);
+            }
+            self.cancel_abandoned(now_ms);
+            self.group.tick(now_ms);
+            self.count(self.group.memory_bytes(), self.group.members());
+            self.settle(now_ms).await?;
+            if self.group.is_vacant() && now_ms >= self.asked_ms + VACANT_MS {
+                return Ok(());
+            }
+            let pause_ms = self.due_ms().saturating_sub(self.kafka.shard.now_ms());
+            rt::timeout(Duration::from_millis(pause_ms), mailbox.arrived.wait()).await;
+        }
+    }
+
+    fn due_ms(&self) -> Millis {
+        let group_ms = self.group.due_ms().unwrap_or(self.asked_ms + VACANT_MS).min(self.renew_ms);
+        if self.waiting.is_empty() { group_ms } else { group_ms.min(self.check_ms) }
+    }
+
+    fn apply(&mut self, request: GroupRequest, sender: Sender<GroupResult>, now_ms: Millis) {
+        if !matches!(request, GroupRequest::Describe) {
+            self.asked_ms = now_ms;
+        }
+        let group = &mut self.group;
+        match request {
+            GroupRequest::Join(_) if !self.kafka.has_group_memory(self.id.tenant) => {
+                self.kafka.warn(
+                    None,
+                    "refused a member of a Kafka group",
+                    "the members of all groups take too much memory",
+                );
+                answer(sender, Err(UNAVAILABLE));
+            }
+            GroupRequest::Join(join) => {
+                let token = self.park(sender);
+                self.group.join(token, join, now_ms);
+            }
+            GroupRequest::Sync(sync) => {
+                let token = self.park(sender);
+                self.group.sync(token, sync, now_ms);
+            }
+            GroupRequest::Heartbeat { member, generation } => match group.heartbeat(&member, generation, now_ms) {
+                ErrorCode::NONE => answer(sender, Ok(GroupAnswer::Done)),
+                code => answer(sender, Err(code)),
+            },
+            GroupRequest::Leave(members) => {
+                let codes = members.iter().map(|member| group.leave(member, now_ms)).collect();
+                self.after_write.push((sender, GroupAnswer::Codes(codes)));
+            }
+            GroupRequest::Commit { member, generation, offsets } => {
+                match group.check_commit(&member, generation, now_ms) {
+                    Ok(()) => {
+                        self.offsets.extend(offsets);
+                        self.after_write.push((sender, GroupAnswer::Done));
+                    }
+                    Err(code) => answer(sender, Err(code)),
+                }
+            }
+            GroupRequest::DeleteOffsets(topics) if group.members() == 0 || group.protocol_type() == PROTOCOL_TYPE => {
+                let codes = topics.into_iter().map(|(topic, offsets)| {
+                    if !offsets.is_empty() && group.is_subscribed(&topic) {
+                        return ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC;
+                    }
+                    self.offsets.extend(offsets);
+                    ErrorCode::NONE
+                });
+                self.after_write.push((sender, GroupAnswer::Codes(codes.collect())));
+            }
+            GroupRequest::DeleteOffsets(_) | GroupRequest::Delete => answer(sender, Err(ErrorCode::NON_EMPTY_GROUP)),
+            GroupRequest::Describe => {
+                answer(sender, Ok(GroupAnswer::Description((group.members() > 0).then(|| group.describe()))))
+            }
+        }
+    }
+
+    fn park(&mut self, sender: Sender<GroupResult>) -> u64 {
+        self.last_token += 1;
+        self.waiting.insert(self.last_token, sender);
+        self.last_token
+    }
+
+    /// Tells the group of the joins and syncs whose connections have ended.
+    fn cancel_abandoned(&mut self, now_ms: Millis) {
+        if now_ms >= self.check_ms {
+            self.check_ms = now_ms + CHECK_MS;
+            for (&token, _) in self.waiting.iter().filter(|(_, sender)| sender.is_canceled()) {
+                self.group.cancel(token, now_ms);
+            }
+        }
+    }
+
+    /// Writes what has changed, and answers the requests that had to wait for that.
+    async fn settle(&mut self, now_ms: Millis) -> Result<(), ErrorCode> {
+        let has_changed = self.has_presence_changed();
+        let needs_write = has_changed || !self.offsets.is_empty() || now_ms >= self.renew_ms;
+        let written = if needs_write { self.write().await.map(drop) } else { Ok(()) };
+        for (sender, result) in self.after_write.drain(..) {
+            answer(sender, written.map(|()| result));
+        }
+        // A stable group outlives a failure of the store. Its members only have to commit again.
+        if has_changed || written != Err(UNAVAILABLE) {
+            written?;
+        }
+        for (token, reply) in self.group.take_replies() {
+            answer(
+                self.waiting.remove(&token).expect("each token is answered once"),
+                Ok(GroupAnswer::Rebalance(reply)),
+            );
+        }
+        Ok(())
+    }
+
+    fn has_presence_changed(&self) -> bool {
+        let (stored, group) = (&self.stored, &self.group);
+        (&*stored.state, stored.members as usize, stored.generation)
+            != (group.state().name(), group.members(), group.generation())
+    }
+
+    /// Writes the presence and the offsets. Returns the generation that the store has.
+    async fn write(&mut self) -> Result<i32, ErrorCode> {
+        let (group, now_ms, has_changed) = (&self.group, self.kafka.shard.now_ms(), self.has_presence_changed());
+        let (members, generation) = (group.members() as u32, group.generation());
+        let presence = Presence {
+            state: group.state().name().into(),
+            members,
+            generation,
+            protocol_type: group.protocol_type().into(),
+        };
+        let renews_presence = has_changed || now_ms >= self.renew_ms;
+        if renews_presence {
+            self.renew_ms = now_ms + RENEW_MS;
+        }
+        if has_changed && group.state() == GroupState::Stable {
+            self.kafka.counters.borrow_mut().rebalances += 1;
+            tracing::info!(group = &*self.id.name, tenant = %self.id.tenant, generation, members, "Kafka group rebalanced");
+        }
+        self.stored = presence.clone();
+        let write = GroupWrite {
+            group: self.id.clone(),
+            fence: self.fence,
+            presence,
+            renews_presence,
+            offsets: mem::take(&mut self.offsets),
+        };
+        match self.kafka.ask_store(GroupJob::Write(write)).await? {
+            GroupOutcome::Written { generation, .. } => Ok(generation),
+            GroupOutcome::Fenced(fence) => {
+                self.kafka.shared().fence_seen.fetch_max(fence, Ordering::Relaxed);
+                Err(ErrorCode::NOT_COORDINATOR)
+            }
+            _ => unreachable!("the answer matches the request"),
+        }
+    }
+
+    /// Deletes the group with its offsets.
+    async fn delete(&mut self) -> GroupResult {
+        // The write shows that no other broker has the group by now.
+        self.settle(self.renew_ms).await?;
+        let GroupId { tenant, name } = self.id.clone();
+        let change =
+            GroupChange { tenant, group: name, queue: None, action: GroupAction::Delete { registration: true } };
+        self.kafka
+            .shard
+            .store
+            .request(Request::ChangeGroup(change))
+            .await
+            .map(|_| GroupAnswer::Done)
+            .map_err(|_| UNAVAILABLE)
+    }
+
+    /// Updates the shard's totals.
+    fn count(&mut self, bytes: usize, members: usize) {
+        let (bytes, members) = (bytes as u64, members as u64);
+        self.kafka.count_group_memory(self.id.tenant, mem::replace(&mut self.counted_bytes, bytes), bytes);
+        let (counters, before) =
+            (&mut *self.kafka.counters.borrow_mut(), mem::replace(&mut self.counted_members, members));
+        counters.members = counters.members - before + members;
+        counters.groups = counters.groups - before.min(1) + members.min(1);
+    }
+}

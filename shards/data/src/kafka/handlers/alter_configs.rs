@@ -1,0 +1,81 @@
+//! AlterConfigs, which replaces all configs of a topic, and IncrementalAlterConfigs, which changes some.
+
+use queen_kafka::{
+    KafkaError,
+    config::{self, Configs},
+    topic::TopicRef,
+};
+use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_configs as incremental};
+
+use super::{Call, describe_configs::TOPIC, for_each, remove_repeats};
+use crate::kafka::topics::Freshness;
+
+pub(super) async fn serve<'a>(call: Call<'_>, mut request: whole::Request<'a>) -> whole::Response<'a> {
+    let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
+    let responses = for_each(&request.resources, async |resource| {
+        let key @ (resource_type, name) = (resource.resource_type, resource.resource_name);
+        let altered = alter(call, key, repeated.contains(&key), request.validate_only, |configs| {
+            configs.clear();
+            resource.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
+        });
+        let error = altered.await.err().unwrap_or_default();
+        whole::ResponseResource {
+            error_code: error.code,
+            error_message: error.message,
+            resource_type,
+            resource_name: name.into(),
+        }
+    });
+    whole::Response { throttle_time_ms: 0, responses: responses.await }
+}
+
+pub(super) async fn serve_incremental<'a>(
+    call: Call<'_>,
+    mut request: incremental::Request<'a>,
+) -> incremental::Response<'a> {
+    let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
+    let responses = for_each(request.resources, async |mut resource| {
+        let key @ (resource_type, name) = (resource.resource_type, resource.resource_name);
+        let has_repeats =
+            repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).is_empty();
+        let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
+            resource
+                .configs
+                .iter()
+                .try_for_each(|config| config::alter(configs, config.name, config.config_operation, config.value))
+        });
+        let error = altered.await.err().unwrap_or_default();
+        incremental::ResponseResource {
+            error_code: error.code,
+            error_message: error.message,
+            resource_type,
+            resource_name: name.into(),
+        }
+    });
+    incremental::Response { throttle_time_ms: 0, responses: responses.await }
+}
+
+async fn alter(
+    call: Call<'_>,
+    (resource_type, name): (i8, &str),
+    has_repeats: bool,
+    validate_only: bool,
+    change: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
+) -> Result<(), KafkaError> {
+    call.authorize()?;
+    if has_repeats {
+        return Err(KafkaError::new(
+            ErrorCode::INVALID_REQUEST,
+            "A request can name each resource and each config once",
+        ));
+    }
+    if resource_type != TOPIC {
+        return Err(KafkaError::new(
+            ErrorCode::INVALID_REQUEST,
+            "Only topics can be altered; the broker's settings are environment variables",
+        ));
+    }
+    let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
+    let patch = config::patch(&topic.get().row.queue.options, change)?;
+    if validate_only { Ok(()) } else { call.configure(name, patch).await }
+}

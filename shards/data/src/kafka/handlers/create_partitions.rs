@@ -1,0 +1,51 @@
+//! CreatePartitions: raises the width of topics. The new partitions get their rows with their first records.
+
+use queen_kafka::{KafkaError, topic::TopicRef};
+use queen_log::options::{Indexing, TopicPatch};
+use queen_wire::kafka::{
+    ErrorCode,
+    create_partitions::{Request, RequestTopic, Response, ResponseTopic},
+};
+
+use super::{
+    Call, check_change,
+    create_topics::{check_width, no_assignments},
+    for_each, remove_repeats,
+};
+use crate::kafka::topics::Freshness;
+
+pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+    let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
+    let results = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
+        let grown = async {
+            check_change(call, place, repeated.contains(topic.name))?;
+            grow(call, topic, request.validate_only).await
+        };
+        let error = grown.await.err().unwrap_or_default();
+        ResponseTopic { name: topic.name.into(), error_code: error.code, error_message: error.message }
+    });
+    Response { throttle_time_ms: 0, results: results.await }
+}
+
+async fn grow(call: Call<'_>, topic: &RequestTopic<'_>, validate_only: bool) -> Result<(), KafkaError> {
+    let RequestTopic { name, count, .. } = *topic;
+    let copy = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
+    let (width, indexing) = (copy.get().width().cast_signed(), copy.get().row.indexing());
+    let invalid = |message: &str| Err(KafkaError::new(ErrorCode::INVALID_PARTITIONS, message));
+    if count == width {
+        return invalid(&format!("Topic already has {width} partition(s)."));
+    }
+    if count < width {
+        return invalid(&format!(
+            "The topic {name} currently has {width} partition(s); {count} would not be an increase."
+        ));
+    }
+    if indexing == Indexing::Ranked {
+        return invalid("The partitions of this queue have names: push to a new name over HTTP to add one");
+    }
+    let patch = TopicPatch { partitions: Some(check_width(count)?), ..TopicPatch::default() };
+    if topic.assignments.as_ref().is_some_and(|assignments| !assignments.is_empty()) {
+        return Err(no_assignments());
+    }
+    if validate_only { Ok(()) } else { call.configure(name, patch.into()).await }
+}

@@ -1,0 +1,63 @@
+//! OffsetForLeaderEpoch, ElectLeaders and ListPartitionReassignments. The log is in one database, so every partition is in
+//! its first epoch, has the right leader, and never moves.
+
+use queen_kafka::topic::{TopicRef, check_leader_epoch};
+use queen_wire::kafka::{
+    ErrorCode, elect_leaders, list_partition_reassignments as reassignments, offset_for_leader_epoch as epochs,
+};
+
+use super::{Call, for_each};
+use crate::kafka::topics::Freshness;
+
+pub(super) async fn serve_epochs<'a>(call: Call<'_>, request: epochs::Request<'a>) -> epochs::Response<'a> {
+    let topics = for_each(&request.topics, async |topic| {
+        let copy =
+            call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Confirmed).await.map_err(|error| error.code);
+        let partitions = topic.partitions.iter().map(|request| {
+            let watermarks =
+                copy.clone().and_then(|copy| Ok(copy.get().watermarks(copy.get().index(request.partition)?)));
+            let response = epochs::ResponsePartition { partition: request.partition, ..Default::default() };
+            match watermarks
+                .and_then(|watermarks| check_leader_epoch(request.current_leader_epoch).map(|()| watermarks.high))
+            {
+                Ok(end) if request.leader_epoch == 0 => {
+                    epochs::ResponsePartition { leader_epoch: 0, end_offset: end.cast_signed(), ..response }
+                }
+                Ok(_) => response,
+                Err(error_code) => epochs::ResponsePartition { error_code, ..response },
+            }
+        });
+        epochs::ResponseTopic { topic: topic.topic.into(), partitions: partitions.collect() }
+    });
+    epochs::Response { throttle_time_ms: 0, topics: topics.await }
+}
+
+/// If the request names no partitions, the response only lists those that have needed an election.
+pub(super) async fn serve_election<'a>(
+    call: Call<'_>,
+    request: elect_leaders::Request<'a>,
+) -> elect_leaders::Response<'a> {
+    let results = for_each(request.topic_partitions.unwrap_or_default(), async |topic| {
+        let copy =
+            call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Confirmed).await.map_err(|error| error.code);
+        let partitions = topic.partitions.iter().map(|&partition_id| {
+            let error_code = copy
+                .clone()
+                .and_then(|copy| copy.get().index(partition_id))
+                .err()
+                .unwrap_or(ErrorCode::ELECTION_NOT_NEEDED);
+            elect_leaders::ResponsePartition { partition_id, error_code, error_message: None }
+        });
+        elect_leaders::ResponseTopic { topic: topic.topic.into(), partition_result: partitions.collect() }
+    });
+    let error_code = call.authorize().err().unwrap_or_default().code;
+    elect_leaders::Response { throttle_time_ms: 0, error_code, replica_election_results: results.await }
+}
+
+pub(super) async fn serve_reassignments<'a>(
+    call: Call<'_>,
+    _: reassignments::Request<'a>,
+) -> reassignments::Response<'a> {
+    let error = call.authorize().err().unwrap_or_default();
+    reassignments::Response { error_code: error.code, error_message: error.message, ..Default::default() }
+}

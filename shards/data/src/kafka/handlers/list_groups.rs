@@ -1,0 +1,44 @@
+//! ListGroups: the groups that this broker coordinates. Clients ask every broker.
+
+use queen_wire::kafka::{
+    ErrorCode,
+    list_groups::{Group, Request, Response},
+};
+
+use super::Call;
+
+/// The type of all groups.
+const CLASSIC: &str = "classic";
+
+/// Kafka has fewer states and types than this.
+const FILTERS_MAX: usize = 32;
+
+pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response<'static> {
+    match list(call, &request).await {
+        Ok(groups) => Response { groups, ..Response::default() },
+        Err(error_code) => Response { error_code, ..Response::default() },
+    }
+}
+
+async fn list(call: Call<'_>, request: &Request<'_>) -> Result<Vec<Group<'static>>, ErrorCode> {
+    call.authorize().map_err(|error| error.code)?;
+    let passes = |filter: &[&str], word: &str| {
+        filter.is_empty() || filter.iter().take(FILTERS_MAX).any(|wanted| wanted.eq_ignore_ascii_case(word))
+    };
+    let mut groups = Vec::new();
+    for (name, presence) in call.kafka.stored_groups(call.tenant, None).await? {
+        match call.own_group(&name) {
+            Err(ErrorCode::NOT_COORDINATOR | ErrorCode::INVALID_GROUP_ID) => continue,
+            checked => checked?,
+        };
+        if passes(&request.states_filter, &presence.state) && passes(&request.types_filter, CLASSIC) {
+            groups.push(Group {
+                group_id: name.into(),
+                protocol_type: presence.protocol_type.to_string().into(),
+                group_state: presence.state.to_string().into(),
+                group_type: CLASSIC.into(),
+            });
+        }
+    }
+    Ok(groups)
+}

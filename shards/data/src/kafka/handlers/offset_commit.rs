@@ -1,0 +1,101 @@
+//! OffsetCommit: moves a group's cursors. The coordinator checks the member and writes.
+
+use queen_kafka::topic::{Topic, TopicRef};
+use queen_log::{
+    kafka::{
+        groups::{CommittedOffset, OffsetWrite},
+        request::TopicPartition,
+    },
+    request::{self as log, Answer},
+};
+use queen_wire::kafka::{
+    ErrorCode,
+    offset_commit::{Request, RequestPartition, RequestTopic, Response, ResponsePartition, ResponseTopic},
+};
+
+use super::{Call, membership::member};
+use crate::{
+    kafka::{groups::UNAVAILABLE, topics::Freshness},
+    shard::kafka::GroupRequest,
+};
+
+const METADATA_BYTES_MAX: usize = 4096;
+
+/// The offsets of a request that have passed their checks.
+#[derive(Default)]
+struct Commit {
+    offsets: Vec<OffsetWrite>,
+    /// Those that need a cursor in a partition without a row.
+    rowless: Vec<(TopicPartition, OffsetWrite)>,
+}
+
+pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+    let allowed = call.own_group(request.group_id).map(drop);
+    // A member has read what it commits. A tool may have seen the topic only through another broker.
+    let freshness = if request.generation_id_or_member_epoch < 0 { Freshness::Confirmed } else { Freshness::Cached };
+    let (mut commit, mut topics) = (Commit::default(), Vec::new());
+    for RequestTopic { name, partitions } in &request.topics {
+        let index_max = partitions.iter().map(|partition| partition.partition_index).max();
+        let copy = match allowed {
+            Ok(()) => {
+                call.topic_with(&TopicRef::Name((*name).into()), index_max, freshness).await.map_err(|error| error.code)
+            }
+            Err(code) => Err(code),
+        };
+        let partitions = partitions.iter().map(|partition| {
+            let added = copy.clone().and_then(|copy| commit.add(&copy.get(), partition));
+            ResponsePartition {
+                partition_index: partition.partition_index,
+                error_code: added.err().unwrap_or_default(),
+            }
+        });
+        topics.push(ResponseTopic { name: (*name).into(), partitions: partitions.collect() });
+    }
+    if let Err(code) = commit.send(call, &request).await {
+        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions
+            .filter(|partition| partition.error_code == ErrorCode::NONE)
+            .for_each(|partition| partition.error_code = code);
+    }
+    Response { throttle_time_ms: 0, topics }
+}
+
+impl Commit {
+    fn add(&mut self, topic: &Topic, request: &RequestPartition<'_>) -> Result<(), ErrorCode> {
+        let (index, metadata) = (topic.index(request.partition_index)?, request.committed_metadata.unwrap_or_default());
+        if metadata.len() > METADATA_BYTES_MAX {
+            return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
+        }
+        // Committing -1 is the same as having no offset.
+        let offset = u64::try_from(request.committed_offset).ok().map(|next| CommittedOffset {
+            next,
+            leader_epoch: request.committed_leader_epoch,
+            metadata: metadata.to_owned(),
+        });
+        let needs_row = offset.as_ref().is_some_and(|offset| offset.next > 0 || !offset.metadata.is_empty());
+        match topic.offset_write(index, offset) {
+            write if needs_row && write.partition.is_none() => self.rowless.push((topic.partition(index), write)),
+            write => self.offsets.push(write),
+        }
+        Ok(())
+    }
+
+    async fn send(self, call: Call<'_>, request: &Request<'_>) -> Result<(), ErrorCode> {
+        let Self { mut offsets, rowless } = self;
+        if !rowless.is_empty() {
+            let (partitions, writes): (_, Vec<_>) = rowless.into_iter().unzip();
+            let created = call.kafka.shard.store.request(log::Request::CreatePartitions(call.tenant, partitions)).await;
+            let Ok(Answer::PartitionsCreated(ids)) = created else { return Err(UNAVAILABLE) };
+            for (write, id) in writes.into_iter().zip(ids) {
+                // If the topic is gone, the client's next attempt is told so.
+                offsets.push(OffsetWrite { partition: Some(id.ok_or(UNAVAILABLE)?), ..write });
+            }
+        }
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let (member, generation) =
+            (member(request.member_id, request.group_instance_id), request.generation_id_or_member_epoch);
+        call.ask_group(request.group_id, GroupRequest::Commit { member, generation, offsets }).await.map(drop)
+    }
+}

@@ -1,0 +1,53 @@
+//! OffsetDelete: removes a group's offsets in topics that none of its members subscribes to.
+
+use queen_kafka::topic::TopicRef;
+use queen_wire::kafka::{
+    ErrorCode,
+    offset_delete::{Request, Response, ResponsePartition, ResponseTopic},
+};
+
+use super::Call;
+use crate::{
+    kafka::topics::Freshness,
+    shard::kafka::{GroupAnswer, GroupRequest},
+};
+
+pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+    let response = match delete(call, &request).await {
+        Ok(topics) => Response { topics, ..Response::default() },
+        Err(error_code) => Response { error_code, ..Response::default() },
+    };
+    call.audit(request.group_id, response.error_code);
+    response
+}
+
+async fn delete<'a>(call: Call<'_>, request: &Request<'a>) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
+    call.stored_group(request.group_id).await?;
+    let (mut topics, mut deletions) = (Vec::new(), Vec::new());
+    for topic in &request.topics {
+        let copy =
+            call.topic(&TopicRef::Name(topic.name.into()), Freshness::Confirmed).await.map_err(|error| error.code);
+        let mut offsets = Vec::new();
+        let partitions = topic.partitions.iter().map(|partition| {
+            let write = copy
+                .clone()
+                .and_then(|copy| Ok(copy.get().offset_write(copy.get().index(partition.partition_index)?, None)));
+            let error_code = write.map(|write| offsets.push(write)).err().unwrap_or_default();
+            ResponsePartition { partition_index: partition.partition_index, error_code }
+        });
+        topics.push(ResponseTopic { name: topic.name.into(), partitions: partitions.collect() });
+        deletions.push((topic.name.to_owned(), offsets));
+    }
+    let GroupAnswer::Codes(codes) = call.ask_group(request.group_id, GroupRequest::DeleteOffsets(deletions)).await?
+    else {
+        unreachable!("the answer matches the request")
+    };
+    for (topic, code) in topics.iter_mut().zip(codes) {
+        topic
+            .partitions
+            .iter_mut()
+            .filter(|partition| partition.error_code == ErrorCode::NONE)
+            .for_each(|partition| partition.error_code = code);
+    }
+    Ok(topics)
+}

@@ -1,0 +1,100 @@
+//! OffsetFetch: reads a group's cursors from the store, so any broker can serve it.
+//!
+//! An offset that cannot be read is an error of the whole group. Reporting it as -1 would reset the consumer.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    rc::Rc,
+};
+
+use queen_kafka::topic::TopicRef;
+use queen_log::{id::QueueId, kafka::groups::CommittedOffset};
+use queen_wire::kafka::{
+    ErrorCode,
+    offset_fetch::{Request, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
+};
+
+use super::{Call, for_each, remove_repeats};
+use crate::kafka::{
+    groups::UNAVAILABLE,
+    topics::{Freshness, TopicCopy},
+};
+
+/// The first version with an error for the whole group, and the first that asks about several groups.
+const GROUP_ERROR_VERSION: i16 = 2;
+const BATCHED_VERSION: i16 = 8;
+
+/// Offsets by the name of their topic and the index of their partition.
+type Offsets = BTreeMap<String, BTreeMap<u32, CommittedOffset>>;
+
+pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+    if call.version < BATCHED_VERSION {
+        let ResponseGroup { topics, error_code, .. } = serve_group(call, request.group_id, request.topics).await;
+        return Response { topics, error_code, ..Response::default() };
+    }
+    remove_repeats(&mut request.groups, |group| group.group_id);
+    let groups = for_each(request.groups, async |group| serve_group(call, group.group_id, group.topics).await).await;
+    Response { groups, ..Response::default() }
+}
+
+async fn serve_group<'a>(call: Call<'_>, group: &'a str, wanted: Option<Vec<RequestTopic<'a>>>) -> ResponseGroup<'a> {
+    let (offsets, error_code) = match read(call, group, wanted.as_deref()).await {
+        Ok(offsets) => (offsets, ErrorCode::NONE),
+        Err(error_code) if call.version >= GROUP_ERROR_VERSION => {
+            return ResponseGroup { group_id: group.into(), topics: Vec::new(), error_code };
+        }
+        Err(code) => (Offsets::new(), code),
+    };
+    let describe = |partition_index, offset: Option<&CommittedOffset>| ResponsePartition {
+        partition_index,
+        committed_offset: offset.map_or(-1, |offset| offset.next.cast_signed()),
+        committed_leader_epoch: offset.map_or(-1, |offset| offset.leader_epoch),
+        metadata: Some(offset.map(|offset| offset.metadata.clone()).unwrap_or_default().into()),
+        error_code,
+    };
+    let mut seen = HashSet::new();
+    let named = |RequestTopic { name, partition_indexes }: RequestTopic<'a>| {
+        let indexes = partition_indexes.into_iter().filter(|&index| seen.insert((name, index)));
+        let partitions =
+            indexes.map(|index| describe(index, offsets.get(name).and_then(|topic| topic.get(&index.cast_unsigned()))));
+        ResponseTopic { name: name.into(), partitions: partitions.collect() }
+    };
+    let stored = |(name, offsets): (&String, &BTreeMap<u32, _>)| {
+        let partitions = offsets.iter().map(|(index, offset)| describe(index.cast_signed(), Some(offset)));
+        ResponseTopic { name: name.clone().into(), partitions: partitions.collect() }
+    };
+    let topics = match wanted {
+        Some(wanted) => wanted.into_iter().map(named).collect(),
+        None => offsets.iter().filter(|(_, offsets)| !offsets.is_empty()).map(stored).collect(),
+    };
+    ResponseGroup { group_id: group.into(), topics, error_code }
+}
+
+/// A group's offsets in these topics, or in all.
+async fn read(call: Call<'_>, group: &str, wanted: Option<&[RequestTopic<'_>]>) -> Result<Offsets, ErrorCode> {
+    let group = call.group(group)?;
+    let names = wanted.unwrap_or_default().iter().map(|topic| TopicRef::Name(topic.name.into()));
+    let named = find_all(call, names).await?;
+    let stored = call.kafka.stored_offsets(group, wanted.map(|_| named.into_keys().collect())).await?;
+    // Read after the cursors, the topics have the partitions of all of them.
+    let topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue))).await?;
+    let by_topic = stored.iter().filter_map(|offsets| {
+        let topic = topics.get(&offsets.queue)?.get();
+        Some((topic.row.queue.name.to_string(), topic.committed(offsets)))
+    });
+    Ok(by_topic.collect())
+}
+
+/// Those of the topics that exist.
+async fn find_all(
+    call: Call<'_>,
+    topics: impl Iterator<Item = TopicRef>,
+) -> Result<HashMap<QueueId, Rc<TopicCopy>>, ErrorCode> {
+    let mut copies = HashMap::new();
+    for found in
+        for_each(topics, async |topic| call.kafka.topics.find(call.tenant, &topic, Freshness::Confirmed).await).await
+    {
+        copies.extend(found.map_err(|_| UNAVAILABLE)?.map(|copy| (copy.get().row.queue.id, Rc::clone(&copy))));
+    }
+    Ok(copies)
+}

@@ -1,0 +1,90 @@
+//! Sends this broker's heartbeats to the registry, and publishes what it learns to all shards. The first shard runs it.
+
+use std::{
+    pin::pin,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures_util::future::select;
+use queen_kafka::registry::{Membership, Standing, Timing, View};
+use queen_log::kafka::groups::{GroupJob, GroupOutcome};
+use queen_runtime as rt;
+use rustix::process::{Signal, getpid, kill_process};
+
+use super::{Kafka, random};
+
+/// How long a stopping broker tries to hand its node id back.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Kafka {
+    /// Keeps this broker in the registry until the port is closed, and then removes it.
+    pub(super) async fn stay_registered(self: Rc<Self>, timing: Timing) {
+        let mut membership = Membership::new(self.config.node.clone(), random().cast_signed(), timing);
+        let leave = GroupJob::Leave(self.config.cluster_id.as_str().into(), membership.row.clone());
+        let (heartbeats, reports) = (self.send_heartbeats(&mut membership), self.report_lease(timing));
+        select(pin!(self.closing.wait()), select(pin!(heartbeats), pin!(reports))).await;
+        if !matches!(rt::timeout(LEAVE_TIMEOUT, self.ask_store(leave)).await, Some(Ok(_))) {
+            tracing::warn!(
+                "could not leave the Kafka registry; other brokers take over after QUEEN_KAFKA_CLUSTER_TTL_MS"
+            );
+        }
+    }
+
+    /// Returns only if another broker has this one's id.
+    async fn send_heartbeats(&self, membership: &mut Membership) {
+        let (id, mut was_waiting) = (self.config.node.id, false);
+        loop {
+            membership.row.fence = membership.row.fence.max(self.shared().fence_seen.load(Ordering::Relaxed));
+            let sent_ms = self.shard.now_ms();
+            let heartbeat = GroupJob::Heartbeat(self.config.cluster_id.as_str().into(), membership.row.clone());
+            let rows =
+                if let Ok(GroupOutcome::Nodes(rows)) = self.ask_store(heartbeat).await { rows } else { Vec::new() };
+            match membership.answered(&rows, sent_ms, self.shard.now_ms()) {
+                Standing::Member(view) => self.publish(view),
+                Standing::Waiting if rows.is_empty() || std::mem::replace(&mut was_waiting, true) => {}
+                Standing::Waiting => {
+                    tracing::info!("Kafka node id {id} is still registered; waiting for that to expire")
+                }
+                Standing::Duplicate(address) => {
+                    self.shared().duplicate.get_or_init(|| address);
+                    // An orderly stop hands the ephemeral queues over. The exit code tells why it came.
+                    let _stopping = kill_process(getpid(), Signal::TERM);
+                    return;
+                }
+            }
+            rt::sleep(Duration::from_millis(membership.pause_ms(&rows))).await;
+        }
+    }
+
+    fn publish(&self, view: View) {
+        if self.view().cluster != view.cluster {
+            let nodes: Vec<_> =
+                view.cluster.nodes().iter().map(|node| format!("{}={}", node.id, node.address)).collect();
+            tracing::info!("Kafka cluster changed: {}", nodes.join(", "));
+            if view.cluster.nodes().iter().filter(|node| node.address == self.config.node.address).count() > 1 {
+                tracing::warn!("another Kafka node has the same QUEEN_KAFKA_ADVERTISED_ADDR; each needs its own");
+            }
+        }
+        self.shared().view.store(Arc::new(view));
+    }
+
+    /// Logs when the lease is lost and when it is back. A heartbeat that hangs could not say so itself.
+    async fn report_lease(&self, timing: Timing) {
+        let mut was_lost = false;
+        // After a crash, the old row has to expire first.
+        let first_due_ms = self.shard.now_ms() + timing.ttl_ms + timing.heartbeat_ms;
+        loop {
+            rt::sleep(Duration::from_millis(timing.heartbeat_ms)).await;
+            let is_lost = self.shard.now_ms() >= self.view().lease_ms.end.max(first_due_ms);
+            match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
+                (false, true) => tracing::error!(
+                    "cannot reach the Kafka registry: group requests get COORDINATOR_NOT_AVAILABLE; produce and fetch do not need it"
+                ),
+                (true, false) => tracing::info!("the Kafka registry is reachable again; consumer groups resume"),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! A broker's membership of a cluster: what follows from the answers to its heartbeats.
+//!
+//! A broker coordinates groups only while it holds a lease. It counts the lease from the moment at which it sent the
+//! heartbeat, and the others from the later one at which the row was written. So it gives its groups up before anybody
+//! takes them over. A write that is on its way by then is stopped by the fence.
+
+use std::ops::Range;
+
+use queen_log::kafka::groups::NodeRow;
+use queen_wire::kafka::ErrorCode;
+
+use crate::cluster::{Address, Cluster, KafkaNode};
+
+/// The intervals of a cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// The time between two heartbeats.
+    pub heartbeat_ms: u64,
+    /// The length of the lease that a heartbeat gives.
+    pub ttl_ms: u64,
+}
+
+/// What a broker knows of its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    /// The live brokers, as of the last answer.
+    pub cluster: Cluster,
+    /// When this broker may coordinate groups. Its start changes whenever the lease was interrupted.
+    pub lease_ms: Range<u64>,
+    /// The fence for the groups that it takes over. A broker that is not part of a cluster has none.
+    pub fence: Option<i64>,
+}
+
+impl View {
+    /// The view of a broker at its start. In a cluster it has no lease yet.
+    #[must_use]
+    pub fn new(own: KafkaNode, is_clustered: bool) -> Self {
+        Self { cluster: Cluster::new(own, []), lease_ms: 0..if is_clustered { 0 } else { u64::MAX }, fence: None }
+    }
+
+    /// The broker that coordinates a group.
+    ///
+    /// # Errors
+    /// `COORDINATOR_NOT_AVAILABLE` if the view cannot be trusted at this time.
+    pub fn coordinator(&self, group: &str, now_ms: u64) -> Result<&KafkaNode, ErrorCode> {
+        self.lease_ms
+            .contains(&now_ms)
+            .then(|| self.cluster.coordinator(group))
+            .ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    }
+}
+
+/// What an answer of the registry means.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The broker is a member.
+    Member(View),
+    /// Another row has its id. That may be left from its own crash, and then expires.
+    Waiting,
+    /// A live broker at this address has its id.
+    Duplicate(Address),
+}
+
+/// The state of a broker's heartbeats.
+#[derive(Debug)]
+pub struct Membership {
+    /// The row that it writes.
+    pub row: NodeRow,
+    timing: Timing,
+    lease_ms: Option<Range<u64>>,
+    /// The fences that the other row with its id has shown.
+    rival_fences: Vec<i64>,
+}
+
+impl Membership {
+    /// One heartbeat of a crashed broker may still arrive. With more, it is alive.
+    const RIVAL_FENCES_MAX: usize = 2;
+
+    /// A broker that has not sent a heartbeat yet. `incarnation` is a random number.
+    #[must_use]
+    pub fn new(own: KafkaNode, incarnation: i64, timing: Timing) -> Self {
+        let KafkaNode { id, address: Address { host, port } } = own;
+        let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
+        Self { row, timing, lease_ms: None, rival_fences: Vec::new() }
+    }
+
+    /// Takes the live rows, with which a heartbeat that was sent at `sent_ms` is answered.
+    pub fn answered(&mut self, rows: &[NodeRow], sent_ms: u64, now_ms: u64) -> Standing {
+        let node =
+            |row: &NodeRow| KafkaNode { id: row.id, address: Address { host: row.host.clone(), port: row.port } };
+        let Some(own) = rows.iter().find(|row| row.id == self.row.id) else { return Standing::Waiting };
+        if own.incarnation != self.row.incarnation {
+            self.rival_fences.push(own.fence);
+            self.rival_fences.dedup();
+            let is_alive = self.rival_fences.len() > Self::RIVAL_FENCES_MAX;
+            return if is_alive { Standing::Duplicate(node(own).address) } else { Standing::Waiting };
+        }
+        self.rival_fences.clear();
+        self.row.fence = own.fence;
+        let start_ms = match &self.lease_ms {
+            None => now_ms,
+            Some(lease_ms) if now_ms < lease_ms.end => lease_ms.start,
+            // Others have its groups, or they have lost their leases too. Within a heartbeat all have seen each other.
+            Some(_) => now_ms + self.timing.heartbeat_ms,
+        };
+        let lease_ms = self.lease_ms.insert(start_ms..sent_ms + self.timing.ttl_ms).clone();
+        let cluster = Cluster::new(node(own), rows.iter().filter(|row| row.id != own.id).map(node));
+        Standing::Member(View { cluster, lease_ms, fence: Some(own.fence) })
+    }
+
+    /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire.
+    #[must_use]
+    pub fn pause_ms(&self, rows: &[NodeRow]) -> u64 {
+        rows.iter().map(|row| row.lease_us.unsigned_abs() / 1000 + 1).fold(self.timing.heartbeat_ms, u64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn membership() -> Membership {
+        let own = KafkaNode { id: 1, address: Address::parse("one:9092").unwrap() };
+        Membership::new(own, 7, Timing { heartbeat_ms: 1000, ttl_ms: 3000 })
+    }
+
+    #[test]
+    fn a_lease_counts_from_the_request_and_starts_anew_after_a_gap() {
+        let mut membership = membership();
+        let rows = [membership.row.clone()];
+        for (sent_ms, now_ms, lease_ms) in [(0, 5, 5..3000), (1000, 2999, 5..4000), (3500, 4000, 5000..6500)] {
+            let Standing::Member(view) = membership.answered(&rows, sent_ms, now_ms) else { panic!("not a member") };
+            assert_eq!(view.coordinator("g", lease_ms.end), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+            assert_eq!(view.lease_ms, lease_ms);
+        }
+    }
+
+    #[test]
+    fn a_row_with_the_same_id_is_a_duplicate_only_if_it_keeps_changing() {
+        let mut membership = membership();
+        let mut answer =
+            |fence| membership.answered(&[NodeRow { incarnation: 8, fence, ..membership.row.clone() }], 0, 0);
+        assert!([1, 2, 2, 2].into_iter().all(|fence| answer(fence) == Standing::Waiting));
+        assert!(matches!(answer(3), Standing::Duplicate(_)));
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps pops and seeks away from a group while it has Kafka members, which would not see what they do to its cursors.
+//!
+//! A write of a coordinator on this broker counts at once, that of another broker within two seconds. While pops keep
+//! coming, the store is asked in the background, so they do not wait for it.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+
+use super::{
+    Log, StepResult,
+    op::{Kind, OpKey},
+};
+use crate::{
+    kafka::groups::{GroupId, GroupJob, GroupOutcome},
+    request::{Answer, Failure},
+    store::{Admin, JobId, Load},
+};
+
+/// The age at which the store is asked again, and at which operations wait for its answer.
+const REFRESH_US: u64 = 1_000_000;
+const STALE_US: u64 = 2_000_000;
+
+/// The maximum number of groups that are remembered.
+const GROUPS_MAX: usize = 100_000;
+
+/// Whether groups have Kafka members.
+#[derive(Debug, Default)]
+pub(super) struct KafkaMembers(HashMap<GroupId, Sighting>);
+
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    has_members: bool,
+    /// Reads that started after this job know better.
+    job: JobId,
+    at_us: u64,
+}
+
+impl<T: Copy> Log<T> {
+    /// Checks that a group has no Kafka members. Returns what becomes of the operation if it cannot go on.
+    pub(super) fn yield_to_kafka(&mut self, key: OpKey, tenant: TenantId, group: &Arc<str>) -> Option<StepResult> {
+        let group = GroupId { tenant, name: Arc::clone(group) };
+        match self.kafka_members.0.get(&group).copied() {
+            // A refusal has to rest on something newer than the operation, because the members may have just left.
+            Some(seen) if seen.has_members && seen.job > self.ops[key.slot].last_job_before => {
+                Some(StepResult::Answer(Answer::Failed(Failure::KafkaMembers)))
+            }
+            Some(seen) if !seen.has_members && self.mono_us < seen.at_us + STALE_US => {
+                if self.mono_us >= seen.at_us + REFRESH_US {
+                    self.read(Load::KafkaMembers(group));
+                }
+                None
+            }
+            _ => {
+                self.need(key, Load::KafkaMembers(group));
+                Some(StepResult::Pending)
+            }
+        }
+    }
+
+    /// Notes whether a group has Kafka members, as of a job.
+    pub(super) fn note_members(&mut self, group: GroupId, has_members: bool, job: JobId) {
+        let known = &mut self.kafka_members.0;
+        if known.len() >= GROUPS_MAX {
+            known.clear();
+        }
+        if known.get(&group).is_none_or(|seen| seen.job < job || has_members) {
+            known.insert(group, Sighting { has_members, job, at_us: self.mono_us });
+        }
+    }
+
+    pub(super) fn group_job_done(&mut self, key: OpKey, outcome: GroupOutcome) {
+        if let GroupOutcome::Written { changed, .. } = &outcome {
+            for changed in changed {
+                self.group_changed(changed);
+            }
+        }
+        match (self.op_mut(key).map(|op| &mut op.kind), outcome) {
+            (Some(Kind::Groups(view)), GroupOutcome::Groups(groups)) => {
+                view.set_kafka_groups(groups);
+                self.make_ready(key);
+            }
+            (kind, outcome) => {
+                if let Some(Kind::Admin(Admin::KafkaGroups(job))) = kind
+                    && let (GroupJob::Write(write), GroupOutcome::Written { .. }) = (&**job, &outcome)
+                {
+                    let (group, has_members) = (write.group.clone(), write.presence.members > 0);
+                    self.note_members(group, has_members, self.last_job);
+                }
+                self.finish(key, Answer::KafkaGroups(outcome));
+            }
+        }
+    }
+}

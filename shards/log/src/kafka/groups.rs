@@ -1,0 +1,310 @@
+//! What a store keeps for Kafka's consumer groups: their offsets, what their coordinators say of them, and the registry
+//! of the brokers that coordinate.
+//!
+//! A committed offset is the cursor of the group with that name. A partition without a row has no cursor, but consumers
+//! commit 0 there all the same. The group's registration on the queue keeps those partitions as [`Ranges`].
+//!
+//! Every write carries its coordinator's fence. A store refuses it if the group was last written with a higher one.
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+
+use crate::{
+    groups::ChangedGroup,
+    id::{PartitionId, QueueId},
+};
+
+/// How long the members of a group count as live after its coordinator's last write, in microseconds.
+pub const PRESENCE_US: i64 = 45_000_000;
+
+/// Identifies a group.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct GroupId {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// Its name.
+    pub name: Arc<str>,
+}
+
+/// Work for a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupJob {
+    /// Writes a group, all or nothing: [`GroupOutcome::Written`] or [`GroupOutcome::Fenced`].
+    Write(GroupWrite),
+    /// Reads a group's offsets in these queues, or in all: [`GroupOutcome::Offsets`].
+    Offsets(GroupId, Option<Vec<QueueId>>),
+    /// Lists the groups of a tenant, at most 100,000, or the one with this name: [`GroupOutcome::Groups`].
+    List(TenantId, Option<Arc<str>>),
+    /// Lists groups of all tenants that have not been written for a while, in order, at most 1,000:
+    /// [`GroupOutcome::Idle`].
+    Idle {
+        /// The last one of the previous page.
+        after: Option<GroupId>,
+        /// That while, for groups with offsets. `None` lists none of them.
+        with_offsets_us: Option<i64>,
+        /// The same for groups without.
+        without_offsets_us: i64,
+    },
+    /// Renews a broker's row, unless another live broker has its id: [`GroupOutcome::Nodes`].
+    Heartbeat(Arc<str>, NodeRow),
+    /// Removes a broker's row, if it is still its own: [`GroupOutcome::Nodes`], without any.
+    Leave(Arc<str>, NodeRow),
+}
+
+/// The outcome of a [`GroupJob`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupOutcome {
+    /// The group is written.
+    Written {
+        /// The highest generation that any coordinator has written.
+        generation: i32,
+        /// The queues in which its offsets have changed.
+        changed: Vec<ChangedGroup>,
+    },
+    /// Nothing is written, because the group has this higher fence.
+    Fenced(i64),
+    /// Offsets, by queue.
+    Offsets(Vec<QueueOffsets>),
+    /// Groups by name. One that only HTTP's clients have used has no presence.
+    Groups(Vec<(Arc<str>, Option<Presence>)>),
+    /// Idle groups.
+    Idle(Vec<GroupId>),
+    /// The live brokers of the cluster, with what is left of their leases.
+    Nodes(Vec<NodeRow>),
+}
+
+/// A broker in the registry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeRow {
+    /// Its node id.
+    pub id: i32,
+    /// Its advertised host.
+    pub host: String,
+    /// Its advertised port.
+    pub port: u16,
+    /// A random number, drawn at every start.
+    pub incarnation: i64,
+    /// The fence for the groups that it takes over. A heartbeat raises it above this value and those of all other rows.
+    pub fence: i64,
+    /// How long it counts as live without another heartbeat, in microseconds.
+    pub lease_us: i64,
+}
+
+/// What a coordinator says of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Presence {
+    /// The name of its state.
+    pub state: Arc<str>,
+    /// The number of its members.
+    pub members: u32,
+    /// Its generation. The stored one never falls.
+    pub generation: i32,
+    /// Its protocol type. An empty one does not replace the stored one.
+    pub protocol_type: Arc<str>,
+}
+
+impl Default for Presence {
+    /// A group that has never had a member.
+    fn default() -> Self {
+        Self { state: "Empty".into(), members: 0, generation: 0, protocol_type: "".into() }
+    }
+}
+
+impl Presence {
+    /// The presence as it counts this long after it was written. If its coordinator is gone, so are the members.
+    #[must_use]
+    pub fn after(self, age_us: i64) -> Self {
+        if age_us.abs() < PRESENCE_US {
+            self
+        } else {
+            Self { generation: self.generation, protocol_type: self.protocol_type, ..Self::default() }
+        }
+    }
+}
+
+/// A write of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupWrite {
+    /// The group.
+    pub group: GroupId,
+    /// Its coordinator's fence. A broker that is not part of a cluster has none, and always passes.
+    pub fence: Option<i64>,
+    /// Its presence.
+    pub presence: Presence,
+    /// Whether to write that even if no offset changes.
+    pub renews_presence: bool,
+    /// Offsets. Of several for one partition, the last counts.
+    pub offsets: Vec<OffsetWrite>,
+}
+
+/// An offset to commit or to delete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OffsetWrite {
+    /// The queue.
+    pub queue: QueueId,
+    /// The partition's index.
+    pub index: u32,
+    /// Its row. Without one, the offset must be 0 and have no metadata.
+    pub partition: Option<PartitionId>,
+    /// The offset. `None` deletes it.
+    pub offset: Option<CommittedOffset>,
+}
+
+/// An offset as a Kafka client has committed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedOffset {
+    /// The next offset to read.
+    pub next: u64,
+    /// The leader epoch of the last record that was read, or -1.
+    pub leader_epoch: i32,
+    /// The client's own text.
+    pub metadata: String,
+}
+
+impl CommittedOffset {
+    /// An offset with nothing beside it.
+    #[must_use]
+    pub fn bare(next: u64) -> Self {
+        Self { next, leader_epoch: -1, metadata: String::new() }
+    }
+
+    /// The note that is stored with the cursor: `next:u64 leader_epoch:i32 metadata`, big endian.
+    fn note(&self) -> Vec<u8> {
+        [&self.next.to_be_bytes()[..], &self.leader_epoch.to_be_bytes(), self.metadata.as_bytes()].concat()
+    }
+}
+
+/// A cursor as an offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OffsetRow {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The next offset to read.
+    pub next: u64,
+    /// What Kafka's last commit has said. Empty if there was none.
+    pub note: Vec<u8>,
+}
+
+impl OffsetRow {
+    /// What a Kafka client has committed. `None` if the cursor was moved over HTTP.
+    #[must_use]
+    pub fn committed(&self) -> Option<CommittedOffset> {
+        let (epoch, metadata) = self.note.strip_prefix(&self.next.to_be_bytes())?.split_first_chunk()?;
+        let metadata = String::from_utf8_lossy(metadata).into_owned();
+        Some(CommittedOffset { next: self.next, leader_epoch: i32::from_be_bytes(*epoch), metadata })
+    }
+}
+
+/// A group's offsets in one queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueOffsets {
+    /// The queue.
+    pub queue: QueueId,
+    /// The partitions where the offset is 0 unless there is a cursor.
+    pub ranges: Ranges,
+    /// The cursors.
+    pub cursors: Vec<OffsetRow>,
+}
+
+/// Partition indexes. As text they are ranges, such as `0-5,7-1023`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ranges(pub BTreeSet<u32>);
+
+impl Ranges {
+    /// Reads the text.
+    #[must_use]
+    pub fn parse(text: &str) -> Self {
+        let bounds = text.split(',').filter_map(|range| range.split_once('-'));
+        Self(
+            bounds
+                .filter_map(|(first, last)| Some(first.parse::<u32>().ok()?..=last.parse().ok()?))
+                .flatten()
+                .collect(),
+        )
+    }
+}
+
+impl fmt::Display for Ranges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let indexes = Vec::from_iter(&self.0);
+        for (at, run) in indexes.chunk_by(|&one, &next| one + 1 == *next).enumerate() {
+            write!(f, "{}{}-{}", if at == 0 { "" } else { "," }, run[0], run[run.len() - 1])?;
+        }
+        Ok(())
+    }
+}
+
+/// The rows that a [`GroupWrite`] changes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct OffsetChanges {
+    /// The queues in which anything changes, with their new ranges.
+    pub queues: Vec<(QueueId, Ranges)>,
+    /// The cursors to write.
+    pub moved: Vec<OffsetRow>,
+    /// The cursors to delete.
+    pub deleted: Vec<PartitionId>,
+}
+
+impl GroupWrite {
+    /// The queues and the partitions whose stored offsets [`changes`](Self::changes) needs.
+    #[must_use]
+    pub fn scope(&self) -> (Vec<QueueId>, Vec<PartitionId>) {
+        let queues = BTreeSet::from_iter(self.offsets.iter().map(|write| write.queue));
+        (queues.into_iter().collect(), self.offsets.iter().filter_map(|write| write.partition).collect())
+    }
+
+    /// What differs from the stored offsets. Consumers commit the same ones every few seconds. Queues that the store no
+    /// longer has are left out.
+    #[must_use]
+    pub fn changes(&self, stored: Vec<QueueOffsets>) -> OffsetChanges {
+        let mut writes: HashMap<QueueId, HashMap<u32, &OffsetWrite>> = HashMap::new();
+        for write in &self.offsets {
+            writes.entry(write.queue).or_default().insert(write.index, write);
+        }
+        let mut changes = OffsetChanges::default();
+        for QueueOffsets { queue, mut ranges, cursors } in stored {
+            let cursors: HashMap<_, _> = cursors.iter().map(|row| (row.partition, row)).collect();
+            let mut has_changed = false;
+            for (index, write) in writes.remove(&queue).unwrap_or_default() {
+                has_changed |= match (write.partition, &write.offset) {
+                    (None, Some(_)) => ranges.0.insert(index),
+                    (Some(partition), Some(offset)) => {
+                        let row = OffsetRow { partition, next: offset.next, note: offset.note() };
+                        let differs = cursors.get(&partition) != Some(&&row);
+                        changes.moved.extend(differs.then_some(row));
+                        differs
+                    }
+                    (partition, None) => {
+                        let cursor = partition.filter(|partition| cursors.contains_key(partition));
+                        changes.deleted.extend(cursor);
+                        ranges.0.remove(&index) | cursor.is_some()
+                    }
+                };
+            }
+            changes.queues.extend(has_changed.then_some((queue, ranges)));
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_round_trip() {
+        for text in ["", "0-1023", "0-0,2-5,99999-99999"] {
+            assert_eq!(Ranges::parse(text).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn metadata_ends_when_http_moves_the_cursor() {
+        let offset = CommittedOffset { next: 5, leader_epoch: 0, metadata: "a\0b".to_owned() };
+        let row = OffsetRow { partition: PartitionId::default(), next: 5, note: offset.note() };
+        assert_eq!(row.committed(), Some(offset));
+        assert_eq!(OffsetRow { next: 6, ..row }.committed(), None);
+    }
+}

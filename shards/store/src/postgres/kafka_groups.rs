@@ -1,0 +1,285 @@
+//! Kafka's consumer groups: their rows and their offsets.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_log::{
+    id::{PartitionId, QueueId, Uuid},
+    kafka::groups::{
+        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence, QueueOffsets,
+        Ranges,
+    },
+};
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
+
+use super::{
+    columns::Columns,
+    groups::{changed_group, locked_cursor},
+    registry,
+    session::{QueryError, Session, Sql},
+    values::{Id, count, get, group_columns, id, newest_cursor, text},
+};
+use crate::random;
+
+macro_rules! now_us {
+    () => {
+        "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
+    };
+}
+
+/// The columns of [`presence`], from the table `k`.
+macro_rules! presence_columns {
+    () => {
+        concat!("k.state, k.members, k.generation, k.protocol_type, ", now_us!(), " - k.written_us")
+    };
+}
+
+const GROUP: Sql = Sql {
+    text: concat!("SELECT ", presence_columns!(), ", k.fence FROM queen.kafka_group k WHERE tenant = $1 AND name = $2"),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const LIST: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        presence_columns!(),
+        ", n.name FROM (
+            SELECT name FROM queen.kafka_group WHERE tenant = $1 AND ($2 IS NULL OR name = $2)
+            UNION SELECT g.group_name FROM queen.queue q JOIN queen.queue_group g ON g.queue_id = q.id
+            WHERE q.tenant = $1 AND ($2 IS NULL OR g.group_name = $2)) n
+        LEFT JOIN queen.kafka_group k ON k.tenant = $1 AND k.name = n.name ORDER BY n.name LIMIT 100000"
+    ),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const IDLE: Sql = Sql {
+    text: concat!(
+        "SELECT k.tenant, k.name FROM queen.kafka_group k, (SELECT ",
+        now_us!(),
+        " AS us) now
+        WHERE ($1 IS NULL OR (k.tenant, k.name) > ($1, $2))
+            AND (k.written_us < now.us - $3 OR k.written_us < now.us - $4 AND (k.tenant, k.name) NOT IN (
+                SELECT q.tenant, g.group_name FROM queen.queue q JOIN queen.queue_group g ON g.queue_id = q.id))
+        ORDER BY k.tenant, k.name LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8],
+};
+
+const FORGET: Sql = Sql {
+    text: concat!(
+        "DELETE FROM queen.kafka_group WHERE tenant = $1 AND name = $2 AND (members = 0 OR written_us < ",
+        now_us!(),
+        " - $3)"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8],
+};
+
+/// The queues on which a group is registered.
+const REGISTERED: Sql = Sql {
+    text: "SELECT q.id FROM queen.queue q JOIN queen.queue_group g ON g.queue_id = q.id
+        WHERE q.tenant = $1 AND g.group_name = $2",
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const RANGES: Sql = Sql {
+    text: "SELECT q.id, coalesce(g.kafka_ranges, '') FROM queen.queue q
+        LEFT JOIN queen.queue_group g ON g.queue_id = q.id AND g.group_name = $2 WHERE q.id = ANY($1) ORDER BY q.id",
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
+/// A group's cursors in the partitions that have one of `$1` in this column.
+macro_rules! cursors_by {
+    ($column:literal) => {
+        Sql {
+            text: concat!(
+                "SELECT p.queue_id, p.id, c.next, coalesce(c.note, '') FROM queen.partition p
+                CROSS JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+                newest_cursor!("p.id", "$2"),
+                ") c WHERE ",
+                $column,
+                " = ANY($1)"
+            ),
+            types: &[Type::UUID_ARRAY, Type::TEXT],
+        }
+    };
+}
+const CURSORS_OF_QUEUES: Sql = cursors_by!("p.queue_id");
+const CURSORS_OF_PARTITIONS: Sql = cursors_by!("p.id");
+
+/// Writes the group's row if the fence allows it. Everything else depends on that, and follows in the order of
+/// [`super::groups`]: existing cursors, new ones, registrations, and the notes for other brokers. Returns no row if the
+/// fence is too low.
+///
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues.
+const WRITE: Sql = Sql {
+    text: concat!("WITH owned AS (
+            INSERT INTO queen.kafka_group AS k (tenant, name, fence, state, members, generation, protocol_type, written_us)
+            VALUES ($1, $2, coalesce($3, 0), $4, $5, $6, $7, ", now_us!(), ")
+            ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
+                generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
+                written_us = excluded.written_us
+            WHERE $3 IS NULL OR k.fence <= $3
+            RETURNING k.generation, k.written_us
+        ), wanted AS MATERIALIZED (
+            SELECT w.id FROM owned, unnest($9 || $12) AS w(id) ORDER BY w.id
+        ), held AS MATERIALIZED (
+            SELECT count(*) AS locks FROM wanted w CROSS JOIN LATERAL ", locked_cursor!("w.id"), " c
+        ), gone AS (
+            DELETE FROM queen.cursor c USING owned, held
+            WHERE held.locks > 0 AND c.partition_id = ANY($12) AND c.group_name = $2
+        ), moved AS (
+            INSERT INTO queen.cursor AS c (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
+                failures, as_of_version, note)
+            SELECT w.id, $2, $8, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $8, w.note
+            FROM owned, held, unnest($9, $10, $11) AS w(id, next, note) JOIN queen.partition p ON p.id = w.id
+            WHERE held.locks >= 0 ORDER BY w.id
+            ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
+                run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
+                consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note
+            RETURNING 1
+        ), registered AS (
+            INSERT INTO queen.queue_group AS g (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges)
+            SELECT w.id, $2, 'all', 0, owned.written_us, false, w.ranges
+            FROM owned, (SELECT count(*) AS cursors FROM moved) m, unnest($13, $14) AS w(id, ranges)
+            WHERE m.cursors >= 0 ORDER BY w.id
+            ON CONFLICT (queue_id, group_name) DO UPDATE SET kafka_ranges = excluded.kafka_ranges
+            RETURNING g.*
+        ), noted AS (
+            INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)
+            SELECT queue_id, $2, ", now_us!(), " FROM registered ORDER BY queue_id
+            ON CONFLICT (queue_id, group_name) DO UPDATE SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
+            RETURNING k.queue_id, k.changed_us
+        )
+        SELECT q.id, q.name, k.changed_us, g.group_name, ", group_columns!(), ", owned.generation FROM owned LEFT JOIN (
+            noted k JOIN registered g ON g.queue_id = k.queue_id JOIN queen.queue q ON q.id = k.queue_id) ON true"),
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT, Type::INT4, Type::INT4, Type::TEXT, Type::INT8,
+        Type::UUID_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY],
+};
+
+/// Runs one job.
+pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
+    Ok(match job {
+        GroupJob::Write(write) => self::write(session, write).await?,
+        GroupJob::Offsets(group, Some(queues)) => GroupOutcome::Offsets(offsets(session, group, queues, None).await?),
+        GroupJob::Offsets(group, None) => {
+            let rows = query_group(session, &REGISTERED, group).await?;
+            let queues = rows.iter().map(|row| id(row, 0)).collect::<Result<Vec<_>, _>>()?;
+            GroupOutcome::Offsets(offsets(session, group, &queues, None).await?)
+        }
+        GroupJob::List(tenant, name) => {
+            let rows = session.query(&LIST, &[&Id::from(*tenant), &name.as_deref()]).await?;
+            let group = |row| Ok::<_, QueryError>((text(row, 5)?, presence(row)?));
+            GroupOutcome::Groups(rows.iter().map(group).collect::<Result<_, _>>()?)
+        }
+        GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
+            let (tenant, name) = after.as_ref().map(|group| (Id::from(group.tenant), &*group.name)).unzip();
+            let rows = session.query(&IDLE, &[&tenant, &name, with_offsets_us, without_offsets_us]).await?;
+            let group = |row| Ok::<_, QueryError>(GroupId { tenant: TenantId(id(row, 0)?.0), name: text(row, 1)? });
+            GroupOutcome::Idle(rows.iter().map(group).collect::<Result<_, _>>()?)
+        }
+        GroupJob::Heartbeat(cluster, own) => GroupOutcome::Nodes(registry::heartbeat(session, cluster, own).await?),
+        GroupJob::Leave(cluster, own) => {
+            registry::leave(session, cluster, own).await?;
+            GroupOutcome::Nodes(Vec::new())
+        }
+    })
+}
+
+pub(super) async fn has_members(session: &Session, group: &GroupId) -> Result<bool, QueryError> {
+    let presence = query_group(session, &GROUP, group).await?.first().map(presence).transpose()?;
+    Ok(presence.flatten().is_some_and(|presence| presence.members > 0))
+}
+
+/// Removes the row of a group that was deleted, unless it has members.
+pub(super) async fn forget(session: &Session, tenant: TenantId, name: &str) -> Result<(), QueryError> {
+    session.query(&FORGET, &[&Id::from(tenant), &name, &PRESENCE_US]).await.map(drop)
+}
+
+async fn query_group(session: &Session, sql: &Sql, group: &GroupId) -> Result<Vec<Row>, QueryError> {
+    session.query(sql, &[&Id::from(group.tenant), &&*group.name]).await
+}
+
+fn presence(row: &Row) -> Result<Option<Presence>, QueryError> {
+    let Some(state) = get::<Option<&str>>(row, 0)?.map(Arc::from) else { return Ok(None) };
+    let members = get::<i32>(row, 1)?.cast_unsigned();
+    Ok(Some(Presence { state, members, generation: get(row, 2)?, protocol_type: text(row, 3)? }.after(get(row, 4)?)))
+}
+
+/// A group's offsets in those of the queues that exist. With `partitions`, only their cursors are read.
+async fn offsets(
+    session: &Session,
+    group: &GroupId,
+    queues: &[QueueId],
+    partitions: Option<&[PartitionId]>,
+) -> Result<Vec<QueueOffsets>, QueryError> {
+    if queues.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ids = |ids: &[Uuid]| ids.iter().copied().map(Id).collect::<Vec<_>>();
+    let (sql, keys) =
+        partitions.map_or((&CURSORS_OF_QUEUES, queues), |partitions| (&CURSORS_OF_PARTITIONS, partitions));
+    let [ranges, cursors] =
+        session.queries([(&RANGES, &[&ids(queues), &&*group.name]), (sql, &[&ids(keys), &&*group.name])]).await?;
+    let mut offsets = Vec::with_capacity(ranges.len());
+    for row in &ranges {
+        offsets.push(QueueOffsets { queue: id(row, 0)?, ranges: Ranges::parse(get(row, 1)?), cursors: Vec::new() });
+    }
+    for row in &cursors {
+        if let Ok(at) = offsets.binary_search_by_key(&id(row, 0)?, |offsets| offsets.queue) {
+            offsets[at].cursors.push(OffsetRow { partition: id(row, 1)?, next: count(row, 2)?, note: get(row, 3)? });
+        }
+    }
+    Ok(offsets)
+}
+
+/// Reading and writing need not be atomic: only a group's coordinator writes its ranges, one write at a time.
+async fn write(session: &Session, write: &GroupWrite) -> Result<GroupOutcome, QueryError> {
+    let (queues, partitions) = write.scope();
+    let changes = write.changes(offsets(session, &write.group, &queues, Some(&partitions)).await?);
+    let has_changes = write.renews_presence || !changes.queues.is_empty();
+    if has_changes && let Some(written) = write_changes(session, write, &changes).await? {
+        return Ok(written);
+    }
+    let stored = query_group(session, &GROUP, &write.group).await?.first().map_or(Ok(0), |row| get(row, 5))?;
+    Ok(if has_changes || write.fence.is_some_and(|fence| fence < stored) {
+        GroupOutcome::Fenced(stored)
+    } else {
+        GroupOutcome::Written { generation: write.presence.generation, changed: Vec::new() }
+    })
+}
+
+/// `None` if the fence is too low.
+async fn write_changes(
+    session: &Session,
+    write: &GroupWrite,
+    changes: &OffsetChanges,
+) -> Result<Option<GroupOutcome>, QueryError> {
+    let GroupWrite { group, fence, presence, .. } = write;
+    let mut columns = Columns::default();
+    columns.add(&changes.moved, |row| Id(row.partition));
+    columns.add(&changes.moved, |row| row.next.cast_signed());
+    columns.add(&changes.moved, |row| &row.note[..]);
+    columns.add(&changes.deleted, |partition| Id(*partition));
+    columns.add(&changes.queues, |(queue, _)| Id(*queue));
+    columns.add(&changes.queues, |(_, ranges)| ranges.to_string());
+    let first: [&(dyn ToSql + Sync); 8] = [
+        &Id::from(group.tenant),
+        &&*group.name,
+        fence,
+        &&*presence.state,
+        &presence.members.cast_signed(),
+        &presence.generation,
+        &&*presence.protocol_type,
+        &random::number(),
+    ];
+    let rows = session.query(&WRITE, &columns.after(&first)).await?;
+    let Some(row) = rows.first() else { return Ok(None) };
+    let changed = if get::<Option<Id>>(row, 0)?.is_some() { &rows[..] } else { &[] };
+    Ok(Some(GroupOutcome::Written {
+        generation: get(row, 9)?,
+        changed: changed.iter().map(changed_group).collect::<Result<_, _>>()?,
+    }))
+}

@@ -1,0 +1,190 @@
+//! Kafka's consumer groups: their rows and their offsets. Only one broker uses the file, so there are no fences and no
+//! registry.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_log::{
+    groups::ChangedGroup,
+    id::{PartitionId, QueueId},
+    kafka::groups::{
+        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetRow, PRESENCE_US, Presence, QueueOffsets, Ranges,
+    },
+};
+use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+
+use super::{columns, groups::registration};
+use crate::random;
+
+/// The columns of [`presence`], from the table `k`.
+const PRESENCE: &str = "k.state, k.members, k.generation, k.protocol_type, k.written_us";
+
+/// Runs one job.
+pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Result<GroupOutcome> {
+    match job {
+        GroupJob::Write(write) => self::write(connection, write, now_us),
+        GroupJob::Offsets(group, Some(queues)) => offsets(connection, group, queues, None).map(GroupOutcome::Offsets),
+        GroupJob::Offsets(group, None) => {
+            let queues: Vec<_> = connection
+                .prepare_cached("SELECT q.id FROM queue q JOIN queue_group g ON g.queue_id = q.id
+                     WHERE q.tenant = ?1 AND g.group_name = ?2 ORDER BY q.id")?
+                .query_map(params![group.tenant.0, group.name], |row| columns::id(row, 0))?
+                .collect::<Result<_>>()?;
+            offsets(connection, group, &queues, None).map(GroupOutcome::Offsets)
+        }
+        GroupJob::List(tenant, name) => connection
+            .prepare_cached(&format!(
+                "SELECT {PRESENCE}, n.name FROM (
+                    SELECT name FROM kafka_group WHERE tenant = ?1
+                    UNION SELECT g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id WHERE q.tenant = ?1) n
+                 LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name
+                 WHERE ?2 IS NULL OR n.name = ?2 ORDER BY n.name LIMIT 100000"
+            ))?
+            .query_map(params![tenant.0, name], |row| Ok((columns::text(row, 5)?, presence(row, now_us)?)))?
+            .collect::<Result<_>>()
+            .map(GroupOutcome::Groups),
+        GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
+            let (tenant, name) = after.as_ref().map(|group| (group.tenant.0, &*group.name)).unzip();
+            connection
+                .prepare_cached(
+                    "SELECT tenant, name FROM kafka_group WHERE (?1 IS NULL OR (tenant, name) > (?1, ?2))
+                        AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
+                            SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
+                     ORDER BY tenant, name LIMIT 1000",
+                )?
+                .query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], |row| Ok(GroupId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? }))?
+                .collect::<Result<_>>()
+                .map(GroupOutcome::Idle)
+        }
+        GroupJob::Heartbeat(..) | GroupJob::Leave(..) => unreachable!("a broker with a node id uses PostgreSQL"),
+    }
+}
+
+pub(super) fn has_members(connection: &Connection, group: &GroupId, now_us: i64) -> Result<bool> {
+    let presence = connection
+        .prepare_cached(&format!("SELECT {PRESENCE} FROM kafka_group k WHERE tenant = ?1 AND name = ?2"))?
+        .query_row(params![group.tenant.0, group.name], |row| presence(row, now_us))
+        .optional()?;
+    Ok(presence.flatten().is_some_and(|presence| presence.members > 0))
+}
+
+/// Removes the row of a group that was deleted, unless it has members.
+pub(super) fn forget(connection: &Connection, tenant: TenantId, name: &str, now_us: i64) -> Result<()> {
+    connection
+        .prepare_cached("DELETE FROM kafka_group WHERE tenant = ?1 AND name = ?2 AND (members = 0 OR written_us < ?3)")?
+        .execute(params![tenant.0, name, now_us - PRESENCE_US])
+        .map(drop)
+}
+
+fn presence(row: &Row<'_>, now_us: i64) -> Result<Option<Presence>> {
+    let Some(state) = row.get::<_, Option<String>>(0)?.map(Arc::from) else { return Ok(None) };
+    let presence =
+        Presence { state, members: row.get(1)?, generation: row.get(2)?, protocol_type: columns::text(row, 3)? };
+    Ok(Some(presence.after(now_us - row.get::<_, i64>(4)?)))
+}
+
+/// A group's offsets in those of the queues that exist. With `partitions`, only their cursors are read.
+fn offsets(
+    connection: &Connection,
+    group: &GroupId,
+    queues: &[QueueId],
+    partitions: Option<&[PartitionId]>,
+) -> Result<Vec<QueueOffsets>> {
+    let mut ranges = connection.prepare_cached(
+        "SELECT coalesce(g.kafka_ranges, '') FROM queue q
+         LEFT JOIN queue_group g ON g.queue_id = q.id AND g.group_name = ?2 WHERE q.id = ?1",
+    )?;
+    let mut offsets = Vec::new();
+    for &queue in queues {
+        let text = ranges.query_row(params![queue.0, group.name], |row| columns::text(row, 0)).optional()?;
+        offsets.extend(text.map(|text| QueueOffsets { queue, ranges: Ranges::parse(&text), cursors: Vec::new() }));
+    }
+    offsets.sort_by_key(|offsets| offsets.queue);
+    let (column, keys) = partitions.map_or(("p.queue_id", queues), |partitions| ("p.id", partitions));
+    let mut cursors = connection.prepare_cached(&format!(
+        "SELECT p.queue_id, p.id, c.next, coalesce(c.note, x'') FROM partition p
+         CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2 WHERE {column} = ?1"
+    ))?;
+    for key in keys {
+        let mut rows = cursors.query(params![key.0, group.name])?;
+        while let Some(row) = rows.next()? {
+            if let Ok(at) = offsets.binary_search_by_key(&columns::id(row, 0)?, |offsets| offsets.queue) {
+                offsets[at].cursors.push(OffsetRow {
+                    partition: columns::id(row, 1)?,
+                    next: columns::count(row, 2)?,
+                    note: row.get(3)?,
+                });
+            }
+        }
+    }
+    Ok(offsets)
+}
+
+fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<GroupOutcome> {
+    let (GroupWrite { group, presence, .. }, (queues, partitions)) = (write, write.scope());
+    let changes = write.changes(offsets(connection, group, &queues, Some(&partitions))?);
+    if changes.queues.is_empty() && !write.renews_presence {
+        return Ok(GroupOutcome::Written { generation: presence.generation, changed: Vec::new() });
+    }
+    let generation = connection
+        .prepare_cached(
+            "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)
+             ON CONFLICT DO UPDATE SET state = ?3, members = ?4, generation = max(generation, ?5),
+                protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7
+             RETURNING generation",
+        )?
+        .query_row(
+            params![
+                group.tenant.0,
+                group.name,
+                presence.state,
+                presence.members,
+                presence.generation,
+                presence.protocol_type,
+                now_us
+            ],
+            |row| row.get(0),
+        )?;
+    let mut moved = connection.prepare_cached(
+        "INSERT OR REPLACE INTO cursor
+            (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures, as_of_version, note)
+         VALUES (?1, ?2, ?3, ?4, ?4, 0, min(?4, 1 << 40), 0, 0, ?3, ?5)",
+    )?;
+    let version = random::number();
+    for row in &changes.moved {
+        moved.execute(params![row.partition.0, group.name, version, row.next.cast_signed(), row.note])?;
+    }
+    for partition in &changes.deleted {
+        connection
+            .prepare_cached("DELETE FROM cursor WHERE partition_id = ?1 AND group_name = ?2")?
+            .execute(params![partition.0, group.name])?;
+    }
+    let changed =
+        changes.queues.iter().map(|(queue, ranges)| register(connection, *queue, &group.name, ranges, now_us));
+    Ok(GroupOutcome::Written { generation, changed: changed.collect::<Result<_>>()? })
+}
+
+/// Registers a group on a queue, unless it is, and sets its ranges there.
+fn register(
+    connection: &Connection,
+    queue: QueueId,
+    group: &Arc<str>,
+    ranges: &Ranges,
+    now_us: i64,
+) -> Result<ChangedGroup> {
+    let queue_name = connection
+        .prepare_cached(
+            "INSERT INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges)
+             VALUES (?1, ?2, 'all', 0, ?3, 0, ?4) ON CONFLICT DO UPDATE SET kafka_ranges = ?4
+             RETURNING (SELECT name FROM queue WHERE id = ?1)",
+        )?
+        .query_row(params![queue.0, group, now_us, ranges.to_string()], |row| columns::text(row, 0))?;
+    Ok(ChangedGroup {
+        queue,
+        queue_name,
+        group: Arc::clone(group),
+        changed_us: now_us,
+        row: registration(connection, queue, group)?,
+    })
+}
