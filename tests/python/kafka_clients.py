@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from conftest import TIMEOUT_S
-from kafka_wire import TOPIC
+from kafka_wire import GROUP, TOPIC
 
 from perf.lib import apache_kafka
 from perf.lib.need import target_dir
@@ -14,7 +14,13 @@ from perf.lib.place import ROOT
 
 SOURCE, BUILT = ROOT / "tests/kafka", target_dir() / "kafka"
 NODE = BUILT / "node/node_modules/.bin/node"
-CLASS_PATH = f"{BUILT}/jars-{apache_kafka.VERSION}/*:{BUILT}/java"
+JARS = BUILT / f"jars-{apache_kafka.VERSION}"
+QUICK_START = "-XX:TieredStopAtLevel=1"
+
+
+def java_client(jar):
+    return ["java", QUICK_START, "-cp", f"{jar}:{JARS}/*:{BUILT}/java", "Client"]
+
 
 ALWAYS_INSTALLED = {
     "kcat": [SOURCE / "kcat"],
@@ -24,15 +30,21 @@ ALWAYS_INSTALLED = {
 }
 PROGRAMS = {
     **ALWAYS_INSTALLED,
-    "kafka-clients": ["java", "-XX:TieredStopAtLevel=1", "-cp", CLASS_PATH, "Client"],
-    "franz-go": [BUILT / "franz-go"],
+    "kafka-clients": java_client(JARS / f"kafka-clients-{apache_kafka.VERSION}.jar"),
+    "kafka-clients-3.6": java_client(BUILT / "kafka-clients-3.6.2.jar"),
+    "kafka-clients-2.1": java_client(BUILT / "kafka-clients-2.1.1.jar"),
+    **{name: [BUILT / name] for name in ("franz-go", "kafka-go", "sarama", "sarama-1.45")},
     "rskafka": [BUILT / "rust/debug/rskafka-client"],
     "kafkajs": [NODE, BUILT / "node/kafkajs.mjs"],
     "platformatic": [NODE, BUILT / "node/platformatic.mjs"],
 }
 
 # Who runs a command that a client lacks.
-SUBSTITUTES = {("kcat", "create"): "confluent-kafka", ("kafkajs", "read"): "kcat", ("platformatic", "read"): "kcat"}
+SUBSTITUTES = {
+    ("kcat", "create"): "confluent-kafka",
+    ("rskafka", "consume"): "kcat",
+    **{(name, "read"): "kcat" for name in ("kafkajs", "platformatic", "kafka-go", "sarama", "sarama-1.45")},
+}
 
 
 def with_clients(*names):
@@ -70,6 +82,10 @@ class Client:
             assert (int(offset), headers) == (len(log), ["origin=test"]), line
             log.append((key, value))
         return logs
+
+    def consume(self, count):
+        """The next values of GROUP, sorted. The client commits them and leaves."""
+        return sorted(self._run("consume", GROUP, count).splitlines())
 
     def _run(self, command, *arguments, text=""):
         program = PROGRAMS[SUBSTITUTES.get((self._name, command), self._name)]

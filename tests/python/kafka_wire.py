@@ -14,7 +14,7 @@ from conftest import TIMEOUT_S
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka_batches import batch, decode
 
-TOPIC = "orders"
+TOPIC, GROUP = "orders", "orders-consumer"
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED = -1, -2, -3, -4, -5
 TOPIC_RESOURCE, BROKER_RESOURCE = 2, 4
 MESSAGES = collections.ChainMap(*map(vars, (admin, consumer, metadata, producer, sasl)))
@@ -26,6 +26,12 @@ VERSIONS = {
         ("Produce", 3, 13), ("Fetch", 4, 17), ("ListOffsets", 1, 10), ("Metadata", 0, 13), ("ApiVersions", 0, 4),
         ("SaslHandshake", 0, 1), ("SaslAuthenticate", 0, 2), ("InitProducerId", 0, 5), ("CreateTopics", 2, 7),
         ("DeleteTopics", 1, 6), ("DescribeConfigs", 1, 4), ("DescribeCluster", 0, 2),
+        ("OffsetCommit", 2, 9), ("OffsetFetch", 1, 9), ("FindCoordinator", 0, 6), ("JoinGroup", 0, 9),
+        ("Heartbeat", 0, 4), ("LeaveGroup", 0, 5), ("SyncGroup", 0, 5), ("DescribeGroups", 0, 6), ("ListGroups", 0, 5),
+        ("DeleteGroups", 0, 2), ("OffsetDelete", 0, 0), ("CreatePartitions", 0, 3), ("AlterConfigs", 0, 2),
+        ("IncrementalAlterConfigs", 0, 1), ("DescribeAcls", 1, 3), ("CreateAcls", 1, 3), ("DeleteAcls", 1, 3),
+        ("DescribeLogDirs", 1, 4), ("OffsetForLeaderEpoch", 2, 4), ("ElectLeaders", 0, 2),
+        ("ListPartitionReassignments", 0, 0),
     ]
 }
 
@@ -40,11 +46,21 @@ class Code:
     NOT_LEADER_OR_FOLLOWER = 6
     REQUEST_TIMED_OUT = 7
     MESSAGE_TOO_LARGE = 10
+    OFFSET_METADATA_TOO_LARGE = 12
+    COORDINATOR_NOT_AVAILABLE = 15
+    NOT_COORDINATOR = 16
     INVALID_TOPIC = 17
     NOT_ENOUGH_REPLICAS = 19
     NOT_ENOUGH_REPLICAS_AFTER_APPEND = 20
     INVALID_REQUIRED_ACKS = 21
+    ILLEGAL_GENERATION = 22
+    INCONSISTENT_GROUP_PROTOCOL = 23
+    INVALID_GROUP_ID = 24
+    UNKNOWN_MEMBER_ID = 25
+    INVALID_SESSION_TIMEOUT = 26
+    REBALANCE_IN_PROGRESS = 27
     TOPIC_AUTHORIZATION_FAILED = 29
+    GROUP_AUTHORIZATION_FAILED = 30
     INVALID_TIMESTAMP = 32
     UNSUPPORTED_SASL_MECHANISM = 33
     ILLEGAL_SASL_STATE = 34
@@ -56,10 +72,19 @@ class Code:
     INVALID_REQUEST = 42
     OUT_OF_ORDER_SEQUENCE_NUMBER = 45
     INVALID_PRODUCER_EPOCH = 47
+    TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
+    SECURITY_DISABLED = 54
     SASL_AUTHENTICATION_FAILED = 58
+    NON_EMPTY_GROUP = 68
+    GROUP_ID_NOT_FOUND = 69
     FETCH_SESSION_ID_NOT_FOUND = 70
     INVALID_FETCH_SESSION_EPOCH = 71
+    UNKNOWN_LEADER_EPOCH = 75
     UNSUPPORTED_COMPRESSION_TYPE = 76
+    MEMBER_ID_REQUIRED = 79
+    FENCED_INSTANCE_ID = 82
+    ELECTION_NOT_NEEDED = 84
+    GROUP_SUBSCRIBED_TO_TOPIC = 86
     INVALID_RECORD = 87
     UNKNOWN_TOPIC_ID = 100
     FETCH_SESSION_TOPIC_ID_ERROR = 106
@@ -243,6 +268,10 @@ class Wire:
     def describe_configs(self, name=TOPIC, **options):
         return self.ask(configs_request(name, **options)).results[0]
 
+    def grow(self, count, topic=TOPIC, assignments=None, **options):
+        topics = [{"name": topic, "count": count, "assignments": assignments}]
+        return self.ask(request("CreatePartitions", topics=topics, timeout_ms=TIMEOUT_S * 1000, **options)).results[0]
+
     def produce(self, records, partition=0, **options):
         return produced(self.ask(produce_request({partition: records}, **options)))[partition]
 
@@ -269,6 +298,16 @@ class Wire:
 
     def topic_names(self, **options):
         return sorted(topic.name for topic in self.ask(metadata_request(None, **options)).topics)
+
+    def group_names(self, **options):
+        return sorted(group.group_id for group in ok(self.ask(request("ListGroups", **options))).groups)
+
+    def broker_ids(self):
+        return sorted(broker.node_id for broker in self.ask(metadata_request([])).brokers)
+
+    def ends(self):
+        """The high watermarks of TOPIC, by partition."""
+        return {partition: ok(self.offset(LATEST, partition)).offset for partition in range(self.width())}
 
     def width(self, topic=TOPIC):
         return len(ok(self.describe(topic)).partitions)

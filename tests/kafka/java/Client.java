@@ -2,12 +2,16 @@ import static java.lang.Integer.parseInt;
 import static java.lang.System.getenv;
 
 import java.io.BufferedReader;
+import java.io.FileInputStream;
+import java.io.FileOutputStream;
 import java.io.InputStreamReader;
+import java.security.KeyStore;
+import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.List;
 import java.util.Properties;
 import java.util.stream.IntStream;
-import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AdminClient;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -16,18 +20,19 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** kafka-clients behind the command line of ../README.md. */
+/** kafka-clients behind the command line of ../README.md. It uses only what version 2.1 already has. */
 public class Client {
     public static void main(String[] words) throws Exception {
         switch (words[0]) {
             case "create" -> create(words[1], parseInt(words[2]));
             case "produce" -> produce(words[1]);
             case "read" -> read(words[1], parseInt(words[2]), parseInt(words[3]));
+            case "consume" -> consume(words[1], words[2], parseInt(words[3]));
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
     }
 
-    static Properties config() {
+    static Properties config() throws Exception {
         var config = new Properties();
         config.put("bootstrap.servers", getenv("KAFKA_BOOTSTRAP"));
         config.put("compression.type", getenv().getOrDefault("KAFKA_CODEC", "none"));
@@ -36,14 +41,24 @@ public class Client {
             config.put("sasl.mechanism", "PLAIN");
             config.put("sasl.jaas.config", "org.apache.kafka.common.security.plain.PlainLoginModule required "
                 + "username=\"%s\" password=\"%s\";".formatted(getenv("KAFKA_USERNAME"), getenv("KAFKA_PASSWORD")));
-            config.put("ssl.truststore.type", "PEM");
-            config.put("ssl.truststore.location", getenv("KAFKA_CA"));
+            config.put("ssl.truststore.location", trustStore(getenv("KAFKA_CA")));
         }
         return config;
     }
 
+    /** Writes a trust store beside a PEM file, which old clients cannot read, and returns its path. */
+    static String trustStore(String pem) throws Exception {
+        var store = KeyStore.getInstance("JKS");
+        store.load(null);
+        try (var input = new FileInputStream(pem); var output = new FileOutputStream(pem + ".jks")) {
+            store.setCertificateEntry("ca", CertificateFactory.getInstance("X.509").generateCertificate(input));
+            store.store(output, new char[0]);
+        }
+        return pem + ".jks";
+    }
+
     static void create(String topic, int partitions) throws Exception {
-        try (var admin = Admin.create(config())) {
+        try (var admin = AdminClient.create(config())) {
             admin.createTopics(List.of(new NewTopic(topic, partitions, (short) 1))).all().get();
         }
     }
@@ -62,7 +77,7 @@ public class Client {
         }
     }
 
-    static void read(String topic, int partitions, int count) {
+    static void read(String topic, int partitions, int count) throws Exception {
         try (var consumer = new KafkaConsumer<>(config(), new StringDeserializer(), new StringDeserializer())) {
             consumer.assign(IntStream.range(0, partitions).mapToObj(n -> new TopicPartition(topic, n)).toList());
             consumer.seekToBeginning(consumer.assignment());
@@ -76,6 +91,22 @@ public class Client {
                     count--;
                 }
             }
+        }
+    }
+
+    static void consume(String topic, String group, int count) throws Exception {
+        var config = config();
+        config.put("group.id", group);
+        config.put("auto.offset.reset", "earliest");
+        try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
+            consumer.subscribe(List.of(topic));
+            while (count > 0) {
+                for (var record : consumer.poll(Duration.ofSeconds(1))) {
+                    System.out.println(record.value());
+                    count--;
+                }
+            }
+            consumer.commitSync();
         }
     }
 }

@@ -28,4 +28,12 @@ async def read(topic, partitions, count):
             print_record(record.partition, record.offset, record.key, record.value, record.headers)
 
 
-run(create, produce, read)
+async def consume(topic, group, count):
+    options = {**connection_options(), "group_id": group, "auto_offset_reset": "earliest"}
+    async with AIOKafkaConsumer(topic, **options) as consumer:
+        for _ in range(count):
+            print((await consumer.getone()).value.decode())
+        await consumer.commit()
+
+
+run(create, produce, read, consume)

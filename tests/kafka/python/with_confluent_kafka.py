@@ -46,4 +46,14 @@ def read(topic, partitions, count):
     consumer.close()
 
 
-run(create, produce, read)
+def consume(topic, group, count):
+    consumer = Consumer({**CONFIG, "group.id": group, "auto.offset.reset": "earliest"})
+    consumer.subscribe([topic])
+    for _ in range(count):
+        record = consumer.poll()
+        check(record.error())
+        print(record.value().decode())
+    consumer.close()
+
+
+run(create, produce, read, consume)

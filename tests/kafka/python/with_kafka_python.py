@@ -26,4 +26,12 @@ def read(topic, partitions, count):
             print_record(record.partition, record.offset, record.key, record.value, record.headers)
 
 
-run(create, produce, read)
+def consume(topic, group, count):
+    options = {**connection_options(), "group_id": group, "auto_offset_reset": "earliest"}
+    with closing(KafkaConsumer(topic, **options)) as consumer:
+        for record in islice(consumer, count):
+            print(record.value.decode())
+        consumer.commit()
+
+
+run(create, produce, read, consume)
