@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 from queen import Queen
 
-pytest_plugins = ["kafka_wire", "kafka_node"]
+pytest_plugins = ["kafka_wire", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
 
 TIMEOUT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")
@@ -75,6 +75,10 @@ class Broker:
     def stop(self):
         """Sends SIGTERM, waits for the exit and returns the exit status."""
         self._process.terminate()
+        return self.wait()
+
+    def wait(self):
+        """Waits for the exit and returns the exit status."""
         status = self._process.wait(TIMEOUT_S)
         self._reader.join()
         return status
@@ -149,6 +153,17 @@ def database():
         started = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True)
         yield started.stdout.strip()
         subprocess.run([script, "stop", directory], check=True)
+
+
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: not item.get_closest_marker("early"))
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Prints the figures that tests have given to `record_property`."""
+    for report in terminalreporter.getreports("passed"):
+        for name, value in report.user_properties:
+            terminalreporter.write_line(f"{report.head_line}: {name}: {value}")
 
 
 def pytest_pyfunc_call(pyfuncitem):

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import signal
 import sqlite3
 import ssl
 import urllib.request
@@ -15,6 +16,7 @@ from kafka_wire import TOPIC, Wire, ok
 
 # The number of partitions of the topic that the fixture `wire` creates.
 WIDTH = 3
+MEMORY_MAX_MIB = 256
 SASL = {"QUEEN_KAFKA_SASL": "plain", "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true"}
 OPERATOR = token(role="admin")
 
@@ -32,7 +34,7 @@ class Node(Broker):
         self.address = f"127.0.0.1:{self.port}"
         self.ca = ca
         self._data_dir = data_dir
-        self._settings = {**listener_settings(self.port), **settings}
+        self._settings = {**listener_settings(self.port), "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **settings}
         super().__init__(data_dir, settings=self._settings, program=program)
 
     def restart(self):
@@ -40,6 +42,12 @@ class Node(Broker):
         self.kill()
         print("".join(self.log))
         super().__init__(self._data_dir, settings=self._settings)
+
+    @contextlib.contextmanager
+    def frozen(self):
+        self._process.send_signal(signal.SIGSTOP)
+        yield
+        self._process.send_signal(signal.SIGCONT)
 
     def connect(self, password=None):
         wire = Wire(self.port, self.ca and ssl.create_default_context(cafile=self.ca))
@@ -58,13 +66,16 @@ class Node(Broker):
         with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
             return json.loads(response.read() or "null")
 
+    def configure(self, **options):
+        self.call("POST", "configure", {"queue": TOPIC, "options": options})
+
     def push(self, *payloads, partition=0, queue=TOPIC):
         """Pushes over HTTP and returns the first offset."""
         items = [{"queue": queue, "partition": str(partition), "payload": payload} for payload in payloads]
         return self.call("POST", "push", {"items": items})[0]["offset"]
 
-    def pop(self, query="autoAck=true"):
-        popped = self.call("GET", f"pop/queue/{TOPIC}?group=readers&subscriptionMode=all&{query}")
+    def pop(self, query="autoAck=true", group="readers"):
+        popped = self.call("GET", f"pop/queue/{TOPIC}?group={group}&subscriptionMode=all&{query}")
         return popped["messages"] if popped else []
 
     def metric(self, name):

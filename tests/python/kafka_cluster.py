@@ -1,0 +1,50 @@
+"""Three nodes on one PostgreSQL."""
+
+import subprocess
+
+import pytest
+from conftest import TIMEOUT_S, eventually
+from kafka_groups import Group
+from kafka_wire import Code, ok
+
+TTL_S = 3
+CLUSTER_WIDTH = 12
+# The node that rendezvous hashing chooses for GROUP.
+OWNER = 2
+
+
+def cluster_settings(database, node_id):
+    return {
+        "DATABASE_URL": database, "QUEEN_KAFKA_NODE_ID": str(node_id),
+        "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS": "500", "QUEEN_KAFKA_CLUSTER_TTL_MS": str(TTL_S * 1000),
+    }
+
+
+def query(database, statement):
+    return subprocess.check_output(["psql", "-qXAt", database, "-c", statement], text=True, timeout=TIMEOUT_S).strip()
+
+
+def without(nodes, node_id):
+    return {other: node for other, node in nodes.items() if other != node_id}
+
+
+def wait_for_coordinator(nodes):
+    """Waits until these nodes list just each other and agree on one that serves GROUP. Returns the group there."""
+    groups = {node_id: Group(node.connect()) for node_id, node in nodes.items()}
+
+    def served_group():
+        if any(group.wire.broker_ids() != sorted(nodes) for group in groups.values()):
+            return None
+        owner, *rivals = {group.coordinator().node_id for group in groups.values()}
+        group = not rivals and groups.get(owner)
+        return group and group.describe().error_code in (0, Code.GROUP_ID_NOT_FOUND) and group
+
+    return eventually(f"a coordinator among the nodes {sorted(nodes)}", served_group)
+
+
+@pytest.fixture
+def cluster(database, start_node):
+    """The nodes by id. TOPIC exists with CLUSTER_WIDTH partitions."""
+    nodes = {node_id: start_node(**cluster_settings(database, node_id)) for node_id in (1, 2, 3)}
+    ok(wait_for_coordinator(nodes).wire.create(width=CLUSTER_WIDTH))
+    return nodes
