@@ -9,13 +9,14 @@ import time
 import pytest
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import GZIP, LZ4, SNAPPY, ZSTD, Record, batch, encode_record
+from kafka_groups import SAMPLE_FIELDS
+from kafka_node import MEMORY_MAX_MIB
 from kafka_wire import (
     LATEST, MESSAGES, TOPIC, VERSIONS, Code, Wire, configs_request, delete_request, encode, fetch_request, frame,
     header, metadata_request, new_topic, offset_request, ok, produce_request, request,
 )
 
 PRODUCE, FETCH, METADATA, API_VERSIONS = 0, 1, 3, 18
-MEMORY_MAX_MIB = 256
 HTTP_REQUEST = b"GET / HTTP/1.1\r\nHost: queen\r\n\r\n"
 TLS_HELLO = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(506)
 
@@ -182,7 +183,7 @@ def mutate(data, chance):
 
 
 def valid_requests(topic_id):
-    """An encoded request for each version of each API. None of them waits, or creates or deletes a topic."""
+    """An encoded request for each version of each API. None of them creates or deletes a topic."""
     new_topics = [new_topic(configs={"retention.ms": "1"})]
     records = batch(b"a", producer=7, sequence=0)
     builders = {
@@ -194,7 +195,10 @@ def valid_requests(topic_id):
         "DeleteTopics": lambda n: delete_request("unknown", n),
         "DescribeConfigs": lambda n: configs_request(keys=["retention.ms"], version=n),
     }
-    return [encode(builders[api](n) if api in builders else request(api, n)) for api in VERSIONS for n in VERSIONS[api]]
+    return [
+        encode(builders[api](n) if api in builders else request(api, n, **SAMPLE_FIELDS.get(api, {})))
+        for api in VERSIONS for n in VERSIONS[api]
+    ]
 
 
 @pytest.mark.parametrize("count", [5000, pytest.param(1_000_000, marks=pytest.mark.full)])
@@ -217,7 +221,7 @@ def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
             except ConnectionError:
                 pass
             except socket.timeout:
-                # The frame may have become a Fetch that waits or a Produce without acks, but the broker must not hang.
+                # The frame may be a request that waits or a Produce without acks, but the broker must not hang.
                 ok(observer.describe())
     check_unharmed(node)
 

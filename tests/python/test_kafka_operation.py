@@ -20,11 +20,12 @@ BAD_VALUES = {
     "MAX_CONNECTIONS": ["15", "1000001"],
     "TLS_CERT": ["without-a-key.pem"],
     "TLS_KEY": ["without-a-certificate.pem"],
-    "SASL": ["gssapi"],
+    "SASL": ["gssapi", "plain,gssapi"],
     "FORWARD_SNI_HOST": ["true", "perhaps"],
-    "GROUP_JOIN_DELAY_MS": ["3600001"],
-    "GROUP_MIN_SESSION_TIMEOUT_MS": ["0"],
-    "GROUP_MAX_SESSION_TIMEOUT_MS": ["3600001"],
+    "GROUP_JOIN_DELAY_MS": ["-1", "3600001"],
+    "GROUP_MIN_SESSION_TIMEOUT_MS": ["0", "300001"],
+    "GROUP_MAX_SESSION_TIMEOUT_MS": ["5999", "3600001"],
+    "OFFSETS_RETENTION_MINUTES": ["-1", "a week"],
     "TXN_MAX_BYTES": ["-1"],
     "TXN_MAX_RECORDS": ["-1"],
     "TXN_MAX_STAGED_BYTES": ["-1"],
@@ -32,8 +33,8 @@ BAD_VALUES = {
     "TXN_MAX_TIMEOUT_MS": ["-1"],
     "NODE_ID": ["0", "65"],
     "CLUSTER": ["a b", "without-a-node-id"],
-    "CLUSTER_HEARTBEAT_MS": ["499"],
-    "CLUSTER_TTL_MS": ["2999"],
+    "CLUSTER_HEARTBEAT_MS": ["499", "30001"],
+    "CLUSTER_TTL_MS": ["2999", "120001"],
     "EMBEDDED": ["true"],
     "BIN": ["no-such-file"],
     "SHUTDOWN_GRACE_MS": ["-1"],
@@ -70,9 +71,14 @@ def test_c36_settings_that_cannot_work_end_the_boot(boot_error, tmp_path):
     assert "QUEEN_KAFKA" in boot_error(QUEEN_KAFKA="perhaps")
 
 
+def test_c36_a_cluster_needs_postgresql_and_a_ttl_of_three_heartbeats(boot_error, database):
+    assert "QUEEN_KAFKA_NODE_ID" in boot_error(QUEEN_KAFKA_NODE_ID="1")
+    log = boot_error(DATABASE_URL=database, QUEEN_KAFKA_NODE_ID="1", QUEEN_KAFKA_CLUSTER_TTL_MS="5999")
+    assert "QUEEN_KAFKA_CLUSTER_TTL_MS" in log
+
+
 def test_settings_that_do_not_act_yet_end_the_boot(boot_error):
-    for name in "QUEEN_KAFKA_NODE_ID", "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS", "QUEEN_KAFKA_TXN_MAX_OPEN":
-        assert name in boot_error(**{name: "1"})
+    assert "QUEEN_KAFKA_TXN_MAX_OPEN" in boot_error(QUEEN_KAFKA_TXN_MAX_OPEN="1")
 
 
 def test_a_second_broker_cannot_share_the_port(node, boot_error):
