@@ -1,0 +1,142 @@
+"""Several nodes: who coordinates a group, and what happens when that node or the registry fails."""
+
+import contextlib
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from statistics import median
+
+import pytest
+from conftest import eventually
+from kafka_batches import batch, values
+from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, cluster_settings, query, wait_for_coordinator, without
+from kafka_consumers import append_numbers, check_progress, wait_for_shares
+from kafka_groups import Group
+from kafka_wire import Code, metadata_request, ok
+
+once_and_ten_times = pytest.mark.parametrize("rounds", [1, pytest.param(10, marks=pytest.mark.full)])
+
+
+def test_all_nodes_name_the_same_owners_and_only_the_coordinator_serves_a_group(cluster):
+    for node in cluster.values():
+        wire = node.connect()
+        coordinator = ok(Group(wire).coordinator())
+        assert (coordinator.node_id, coordinator.port) == (OWNER, cluster[OWNER].port)
+        leaders = {one.partition_index: one.leader_id for one in ok(wire.describe()).partitions}
+        assert (leaders[0], leaders[7], wire.ask(metadata_request([])).controller_id) == (2, 1, 1)
+    for node in without(cluster, OWNER).values():
+        group = Group(node.connect())
+        assert group.codes() == {Code.NOT_COORDINATOR}
+        assert (group.offsets(), group.wire.group_names()) == ({}, [])
+
+
+def test_a_node_without_an_id_does_not_register(database, start_node):
+    Group(start_node(DATABASE_URL=database).connect()).enter()
+    assert query(database, "SELECT count(*) FROM queen.kafka_node") == "0"
+
+
+def test_a_second_node_with_the_same_id_exits_and_the_first_serves_on(database, start_node):
+    first = start_node(**cluster_settings(database, 1))
+    member = wait_for_coordinator({1: first}).enter()
+    second = start_node(**cluster_settings(database, 1))
+    assert second.wait() > 0 and "QUEEN_KAFKA_NODE_ID" in "".join(second.log)
+    ok(member.heartbeat())
+    assert query(database, "SELECT port FROM queen.kafka_node") == str(first.port)
+
+
+def test_c23_members_at_three_nodes_form_one_group_whose_offsets_every_node_knows(cluster, start_consumer):
+    consumers = [start_consumer(node) for node in cluster.values()]
+    wait_for_shares(consumers, CLUSTER_WIDTH)
+    assert len({consumer.generation for consumer in consumers}) == 1
+    groups = [Group(node.connect()) for node in cluster.values()]
+    for end, group in enumerate(groups, 1):
+        check_progress(group, consumers)
+        assert [other.offsets() for other in groups] == [dict.fromkeys(range(CLUSTER_WIDTH), end)] * 3
+
+
+@pytest.fixture
+def median_failover_s(cluster, start_consumer, record_property):
+    """Ends and restarts the owner of a group that is being read, and times how soon the others take its place."""
+    consumer = start_consumer(*cluster.values())
+
+    def check_reading(group):
+        eventually("the consumer at its new coordinator", lambda: group.describe().group_state == "Stable")
+        check_progress(group, [consumer])
+
+    def fail_over(end_owner):
+        before, started = Group(cluster[OWNER].connect()).offsets(), time.monotonic()
+        with ThreadPoolExecutor() as pool:
+            ending = pool.submit(end_owner)
+            group = wait_for_coordinator(without(cluster, OWNER))
+            elapsed_s = time.monotonic() - started
+        assert not ending.result() and group.offsets() == before
+        check_reading(group)
+        cluster[OWNER].restart()
+        check_reading(wait_for_coordinator(cluster))
+        return elapsed_s
+
+    def measure(end_owner, rounds):
+        check_reading(wait_for_coordinator(cluster))
+        times_s = [fail_over(end_owner) for _ in range(rounds)]
+        record_property("failover", f"median {median(times_s):.2f} s, from {min(times_s):.2f} to {max(times_s):.2f} s")
+        return median(times_s)
+
+    return measure
+
+
+@once_and_ten_times
+def test_c24_the_group_of_a_killed_node_has_a_new_owner_within_four_seconds(cluster, median_failover_s, rounds):
+    assert median_failover_s(cluster[OWNER].kill, rounds) < 4
+
+
+@once_and_ten_times
+def test_c25_a_stopped_node_leaves_metadata_within_2500_ms_and_its_successor_starts(cluster, median_failover_s, rounds):
+    assert median_failover_s(cluster[OWNER].stop, rounds) < 2.5
+
+
+def test_an_owner_that_was_frozen_cannot_commit_over_its_successor(cluster):
+    stale = wait_for_coordinator(cluster).enter()
+    stale.wire.append(batch(*[b"a"] * 50))
+    ok(stale.commit({0: 10}))
+    with cluster[OWNER].frozen():
+        ok(wait_for_coordinator(without(cluster, OWNER)).enter().commit({0: 50}))
+        stale.send_commit({0: 16})
+    assert stale.receive_commit().error_code in (Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR)
+    wait_for_coordinator(cluster)
+    assert stale.commit({0: 16}).error_code, "the node owns the group again, but its old members are gone"
+    assert [Group(node.connect()).offsets() for node in cluster.values()] == [{0: 50}] * 3
+
+
+@contextlib.contextmanager
+def locked_registry(database):
+    command = ["psql", "-qXAt", "-v", "ON_ERROR_STOP=1", database]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as psql:
+        psql.stdin.write("BEGIN; LOCK TABLE queen.kafka_node IN ACCESS EXCLUSIVE MODE; SELECT 'locked';\n")
+        assert psql.stdout.readline() == "locked\n"
+        yield
+
+
+@pytest.mark.parametrize("seconds", [2 * TTL_S, pytest.param(30, marks=pytest.mark.full)])
+def test_without_the_registry_data_flows_and_groups_wait_until_it_is_back(database, cluster, start_consumer, seconds):
+    consumer, groups = start_consumer(*cluster.values()), [Group(node.connect()) for node in cluster.values()]
+    check_progress(groups[0], [consumer])
+    ok(groups[0].wire.create("other"))
+
+    def only_data_is_served():
+        for group in groups:
+            offset = group.wire.append(batch(b"a"), topic="other")
+            assert values(ok(group.wire.fetch(offset, topic="other")).records) == [b"a"]
+        return all(group.heartbeat().error_code == Code.COORDINATOR_NOT_AVAILABLE for group in groups)
+
+    with locked_registry(database):
+        deadline = time.monotonic() + seconds
+        eventually("unavailable coordinators", only_data_is_served)
+        assert [group.codes() for group in groups] == [{Code.COORDINATOR_NOT_AVAILABLE}] * 3
+        while time.monotonic() < deadline:
+            assert only_data_is_served()
+            time.sleep(0.1)
+    group = wait_for_coordinator(cluster)
+    append_numbers(group.wire)
+    eventually("new commits", lambda: group.offsets() == group.wire.ends())
+    assert set(consumer.numbers) == set(range(2 * CLUSTER_WIDTH))
+    assert [sum("COORDINATOR_NOT_AVAILABLE" in line for line in node.log) for node in cluster.values()] == [1] * 3

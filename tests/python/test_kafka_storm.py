@@ -1,0 +1,115 @@
+"""Thirty consumers in three groups read 2,000 records a second, while nodes are stopped, killed and paused."""
+
+import collections
+import contextlib
+import itertools
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from confluent_kafka import Producer
+from conftest import TIMEOUT_S, eventually
+from kafka_cluster import CLUSTER_WIDTH, TTL_S, wait_for_coordinator, without
+from kafka_consumers import QUICK_RECONNECT, addresses, wait_for_shares
+from kafka_groups import Group, committed
+from kafka_wire import TOPIC
+
+# Each node owns one of these.
+GROUPS = ("returns", "shipping", "billing")
+MEMBERS, PRODUCERS, RECORDS_PER_S = 10, 2, 2000
+
+
+@contextlib.contextmanager
+def stopped(node):
+    assert node.stop() == 0
+    yield
+    node.restart()
+
+
+@contextlib.contextmanager
+def killed(node):
+    node.kill()
+    yield
+    node.restart()
+
+
+def paused(node):
+    return node.frozen()
+
+
+def produce(nodes, numbers):
+    """Sends each number when it is due. All have to be acknowledged."""
+    errors, started = [], time.monotonic()
+    producer = Producer({
+        "bootstrap.servers": addresses(nodes), "enable.idempotence": True, "linger.ms": 100, **QUICK_RECONNECT,
+        "delivery.report.only.error": True, "on_delivery": lambda error, _: errors.append(error), "log_level": 2,
+    })
+    for number in numbers:
+        while time.monotonic() < started + number / RECORDS_PER_S:
+            producer.poll(0.05)
+        producer.produce(TOPIC, str(number), partition=number % CLUSTER_WIDTH)
+    assert (producer.flush(TIMEOUT_S), errors) == (0, [])
+
+
+class OffsetMonitor:
+    """Checks that no node answers a committed offset below one that any node has answered before."""
+
+    def __init__(self):
+        self.offsets = {name: {} for name in GROUPS}
+
+    def check(self, wire):
+        for name, before in self.offsets.items():
+            answer = Group(wire, name).fetch_offsets()
+            if answer.error_code == 0:
+                self.offsets[name] = now = committed(answer)
+                assert all(now.get(partition, -1) >= before[partition] for partition in before), (name, before, now)
+        return self.offsets
+
+    def watch(self, nodes, seconds):
+        wires, deadline = [node.connect() for node in nodes.values()], time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            self.check(random.choice(wires))
+            time.sleep(0.05)
+
+
+def disturb(cluster, monitor, deadline):
+    """Causes faults until the deadline. Some end before the TTL, and some after it."""
+    faults = itertools.cycle([stopped, killed, paused])
+    while time.monotonic() < deadline:
+        fault, node_id, seconds = next(faults), random.choice(list(cluster)), random.uniform(0, 2 * TTL_S)
+        print(f"{time.strftime('%X')} node {node_id} is {fault.__name__} for {seconds:.1f} s")
+        with fault(cluster[node_id]):
+            monitor.watch(without(cluster, node_id), seconds)
+        monitor.watch(cluster, random.uniform(0, 2 * TTL_S))
+
+
+def check_one_owner_per_generation(consumers):
+    owners = collections.Counter(
+        (generation, partition)
+        for consumer in consumers for generation, share in consumer.assignments.copy().items() for partition in share
+    )
+    assert set(owners.values()) == {1}, owners.most_common(3)
+
+
+@pytest.mark.parametrize("seconds", [
+    pytest.param(600, id="ten_minutes", marks=pytest.mark.full), pytest.param(60, id="one_minute"),
+])
+@pytest.mark.early
+def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(cluster, start_consumer, seconds):
+    nodes, monitor, numbers = cluster.values(), OffsetMonitor(), range(seconds * RECORDS_PER_S)
+    groups = [[start_consumer(*nodes, group_id=name) for _ in range(MEMBERS)] for name in GROUPS]
+    for consumers in groups:
+        wait_for_shares(consumers, CLUSTER_WIDTH)
+    with ThreadPoolExecutor() as pool:
+        producers = [pool.submit(produce, nodes, numbers[first::PRODUCERS]) for first in range(PRODUCERS)]
+        disturb(cluster, monitor, time.monotonic() + seconds)
+    for producer in producers:
+        producer.result()
+    wire = wait_for_coordinator(cluster).wire
+    ends = dict.fromkeys(range(CLUSTER_WIDTH), len(numbers) // CLUSTER_WIDTH)
+    eventually("commits up to the end", lambda: monitor.check(wire) == dict.fromkeys(GROUPS, ends))
+    assert wire.ends() == ends
+    for consumers in groups:
+        assert not set(numbers).difference(*(consumer.numbers for consumer in consumers))
+        check_one_owner_per_generation(consumers)
