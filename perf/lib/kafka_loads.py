@@ -16,6 +16,7 @@ from .children import Child, Failed
 
 PARTITIONS = 8
 WIDE_PARTITIONS = 1024
+GROUP_MEMBERS = 50
 CLIENT_MAX_S = 180
 # Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is larger than PostgreSQL's buffers.
 HOT_RECORDS = 100_000
@@ -79,6 +80,13 @@ class Loads:
             self.cold_topics[server] = self._backlog(server, COLD_RECORDS)
         server.drop_caches()
         return consume(server, self.cold_topics[server], COLD_RECORDS)
+
+    def group(self, server):
+        """The time until all members of a group read: after they join together, and after one of them leaves."""
+        topic = self._new_topic(server, GROUP_MEMBERS)
+        kcat(server, f"-P -t {topic} -X sticky.partitioning.linger.ms=0", b"record\n" * 50 * GROUP_MEMBERS)
+        source = str(pathlib.Path(__file__).with_name("Rebalance.java"))
+        return json.loads(run(java(source, server.address, topic, GROUP_MEMBERS)))
 
     def idle(self, servers):
         """The CPU use of each server alone and with a waiting consumer. All idle at the same time."""

@@ -13,6 +13,8 @@ HEADINGS = {
     "p999_ms": "p99.9 (ms)",
     "memory_mb": "memory (MB)",
     "start_ms": "start (ms)",
+    "join_ms": "until all read (ms)",
+    "leave_ms": "until the others read again (ms)",
     "java_percent": "Java consumer (% of a core)",
     "kcat_percent": "kcat (% of a core)",
     "alone_percent": "no consumer (% of a core)",
