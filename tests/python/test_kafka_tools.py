@@ -95,7 +95,8 @@ def transcript(server):
 
 
 def test_the_tools_print_what_they_print_for_apache_kafka(node):
-    with ApacheKafka() as oracle:
+    # The records are older than its retention, so its clean-up must not start.
+    with ApacheKafka({"log.initial.task.delay.ms": 3_600_000}) as oracle:
         expected = list(transcript(oracle))
     differences = [f"{ours}\n{theirs}" for ours, theirs in zip(transcript(node), expected) if ours != theirs]
     assert not differences, "\n\n".join(differences)
