@@ -12,7 +12,8 @@ Each page has a fresh broker, an empty folder and one bash session. Only ```cons
 - A command that ends in ` &` runs in the background. Its output may be shown later, also in a later block. What follows the
   last line that is shown does not matter.
 
-A ```python block that begins with `# NAME.py` is written to that file. `localhost:6632` is the page's own broker.
+A ```python block that begins with `# NAME.py` is written to that file, and so is a ```java block with `// NAME.java`.
+`localhost:6632` is the page's own broker.
 """
 
 import contextlib
@@ -33,7 +34,7 @@ ADDRESS = "localhost:6632"
 LIMIT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")
 OPEN = re.compile(r"unexpected EOF|unexpected end of file|delimited by end-of-file")
-FILE_NAME = re.compile(r"# (\w[\w.-]*\.py)")
+FILE_NAME = re.compile(r"(?:#|//) (\w[\w.-]*\.(?:py|java))")
 
 FREE_KEYS = "connections|foreignWakes|memoryBytes|pid|port|requests|sleeps|stalls|uptimeSeconds"
 # What may differ, and what it has to look like all the same. The first that fits counts.
@@ -269,7 +270,7 @@ def run(text, port, limit_s=LIMIT_S):
         session = Session(folder, port, limit_s)
         try:
             for block in blocks:
-                name = FILE_NAME.fullmatch(block.lines[0]) if block.language == "python" and block.lines else None
+                name = FILE_NAME.fullmatch(block.lines[0]) if block.language in ("python", "java") and block.lines else None
                 if name is not None:
                     session.write(name[1], block.lines)
                 elif block.language == "console":

@@ -1,0 +1,22 @@
+"""docs/guide/kafka.md is true: its commands print what it shows."""
+
+import pathlib
+import re
+import sys
+
+import pytest
+
+from kafka_clients import JARS
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "tests/docs"))
+
+import console  # noqa: E402
+
+
+@pytest.mark.parametrize("with_java", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_the_commands_of_the_guide_print_what_it_shows(node, with_java):
+    page = (ROOT / "docs/guide/kafka.md").read_text().replace("localhost:9092", node.address)
+    if not with_java:
+        page = re.sub(r"## A consumer group in Java.*?(?=\n## )", "", page, flags=re.DOTALL)
+    console.run(page.replace("libs/*", f"{JARS}/*"), int(node.url.rsplit(":", 1)[1]), limit_s=120)
