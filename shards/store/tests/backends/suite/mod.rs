@@ -6,6 +6,7 @@ pub mod commit;
 pub mod control;
 pub mod create;
 pub mod groups;
+pub mod kafka;
 pub mod letters;
 pub mod load;
 pub mod messages;

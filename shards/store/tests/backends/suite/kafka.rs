@@ -1,0 +1,74 @@
+//! Tails of segments, and the offsets of Kafka's groups.
+
+use std::sync::Arc;
+
+use queen_log::{
+    kafka::groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
+    row::PartitionRow,
+    store::{Admin, AdminOutcome, Append, Batch, Load, Loaded, Retain},
+};
+
+use crate::rig::{Rig, TENANT, append};
+
+pub async fn retention_keeps_the_tails_back_to_a_snapshot(rig: &Rig) {
+    let partition = rig.partition("q").await;
+    let tails = [vec![], vec![1, 1, 1], vec![1, 1, 2], vec![1, 0, 3], vec![1, 0, 4]];
+    for (base, tail) in (0..).zip(tails.clone()) {
+        rig.commit(Batch { appends: vec![Append { tail, ..append(&partition, base, base + 1) }], ..Batch::default() })
+            .await;
+    }
+    rig.sql("UPDATE @segment SET stamp_us = 1");
+    for _ in 0..2 {
+        rig.admin(Admin::Retain(Retain { queue: partition.queue, age_us: Some(1), consumed_age_us: None, limit: 10 }))
+            .await;
+        rig.sql("UPDATE @partition SET removable_us = 0");
+    }
+    assert_eq!(rig.count("SELECT count(*) FROM @segment"), 3);
+    assert_eq!(rig.count("SELECT count(*) FROM @segment WHERE length(data) > 0"), 0);
+    assert!(rig.partition_now(partition.id).await.expect("it exists").has_tail);
+    let loaded = rig.load(Load::Tails { partition: partition.id, below: 5 }).await;
+    assert_eq!(loaded, Loaded::Tails(tails[2..].iter().rev().cloned().collect()));
+}
+
+async fn commit(rig: &Rig, partition: &PartitionRow, fence: i64, next: u64) -> GroupOutcome {
+    let offset = OffsetWrite {
+        queue: partition.queue,
+        index: 0,
+        partition: Some(partition.id),
+        offset: Some(CommittedOffset::bare(next)),
+    };
+    let group = GroupId { tenant: TENANT, name: "g".into() };
+    let write = GroupWrite {
+        group,
+        fence: Some(fence),
+        presence: Presence::default(),
+        renews_presence: false,
+        offsets: vec![offset],
+    };
+    match rig.admin(Admin::KafkaGroups(Arc::new(GroupJob::Write(write)))).await {
+        AdminOutcome::KafkaGroups(outcome) => outcome,
+        other => panic!("{other:?}"),
+    }
+}
+
+pub async fn a_commit_that_changes_nothing_writes_nothing(rig: &Rig) {
+    let partition = rig.partition("q").await;
+    commit(rig, &partition, 1, 5).await;
+    let first = rig.cursor_now(partition.id, "g").await.expect("it was written");
+    assert_eq!(commit(rig, &partition, 1, 5).await, GroupOutcome::Written { generation: 0, changed: Vec::new() });
+    assert_eq!(rig.cursor_now(partition.id, "g").await, Some(first));
+}
+
+/// A commit that was on its way when its coordinator lost the group.
+#[test]
+fn a_commit_with_a_lower_fence_is_refused() {
+    Rig::on_postgres(async |rig| {
+        let partition = rig.partition("q").await;
+        commit(rig, &partition, 1, 10).await;
+        commit(rig, &partition, 2, 50).await;
+        for next in [16, 50] {
+            assert_eq!(commit(rig, &partition, 1, next).await, GroupOutcome::Fenced(2));
+        }
+        assert_eq!(rig.cursor_now(partition.id, "g").await.map(|cursor| cursor.next), Some(50));
+    });
+}
