@@ -28,6 +28,9 @@ const ZSTD: u8 = 1;
 /// Records smaller than this are stored uncompressed: a row of that size stays inline in its database page.
 pub const COMPRESS_FROM_BYTES: usize = 1536;
 
+/// This much of a large segment of batches is compressed first, to see whether it pays.
+const SAMPLE_BYTES: usize = 8 * 1024;
+
 /// This level compresses repeated keys and filler and leaves the rest as it is. 100 messages of 256 bytes, half of
 /// which are random, compress to 45 % in 27 µs and decompress in 7 µs. With level 1 they compress to 33 % in 72 µs and
 /// decompress in 23 µs.
@@ -258,19 +261,26 @@ impl Packer {
     /// Encodes the body of a segment for storage.
     #[must_use]
     pub fn pack(&mut self, format: Format, body: &[u8]) -> Vec<u8> {
-        let is_plain =
-            format == Format::Records || RecordBatch::all(body).all(|batch| batch.codec() == Some(Codec::None));
-        let compressed =
-            if is_plain && body.len() >= COMPRESS_FROM_BYTES { self.compressor.compress(body).ok() } else { None };
-        let (form, content) = match &compressed {
-            Some(compressed) if compressed.len() < body.len() / 8 * 7 => (ZSTD, &compressed[..]),
-            _ => (PLAIN, body),
-        };
+        let is_worth_trying =
+            body.len() >= COMPRESS_FROM_BYTES && (format == Format::Records || self.is_promising(body));
+        let compressed = is_worth_trying.then(|| self.compress(body)).flatten();
+        let (form, content) = compressed.as_deref().map_or((PLAIN, body), |compressed| (ZSTD, compressed));
         let mut stored = Vec::with_capacity(content.len() + 8);
         stored.extend([format as u8, form]);
         put_varint(&mut stored, body.len() as u64);
         stored.extend_from_slice(content);
         stored
+    }
+
+    /// `None` unless it saves an eighth.
+    fn compress(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        self.compressor.compress(bytes).ok().filter(|compressed| compressed.len() < bytes.len() / 8 * 7)
+    }
+
+    /// Whether batches are likely to compress. Their producers may have compressed them, or sent values that do not.
+    fn is_promising(&mut self, batches: &[u8]) -> bool {
+        RecordBatch::all(batches).all(|batch| batch.codec() == Some(Codec::None))
+            && (batches.len() < 4 * SAMPLE_BYTES || self.compress(&batches[..SAMPLE_BYTES]).is_some())
     }
 
     /// Decodes the stored segment that holds the offsets from `base` up to, not including, `next`.
