@@ -25,7 +25,7 @@ VERSIONS = {
     for api, oldest, newest in [
         ("Produce", 3, 13), ("Fetch", 4, 17), ("ListOffsets", 1, 10), ("Metadata", 0, 13), ("ApiVersions", 0, 4),
         ("SaslHandshake", 0, 1), ("SaslAuthenticate", 0, 2), ("InitProducerId", 0, 5), ("CreateTopics", 2, 7),
-        ("DeleteTopics", 1, 6), ("DescribeConfigs", 1, 4), ("DescribeCluster", 0, 2),
+        ("DeleteTopics", 1, 6), ("DescribeConfigs", 1, 4), ("DescribeCluster", 0, 2), ("DescribeTopicPartitions", 0, 0),
         ("OffsetCommit", 2, 9), ("OffsetFetch", 1, 9), ("FindCoordinator", 0, 6), ("JoinGroup", 0, 9),
         ("Heartbeat", 0, 4), ("LeaveGroup", 0, 5), ("SyncGroup", 0, 5), ("DescribeGroups", 0, 6), ("ListGroups", 0, 5),
         ("DeleteGroups", 0, 2), ("OffsetDelete", 0, 0), ("CreatePartitions", 0, 3), ("AlterConfigs", 0, 2),

@@ -76,7 +76,8 @@ def test_c35_a_client_reports_a_wrong_token_within_five_seconds(secure_node, nam
     ok(secure_node.connect(OPERATOR).create())
     # A run that succeeds shows how long the program needs to start.
     started = time.monotonic()
-    Client(name, secure_node, password=token(role="write-only")).produce(sample(1))
+    # kafka-go looks for its topic in the list of all topics.
+    Client(name, secure_node, password=token(role="read-write" if name == "kafka-go" else "write-only")).produce(sample(1))
     succeeded = time.monotonic()
     with pytest.raises(ClientFailed, match="(?i)SASL[ _]?(PLAIN )?authentication[ _]?(failed|error|exception)"):
         Client(name, secure_node, password="wrong").produce(sample(1))

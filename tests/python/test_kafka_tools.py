@@ -56,8 +56,6 @@ INCIDENTAL = re.compile("|".join([
     r"test-[-0-9a-f]{36}",
     # Where and how a broker stores records.
     r'"logDir":"[^"]*"', r'"size":[1-9]\d*',
-    # Eligible leader replicas come only with DescribeTopicPartitions.
-    r"Elr: .*",
 ]))
 
 

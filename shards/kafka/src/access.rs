@@ -19,6 +19,7 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         | Api::SaslAuthenticate
         | Api::Metadata
         | Api::DescribeCluster
+        | Api::DescribeTopicPartitions
         | Api::FindCoordinator => return Ok(()),
         Api::DescribeConfigs => (Access::Read, TOPIC),
         Api::ListGroups | Api::DescribeGroups => (Access::Read, GROUP),

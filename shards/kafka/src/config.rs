@@ -85,21 +85,33 @@ pub struct Definition {
     pub kind: Kind,
     /// Its value unless one is set. A config without a default is only reported if it is set.
     pub default: Option<&'static str>,
+    /// The name that Apache Kafka gives that default among a broker's configs.
+    pub broker_name: Option<&'static str>,
     /// What it does.
     pub documentation: &'static str,
 }
 
 impl Definition {
     const fn enforced(name: &'static str, kind: Kind, default: &'static str, documentation: &'static str) -> Self {
-        Self { name, kind, default: Some(default), documentation }
+        Self { name, kind, default: Some(default), broker_name: None, documentation }
     }
 
     const fn kept(name: &'static str, kind: Kind) -> Self {
-        Self { name, kind, default: None, documentation: "Kept and reported, but has no effect here." }
+        Self {
+            name,
+            kind,
+            default: None,
+            broker_name: None,
+            documentation: "Kept and reported, but has no effect here.",
+        }
     }
 
     const fn or(self, default: &'static str) -> Self {
-        Self { default: Some(default), ..self }
+        Self { default: Some(default), broker_name: Some(self.name), ..self }
+    }
+
+    const fn on_broker(self, name: &'static str) -> Self {
+        Self { broker_name: Some(name), ..self }
     }
 
     fn named(name: &str) -> Result<Self, KafkaError> {
@@ -154,7 +166,7 @@ const RETENTION_MS: Definition = Definition::enforced(
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
 const DEFINITIONS: &[Definition] = &[
-    CLEANUP_POLICY,
+    CLEANUP_POLICY.on_broker("log.cleanup.policy"),
     Definition::kept("compression.gzip.level", Kind::Int(-1, 9)),
     Definition::kept("compression.lz4.level", Kind::Int(1, 17)),
     Definition::kept("compression.type", Kind::Word(CODECS)).or("producer"),
@@ -169,10 +181,10 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("local.retention.bytes", Kind::Long(-2)),
     Definition::kept("local.retention.ms", Kind::Long(-2)),
     Definition::kept("max.compaction.lag.ms", Kind::Long(1)),
-    MAX_MESSAGE_BYTES,
-    TIMESTAMP_AFTER_MAX,
+    MAX_MESSAGE_BYTES.on_broker("message.max.bytes"),
+    TIMESTAMP_AFTER_MAX.on_broker("log.message.timestamp.after.max.ms"),
     Definition::kept("message.timestamp.before.max.ms", Kind::Long(0)),
-    TIMESTAMP_TYPE,
+    TIMESTAMP_TYPE.on_broker("log.message.timestamp.type"),
     Definition::kept("min.cleanable.dirty.ratio", Kind::Ratio),
     Definition::kept("min.compaction.lag.ms", Kind::Long(0)),
     Definition::kept("min.insync.replicas", Kind::Int(1, i32::MAX)).or("1"),
@@ -180,7 +192,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("remote.log.copy.disable", Kind::Boolean),
     Definition::kept("remote.log.delete.on.disable", Kind::Boolean),
     Definition::kept("remote.storage.enable", Kind::Boolean),
-    Definition::kept("retention.bytes", Kind::Long(i64::MIN)).or("-1"),
+    Definition::kept("retention.bytes", Kind::Long(i64::MIN)).or("-1").on_broker("log.retention.bytes"),
     RETENTION_MS,
     Definition::kept("segment.bytes", Kind::Int(14, i32::MAX)),
     Definition::kept("segment.index.bytes", Kind::Int(4, i32::MAX)),

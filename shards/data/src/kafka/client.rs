@@ -16,7 +16,7 @@ use queen_kafka::session::Sessions;
 
 use super::{
     Kafka,
-    handlers::{ProducerState, SaslState},
+    handlers::{IdleFetch, ProducerState, SaslState},
 };
 
 /// The maximum number of partitions in the fetch sessions of a shard.
@@ -30,6 +30,7 @@ pub(super) struct Client<'k> {
     pub(super) principal: Cell<Option<Principal>>,
     pub(super) sasl: RefCell<SaslState>,
     pub(super) producer: RefCell<ProducerState>,
+    pub(super) idle_fetch: Cell<Option<IdleFetch>>,
     /// No request of it starts before this time, because its tenant is over its rate.
     pub(super) muted_until_ms: Cell<Millis>,
     /// Whether its connection ends once the requests that have arrived are answered.
@@ -53,6 +54,7 @@ impl<'k> Client<'k> {
             principal: Cell::new(kafka.authenticator.is_none().then_some(anonymous)),
             sasl: RefCell::default(),
             producer: RefCell::default(),
+            idle_fetch: Cell::new(None),
             muted_until_ms: Cell::new(0),
             is_leaving: Cell::new(false),
             sessions: RefCell::default(),

@@ -77,6 +77,16 @@ impl TopicCopy {
         true
     }
 
+    /// Has the watermarks followed for longer. Returns `false` if they are not followed any more.
+    pub(super) fn keep_following(&self, now_ms: Millis) -> bool {
+        let is_followed = now_ms < self.followed_until_ms.get();
+        if is_followed {
+            self.used_ms.set(now_ms);
+            self.followed_until_ms.set(now_ms + IDLE_MS);
+        }
+        is_followed
+    }
+
     fn wake_fetches(&self) {
         self.fetches.borrow().iter().for_each(|(_, waker)| waker.wake_by_ref());
     }
@@ -128,18 +138,16 @@ impl Topics {
         freshness: Freshness,
     ) -> Result<Option<Rc<TopicCopy>>, Failure> {
         let now_ms = self.shard.now_ms();
-        let is_followed = |copy: &TopicCopy| now_ms < copy.followed_until_ms.get();
+
         let found = match (self.cached(tenant, topic), freshness) {
             (Some(copy), Freshness::Cached) => Some(copy),
-            (Some(copy), Freshness::Followed) if is_followed(&copy) => Some(copy),
+            (Some(copy), Freshness::Followed) if copy.keep_following(now_ms) => Some(copy),
             (copy, _) => Box::pin(self.load(tenant, topic, copy)).await?,
         };
         if let Some(copy) = &found {
             copy.used_ms.set(now_ms);
-            if freshness == Freshness::Followed {
-                if !is_followed(copy) {
-                    copy.rewatch.notify();
-                }
+            if freshness == Freshness::Followed && !copy.keep_following(now_ms) {
+                copy.rewatch.notify();
                 copy.followed_until_ms.set(now_ms + IDLE_MS);
             }
         }

@@ -105,6 +105,7 @@ apis! {
     ListPartitionReassignments = 46, list_partition_reassignments, 0..=0, Some(0);
     OffsetDelete = 47, offset_delete, 0..=0, None;
     DescribeCluster = 60, describe_cluster, 0..=2, Some(0);
+    DescribeTopicPartitions = 75, describe_topic_partitions, 0..=0, Some(0);
 }
 
 impl Api {

@@ -75,6 +75,8 @@ struct Connection<'c> {
     /// The timer for timeouts, and a precise one for the end of a pause.
     timeout: Rc<Slot>,
     pause: Deadline,
+    /// Whether the last response says why the connection ends.
+    has_last_word: bool,
 }
 
 /// Serves a connection until it ends.
@@ -93,6 +95,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr
         partial_since_ms: 0,
         timeout,
         pause: Deadline::new(),
+        has_last_word: false,
     };
     let ended = poll_fn(|cx| connection.poll(cx)).await;
     timers.remove_slot(slot);
@@ -235,6 +238,7 @@ impl<'c> Connection<'c> {
             Ok(Reply::AfterCommit(rest)) => return self.committing.push_back((rest, frame_bytes)),
             Ok(Reply::Now(frame)) => self.output.push(frame),
             Ok(Reply::Last(frame, hangup)) => {
+                self.has_last_word = true;
                 self.output.push(frame);
                 self.hang_up(hangup);
             }
@@ -270,9 +274,13 @@ impl<'c> Connection<'c> {
         Ok(has_written)
     }
 
-    /// Waits a moment for the client to close first. Closing with unread input would reset the connection, and the kernel
+    /// Waits a moment for the client to close too. Closing with unread input would reset the connection, and the kernel
     /// would drop the last responses.
     async fn linger(mut self) {
+        if self.has_last_word {
+            rt::sleep(LINGER).await;
+        }
+        self.stream.finish();
         let scratch = &self.client.kafka.shard.scratch;
         let discard_input = async {
             while let Ok(1..) = poll_fn(|cx| self.stream.poll_read_raw(cx, &mut scratch.borrow_mut())).await {
@@ -280,7 +288,6 @@ impl<'c> Connection<'c> {
             }
         };
         rt::timeout(LINGER, discard_input).await;
-        self.stream.finish();
     }
 }
 

@@ -63,7 +63,11 @@ fn broker_entries(call: Call<'_>) -> Vec<Entry> {
     const INT: Kind = Kind::Int(0, i32::MAX);
     let config = &call.kafka.config;
     let entry = |name, kind, value: &dyn ToString, documentation| {
-        (Definition { name, kind, default: None, documentation }, value.to_string().into(), Source::Broker)
+        (
+            Definition { name, kind, default: None, broker_name: None, documentation },
+            value.to_string().into(),
+            Source::Broker,
+        )
     };
     vec![
         entry("auto.create.topics.enable", Kind::Boolean, &true, "Clients that may write create topics by using them."),
@@ -91,10 +95,19 @@ fn broker_entries(call: Call<'_>) -> Vec<Entry> {
 }
 
 fn describe((definition, value, source): Entry, request: &Request<'_>) -> Config<'static> {
-    let synonym = || Synonym { name: definition.name.into(), value: Some(value.clone()), source: source as i8 };
+    let set = (source != Source::Default).then(|| Synonym {
+        name: definition.name.into(),
+        value: Some(value.clone()),
+        source: source as i8,
+    });
+    let default = definition.broker_name.map(|name| Synonym {
+        name: name.into(),
+        value: definition.default.map(Into::into),
+        source: Source::Default as i8,
+    });
     Config {
         name: definition.name.into(),
-        synonyms: request.include_synonyms.then(synonym).into_iter().collect(),
+        synonyms: set.into_iter().chain(default).filter(|_| request.include_synonyms).collect(),
         value: Some(value),
         read_only: source == Source::Broker,
         config_source: source as i8,

@@ -24,16 +24,8 @@ const LISTED_PARTITIONS_MAX: u32 = 200_000;
 const NAMED_PARTITIONS_MAX: u32 = 1_000_000;
 
 pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
-    let found = match request.topics.filter(|topics| call.version > 0 || !topics.is_empty()) {
-        Some(topics) => named_topics(call, topics, request.allow_auto_topic_creation).await,
-        // The response has no place for this error, and an empty list would say that all topics were deleted.
-        None => all_topics(call)
-            .await
-            .map_err(|_| Hangup::Routine("the topics cannot be listed"))?
-            .into_iter()
-            .map(Ok)
-            .collect(),
-    };
+    let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
+    let found = find_topics(call, named, request.allow_auto_topic_creation).await?;
     let cluster = &call.kafka.view().cluster;
     let topic_authorized_operations =
         operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
@@ -96,6 +88,20 @@ fn take_room(call: Call<'_>, room: &Cell<u32>, row: &TopicRow) -> bool {
         ),
     }
     left.is_some()
+}
+
+/// The named topics, or all that the client may list.
+pub(super) async fn find_topics<'a>(
+    call: Call<'_>,
+    named: Option<Vec<RequestTopic<'a>>>,
+    allows_creation: bool,
+) -> Result<Vec<Result<TopicRow, ResponseTopic<'a>>>, Hangup> {
+    if let Some(topics) = named {
+        return Ok(named_topics(call, topics, allows_creation).await);
+    }
+    // The response has no place for this error, and an empty list would say that all topics were deleted.
+    let rows = all_topics(call).await.map_err(|_| Hangup::Routine("the topics cannot be listed"))?;
+    Ok(rows.into_iter().map(Ok).collect())
 }
 
 /// The topics that the client may list.

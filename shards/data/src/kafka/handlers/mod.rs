@@ -11,6 +11,7 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
+mod describe_topic_partitions;
 mod fetch;
 mod find_coordinator;
 mod init_producer_id;
@@ -40,7 +41,7 @@ use queen_log::{
 };
 use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response, decode_request};
 
-pub(super) use self::{produce::ProducerState, sasl::SaslState};
+pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
     Kafka,
     client::{Client, Principal},
@@ -144,10 +145,13 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
     }
     Ok(Reply::Now(match api {
         Api::Produce => return Ok(produce::serve(call, decode_request(body, version)?, &frame).await),
-        Api::Fetch => Box::pin(fetch::serve(call, decode_request(body, version)?)).await,
+        Api::Fetch => Box::pin(fetch::serve(call, frame.slice_ref(body))).await?,
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &decode_request(body, version)?)),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, decode_request(body, version)?).await,
         Api::Metadata => call.frame(&Box::pin(metadata::serve(call, decode_request(body, version)?)).await?),
+        Api::DescribeTopicPartitions => {
+            call.frame(&Box::pin(describe_topic_partitions::serve(call, decode_request(body, version)?)).await?)
+        }
         Api::AlterConfigs => serve!(alter_configs::serve),
         Api::ApiVersions => serve!(api_versions::serve),
         Api::CreateAcls => serve!(acls::serve_create),
@@ -266,8 +270,11 @@ impl Call<'_> {
         *self.kafka.counters.borrow_mut().errors.entry(code.name().unwrap_or_default()).or_default() += 1;
     }
 
-    /// Writes an administrative request to the audit log.
+    /// Writes an administrative request to the audit log, unless the client is only sent to another coordinator.
     fn audit(self, name: &str, outcome: ErrorCode) {
+        if matches!(outcome, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
+            return;
+        }
         tracing::info!(
             target: AUDIT_TARGET,
             action = self.api.name(),

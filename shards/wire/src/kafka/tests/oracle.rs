@@ -68,6 +68,7 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 ListPartitionReassignments: list_partition_reassignments, ListPartitionReassignmentsRequest;
                 OffsetDelete: offset_delete, OffsetDeleteRequest;
                 DescribeCluster: describe_cluster, DescribeClusterRequest;
+                DescribeTopicPartitions: describe_topic_partitions, DescribeTopicPartitionsRequest;
             }
         }
     }

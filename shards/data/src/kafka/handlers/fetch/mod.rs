@@ -3,7 +3,10 @@
 //! The shard's copies of the topics say which partitions have something new. Only those are read from the log, so a fetch
 //! that waits costs the store role nothing.
 
+mod idle;
+
 use std::{
+    ops::RangeInclusive,
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -19,10 +22,11 @@ use queen_log::{
 };
 use queen_runtime as rt;
 use queen_wire::kafka::{
-    ErrorCode, Records, append_fetch_response,
+    DecodeError, ErrorCode, Records, append_fetch_response, decode_request,
     fetch::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
 };
 
+pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{Call, Frame, produce::code_of};
 use crate::kafka::{
     random,
@@ -56,35 +60,32 @@ struct Round {
     next_rotation: Option<usize>,
 }
 
-pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
-    let wait = Duration::from_millis(request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64);
+pub(super) async fn serve(call: Call<'_>, body: Bytes) -> Result<Frame, DecodeError> {
+    let (started, mut idle) = (Instant::now(), IdleFetch::take(call));
+    if let Some(idle) = idle.take_if(|idle| idle.session_id == 0 && idle.request == body)
+        && !has_changed(call, &idle.seen, started + idle.wait).await
+    {
+        let frame = idle.repeat(call.correlation_id);
+        idle.keep(call);
+        return Ok(frame);
+    }
+    let request: Request<'_> = decode_request(&body, call.version)?;
     let [min_bytes, max_bytes] =
         [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
+    let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });
+    let only_waits = request.topics.is_empty() && request.forgotten_topics_data.is_empty() && !wait.is_zero();
     let new_id = || ((random() >> 33) as i32).max(1);
     let mut set = match call.client.with_sessions(|sessions, _| sessions.take(request, call.version, new_id)) {
         Ok(set) => set,
-        Err(error_code) => return call.frame(&Response { error_code, ..Response::default() }),
+        Err(error_code) => return Ok(call.frame(&Response { error_code, ..Response::default() })),
     };
-    // A fetch that does not wait would miss an update that is on its way.
-    let freshness = if wait.is_zero() || min_bytes == 0 { Freshness::Confirmed } else { Freshness::Followed };
-    let deadline = Instant::now() + wait;
-    let mut round = loop {
-        let mut round = Round::default();
-        for topic in &set.topics {
-            round.add_topic(call, topic, freshness).await;
+    let session_id = set.session_id;
+    let mut round = match idle.filter(|idle| only_waits && session_id != 0 && idle.session_id == session_id) {
+        // A round without results reports no partition.
+        Some(idle) if !has_changed(call, &idle.seen, started + wait).await => {
+            Round { seen: idle.seen, ..Round::default() }
         }
-        round.read(call, set.rotation, max_bytes).await;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let is_done = round.is_final
-            || round.bytes >= min_bytes
-            || round.results.is_empty()
-            || left.is_zero()
-            || call.client.is_leaving.get();
-        if is_done
-            || call.client.unless_leaving(rt::timeout(left, until_changed(&round.seen))).await.flatten().is_none()
-        {
-            break round;
-        }
+        _ => gather(call, &set, min_bytes..=max_bytes, started + wait).await,
     };
     let charge = (round.bytes > UNCHARGED_BYTES).then(|| call.kafka.shard.node.unsent.charge(round.bytes));
     if let Some(None) = charge {
@@ -92,7 +93,44 @@ pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
         rt::sleep(BUDGET_PAUSE).await;
     }
     set.rotation = round.next_rotation.unwrap_or(set.rotation);
-    Frame { chunks: respond(call, set, round.results), charge: charge.flatten() }
+    let chunks = respond(call, set, round.results);
+    if round.bytes == 0 && round.reads.is_empty() && !round.is_final && !wait.is_zero() {
+        IdleFetch {
+            seen: round.seen,
+            wait,
+            session_id,
+            version: call.version,
+            request: body,
+            response: chunks[0].clone(),
+        }
+        .keep(call);
+    }
+    Ok(Frame { chunks, charge: charge.flatten() })
+}
+
+/// Looks at the partitions until they have enough bytes, or the time is over.
+async fn gather(call: Call<'_>, set: &FetchSet, bytes: RangeInclusive<usize>, deadline: Instant) -> Round {
+    // A fetch that does not wait would miss an update that is on its way.
+    let freshness = if Instant::now() < deadline { Freshness::Followed } else { Freshness::Confirmed };
+    loop {
+        let mut round = Round::default();
+        for topic in &set.topics {
+            round.add_topic(call, topic, freshness).await;
+        }
+        round.read(call, set.rotation, *bytes.end()).await;
+        round.is_final |= round.results.is_empty();
+        let is_over = Instant::now() >= deadline || call.client.is_leaving.get();
+        if round.is_final || round.bytes >= *bytes.start() || is_over || !has_changed(call, &round.seen, deadline).await
+        {
+            return round;
+        }
+    }
+}
+
+/// Waits for a change of these topics. Returns `false` if there is none by the deadline, or the connection ends.
+async fn has_changed(call: Call<'_>, seen: &[(Rc<TopicCopy>, u64)], deadline: Instant) -> bool {
+    let changed = rt::timeout(deadline.saturating_duration_since(Instant::now()), until_changed(seen));
+    call.client.unless_leaving(changed).await.flatten().is_some()
 }
 
 impl Round {

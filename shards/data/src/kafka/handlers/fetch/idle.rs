@@ -1,0 +1,48 @@
+//! Answers an idle consumer without looking at its partitions.
+//!
+//! Such a consumer sends the same fetch again and again. While none of its topics changes, the response is the same too.
+
+use std::{rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use queen_wire::kafka::LENGTH_BYTES;
+
+use super::{Call, Frame};
+use crate::kafka::topics::TopicCopy;
+
+/// The maximum size of a request and its response that are kept, which is enough for some 1,500 partitions.
+const KEPT_BYTES_MAX: usize = 128 * 1024;
+
+/// A connection's last fetch, which has waited and found nothing.
+pub(in crate::kafka) struct IdleFetch {
+    /// Its topics, with the versions that it has seen.
+    pub(super) seen: Vec<(Rc<TopicCopy>, u64)>,
+    pub(super) wait: Duration,
+    /// Its session, or 0.
+    pub(super) session_id: i32,
+    pub(super) version: i16,
+    pub(super) request: Bytes,
+    pub(super) response: Bytes,
+}
+
+impl IdleFetch {
+    /// Takes the client's last fetch, if it was idle and the shard still follows its topics.
+    pub(super) fn take(call: Call<'_>) -> Option<Self> {
+        let idle =
+            call.client.idle_fetch.take().filter(|idle| idle.version == call.version && call.authorize().is_ok())?;
+        idle.seen.iter().all(|(copy, _)| copy.keep_following(call.kafka.shard.now_ms())).then_some(idle)
+    }
+
+    pub(super) fn keep(self, call: Call<'_>) {
+        if self.request.len() + self.response.len() <= KEPT_BYTES_MAX {
+            call.client.idle_fetch.set(Some(self));
+        }
+    }
+
+    /// The same response for another request.
+    pub(super) fn repeat(&self, correlation_id: i32) -> Frame {
+        let head = [&self.response[..LENGTH_BYTES], &correlation_id.to_be_bytes()].concat();
+        let rest = self.response.slice(head.len()..);
+        Frame { chunks: vec![head.into(), rest], charge: None }
+    }
+}
