@@ -336,7 +336,7 @@ pub(super) const TABLE: &[Setting] = &[
         "connections",
         1..=1_000,
         storage.pool_size,
-        "How many batches can commit in parallel. Four more connections do everything else."
+        "How many batches can commit in parallel. Four more connections do everything else, and two serve Kafka's groups."
     ),
     Setting {
         name: "QUEEN_PG_PREPARE",

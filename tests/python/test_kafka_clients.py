@@ -76,8 +76,9 @@ def test_c35_a_client_reports_a_wrong_token_within_five_seconds(secure_node, nam
     ok(secure_node.connect(OPERATOR).create())
     # A run that succeeds shows how long the program needs to start.
     started = time.monotonic()
-    # kafka-go looks for its topic in the list of all topics.
-    Client(name, secure_node, password=token(role="read-write" if name == "kafka-go" else "write-only")).produce(sample(1))
+    # These two look for their topic in the list of all topics.
+    role = "read-write" if name in ("kafka-go", "rskafka") else "write-only"
+    Client(name, secure_node, password=token(role=role)).produce(sample(1))
     succeeded = time.monotonic()
     with pytest.raises(ClientFailed, match="(?i)SASL[ _]?(PLAIN )?authentication[ _]?(failed|error|exception)"):
         Client(name, secure_node, password="wrong").produce(sample(1))
@@ -97,6 +98,6 @@ def test_c35_a_client_with_a_read_only_token_may_not_produce(secure_node, name):
 def test_c35_a_client_refuses_a_certificate_that_it_does_not_trust(secure_node, tmp_path_factory, name):
     other = tmp_path_factory.mktemp("authority")
     certify(other)
-    with pytest.raises(ClientFailed, match="SSL handshake failed"):
+    with pytest.raises(ClientFailed, match="SSL handshake failed|certificate verify failed"):
         Client(name, secure_node, password=OPERATOR, ca=other / "ca.pem").produce(sample(1))
     assert secure_node.connect(OPERATOR).topic_names() == []

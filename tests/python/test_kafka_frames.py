@@ -5,6 +5,7 @@ import random
 import socket
 import struct
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import TIMEOUT_S, eventually
@@ -201,11 +202,8 @@ def valid_requests(topic_id):
     ]
 
 
-@pytest.mark.parametrize("count", [5000, pytest.param(1_000_000, marks=pytest.mark.full)])
-def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
-    node = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS="1")
-    observer, chance, sent = node.connect(), random.Random(38), 0
-    corpus = valid_requests(ok(observer.create(width=3)).topic_id)
+def send_fuzzed_frames(node, corpus, count, seed):
+    observer, chance, sent = node.connect(), random.Random(seed), 0
     while sent < count:
         wire = node.connect()
         # A close resets the connection, so that closed connections do not use up the ports.
@@ -223,6 +221,14 @@ def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
             except socket.timeout:
                 # The frame may be a request that waits or a Produce without acks, but the broker must not hang.
                 ok(observer.describe())
+
+
+@pytest.mark.parametrize("count", [5000, pytest.param(1_000_000, marks=pytest.mark.full)])
+def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
+    node, senders = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS="1"), 8
+    corpus = valid_requests(ok(node.connect().create(width=3)).topic_id)
+    with ThreadPoolExecutor(senders) as pool:
+        list(pool.map(lambda seed: send_fuzzed_frames(node, corpus, count // senders, seed), range(senders)))
     check_unharmed(node)
 
 

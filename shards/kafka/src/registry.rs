@@ -29,13 +29,20 @@ pub struct View {
     pub lease_ms: Range<u64>,
     /// The fence for the groups that it takes over. A broker that is not part of a cluster has none.
     pub fence: Option<i64>,
+    /// The brokers that have left, each with the time at which this one noticed.
+    departed: Vec<(KafkaNode, u64)>,
 }
 
 impl View {
     /// The view of a broker at its start. In a cluster it has no lease yet.
     #[must_use]
     pub fn new(own: KafkaNode, is_clustered: bool) -> Self {
-        Self { cluster: Cluster::new(own, []), lease_ms: 0..if is_clustered { 0 } else { u64::MAX }, fence: None }
+        Self {
+            cluster: Cluster::new(own, []),
+            lease_ms: 0..if is_clustered { 0 } else { u64::MAX },
+            fence: None,
+            departed: Vec::new(),
+        }
     }
 
     /// The broker that coordinates a group.
@@ -47,6 +54,15 @@ impl View {
             .contains(&now_ms)
             .then(|| self.cluster.coordinator(group))
             .ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    }
+
+    /// Whether a group has had the same coordinator all the time since then. If it has been away and has come back, what
+    /// this broker remembers of its members is out of date.
+    #[must_use]
+    pub fn is_unbroken(&self, group: &str, since_ms: u64) -> bool {
+        let present = self.cluster.coordinator(group);
+        let departed = self.departed.iter().filter(|(_, left_ms)| *left_ms > since_ms).map(|(node, _)| node.clone());
+        self.lease_ms.start <= since_ms && Cluster::new(present.clone(), departed).coordinator(group) == present
     }
 }
 
@@ -67,7 +83,8 @@ pub struct Membership {
     /// The row that it writes.
     pub row: NodeRow,
     timing: Timing,
-    lease_ms: Option<Range<u64>>,
+    /// The view after the last answer in which it was a member.
+    view: Option<View>,
     /// The fences that the other row with its id has shown.
     rival_fences: Vec<i64>,
 }
@@ -81,7 +98,7 @@ impl Membership {
     pub fn new(own: KafkaNode, incarnation: i64, timing: Timing) -> Self {
         let KafkaNode { id, address: Address { host, port } } = own;
         let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
-        Self { row, timing, lease_ms: None, rival_fences: Vec::new() }
+        Self { row, timing, view: None, rival_fences: Vec::new() }
     }
 
     /// Takes the live rows, with which a heartbeat that was sent at `sent_ms` is answered.
@@ -97,15 +114,20 @@ impl Membership {
         }
         self.rival_fences.clear();
         self.row.fence = own.fence;
-        let start_ms = match &self.lease_ms {
+        let start_ms = match self.view.as_ref().map(|view| &view.lease_ms) {
             None => now_ms,
             Some(lease_ms) if now_ms < lease_ms.end => lease_ms.start,
             // Others have its groups, or they have lost their leases too. Within a heartbeat all have seen each other.
             Some(_) => now_ms + self.timing.heartbeat_ms,
         };
-        let lease_ms = self.lease_ms.insert(start_ms..sent_ms + self.timing.ttl_ms).clone();
+        let lease_ms = start_ms..sent_ms + self.timing.ttl_ms;
         let cluster = Cluster::new(node(own), rows.iter().filter(|row| row.id != own.id).map(node));
-        Standing::Member(View { cluster, lease_ms, fence: Some(own.fence) })
+        let mut departed = Vec::new();
+        if let Some(before) = self.view.take() {
+            departed.extend(before.cluster.nodes().iter().map(|node| (node.clone(), now_ms)).chain(before.departed));
+        }
+        departed.retain(|(node, _)| rows.iter().all(|row| row.id != node.id));
+        Standing::Member(self.view.insert(View { cluster, lease_ms, fence: Some(own.fence), departed }).clone())
     }
 
     /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire.
@@ -133,6 +155,17 @@ mod tests {
             assert_eq!(view.coordinator("g", lease_ms.end), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
             assert_eq!(view.lease_ms, lease_ms);
         }
+    }
+
+    #[test]
+    fn a_group_that_was_with_another_broker_in_between_starts_anew() {
+        let mut membership = membership();
+        let rows = [1, 2].map(|id| NodeRow { id, ..membership.row.clone() });
+        membership.answered(&rows[..1], 0, 0);
+        membership.answered(&rows, 1000, 1000);
+        let Standing::Member(view) = membership.answered(&rows[..1], 2000, 2000) else { panic!("not a member") };
+        assert!(!view.is_unbroken("orders-consumer", 500) && view.is_unbroken("orders-consumer", 2000));
+        assert!((0..20).any(|group| view.is_unbroken(&group.to_string(), 500)), "other groups have stayed");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use hashbrown::{HashMap, HashSet};
 use queen_log::kafka::request::Watermarks;
 use queen_wire::kafka::{
     ErrorCode,
-    fetch::{Request, RequestPartition},
+    fetch::{Request, RequestPartition, RequestTopic},
 };
 
 use crate::topic::TopicRef;
@@ -109,6 +109,19 @@ impl FetchSet {
     }
 }
 
+/// The topics of a full request, each once.
+fn merged(requested: Vec<RequestTopic<'_>>) -> Vec<FetchTopic> {
+    let (mut topics, mut places) = (Vec::new(), HashMap::new());
+    for RequestTopic { topic, topic_id, partitions } in requested {
+        let place = *places.entry((topic, topic_id)).or_insert_with(|| {
+            topics.push(FetchTopic { topic: TopicRef::new(topic, topic_id), partitions: Vec::new() });
+            topics.len() - 1
+        });
+        topics[place].partitions.extend(partitions.into_iter().map(FetchPartition::new));
+    }
+    topics
+}
+
 /// The sessions of a connection, the least recently used first.
 #[derive(Debug, Default)]
 pub struct Sessions(VecDeque<FetchSet>);
@@ -134,12 +147,14 @@ impl Sessions {
         let has_topic_ids = version >= TOPIC_ID_VERSION;
         if let FIRST_EPOCH | NO_EPOCH = request.session_epoch {
             self.0.retain(|set| set.session_id != request.session_id);
-            let topics = request.topics.into_iter().map(|topic| FetchTopic {
-                topic: TopicRef::new(topic.topic, topic.topic_id),
-                partitions: topic.partitions.into_iter().map(FetchPartition::new).collect(),
-            });
             let session_id = if request.session_epoch == FIRST_EPOCH { new_id() } else { 0 };
-            return Ok(FetchSet { topics: topics.collect(), session_id, rotation: 0, next_epoch: 1, has_topic_ids });
+            return Ok(FetchSet {
+                topics: merged(request.topics),
+                session_id,
+                rotation: 0,
+                next_epoch: 1,
+                has_topic_ids,
+            });
         }
         let at = self.0.iter().position(|set| set.session_id == request.session_id);
         let at = at.ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;

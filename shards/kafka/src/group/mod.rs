@@ -13,7 +13,7 @@ mod rebalance;
 mod roster;
 mod sync;
 
-use std::mem;
+use std::{collections::HashSet, mem};
 
 pub use messages::{Join, MemberRef, Reply, SyncRequest};
 use queen_wire::kafka::{ErrorCode, consumer_protocol, describe_groups};
@@ -236,9 +236,13 @@ impl<T: Copy> Group<T> {
         }
     }
 
-    /// Whether a member subscribes to the topic. Metadata that is not a readable subscription counts as every topic.
-    pub fn is_subscribed(&self, topic: &str) -> bool {
-        self.roster.iter().any(|member| !self.is_consumer_group() || member.profile.is_subscribed(topic))
+    /// The topics that the members subscribe to. `None` stands for all: some metadata is not a readable subscription.
+    pub fn subscribed_topics(&self) -> Option<HashSet<&str>> {
+        let mut all = HashSet::new();
+        for topics in self.roster.iter().flat_map(|member| member.profile.subscriptions()) {
+            all.extend(topics.filter(|_| self.is_consumer_group())?);
+        }
+        Some(all)
     }
 
     fn is_consumer_group(&self) -> bool {

@@ -62,10 +62,9 @@ impl Profile {
         self.protocols.iter().map(Protocol::topics).eq(other.protocols.iter().map(Protocol::topics))
     }
 
-    /// An unreadable subscription counts as one to every topic.
-    pub fn is_subscribed(&self, topic: &str) -> bool {
-        let mut subscriptions = self.protocols.iter().map(|protocol| subscribed_topics(&protocol.metadata).ok());
-        subscriptions.any(|topics| topics.is_none_or(|topics| topics.contains(&topic)))
+    /// The topics of each protocol, or `None` where its metadata is not a subscription.
+    pub fn subscriptions(&self) -> impl Iterator<Item = Option<BTreeSet<&str>>> {
+        self.protocols.iter().map(Protocol::topics)
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -300,7 +300,7 @@ fn unreadable_metadata_subscribes_to_every_topic() {
     let connector = Join { protocol_type: "connect".into(), ..dynamic() };
     for (join, has_all) in [(dynamic(), false), (unreadable, true), (connector, true)] {
         let (f, _) = Fixture::stable([join]);
-        assert_eq!((f.group.is_subscribed("orders"), f.group.is_subscribed("bills")), (true, has_all));
+        assert_eq!(f.group.subscribed_topics(), (!has_all).then(|| ["orders"].into()));
     }
 }
 

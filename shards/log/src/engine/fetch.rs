@@ -24,6 +24,8 @@ impl<T: Copy> Log<T> {
         for index in 0..fetch.request.entries.len() {
             let Some((fetched, partition, size)) = self.fetch_entry(key, fetch, index, bytes_left, wait_for_more)
             else {
+                // The segments of several entries may not fit into the cache together.
+                bytes_left = if wait_for_more { bytes_left } else { 0 };
                 continue;
             };
             bytes_left = bytes_left.saturating_sub(size);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     batch::{BatchRecord, BatchWriter, RecordBatch},
-    compression::Codec,
+    compression::{Codec, DecodeError},
     envelope::{self, EnvelopeReader},
 };
 use crate::{
@@ -15,6 +15,9 @@ use crate::{
 /// A conversion ends with the batch or segment that brings its output to this size. A segment of compressed batches may
 /// hold far more than fits into memory.
 const OUTPUT_BYTES: usize = 1024 * 1024;
+
+/// The maximum size of the envelopes of one batch: enough for the largest batch in base64, but not for millions of headers.
+const ENVELOPES_BYTES_MAX: usize = 96 * 1024 * 1024;
 
 /// Up to this size, uncompressed input is converted in less than 200 µs.
 const QUICK_BYTES: usize = 16 * 1024;
@@ -61,12 +64,21 @@ impl Conversion {
 /// The records of a batch as messages in envelopes, or a hole if they cannot be read.
 pub(crate) fn decode(batch: RecordBatch<'_>, stamp_us: i64) -> Segment {
     let (mut records, mut payload) = (Records::default(), Vec::new());
+    let mut bytes = 0;
     let decoded = batch.for_each_record(|_, record| {
+        bytes += envelope::bytes_max(&record);
+        if bytes > ENVELOPES_BYTES_MAX {
+            return;
+        }
         payload.clear();
         envelope::write(&mut payload, &record);
         records.push(&Record { payload: &payload, ..Record::default() });
     });
-    match decoded {
+    match decoded.and(if bytes > ENVELOPES_BYTES_MAX {
+        Err(DecodeError::TooLarge(ENVELOPES_BYTES_MAX))
+    } else {
+        Ok(())
+    }) {
         Ok(()) => Segment::of_records(batch.base(), stamp_us, records.bytes, records.ends),
         Err(error) => Segment::of_hole(batch.base()..batch.base() + batch.offsets(), stamp_us, error),
     }

@@ -14,6 +14,14 @@ use serde::Deserialize;
 
 use super::batch::{BatchRecord, Headers, NO_TIME, put_nullable};
 
+/// An upper bound for the size of a record's envelope.
+pub(super) fn bytes_max(record: &BatchRecord<'_>) -> usize {
+    let base64 = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) / 3 * 4;
+    // A byte of a name may become an escape of six.
+    let headers: usize = record.headers.map(|(name, value)| 20 + 6 * name.len() + base64(value)).sum();
+    56 + headers + base64(record.key) + base64(record.value)
+}
+
 /// Appends the envelope of a record.
 pub(super) fn write(out: &mut Vec<u8>, record: &BatchRecord<'_>) {
     let in_memory = "writing to memory cannot fail";

@@ -44,7 +44,7 @@ macro_rules! partitions {
 /// The columns of [`counts`] for a `p` from `partitions!`.
 macro_rules! count_columns {
     () => {
-        "p.next - p.log_start AS total, p.next - p.position AS pending,
+        "p.next - p.log_start AS total, greatest(p.next - p.position, 0) AS pending,
          coalesce((SELECT max(c.run_end - c.next) FROM queen.cursor c WHERE c.partition_id = p.id
             AND c.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8), 0) AS processing,
          (SELECT count(*) FROM queen.dead_letter d WHERE d.partition_id = p.id) AS dead"
@@ -99,7 +99,7 @@ const PARTITIONS: Sql = Sql {
 };
 const PENDING: Sql = Sql {
     text: concat!(
-        "SELECT p.name, p.next - p.position FROM ",
+        "SELECT p.name, greatest(p.next - p.position, 0) FROM ",
         partitions!("p.queue_id = $2"),
         " WHERE p.next > p.position ORDER BY p.number"
     ),

@@ -35,7 +35,7 @@ pub(super) const PARTITIONS: &str = "
         ON n.partition_id = p.id AND n.base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = p.id)";
 
 /// The columns of [`counts`] for `PARTITIONS AS p`.
-pub(super) const COUNTS: &str = "p.next - p.log_start AS total, p.next - p.position AS pending,
+pub(super) const COUNTS: &str = "p.next - p.log_start AS total, max(p.next - p.position, 0) AS pending,
     coalesce((SELECT max(c.run_end - c.next) FROM cursor c
         WHERE c.partition_id = p.id AND c.lease_until_us > :now_us), 0) AS processing,
     (SELECT count(*) FROM dead_letter d WHERE d.partition_id = p.id) AS dead";
@@ -158,7 +158,7 @@ fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>) -> Resu
     let Some(group) = group else {
         let pending = connection
             .prepare_cached(&format!(
-                "SELECT p.name, p.next - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
+                "SELECT p.name, max(p.next - p.position, 0) FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
                  WHERE p.next > p.position ORDER BY p.number"
             ))?
             .query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?

@@ -7,27 +7,32 @@ use super::{ErrorCode, Uuid, schema::messages};
 messages! {
     DescribeTopicPartitions: Request<'a> => Response<'a>;
 
+    /// The topics, or all if there are none, and where the page begins.
     struct Request<'a> {
         topics: Vec<RequestTopic<'a>>,
         response_partition_limit: i32 = 2000,
         cursor: Option<Cursor<'a>>,
     }
 
+    /// A topic to describe.
     struct RequestTopic<'a> {
         name: &'a str,
     }
 
+    /// The first partition of a page.
     struct Cursor<'a> {
         topic_name: Cow<'a, str>,
         partition_index: i32,
     }
 
+    /// A page, and where the next one begins.
     struct Response<'a> {
         throttle_time_ms: i32,
         topics: Vec<ResponseTopic<'a>>,
         next_cursor: Option<Cursor<'a>>,
     }
 
+    /// A topic with its partitions on this page.
     struct ResponseTopic<'a> {
         error_code: ErrorCode,
         name: Option<Cow<'a, str>>,
@@ -37,6 +42,7 @@ messages! {
         topic_authorized_operations: i32 = i32::MIN,
     }
 
+    /// A partition and the brokers that have it.
     struct ResponsePartition {
         error_code: ErrorCode,
         partition_index: i32,

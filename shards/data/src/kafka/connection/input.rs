@@ -61,6 +61,10 @@ impl Input {
         !self.partial.is_empty()
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held
+    }
+
     /// Whether more may be read.
     pub(super) fn reserve(&mut self) -> Room {
         let has_requests = self.held > self.partial.len();
@@ -97,12 +101,8 @@ impl Input {
         Ok(())
     }
 
-    /// Releases the memory of a frame of this size, which has been served.
-    pub(super) fn release_frame(&mut self, frame_bytes: usize) {
-        self.release(LENGTH_BYTES + frame_bytes);
-    }
-
-    fn release(&mut self, bytes: usize) {
+    /// Releases the memory of a frame that has been served, with its length.
+    pub(super) fn release(&mut self, bytes: usize) {
         self.held -= bytes;
         self.memory.used.update(|used| used - bytes);
         if mem::take(&mut self.overdraws) {

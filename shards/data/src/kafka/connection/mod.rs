@@ -19,7 +19,7 @@ use std::{
 use futures_util::future::LocalBoxFuture;
 use queen_ephemeral::Millis;
 use queen_runtime::{self as rt, Deadline};
-use queen_wire::kafka::{Api, DecodeError};
+use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES};
 
 pub(super) use self::input::RequestMemory;
 use self::{
@@ -36,6 +36,9 @@ use crate::{net::stream::Stream, shard::timers::Slot};
 /// The maximum size of a request, and of one from a client that has not authenticated.
 const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 64 * 1024;
+
+/// The maximum size of the requests behind one that is parked.
+const PARKED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The time for the TLS handshake and the first frame, and for authentication.
 const FIRST_FRAME_MS: u64 = 10_000;
@@ -55,7 +58,7 @@ const LINGER: Duration = Duration::from_millis(100);
 /// Rounds of reading, handling and writing before other tasks get their turn.
 const ROUNDS_PER_TURN: usize = 8;
 
-/// A request in progress, with the size of its frame.
+/// A request in progress, with the size of its frame. A request that is parked has let go of that.
 type Pending<'c> = (LocalBoxFuture<'c, Result<Reply<'c>, Hangup>>, usize);
 
 struct Connection<'c> {
@@ -171,6 +174,11 @@ impl<'c> Connection<'c> {
         if client.is_leaving.get() {
             return Ok(false);
         }
+        if matches!(self.current, Some((_, 0))) && self.input.held_bytes() > PARKED_BYTES_MAX {
+            // What is piled up behind a parked request would keep memory from other clients for minutes.
+            self.hang_up(Hangup::Routine("it has sent too much behind a request that waits for its group"));
+            return Ok(true);
+        }
         match self.input.reserve() {
             Room::Available => {}
             Room::ConnectionIsFull => return Ok(false),
@@ -227,7 +235,7 @@ impl<'c> Connection<'c> {
         if now_ms < self.client.muted_until_ms.get() && !self.client.is_leaving.get() {
             self.pause_until(self.client.muted_until_ms.get());
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
-            let (frame_bytes, frame) = (frame.len(), self.input.frames.pop_front().expect("just seen"));
+            let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
             self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes));
             self.active_ms = Some(now_ms);
         }
@@ -237,6 +245,7 @@ impl<'c> Connection<'c> {
         match reply {
             Ok(Reply::AfterCommit(rest)) => return self.committing.push_back((rest, frame_bytes)),
             Ok(Reply::Now(frame)) => self.output.push(frame),
+            Ok(Reply::Parked(rest)) => self.current = Some((rest, 0)),
             Ok(Reply::Last(frame, hangup)) => {
                 self.has_last_word = true;
                 self.output.push(frame);
@@ -244,7 +253,7 @@ impl<'c> Connection<'c> {
             }
             Err(hangup) => self.hang_up(hangup),
         }
-        self.input.release_frame(frame_bytes);
+        self.input.release(frame_bytes);
     }
 
     /// Starts no more requests. Those that have started are still answered.

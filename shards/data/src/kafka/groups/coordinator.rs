@@ -69,9 +69,9 @@ struct Coordinator<'k> {
     kafka: &'k Kafka,
     id: GroupId,
     group: Group<u64>,
-    /// The broker's fence and the start of its lease when it took the group over.
+    /// When the broker took the group over, and its fence at that time.
+    since_ms: Millis,
     fence: Option<i64>,
-    lease_start_ms: Millis,
     /// The joins and syncs that are not answered yet, by their tokens.
     waiting: HashMap<u64, Sender<GroupResult>>,
     last_token: u64,
@@ -94,8 +94,8 @@ pub(super) async fn run(kafka: Rc<Kafka>, id: GroupId, mailbox: Rc<Mailbox>) {
         kafka: &kafka,
         id,
         group: Group::new(kafka.config.groups),
+        since_ms: kafka.shard.now_ms(),
         fence: kafka.view().fence,
-        lease_start_ms: kafka.view().lease_ms.start,
         waiting: HashMap::new(),
         last_token: 0,
         offsets: Vec::new(),
@@ -120,14 +120,14 @@ fn answer(sender: Sender<GroupResult>, result: GroupResult) {
 
 impl Coordinator<'_> {
     async fn serve(&mut self, mailbox: &Mailbox) -> Result<(), ErrorCode> {
+        self.kafka.check_coordinator(&self.id.name)?;
         // This write fences the previous coordinator.
         let generation = self.write().await?;
         self.group.continue_after(generation);
         self.stored.generation = generation;
         loop {
             self.kafka.check_coordinator(&self.id.name)?;
-            if self.kafka.view().lease_ms.start != self.lease_start_ms {
-                // Another broker may have had the group meanwhile.
+            if !self.kafka.view().is_unbroken(&self.id.name, self.since_ms) {
                 return Err(ErrorCode::NOT_COORDINATOR);
             }
             let now_ms = self.kafka.shard.now_ms();
@@ -195,8 +195,9 @@ impl Coordinator<'_> {
                 }
             }
             GroupRequest::DeleteOffsets(topics) if group.members() == 0 || group.protocol_type() == PROTOCOL_TYPE => {
+                let subscribed = group.subscribed_topics();
                 let codes = topics.into_iter().map(|(topic, offsets)| {
-                    if !offsets.is_empty() && group.is_subscribed(&topic) {
+                    if subscribed.as_ref().is_none_or(|subscribed| subscribed.contains(&*topic)) {
                         return ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC;
                     }
                     self.offsets.extend(offsets);

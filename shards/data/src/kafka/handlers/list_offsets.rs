@@ -12,7 +12,7 @@ use queen_wire::kafka::{
     list_offsets::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, for_each};
+use super::{Call, for_each, remove_repeats};
 use crate::kafka::topics::{Freshness, TopicCopy};
 
 /// The timestamps that stand for something else.
@@ -26,19 +26,31 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<
         call.topic(&TopicRef::Name(topic.name.into()), Freshness::Confirmed).await
     })
     .await;
-    let mut topics = Vec::new();
+    let mut keys: Vec<_> = request
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name, partition.partition_index)))
+        .collect();
+    let (repeated, mut topics) = (remove_repeats(&mut keys, |key| *key), Vec::new());
     for (topic, copy) in request.topics.iter().zip(copies) {
-        let partitions = for_each(&topic.partitions, async |partition| {
+        let mut partitions = Vec::new();
+        // One after the other, because searches by time share a thread with the work of other clients.
+        for partition in &topic.partitions {
             let response = ResponsePartition { partition_index: partition.partition_index, ..Default::default() };
-            match async { find(call, copy.as_ref().map_err(|error| error.code)?, partition).await }.await {
+            let found = match &copy {
+                _ if repeated.contains(&(topic.name, partition.partition_index)) => Err(ErrorCode::INVALID_REQUEST),
+                Ok(copy) => find(call, copy, partition).await,
+                Err(error) => Err(error.code),
+            };
+            partitions.push(match found {
                 Ok(Some((offset, timestamp))) => {
                     ResponsePartition { offset: offset.cast_signed(), timestamp, leader_epoch: 0, ..response }
                 }
                 Ok(None) => response,
                 Err(error_code) => ResponsePartition { error_code, ..response },
-            }
-        });
-        topics.push(ResponseTopic { name: topic.name.into(), partitions: partitions.await });
+            });
+        }
+        topics.push(ResponseTopic { name: topic.name.into(), partitions });
     }
     Response { throttle_time_ms: 0, topics }
 }
@@ -57,6 +69,9 @@ async fn find(call: Call<'_>, topic: &TopicCopy, request: &RequestPartition) -> 
         _ => return Ok(None),
     };
     let Some(head) = head else { return Ok(None) };
+    if call.client.is_leaving.get() {
+        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    }
     let segment = match call.kafka.shard.store.request(log::Request::Read(Read::SegmentAt(head.id, target))).await {
         Ok(Answer::Read(ReadAnswer::SegmentAt(segment))) => segment,
         Ok(other) => unreachable!("asked for a segment, got {other:?}"),

@@ -1,10 +1,10 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup. They go to the group's coordinator as they are.
 
 use bytes::Bytes;
-use queen_kafka::group::{Join, MemberRef, Reply, SyncRequest};
+use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SyncRequest};
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
-use super::Call;
+use super::{Call, Reply};
 use crate::{
     kafka::random,
     shard::kafka::{GroupAnswer, GroupRequest},
@@ -17,30 +17,40 @@ pub(super) fn member(member_id: &str, instance_id: Option<&str>) -> MemberRef {
     MemberRef { member_id: member_id.to_owned(), instance_id: instance_id.map(str::to_owned) }
 }
 
-/// Sends a request that may wait for the other members.
-async fn rebalance(call: Call<'_>, group: &str, request: GroupRequest) -> Result<Reply, ErrorCode> {
-    match call.client.unless_leaving(call.ask_group(group, request)).await.ok_or(ErrorCode::NOT_COORDINATOR)?? {
-        GroupAnswer::Rebalance(reply) => Ok(reply),
-        _ => unreachable!("the answer matches the request"),
-    }
+/// Sends a request that may wait for the other members. `refusal` gives the response for an error.
+fn park<'c>(
+    call: Call<'c>,
+    group: &str,
+    request: GroupRequest,
+    refusal: impl FnOnce(ErrorCode) -> GroupReply + 'c,
+) -> Reply<'c> {
+    let group = group.to_owned();
+    Reply::Parked(Box::pin(async move {
+        let answer = call.client.unless_leaving(call.ask_group(&group, request)).await;
+        let reply = match answer.unwrap_or(Err(ErrorCode::NOT_COORDINATOR)) {
+            Ok(GroupAnswer::Rebalance(reply)) => reply,
+            Ok(_) => unreachable!("the answer matches the request"),
+            Err(code) => refusal(code),
+        };
+        Ok(Reply::Now(match reply {
+            GroupReply::Join(response) => call.frame(&response),
+            GroupReply::Sync(response) => call.frame(&response),
+        }))
+    }))
 }
 
-pub(super) async fn serve_join<'a>(
-    call: Call<'_>,
-    request: join_group::Request<'a>,
-    client_id: &str,
-) -> join_group::Response<'a> {
-    let refusal =
-        |error_code| join_group::Response { error_code, member_id: request.member_id.into(), ..Default::default() };
+pub(super) fn serve_join<'c>(call: Call<'c>, request: &join_group::Request<'_>, client_id: Option<&str>) -> Reply<'c> {
+    let member_id = request.member_id.to_owned().into();
+    let refusal = |error_code| join_group::Response { error_code, member_id, ..Default::default() };
     // The type is stored as text.
     if request.protocol_type.contains('\0') {
-        return refusal(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        return Reply::Now(call.frame(&refusal(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)));
     }
     let protocols =
         request.protocols.iter().map(|protocol| (protocol.name.to_owned(), Bytes::copy_from_slice(protocol.metadata)));
     let join = Join {
         member: member(request.member_id, request.group_instance_id),
-        client_id: client_id.to_owned(),
+        client_id: client_id.unwrap_or_default().to_owned(),
         client_host: format!("/{}", call.client.address.ip()),
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: request.rebalance_timeout_ms,
@@ -49,14 +59,10 @@ pub(super) async fn serve_join<'a>(
         version: call.version,
         entropy: u128::from(random()) << 64 | u128::from(random()),
     };
-    match rebalance(call, request.group_id, GroupRequest::Join(join)).await {
-        Ok(Reply::Join(response)) => response,
-        Ok(Reply::Sync(_)) => unreachable!("the answer matches the request"),
-        Err(code) => refusal(code),
-    }
+    park(call, request.group_id, GroupRequest::Join(join), |code| GroupReply::Join(refusal(code)))
 }
 
-pub(super) async fn serve_sync<'a>(call: Call<'_>, request: sync_group::Request<'a>) -> sync_group::Response<'a> {
+pub(super) fn serve_sync<'c>(call: Call<'c>, request: &sync_group::Request<'_>) -> Reply<'c> {
     let assignments =
         request.assignments.iter().map(|given| (given.member_id.to_owned(), Bytes::copy_from_slice(given.assignment)));
     let sync = SyncRequest {
@@ -66,11 +72,8 @@ pub(super) async fn serve_sync<'a>(call: Call<'_>, request: sync_group::Request<
         protocol_name: request.protocol_name.map(str::to_owned),
         assignments: assignments.collect(),
     };
-    match rebalance(call, request.group_id, GroupRequest::Sync(sync)).await {
-        Ok(Reply::Sync(response)) => response,
-        Ok(Reply::Join(_)) => unreachable!("the answer matches the request"),
-        Err(error_code) => sync_group::Response { error_code, ..Default::default() },
-    }
+    let refusal = |error_code| GroupReply::Sync(sync_group::Response { error_code, ..Default::default() });
+    park(call, request.group_id, GroupRequest::Sync(sync), refusal)
 }
 
 pub(super) async fn serve_heartbeat(call: Call<'_>, request: heartbeat::Request<'_>) -> heartbeat::Response {

@@ -26,6 +26,8 @@ const NAMED_PARTITIONS_MAX: u32 = 1_000_000;
 pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
     let found = find_topics(call, named, request.allow_auto_topic_creation).await?;
+    let widths = found.iter().flatten().map(|row| width(row, call.kafka.config.default_partitions) as usize);
+    let _memory = call.reserve(widths.sum()).await?;
     let cluster = &call.kafka.view().cluster;
     let topic_authorized_operations =
         operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);

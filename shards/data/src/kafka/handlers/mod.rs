@@ -26,7 +26,7 @@ mod offset_fetch;
 mod produce;
 mod sasl;
 
-use std::{collections::HashSet, fmt, hash::Hash, rc::Rc};
+use std::{collections::HashSet, fmt, hash::Hash, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::LocalBoxFuture, stream};
@@ -39,6 +39,7 @@ use queen_log::{
     request::Failure,
     row::QUEUE_MODE,
 };
+use queen_runtime as rt;
 use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response, decode_request};
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
@@ -59,6 +60,15 @@ use crate::{
 const CHANGES_MAX: usize = 100;
 
 const GROUP_CHARS_MAX: usize = 255;
+
+/// Responses up to this size do not count towards the node's budget for unsent ones.
+const UNCHARGED_BYTES: usize = 64 * 1024;
+
+/// How long a request waits if that budget is used up. A fetch is then answered without batches.
+const BUDGET_PAUSE: Duration = Duration::from_millis(50);
+
+/// The memory that a partition takes while a response is built.
+const PARTITION_BYTES: usize = 200;
 
 /// How many parts of a request wait for the store at the same time.
 const CONCURRENT_PARTS: usize = 32;
@@ -84,6 +94,8 @@ pub(super) enum Reply<'c> {
     Now(Frame),
     /// The log has the request. The next one may start before this one is answered.
     AfterCommit(LocalBoxFuture<'c, Result<Self, Hangup>>),
+    /// The request waits for the other members of its group, and no longer needs its frame.
+    Parked(LocalBoxFuture<'c, Result<Self, Hangup>>),
     /// The connection ends after this response.
     Last(Frame, Hangup),
 }
@@ -139,13 +151,15 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
     *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
     macro_rules! serve {
-        ($handler:path $(, $more:expr)?) => {
-            call.frame(&Box::pin($handler(call, decode_request(body, version)? $(, $more)?)).await)
+        ($handler:path) => {
+            call.frame(&Box::pin($handler(call, decode_request(body, version)?)).await)
         };
     }
     Ok(Reply::Now(match api {
         Api::Produce => return Ok(produce::serve(call, decode_request(body, version)?, &frame).await),
         Api::Fetch => Box::pin(fetch::serve(call, frame.slice_ref(body))).await?,
+        Api::JoinGroup => return Ok(membership::serve_join(call, &decode_request(body, version)?, client_id)),
+        Api::SyncGroup => return Ok(membership::serve_sync(call, &decode_request(body, version)?)),
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &decode_request(body, version)?)),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, decode_request(body, version)?).await,
         Api::Metadata => call.frame(&Box::pin(metadata::serve(call, decode_request(body, version)?)).await?),
@@ -170,7 +184,6 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
         Api::Heartbeat => serve!(membership::serve_heartbeat),
         Api::IncrementalAlterConfigs => serve!(alter_configs::serve_incremental),
         Api::InitProducerId => serve!(init_producer_id::serve),
-        Api::JoinGroup => serve!(membership::serve_join, client_id.unwrap_or_default()),
         Api::LeaveGroup => serve!(membership::serve_leave),
         Api::ListGroups => serve!(list_groups::serve),
         Api::ListOffsets => serve!(list_offsets::serve),
@@ -179,13 +192,29 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
         Api::OffsetDelete => serve!(offset_delete::serve),
         Api::OffsetFetch => serve!(offset_fetch::serve),
         Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
-        Api::SyncGroup => serve!(membership::serve_sync),
     }))
 }
 
 impl Call<'_> {
     fn frame<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
-        Frame::of(self.version, self.correlation_id, response)
+        let frame = Frame::of(self.version, self.correlation_id, response);
+        let bytes = frame.chunks[0].len();
+        Frame { charge: (bytes > UNCHARGED_BYTES).then(|| self.kafka.shard.node.unsent.charge_anyway(bytes)), ..frame }
+    }
+
+    /// Waits until the node has memory to build a response about this many partitions. A request of a few bytes may ask for
+    /// many.
+    async fn reserve(self, partitions: usize) -> Result<Option<Charge>, Hangup> {
+        let bytes = partitions * PARTITION_BYTES;
+        loop {
+            match (bytes > UNCHARGED_BYTES).then(|| self.kafka.shard.node.unsent.charge(bytes)) {
+                Some(None) if self.client.is_leaving.get() => {
+                    return Err(Hangup::Routine("there is no memory for its response"));
+                }
+                Some(None) => rt::sleep(BUDGET_PAUSE).await,
+                charge => return Ok(charge.flatten()),
+            }
+        }
     }
 
     /// Checks whether the client may make this kind of request.

@@ -21,6 +21,9 @@ use crate::{
 
 const METADATA_BYTES_MAX: usize = 4096;
 
+/// How many partitions get their rows at a time. The writes of other clients wait behind them.
+const ROWS_PER_STEP: usize = 256;
+
 /// The offsets of a request that have passed their checks.
 #[derive(Default)]
 struct Commit {
@@ -82,8 +85,15 @@ impl Commit {
 
     async fn send(self, call: Call<'_>, request: &Request<'_>) -> Result<(), ErrorCode> {
         let Self { mut offsets, rowless } = self;
-        if !rowless.is_empty() {
-            let (partitions, writes): (_, Vec<_>) = rowless.into_iter().unzip();
+        let commit = |offsets| {
+            let (member, generation) =
+                (member(request.member_id, request.group_instance_id), request.generation_id_or_member_epoch);
+            call.ask_group(request.group_id, GroupRequest::Commit { member, generation, offsets })
+        };
+        for step in rowless.chunks(ROWS_PER_STEP) {
+            // Rows are only created for a client that may commit.
+            commit(Vec::new()).await?;
+            let (partitions, writes): (_, Vec<_>) = step.iter().cloned().unzip();
             let created = call.kafka.shard.store.request(log::Request::CreatePartitions(call.tenant, partitions)).await;
             let Ok(Answer::PartitionsCreated(ids)) = created else { return Err(UNAVAILABLE) };
             for (write, id) in writes.into_iter().zip(ids) {
@@ -91,11 +101,6 @@ impl Commit {
                 offsets.push(OffsetWrite { partition: Some(id.ok_or(UNAVAILABLE)?), ..write });
             }
         }
-        if offsets.is_empty() {
-            return Ok(());
-        }
-        let (member, generation) =
-            (member(request.member_id, request.group_instance_id), request.generation_id_or_member_epoch);
-        call.ask_group(request.group_id, GroupRequest::Commit { member, generation, offsets }).await.map(drop)
+        if offsets.is_empty() { Ok(()) } else { commit(offsets).await.map(drop) }
     }
 }

@@ -14,7 +14,7 @@ use queen_wire::kafka::{
     offset_fetch::{Request, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, for_each, remove_repeats};
+use super::{Call, PARTITION_BYTES, for_each, remove_repeats};
 use crate::kafka::{
     groups::UNAVAILABLE,
     topics::{Freshness, TopicCopy},
@@ -24,21 +24,34 @@ use crate::kafka::{
 const GROUP_ERROR_VERSION: i16 = 2;
 const BATCHED_VERSION: i16 = 8;
 
+/// The memory for one response. The client asks again for the groups that do not fit.
+const RESPONSE_BYTES_MAX: usize = 100 * 1024 * 1024;
+
 /// Offsets by the name of their topic and the index of their partition.
 type Offsets = BTreeMap<String, BTreeMap<u32, CommittedOffset>>;
 
 pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+    let mut room_bytes = RESPONSE_BYTES_MAX;
     if call.version < BATCHED_VERSION {
-        let ResponseGroup { topics, error_code, .. } = serve_group(call, request.group_id, request.topics).await;
+        let ResponseGroup { topics, error_code, .. } =
+            serve_group(call, request.group_id, request.topics, &mut room_bytes).await;
         return Response { topics, error_code, ..Response::default() };
     }
     remove_repeats(&mut request.groups, |group| group.group_id);
-    let groups = for_each(request.groups, async |group| serve_group(call, group.group_id, group.topics).await).await;
+    let mut groups = Vec::new();
+    for group in request.groups {
+        groups.push(serve_group(call, group.group_id, group.topics, &mut room_bytes).await);
+    }
     Response { groups, ..Response::default() }
 }
 
-async fn serve_group<'a>(call: Call<'_>, group: &'a str, wanted: Option<Vec<RequestTopic<'a>>>) -> ResponseGroup<'a> {
-    let (offsets, error_code) = match read(call, group, wanted.as_deref()).await {
+async fn serve_group<'a>(
+    call: Call<'_>,
+    group: &'a str,
+    wanted: Option<Vec<RequestTopic<'a>>>,
+    room_bytes: &mut usize,
+) -> ResponseGroup<'a> {
+    let (offsets, error_code) = match read(call, group, wanted.as_deref(), room_bytes).await {
         Ok(offsets) => (offsets, ErrorCode::NONE),
         Err(error_code) if call.version >= GROUP_ERROR_VERSION => {
             return ResponseGroup { group_id: group.into(), topics: Vec::new(), error_code };
@@ -71,11 +84,25 @@ async fn serve_group<'a>(call: Call<'_>, group: &'a str, wanted: Option<Vec<Requ
 }
 
 /// A group's offsets in these topics, or in all.
-async fn read(call: Call<'_>, group: &str, wanted: Option<&[RequestTopic<'_>]>) -> Result<Offsets, ErrorCode> {
+async fn read(
+    call: Call<'_>,
+    group: &str,
+    wanted: Option<&[RequestTopic<'_>]>,
+    room_bytes: &mut usize,
+) -> Result<Offsets, ErrorCode> {
     let group = call.group(group)?;
+    if *room_bytes == 0 {
+        return Err(UNAVAILABLE);
+    }
     let names = wanted.unwrap_or_default().iter().map(|topic| TopicRef::Name(topic.name.into()));
     let named = find_all(call, names).await?;
     let stored = call.kafka.stored_offsets(group, wanted.map(|_| named.into_keys().collect())).await?;
+    let notes: usize = stored.iter().flat_map(|offsets| &offsets.cursors).map(|cursor| cursor.note.len()).sum();
+    let partitions: usize = stored.iter().map(|offsets| offsets.ranges.0.len() + offsets.cursors.len()).sum();
+    *room_bytes = room_bytes.saturating_sub(notes + partitions * PARTITION_BYTES);
+    if *room_bytes == 0 {
+        return Err(UNAVAILABLE);
+    }
     // Read after the cursors, the topics have the partitions of all of them.
     let topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue))).await?;
     let by_topic = stored.iter().filter_map(|offsets| {

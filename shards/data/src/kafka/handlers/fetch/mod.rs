@@ -27,7 +27,7 @@ use queen_wire::kafka::{
 };
 
 pub(in crate::kafka) use self::idle::IdleFetch;
-use super::{Call, Frame, produce::code_of};
+use super::{BUDGET_PAUSE, Call, Frame, UNCHARGED_BYTES, produce::code_of};
 use crate::kafka::{
     random,
     topics::{Freshness, TopicCopy, until_changed},
@@ -37,12 +37,6 @@ const WAIT_MAX_MS: i32 = 30_000;
 
 /// The maximum size of the batches in a response. The first batch is sent whatever its size.
 const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
-
-/// Batches up to this size do not count towards the node's budget for unsent responses.
-const UNCHARGED_BYTES: usize = 64 * 1024;
-
-/// How long a fetch waits if that budget is used up. It is then answered without batches.
-const BUDGET_PAUSE: Duration = Duration::from_millis(50);
 
 /// One look at the partitions of a fetch.
 #[derive(Default)]

@@ -1,0 +1,56 @@
+"""Valid but extreme requests of one Kafka client do no harm to the others."""
+
+import gzip
+import os
+
+from kafka_batches import batch, varint, with_length
+from kafka_groups import Group
+from kafka_node import MEMORY_MAX_MIB, WIDTH
+from kafka_wire import TOPIC, ok
+
+
+def test_offsets_beyond_the_end_leave_nothing_pending_for_http(start_node, store):
+    node = start_node(**store)
+    wire = node.connect()
+    ok(wire.create(width=WIDTH))
+    wire.append(batch(b"a"))
+    offsets, group = dict.fromkeys(range(WIDTH), 2**63 - 1), Group(wire)
+    group.commit(offsets)
+    assert group.offsets() == offsets
+    assert node.call("GET", "resources/overview")["messages"]["pending"] == 0
+
+
+def test_a_refused_commit_creates_no_partition(node, wire):
+    group = Group(wire)
+    group.commit({0: 5}, generation_id_or_member_epoch=1, member_id="stranger")
+    assert node.call("GET", f"resources/queues/{TOPIC}")["partitions"] == []
+
+
+def test_joins_that_wait_leave_the_memory_for_requests_to_others(start_node):
+    node = start_node(QUEEN_KAFKA_MAX_BUFFERED_BYTES=str(2**20), QUEEN_KAFKA_GROUP_JOIN_DELAY_MS="600000")
+    groups = [Group(node.connect(), version=1) for _ in range(8)]
+    for group in groups:
+        group.send_join(rebalance_timeout_ms=600_000, protocols=[{"name": "range", "metadata": bytes(2**20)}])
+    wire = node.connect()
+    ok(wire.create())
+    assert wire.append(batch(bytes(500_000))) == 0
+
+
+def test_an_http_fetch_of_both_formats_gets_by_with_a_small_cache(start_node):
+    node = start_node(QUEEN_LOG_CACHE_BYTES=str(2**20))
+    wire = node.connect()
+    ok(wire.create(width=8))
+    for partition in [*range(8)] * 2:
+        wire.append(batch(*[os.urandom(90_000)] * 10), partition)
+        node.push("x" * 700_000, partition=partition)
+    entries = [{"queue": TOPIC, "partition": str(partition), "offset": 0} for partition in range(8)]
+    assert any(entry["records"] for entry in node.call("POST", "fetch", {"entries": entries})["entries"])
+
+
+def test_millions_of_headers_are_not_put_into_an_envelope(node, wire):
+    headers = 20_000_000
+    record = with_length(b"\0\0\0\1" + with_length(os.urandom(9000)) + varint(headers) + b"\0\1" * headers)
+    wire.append(batch(attributes=1, count=1, body=gzip.compress(record)))
+    node.push("behind it")
+    assert node.pop_data(1) == ["behind it"]
+    assert node.peak_memory_mib() < MEMORY_MAX_MIB
