@@ -20,7 +20,7 @@ pub use durable::{durable_bodies, durable_push_body, durable_query};
 pub use exchange::exchange_body;
 pub use http::http;
 pub use json::json;
-pub use kafka::kafka;
+pub use kafka::{kafka, kafka_batch};
 pub use mesh::mesh;
 pub use message_id::message_id;
 pub use peer::peer;

@@ -505,3 +505,16 @@ fn kafka_messages_survive_a_round_trip() {
     let seeds: Vec<&[u8]> = seeds.iter().map(Vec::as_slice).collect();
     run(queen_fuzz::kafka, &seeds, &[b"\0", b"\x01", b"\x02", b"\x80", b"\0\0\0\x01", b"\xff\xff\xff\xff"]);
 }
+
+#[test]
+fn kafka_batches_survive_a_round_trip() {
+    // One record: plain, and with gzip, snappy, lz4 and zstd.
+    let seeds: [&[u8]; 5] = [
+        b"\0\x01\x16\0\0\0\x02k\x02v\x02\x02h\x01",
+        b"\x01\x01\x1f\x8b\x08\0\0\0\0\0\x02\x03\x13c\x60\x60\x60\xcaf\x2acb\xca\x60\x04\0\xa9\xe8\x90\x1b\x0c\0\0\0",
+        b"\x02\x01\x0c\x2c\x16\0\0\0\x02k\x02v\x02\x02h\x01",
+        b"\x03\x01\x04\x22M\x18\x60\x40\x82\x0c\0\0\x80\x16\0\0\0\x02k\x02v\x02\x02h\x01\0\0\0\0",
+        b"\x04\x01\x28\xb5\x2f\xfd\x20\x0ca\0\0\x16\0\0\0\x02k\x02v\x02\x02h\x01",
+    ];
+    run(queen_fuzz::kafka_batch, &seeds, &[b"\0", b"\x01", b"\xff\xff\xff\x7f", b"\x82SNAPPY\0"]);
+}

@@ -17,6 +17,7 @@ DEFAULT_JOIN_DELAY_S = 3
 
 
 def check_resuming(client, wire):
+    assert Group(wire).offsets() == {}
     client.create(WIDTH)
     for numbers in range(100, 400), range(400, 500):
         client.produce((f"key-{number}", number) for number in numbers)

@@ -22,7 +22,8 @@ def test_offsets_beyond_the_end_leave_nothing_pending_for_http(start_node, store
 
 def test_a_refused_commit_creates_no_partition(node, wire):
     group = Group(wire)
-    group.commit({0: 5}, generation_id_or_member_epoch=1, member_id="stranger")
+    group.member_id, group.generation = "stranger", 1
+    assert group.commit({0: 5}).error_code
     assert node.call("GET", f"resources/queues/{TOPIC}")["partitions"] == []
 
 
