@@ -58,7 +58,7 @@ pub enum TopicRef {
 }
 
 impl TopicRef {
-    /// From the two fields of a request, of which one is empty.
+    /// Takes the id if the request has one, and the name otherwise.
     #[must_use]
     pub fn new(name: &str, id: Uuid) -> Self {
         if id == Uuid::ZERO { Self::Name(name.into()) } else { Self::Id(id::Uuid(id.0.to_be_bytes())) }
