@@ -163,6 +163,22 @@ def test_c9_an_idle_consumer_of_1024_partitions_exchanges_less_than_200_bytes(no
     assert values_by_partition(wire.receive_soon()) == {1023: [b"a"]}
 
 
+def test_an_idle_fetch_is_answered_again_in_any_order_of_partitions_until_something_changes(wire):
+    def fetch(offsets):
+        return wire.ask(fetch_request(offsets, max_wait_ms=100))
+
+    wire.append(batch(b"a"))
+    assert list(fetched(fetch({0: 1, 1: 0}))) == [0, 1]
+    # librdkafka rotates its partitions. The old order shows that the broker has not built a new response.
+    assert list(fetched(fetch({1: 0, 0: 1}))) == [0, 1]
+    swapped = fetched(fetch({0: 0, 1: 1}))
+    assert (values(swapped[0].records), swapped[1].error_code) == ([b"a"], Code.OFFSET_OUT_OF_RANGE)
+    fetch({0: 1, 1: 0})
+    wire.append(batch(b"b"), 1)
+    answer = wire.ask(fetch_request({1: 0, 0: 1}, max_wait_ms=30_000))
+    assert values(fetched(answer)[1].records) == [b"b"]
+
+
 def test_a_session_remembers_partitions_until_they_are_changed_or_forgotten(wire):
     session = Session(wire, {0: 0, 1: 0})
     for partition in range(WIDTH):

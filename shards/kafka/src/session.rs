@@ -11,6 +11,7 @@ use queen_wire::kafka::{
     ErrorCode,
     fetch::{Request, RequestPartition, RequestTopic},
 };
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::topic::TopicRef;
 
@@ -120,6 +121,21 @@ fn merged(requested: Vec<RequestTopic<'_>>) -> Vec<FetchTopic> {
         topics[place].partitions.extend(partitions.into_iter().map(FetchPartition::new));
     }
     topics
+}
+
+/// A hash of the positions that a request reads from, or `None` if it involves a session.
+///
+/// Their order does not count, because librdkafka begins each request with another partition.
+#[must_use]
+pub fn positions_hash(request: &Request<'_>) -> Option<u64> {
+    let hashes = request.topics.iter().flat_map(|topic| {
+        let seed = xxh3_64_with_seed(topic.topic.as_bytes(), xxh3_64(&topic.topic_id.0.to_le_bytes()));
+        topic.partitions.iter().map(move |at| {
+            let position = [at.partition.into(), at.current_leader_epoch.into(), at.fetch_offset];
+            xxh3_64_with_seed(position.map(i64::to_le_bytes).as_flattened(), seed)
+        })
+    });
+    (request.session_id == 0 && request.session_epoch == NO_EPOCH).then(|| hashes.fold(0, u64::wrapping_add))
 }
 
 /// The sessions of a connection, the least recently used first.

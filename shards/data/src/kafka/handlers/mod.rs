@@ -157,7 +157,7 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
     }
     Ok(Reply::Now(match api {
         Api::Produce => return Ok(produce::serve(call, decode_request(body, version)?, &frame).await),
-        Api::Fetch => Box::pin(fetch::serve(call, frame.slice_ref(body))).await?,
+        Api::Fetch => Box::pin(fetch::serve(call, decode_request(body, version)?)).await,
         Api::JoinGroup => return Ok(membership::serve_join(call, &decode_request(body, version)?, client_id)),
         Api::SyncGroup => return Ok(membership::serve_sync(call, &decode_request(body, version)?)),
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &decode_request(body, version)?)),

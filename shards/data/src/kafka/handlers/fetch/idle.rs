@@ -1,8 +1,8 @@
 //! Answers an idle consumer without looking at its partitions.
 //!
-//! Such a consumer sends the same fetch again and again. While none of its topics changes, the response is the same too.
+//! Such a consumer asks for the same positions again and again. While none of its topics changes, neither does the response.
 
-use std::{rc::Rc, time::Duration};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use queen_wire::kafka::LENGTH_BYTES;
@@ -10,18 +10,18 @@ use queen_wire::kafka::LENGTH_BYTES;
 use super::{Call, Frame};
 use crate::kafka::topics::TopicCopy;
 
-/// The maximum size of a request and its response that are kept, which is enough for some 1,500 partitions.
+/// The maximum size of a response that is kept, which is enough for some 3,000 partitions.
 const KEPT_BYTES_MAX: usize = 128 * 1024;
 
 /// A connection's last fetch, which has waited and found nothing.
 pub(in crate::kafka) struct IdleFetch {
     /// Its topics, with the versions that it has seen.
     pub(super) seen: Vec<(Rc<TopicCopy>, u64)>,
-    pub(super) wait: Duration,
     /// Its session, or 0.
     pub(super) session_id: i32,
+    /// What it has asked for, if it has no session.
+    pub(super) positions_hash: Option<u64>,
     pub(super) version: i16,
-    pub(super) request: Bytes,
     pub(super) response: Bytes,
 }
 
@@ -34,7 +34,7 @@ impl IdleFetch {
     }
 
     pub(super) fn keep(self, call: Call<'_>) {
-        if self.request.len() + self.response.len() <= KEPT_BYTES_MAX {
+        if self.response.len() <= KEPT_BYTES_MAX {
             call.client.idle_fetch.set(Some(self));
         }
     }

@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use queen_kafka::{
-    session::{FetchSet, FetchTopic},
+    session::{FetchSet, FetchTopic, positions_hash},
     topic::{Topic, check_leader_epoch},
 };
 use queen_log::{
@@ -22,7 +22,7 @@ use queen_log::{
 };
 use queen_runtime as rt;
 use queen_wire::kafka::{
-    DecodeError, ErrorCode, Records, append_fetch_response, decode_request,
+    ErrorCode, Records, append_fetch_response,
     fetch::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
 };
 
@@ -54,32 +54,30 @@ struct Round {
     next_rotation: Option<usize>,
 }
 
-pub(super) async fn serve(call: Call<'_>, body: Bytes) -> Result<Frame, DecodeError> {
-    let (started, mut idle) = (Instant::now(), IdleFetch::take(call));
-    if let Some(idle) = idle.take_if(|idle| idle.session_id == 0 && idle.request == body)
-        && !has_changed(call, &idle.seen, started + idle.wait).await
-    {
-        let frame = idle.repeat(call.correlation_id);
-        idle.keep(call);
-        return Ok(frame);
-    }
-    let request: Request<'_> = decode_request(&body, call.version)?;
+pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
     let [min_bytes, max_bytes] =
         [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
     let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });
-    let only_waits = request.topics.is_empty() && request.forgotten_topics_data.is_empty() && !wait.is_zero();
+    let (deadline, positions_hash) = (Instant::now() + wait, positions_hash(&request));
+    let mut idle = IdleFetch::take(call).filter(|_| !wait.is_zero());
+    if let Some(idle) = idle.take_if(|idle| positions_hash.is_some() && idle.positions_hash == positions_hash)
+        && !has_changed(call, &idle.seen, deadline).await
+    {
+        let frame = idle.repeat(call.correlation_id);
+        idle.keep(call);
+        return frame;
+    }
+    let only_waits = request.topics.is_empty() && request.forgotten_topics_data.is_empty();
     let new_id = || ((random() >> 33) as i32).max(1);
     let mut set = match call.client.with_sessions(|sessions, _| sessions.take(request, call.version, new_id)) {
         Ok(set) => set,
-        Err(error_code) => return Ok(call.frame(&Response { error_code, ..Response::default() })),
+        Err(error_code) => return call.frame(&Response { error_code, ..Response::default() }),
     };
     let session_id = set.session_id;
     let mut round = match idle.filter(|idle| only_waits && session_id != 0 && idle.session_id == session_id) {
         // A round without results reports no partition.
-        Some(idle) if !has_changed(call, &idle.seen, started + wait).await => {
-            Round { seen: idle.seen, ..Round::default() }
-        }
-        _ => gather(call, &set, min_bytes..=max_bytes, started + wait).await,
+        Some(idle) if !has_changed(call, &idle.seen, deadline).await => Round { seen: idle.seen, ..Round::default() },
+        _ => gather(call, &set, min_bytes..=max_bytes, deadline).await,
     };
     let charge = (round.bytes > UNCHARGED_BYTES).then(|| call.kafka.shard.node.unsent.charge(round.bytes));
     if let Some(None) = charge {
@@ -89,17 +87,10 @@ pub(super) async fn serve(call: Call<'_>, body: Bytes) -> Result<Frame, DecodeEr
     set.rotation = round.next_rotation.unwrap_or(set.rotation);
     let chunks = respond(call, set, round.results);
     if round.bytes == 0 && round.reads.is_empty() && !round.is_final && !wait.is_zero() {
-        IdleFetch {
-            seen: round.seen,
-            wait,
-            session_id,
-            version: call.version,
-            request: body,
-            response: chunks[0].clone(),
-        }
-        .keep(call);
+        let response = chunks[0].clone();
+        IdleFetch { seen: round.seen, session_id, positions_hash, version: call.version, response }.keep(call);
     }
-    Ok(Frame { chunks, charge: charge.flatten() })
+    Frame { chunks, charge: charge.flatten() }
 }
 
 /// Looks at the partitions until they have enough bytes, or the time is over.
