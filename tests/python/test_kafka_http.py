@@ -125,6 +125,10 @@ def test_a_batch_that_does_not_decode_becomes_one_dead_letter(node, wire, fault)
     [letter] = eventually("the dead letter", lambda: dead_letters(node))
     assert "70" in letter["errorMessage"] and "72" in letter["errorMessage"]
     assert wire.fetch(70, max_bytes=1).records[16:] == unreadable[16:]
+    # The letter has no message that could be put back.
+    assert node.call("POST", "dlq/redrive", {"queue": TOPIC})["redriven"] == 0
+    assert (letter["data"], dead_letters(node), node.pop()) == (None, [letter], [])
+    assert node.call("DELETE", f"dlq?queue={TOPIC}")["deleted"] == 1
 
 
 def test_a_queue_is_as_wide_as_the_default_or_as_its_highest_numbered_partition(start_node):

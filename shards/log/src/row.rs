@@ -182,6 +182,6 @@ pub struct DeadLetter {
     pub error: String,
     /// How often it had failed before.
     pub retries: i64,
-    /// Its encoded record. A copy, because retention may remove its segment.
+    /// Its encoded record. A copy, because retention may remove its segment. Empty if the letter is about a hole.
     pub record: Vec<u8>,
 }

@@ -15,7 +15,6 @@ use super::{
 use crate::{
     id::{PartitionId, message_id},
     kafka::convert::Conversion,
-    record::{Content, Record, encode},
     row::{DeadLetter, Failures},
     segment::{Format, Segment},
     store::{Load, Work},
@@ -73,8 +72,6 @@ impl<T: Copy> Log<T> {
         hole: &Segment,
     ) {
         let (base, next, reason) = (hole.base, hole.next(), hole.hole().expect("the caller has checked"));
-        let mut record = Vec::new();
-        encode(&mut record, &Record { content: Content::Null, ..Record::default() });
         let id = self.new_id();
         let row = &self.cache.partitions[partition];
         let letter = DeadLetter {
@@ -85,7 +82,7 @@ impl<T: Copy> Log<T> {
             transaction_id: message_id(row.number, base, hole.stamp_us).to_string(),
             error: format!("Cannot read the Kafka batch at offsets {base} to {}: {reason}", next - 1),
             retries: 0,
-            record,
+            record: Vec::new(),
         };
         let after = Position {
             version: self.new_version(),
