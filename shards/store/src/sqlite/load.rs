@@ -132,22 +132,25 @@ pub(super) fn partition_by_id(
 
 /// Loads segments, beginning with the one that holds `from` or, if that is gone, with the next one.
 fn segments(connection: &Connection, partition: Uuid, from: u64, max_bytes: u32) -> Result<Loaded> {
-    let mut statement = connection.prepare_cached(
-        "SELECT s.partition_id, s.base, s.next, s.stamp_us, s.hashes, s.data
+    // SQLite reads all that a query selects, so the sizes come first. While they are being read, both statements see the
+    // same snapshot.
+    let mut segment = connection
+        .prepare_cached("SELECT partition_id, base, next, stamp_us, hashes, data FROM segment WHERE rowid = ?1")?;
+    let mut sizes = connection.prepare_cached(
+        "SELECT s.rowid, length(s.data)
          FROM partition p CROSS JOIN segment s ON s.partition_id = p.id
          WHERE p.id = ?1 AND s.next > ?2 AND s.next > p.log_start
          AND s.base >= coalesce((SELECT max(f.base) FROM segment f WHERE f.partition_id = ?1 AND f.base <= ?2), 0)
          ORDER BY s.base",
     )?;
-    let mut rows = statement.query(params![partition.0, from.cast_signed()])?;
+    let mut rows = sizes.query(params![partition.0, from.cast_signed()])?;
     let (mut segments, mut bytes) = (Vec::new(), 0);
     while let Some(row) = rows.next()? {
-        let row_bytes = row.get_ref(5)?.as_blob()?.len();
-        if !segments.is_empty() && bytes + row_bytes > max_bytes as usize {
+        bytes += columns::count(row, 1)?;
+        if !segments.is_empty() && bytes > u64::from(max_bytes) {
             break;
         }
-        bytes += row_bytes;
-        segments.push(columns::segment(row)?);
+        segments.push(segment.query_row([row.get::<_, i64>(0)?], columns::segment)?);
         if segments.len() == SEGMENTS_MAX {
             break;
         }
