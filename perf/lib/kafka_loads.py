@@ -13,6 +13,7 @@ import time
 
 from .apache_kafka import java
 from .children import Child, Failed
+from .numbers import median
 
 PARTITIONS = 8
 WIDE_PARTITIONS = 1024
@@ -21,8 +22,9 @@ CLIENT_MAX_S = 180
 # Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is larger than PostgreSQL's buffers.
 HOT_RECORDS = 100_000
 COLD_RECORDS = 300_000
-# Twenty fetches with the clients' default wait.
-IDLE_S = 10
+# Ten fetches with the clients' default wait. The median of several windows leaves out a run of autovacuum.
+IDLE_S = 5
+IDLE_WINDOWS = 5
 
 
 class Loads:
@@ -89,7 +91,10 @@ class Loads:
         return json.loads(run(java(source, server.address, topic, GROUP_MEMBERS)))
 
     def idle(self, servers):
-        """The CPU use of each server alone and with a waiting consumer. All idle at the same time."""
+        """The CPU use of each server alone, with a waiting consumer, and just after that. All idle at the same time.
+
+        The broker watches a topic for a minute after its last use. On PostgreSQL it asks for other brokers' writes once a
+        second meanwhile, however many topics and consumers there are. Only a restart ends that at once."""
         source = str(pathlib.Path(__file__).with_name("IdleConsumer.java"))
         consumers = {
             "java_percent": lambda server: java(source, server.address, "idle"),
@@ -98,7 +103,9 @@ class Loads:
         for server in servers:
             server.create_topic("idle", WIDE_PARTITIONS)
             kcat(server, "-P -t idle -X sticky.partitioning.linger.ms=0", b"record\n" * 10 * WIDE_PARTITIONS)
+            server.drop_caches()
         figures = {server: {} for server in servers}
+        record_core_percent(figures, "alone_percent")
         for name, command in consumers.items():
             with contextlib.ExitStack() as running:
                 for server in servers:
@@ -106,7 +113,7 @@ class Loads:
                     running.callback(client.stop, signal.SIGKILL)
                     client.wait_until(lambda: client.output_text().count("Reached end of topic") >= WIDE_PARTITIONS)
                 record_core_percent(figures, name)
-        record_core_percent(figures, "alone_percent")
+        record_core_percent(figures, "watching_percent")
         return figures
 
     def _new_topic(self, server, partitions):
@@ -142,10 +149,13 @@ def record_core_percent(figures, name):
     """Adds to the figures of each server the percentage of a core that it uses now."""
     for server in figures:
         server.settle()
-    before_s = {server: server.cpu_s() for server in figures}
-    time.sleep(IDLE_S)
-    for server in figures:
-        figures[server][name] = (server.cpu_s() - before_s[server]) / IDLE_S * 100
+    readings_s = {server: [server.cpu_s()] for server in figures}
+    for _ in range(IDLE_WINDOWS):
+        time.sleep(IDLE_S)
+        for server in figures:
+            readings_s[server].append(server.cpu_s())
+    for server, times_s in readings_s.items():
+        figures[server][name] = median(after - before for before, after in zip(times_s, times_s[1:])) / IDLE_S * 100
 
 
 def reported_throughput(report, size_bytes):

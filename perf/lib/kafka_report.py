@@ -17,7 +17,8 @@ HEADINGS = {
     "leave_ms": "until the others read again (ms)",
     "java_percent": "Java consumer (% of a core)",
     "kcat_percent": "kcat (% of a core)",
-    "alone_percent": "no consumer (% of a core)",
+    "watching_percent": "topic in use, no consumer (% of a core)",
+    "alone_percent": "no topic in use (% of a core)",
 }
 
 # Each goal: how the names of its rows begin, the figure, and the limit of our ratio to each of `KAFKAS`.
@@ -41,6 +42,7 @@ def markdown(result, titles):
         "",
         "Medians of the rounds. Ratios are ours over Kafka's in the same round, with their range in brackets.",
         "CPU time and memory include the database. `kafka` is the only server that acknowledges before it syncs.",
+        "Half of each record from loadgen is one repeated letter, which the broker compresses and Kafka does not.",
     ]
     for row, servers in result["rows"].items():
         names = [name for name in HEADINGS if any(name in figures for rounds in servers.values() for figures in rounds)]
@@ -63,8 +65,9 @@ def goals(rows):
                 yield [row, HEADINGS[name], f"{side} {limit} × {kafka}", *verdicts]
     if "idle" in rows:
         for name in ("java_percent", "kcat_percent"):
-            verdicts = (idle_verdict(rows["idle"].get(queen, []), name) for queen in QUEENS)
-            yield ["idle", HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX}", *verdicts]
+            for base, broker in ("watching_percent", "a broker in use"), ("alone_percent", "an unused broker"):
+                verdicts = (idle_verdict(rows["idle"].get(queen, []), name, base) for queen in QUEENS)
+                yield ["idle", HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
 
 
 def ratio_verdict(ratio, side, limit):
@@ -73,8 +76,8 @@ def ratio_verdict(ratio, side, limit):
     return verdict(ratio, ratio.median < limit if side == "below" else ratio.median >= limit)
 
 
-def idle_verdict(rounds, name):
-    added = median(figures[name] - figures["alone_percent"] for figures in rounds)
+def idle_verdict(rounds, name, base):
+    added = median(figures[name] - figures[base] for figures in rounds)
     return "not measured" if added is None else verdict(f"{added:.3f}", added < IDLE_PERCENT_MAX)
 
 

@@ -21,5 +21,5 @@ class Goals(unittest.TestCase):
         self.assertEqual(verdicts("latency", servers), ["reached", "not measured"])
 
     def test_an_idle_consumer_is_charged_with_what_it_adds(self):
-        servers = {"queen-sqlite": [{"alone_percent": 0.2, "java_percent": 0.25, "kcat_percent": 0.35}]}
-        self.assertEqual(verdicts("idle", servers), ["reached", "**not reached**"])
+        figures = {"alone_percent": 0.1, "watching_percent": 0.2, "java_percent": 0.25, "kcat_percent": 0.35}
+        self.assertEqual(verdicts("idle", {"queen-sqlite": [figures]}), ["reached", *["**not reached**"] * 3])
