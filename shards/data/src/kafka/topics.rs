@@ -138,7 +138,6 @@ impl Topics {
         freshness: Freshness,
     ) -> Result<Option<Rc<TopicCopy>>, Failure> {
         let now_ms = self.shard.now_ms();
-
         let found = match (self.cached(tenant, topic), freshness) {
             (Some(copy), Freshness::Cached) => Some(copy),
             (Some(copy), Freshness::Followed) if copy.keep_following(now_ms) => Some(copy),

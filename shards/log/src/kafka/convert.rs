@@ -74,13 +74,11 @@ pub(crate) fn decode(batch: RecordBatch<'_>, stamp_us: i64) -> Segment {
         envelope::write(&mut payload, &record);
         records.push(&Record { payload: &payload, ..Record::default() });
     });
-    match decoded.and(if bytes > ENVELOPES_BYTES_MAX {
-        Err(DecodeError::TooLarge(ENVELOPES_BYTES_MAX))
-    } else {
-        Ok(())
-    }) {
+    let hole = |reason| Segment::of_hole(batch.base()..batch.base() + batch.offsets(), stamp_us, reason);
+    match decoded {
+        Ok(()) if bytes > ENVELOPES_BYTES_MAX => hole(DecodeError::TooLarge(ENVELOPES_BYTES_MAX)),
         Ok(()) => Segment::of_records(batch.base(), stamp_us, records.bytes, records.ends),
-        Err(error) => Segment::of_hole(batch.base()..batch.base() + batch.offsets(), stamp_us, error),
+        Err(error) => hole(error),
     }
 }
 

@@ -208,7 +208,7 @@ pub struct QueueOffsets {
     pub cursors: Vec<OffsetRow>,
 }
 
-/// Partition indexes. As text they are ranges, such as `0-5,7-1023`.
+/// Partition indexes. As text they are ranges, such as `0-5,7-7,9-1023`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranges(pub BTreeSet<u32>);
 
@@ -217,12 +217,8 @@ impl Ranges {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let bounds = text.split(',').filter_map(|range| range.split_once('-'));
-        Self(
-            bounds
-                .filter_map(|(first, last)| Some(first.parse::<u32>().ok()?..=last.parse().ok()?))
-                .flatten()
-                .collect(),
-        )
+        let ranges = bounds.filter_map(|(first, last)| Some(first.parse::<u32>().ok()?..=last.parse().ok()?));
+        Self(ranges.flatten().collect())
     }
 }
 

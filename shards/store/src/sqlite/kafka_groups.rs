@@ -25,39 +25,55 @@ pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Resul
         GroupJob::Write(write) => self::write(connection, write, now_us),
         GroupJob::Offsets(group, Some(queues)) => offsets(connection, group, queues, None).map(GroupOutcome::Offsets),
         GroupJob::Offsets(group, None) => {
-            let queues: Vec<_> = connection
-                .prepare_cached("SELECT q.id FROM queue q JOIN queue_group g ON g.queue_id = q.id
-                     WHERE q.tenant = ?1 AND g.group_name = ?2 ORDER BY q.id")?
-                .query_map(params![group.tenant.0, group.name], |row| columns::id(row, 0))?
-                .collect::<Result<_>>()?;
-            offsets(connection, group, &queues, None).map(GroupOutcome::Offsets)
+            offsets(connection, group, &registered_queues(connection, group)?, None).map(GroupOutcome::Offsets)
         }
-        GroupJob::List(tenant, name) => connection
-            .prepare_cached(&format!(
-                "SELECT {PRESENCE}, n.name FROM (
-                    SELECT name FROM kafka_group WHERE tenant = ?1
-                    UNION SELECT g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id WHERE q.tenant = ?1) n
-                 LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name
-                 WHERE ?2 IS NULL OR n.name = ?2 ORDER BY n.name LIMIT 100000"
-            ))?
-            .query_map(params![tenant.0, name], |row| Ok((columns::text(row, 5)?, presence(row, now_us)?)))?
-            .collect::<Result<_>>()
-            .map(GroupOutcome::Groups),
+        GroupJob::List(tenant, name) => list(connection, *tenant, name.as_deref(), now_us),
         GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
-            let (tenant, name) = after.as_ref().map(|group| (group.tenant.0, &*group.name)).unzip();
-            connection
-                .prepare_cached(
-                    "SELECT tenant, name FROM kafka_group WHERE (?1 IS NULL OR (tenant, name) > (?1, ?2))
-                        AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
-                            SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
-                     ORDER BY tenant, name LIMIT 1000",
-                )?
-                .query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], |row| Ok(GroupId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? }))?
-                .collect::<Result<_>>()
-                .map(GroupOutcome::Idle)
+            idle(connection, after.as_ref(), *with_offsets_us, *without_offsets_us, now_us)
         }
         GroupJob::Heartbeat(..) | GroupJob::Leave(..) => unreachable!("a broker with a node id uses PostgreSQL"),
     }
+}
+
+fn registered_queues(connection: &Connection, group: &GroupId) -> Result<Vec<QueueId>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT q.id FROM queue q JOIN queue_group g ON g.queue_id = q.id
+         WHERE q.tenant = ?1 AND g.group_name = ?2 ORDER BY q.id",
+    )?;
+    statement.query_map(params![group.tenant.0, group.name], |row| columns::id(row, 0))?.collect()
+}
+
+fn list(connection: &Connection, tenant: TenantId, name: Option<&str>, now_us: i64) -> Result<GroupOutcome> {
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT {PRESENCE}, n.name FROM (
+            SELECT name FROM kafka_group WHERE tenant = ?1
+            UNION SELECT g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id WHERE q.tenant = ?1) n
+         LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name
+         WHERE ?2 IS NULL OR n.name = ?2 ORDER BY n.name LIMIT 100000"
+    ))?;
+    let groups =
+        statement.query_map(params![tenant.0, name], |row| Ok((columns::text(row, 5)?, presence(row, now_us)?)))?;
+    groups.collect::<Result<_>>().map(GroupOutcome::Groups)
+}
+
+fn idle(
+    connection: &Connection,
+    after: Option<&GroupId>,
+    with_offsets_us: Option<i64>,
+    without_offsets_us: i64,
+    now_us: i64,
+) -> Result<GroupOutcome> {
+    let (tenant, name) = after.map(|group| (group.tenant.0, &*group.name)).unzip();
+    let mut statement = connection.prepare_cached(
+        "SELECT tenant, name FROM kafka_group WHERE (?1 IS NULL OR (tenant, name) > (?1, ?2))
+            AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
+                SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
+         ORDER BY tenant, name LIMIT 1000",
+    )?;
+    let groups = statement.query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], |row| {
+        Ok(GroupId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? })
+    })?;
+    groups.collect::<Result<_>>().map(GroupOutcome::Idle)
 }
 
 pub(super) fn has_members(connection: &Connection, group: &GroupId, now_us: i64) -> Result<bool> {

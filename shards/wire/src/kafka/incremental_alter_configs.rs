@@ -1,8 +1,6 @@
 //! IncrementalAlterConfigs: changes single settings of topics and brokers.
 
-use std::borrow::Cow;
-
-use super::{ErrorCode, schema::messages};
+use super::{alter_configs::ResponseResource, schema::messages};
 
 messages! {
     IncrementalAlterConfigs: Request<'a> => Response<'a>;
@@ -31,13 +29,5 @@ messages! {
     struct Response<'a> {
         throttle_time_ms: i32,
         responses: Vec<ResponseResource<'a>>,
-    }
-
-    /// The result for one resource.
-    struct ResponseResource<'a> {
-        error_code: ErrorCode,
-        error_message: Option<Cow<'a, str>>,
-        resource_type: i8,
-        resource_name: Cow<'a, str>,
     }
 }

@@ -13,18 +13,12 @@ use crate::kafka::topics::Freshness;
 pub(super) async fn serve<'a>(call: Call<'_>, mut request: whole::Request<'a>) -> whole::Response<'a> {
     let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
     let responses = for_each(&request.resources, async |resource| {
-        let key @ (resource_type, name) = (resource.resource_type, resource.resource_name);
+        let key = (resource.resource_type, resource.resource_name);
         let altered = alter(call, key, repeated.contains(&key), request.validate_only, |configs| {
             configs.clear();
             resource.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
         });
-        let error = altered.await.err().unwrap_or_default();
-        whole::ResponseResource {
-            error_code: error.code,
-            error_message: error.message,
-            resource_type,
-            resource_name: name.into(),
-        }
+        describe(key, altered.await)
     });
     whole::Response { throttle_time_ms: 0, responses: responses.await }
 }
@@ -35,7 +29,7 @@ pub(super) async fn serve_incremental<'a>(
 ) -> incremental::Response<'a> {
     let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
     let responses = for_each(request.resources, async |mut resource| {
-        let key @ (resource_type, name) = (resource.resource_type, resource.resource_name);
+        let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).is_empty();
         let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
@@ -44,13 +38,7 @@ pub(super) async fn serve_incremental<'a>(
                 .iter()
                 .try_for_each(|config| config::alter(configs, config.name, config.config_operation, config.value))
         });
-        let error = altered.await.err().unwrap_or_default();
-        incremental::ResponseResource {
-            error_code: error.code,
-            error_message: error.message,
-            resource_type,
-            resource_name: name.into(),
-        }
+        describe(key, altered.await)
     });
     incremental::Response { throttle_time_ms: 0, responses: responses.await }
 }
@@ -78,4 +66,9 @@ async fn alter(
     let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
     let patch = config::patch(&topic.get().row.queue.options, change)?;
     if validate_only { Ok(()) } else { call.configure(name, patch).await }
+}
+
+fn describe((resource_type, name): (i8, &str), altered: Result<(), KafkaError>) -> whole::ResponseResource<'_> {
+    let KafkaError { code, message } = altered.err().unwrap_or_default();
+    whole::ResponseResource { error_code: code, error_message: message, resource_type, resource_name: name.into() }
 }
