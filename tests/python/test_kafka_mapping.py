@@ -7,6 +7,7 @@ import pytest
 from conftest import eventually
 from kafka_batches import Record, batch, envelope
 from kafka_clients import Client
+from kafka_groups import Group
 from kafka_wire import GROUP, TOPIC, Code, ok
 
 SEEK = f"consumer-groups/{GROUP}/queues/{TOPIC}/partitions/0/seek"
@@ -65,6 +66,21 @@ def test_c16_a_group_goes_on_over_kafka_where_it_stopped_over_http(node, wire):
     assert pop(node, "batch=2") == [1, 2]
     assert Client("confluent-kafka", node).consume(2) == ["3", "4"]
     assert pop(node) == []
+
+
+@pytest.mark.parametrize("mode, start", [("all", 0), ("new", 1)])
+def test_c16_where_http_has_popped_nothing_the_offset_is_the_start_of_the_group(store, start_node, mode, start):
+    node = start_node(**store)
+    group, other = Group(node.connect()), Group(node.connect(), "only-kafka")
+    for partition in 0, 1:
+        node.push("old", partition=partition)
+    node.call("GET", f"pop/queue/{TOPIC}?group={GROUP}&subscriptionMode={mode}&batch=1&wait=false")
+    for partition in 0, 1, 2:
+        node.push("pending", partition=partition)
+    assert group.offsets() == {0: start, 1: start, 2: 0}
+    for committer in group, other:
+        ok(committer.commit({0: 2}))
+    assert (group.offsets(), other.offsets()) == ({0: 2, 1: start, 2: 0}, {0: 2})
 
 
 def test_c17_http_shows_the_kind_members_state_and_lag_of_a_kafka_group(node, group):

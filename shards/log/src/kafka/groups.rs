@@ -4,6 +4,9 @@
 //! A committed offset is the cursor of the group with that name. A partition without a row has no cursor, but consumers
 //! commit 0 there all the same. The group's registration on the queue keeps those partitions as [`Ranges`].
 //!
+//! If a group's start position was chosen over HTTP, that is its offset in every partition without a cursor. A consumer
+//! that found no offset there would skip what is pending.
+//!
 //! Every write carries its coordinator's fence. A store refuses it if the group was last written with a higher one.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};

@@ -90,24 +90,30 @@ const RANGES: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::TEXT],
 };
 
-/// A group's cursors in the partitions that have one of `$1` in this column.
-macro_rules! cursors_by {
-    ($column:literal) => {
-        Sql {
-            text: concat!(
-                "SELECT p.queue_id, p.id, c.next, coalesce(c.note, '') FROM queen.partition p
-                CROSS JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
-                newest_cursor!("p.id", "$2"),
-                ") c WHERE ",
-                $column,
-                " = ANY($1)"
-            ),
-            types: &[Type::UUID_ARRAY, Type::TEXT],
-        }
-    };
-}
-const CURSORS_OF_QUEUES: Sql = cursors_by!("p.queue_id");
-const CURSORS_OF_PARTITIONS: Sql = cursors_by!("p.id");
+/// A group's cursors in these partitions.
+const CURSORS: Sql = Sql {
+    text: concat!(
+        "SELECT p.queue_id, p.id, c.next, coalesce(c.note, '') FROM queen.partition p
+        CROSS JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        newest_cursor!("p.id", "$2"),
+        ") c WHERE p.id = ANY($1)"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
+/// A group's cursors in these queues, and its start positions where it has none.
+const POSITIONS: Sql = Sql {
+    text: concat!(
+        "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, (
+                SELECT s.next FROM queen.segment s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
+                ORDER BY s.base DESC LIMIT 1))), coalesce(c.note, '')
+        FROM queen.partition p LEFT JOIN queen.queue_group g ON g.queue_id = p.queue_id AND g.group_name = $2
+        LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        newest_cursor!("p.id", "$2"),
+        ") c ON true WHERE p.queue_id = ANY($1) AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
 
 /// Writes the group's row if the fence allows it. Everything else depends on that, and follows in the order of
 /// [`super::groups`]: existing cursors, new ones, registrations, and the notes for other brokers. Returns no row if the
@@ -141,8 +147,9 @@ const WRITE: Sql = Sql {
                 consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note
             RETURNING 1
         ), registered AS (
-            INSERT INTO queen.queue_group AS g (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges)
-            SELECT w.id, $2, 'all', 0, owned.written_us, false, w.ranges
+            INSERT INTO queen.queue_group AS g
+                (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
+            SELECT w.id, $2, 'all', 0, owned.written_us, false, w.ranges, true
             FROM owned, (SELECT count(*) AS cursors FROM moved) m, unnest($13, $14) AS w(id, ranges)
             WHERE m.cursors >= 0 ORDER BY w.id
             ON CONFLICT (queue_id, group_name) DO UPDATE SET kafka_ranges = excluded.kafka_ranges
@@ -219,8 +226,7 @@ async fn offsets(
         return Ok(Vec::new());
     }
     let ids = |ids: &[Uuid]| ids.iter().copied().map(Id).collect::<Vec<_>>();
-    let (sql, keys) =
-        partitions.map_or((&CURSORS_OF_QUEUES, queues), |partitions| (&CURSORS_OF_PARTITIONS, partitions));
+    let (sql, keys) = partitions.map_or((&POSITIONS, queues), |partitions| (&CURSORS, partitions));
     let [ranges, cursors] =
         session.queries([(&RANGES, &[&ids(queues), &&*group.name]), (sql, &[&ids(keys), &&*group.name])]).await?;
     let mut offsets = Vec::with_capacity(ranges.len());

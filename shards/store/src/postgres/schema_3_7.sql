@@ -1,6 +1,8 @@
 -- What a Kafka client has committed beside an offset, and the partitions without a row where it has committed 0.
 ALTER TABLE queen.cursor ADD COLUMN note bytea;
 ALTER TABLE queen.queue_group ADD COLUMN kafka_ranges text;
+-- Whether a Kafka commit has made the registration. Then nobody has chosen its start position.
+ALTER TABLE queen.queue_group ADD COLUMN by_kafka boolean NOT NULL DEFAULT false;
 
 -- What the coordinator of a Kafka group has last said of it. A write with a lower fence is refused.
 CREATE TABLE queen.kafka_group (

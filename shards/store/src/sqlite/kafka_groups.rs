@@ -19,6 +19,18 @@ use crate::random;
 /// The columns of [`presence`], from the table `k`.
 const PRESENCE: &str = "k.state, k.members, k.generation, k.protocol_type, k.written_us";
 
+/// A group's cursor in a partition.
+const CURSOR: &str = "SELECT p.queue_id, p.id, c.next, coalesce(c.note, x'') FROM partition p
+    CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2 WHERE p.id = ?1";
+
+/// A group's cursors in a queue, and its start positions where it has none.
+const POSITIONS: &str = "SELECT p.queue_id, p.id, coalesce(c.next, max(p.log_start, coalesce((
+        SELECT s.next FROM segment s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
+        ORDER BY s.base DESC LIMIT 1), 0))), coalesce(c.note, x'')
+    FROM partition p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = ?2
+    LEFT JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
+    WHERE p.queue_id = ?1 AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')";
+
 /// Runs one job.
 pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Result<GroupOutcome> {
     match job {
@@ -116,11 +128,8 @@ fn offsets(
         offsets.extend(text.map(|text| QueueOffsets { queue, ranges: Ranges::parse(&text), cursors: Vec::new() }));
     }
     offsets.sort_by_key(|offsets| offsets.queue);
-    let (column, keys) = partitions.map_or(("p.queue_id", queues), |partitions| ("p.id", partitions));
-    let mut cursors = connection.prepare_cached(&format!(
-        "SELECT p.queue_id, p.id, c.next, coalesce(c.note, x'') FROM partition p
-         CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2 WHERE {column} = ?1"
-    ))?;
+    let (sql, keys) = partitions.map_or((POSITIONS, queues), |partitions| (CURSOR, partitions));
+    let mut cursors = connection.prepare_cached(sql)?;
     for key in keys {
         let mut rows = cursors.query(params![key.0, group.name])?;
         while let Some(row) = rows.next()? {
@@ -191,8 +200,8 @@ fn register(
 ) -> Result<ChangedGroup> {
     let queue_name = connection
         .prepare_cached(
-            "INSERT INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges)
-             VALUES (?1, ?2, 'all', 0, ?3, 0, ?4) ON CONFLICT DO UPDATE SET kafka_ranges = ?4
+            "INSERT INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
+             VALUES (?1, ?2, 'all', 0, ?3, 0, ?4, 1) ON CONFLICT DO UPDATE SET kafka_ranges = ?4
              RETURNING (SELECT name FROM queue WHERE id = ?1)",
         )?
         .query_row(params![queue.0, group, now_us, ranges.to_string()], |row| columns::text(row, 0))?;
