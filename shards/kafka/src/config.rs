@@ -283,6 +283,10 @@ pub fn patch(
         patch.retention_s = Change::Set(age_s);
         patch.retention_enabled =
             Change::Set(age_s > 0 || options.retention_enabled && options.completed_retention_s > 0);
+        if age_s > 0 && !options.retention_enabled {
+            // Both kinds of retention have the same switch, and the other kind has to stay off.
+            patch.completed_retention_s = Change::Set(0);
+        }
     }
     Ok(patch)
 }
@@ -364,6 +368,15 @@ mod tests {
         assert_eq!(configs_of(&options)["retention.ms"], "7000");
         options.retention_enabled = false;
         assert!(configs_of(&options).is_empty());
+    }
+
+    #[test]
+    fn retention_by_age_does_not_switch_on_the_removal_of_completed_messages() {
+        for (retention_enabled, kept_s) in [(false, 0), (true, 5)] {
+            let options = QueueOptions { retention_enabled, completed_retention_s: 5, ..QueueOptions::default() };
+            let patch = patch(&options, |configs| set(configs, "retention.ms", Some("60000"))).unwrap();
+            assert_eq!(patch.apply(&options, "", "").0.completed_retention_s, kept_s);
+        }
     }
 
     #[test]
