@@ -403,6 +403,8 @@ pub enum Admin {
     Configure {
         /// Its id, if it is created.
         id: QueueId,
+        /// Whether it has to exist already, with that id. If it does not, the outcome is [`AdminOutcome::QueueGone`].
+        must_exist: bool,
         /// The tenant.
         tenant: TenantId,
         /// Its name.
@@ -460,6 +462,8 @@ pub struct Retain {
 pub enum AdminOutcome {
     /// The queue as it is now, and its groups.
     Configured(QueueRow, Vec<GroupRow>),
+    /// The queue to configure has been deleted.
+    QueueGone,
     /// The id of the deleted queue, or `None` if it did not exist.
     Deleted(Option<QueueId>),
     /// The cursors with extended leases, as they are now.

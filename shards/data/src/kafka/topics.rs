@@ -178,11 +178,11 @@ impl Topics {
         let read = || self.ask(TopicRequest { tenant, name: Arc::clone(&name), seen: 0, wait: TopicWait::Refresh });
         let mut update = read().await?;
         // At a queue's first contact with Kafka, the names of its partitions decide on their indexes for good.
-        if let Some(undecided) = update.as_ref().filter(|update| update.row.options.topic.indexing.is_none())
+        while let Some(undecided) = update.as_ref().filter(|update| update.row.options.topic.indexing.is_none())
             && let Some(row) = self.list(tenant, Some(undecided.row.id)).await?.pop()
         {
             let patch = TopicPatch { indexing: Some(row.indexing()), ..TopicPatch::default() };
-            self.configure(tenant, row.queue.name, patch.into()).await?;
+            self.configure(row.queue, patch.into()).await?;
             update = read().await?;
         }
         let copy = update.map(|update| self.insert(update));
@@ -281,13 +281,9 @@ impl Topics {
         }
     }
 
-    pub(super) async fn configure(
-        &self,
-        tenant: TenantId,
-        queue: Arc<str>,
-        patch: OptionsPatch,
-    ) -> Result<(), Failure> {
-        self.shard.store.request(Request::Configure { tenant, queue, patch: Box::new(patch) }).await.map(drop)
+    /// Changes the options of a topic, unless it has been deleted.
+    pub(super) async fn configure(&self, queue: QueueRow, patch: OptionsPatch) -> Result<(), Failure> {
+        self.shard.store.request(Request::ConfigureTopic(queue.into(), patch.into())).await.map(drop)
     }
 
     /// Creates a topic and returns its id, or `None` if there is a queue with this name.

@@ -86,6 +86,7 @@ use crate::{
     placement::PlacementRule,
     read::Read,
     request::{Answer, Failure, Request, Skipped, Start},
+    row::QueueRow,
     segment::{Format, Packer, SegmentError},
     store::{Admin, Create, JobId, Load, Work},
     trace::NewTrace,
@@ -364,7 +365,11 @@ impl<T: Copy> Log<T> {
             Request::Extend(request) => (Kind::Extend(request), due_us),
             Request::Configure { tenant, queue, patch } => {
                 let id = self.new_id();
-                (Kind::Admin(Admin::Configure { id, tenant, name: queue, patch }), due_us)
+                (Kind::Admin(Admin::Configure { id, must_exist: false, tenant, name: queue, patch }), due_us)
+            }
+            Request::ConfigureTopic(row, patch) => {
+                let QueueRow { id, tenant, name, .. } = *row;
+                (Kind::Admin(Admin::Configure { id, must_exist: true, tenant, name, patch }), due_us)
             }
             Request::Delete { tenant, queue } => (Kind::Admin(Admin::Delete { tenant, name: queue }), due_us),
             Request::Read(read) => (Kind::Read(Some(read)), due_us),

@@ -70,7 +70,9 @@ const EXTEND: Sql = Sql {
 /// Runs one job.
 pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutcome, QueryError> {
     match admin {
-        Admin::Configure { id, tenant, name, patch } => configure(session, *id, *tenant, name, patch).await,
+        Admin::Configure { id, must_exist, tenant, name, patch } => {
+            configure(session, *id, *must_exist, *tenant, name, patch).await
+        }
         Admin::Delete { tenant, name } => {
             let rows = session.query(&DELETE, &[&Id::from(*tenant), &&**name]).await?;
             Ok(AdminOutcome::Deleted(rows.first().map(|row| id(row, 0)).transpose()?))
@@ -94,12 +96,16 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
 async fn configure(
     session: &Session,
     id: QueueId,
+    must_exist: bool,
     tenant: TenantId,
     name: &str,
     patch: &OptionsPatch,
 ) -> Result<AdminOutcome, QueryError> {
     loop {
         let rows = session.query(&REVISION, &[&Id::from(tenant), &name]).await?;
+        if must_exist && rows.first().map(|row| values::id(row, 0)).transpose()? != Some(id) {
+            return Ok(AdminOutcome::QueueGone);
+        }
         let changed = match rows.first() {
             None => {
                 let (options, namespace, task) = patch.clone().apply(&QueueOptions::default(), "", "");

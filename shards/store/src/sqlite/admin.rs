@@ -18,7 +18,12 @@ use crate::{options_text, random};
 /// Runs one job.
 pub(super) fn admin(connection: &Connection, admin: &Admin, now_us: i64) -> Result<AdminOutcome> {
     match admin {
-        Admin::Configure { id, tenant, name, patch } => configure(connection, *id, *tenant, name, patch, now_us),
+        Admin::Configure { id, must_exist, tenant, name, patch } => {
+            if *must_exist && columns::queue_named(connection, *tenant, name)?.is_none_or(|queue| queue.id != *id) {
+                return Ok(AdminOutcome::QueueGone);
+            }
+            configure(connection, *id, *tenant, name, patch, now_us)
+        }
         Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
         Admin::Extend { tenant, lease, for_us } => extend(connection, *tenant, *lease, *for_us, now_us),
         Admin::Retain(step) => retain::retain(connection, step, now_us),

@@ -65,7 +65,7 @@ async fn alter(
     }
     let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
     let patch = config::patch(&topic.get().row.queue.options, change)?;
-    if validate_only { Ok(()) } else { call.configure(name, patch).await }
+    if validate_only { Ok(()) } else { call.configure(&topic, patch).await }
 }
 
 fn describe((resource_type, name): (i8, &str), altered: Result<(), KafkaError>) -> whole::ResponseResource<'_> {

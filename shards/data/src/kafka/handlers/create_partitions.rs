@@ -47,5 +47,5 @@ async fn grow(call: Call<'_>, topic: &RequestTopic<'_>, validate_only: bool) -> 
     if topic.assignments.as_ref().is_some_and(|assignments| !assignments.is_empty()) {
         return Err(no_assignments());
     }
-    if validate_only { Ok(()) } else { call.configure(name, patch.into()).await }
+    if validate_only { Ok(()) } else { call.configure(&copy, patch.into()).await }
 }

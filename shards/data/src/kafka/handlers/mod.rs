@@ -243,14 +243,12 @@ impl Call<'_> {
     }
 
     /// Changes the options of a topic. The client's next request sees the change.
-    async fn configure(self, name: &str, patch: OptionsPatch) -> Result<(), KafkaError> {
-        self.kafka
-            .topics
-            .configure(self.tenant, name.into(), patch)
-            .await
-            .map_err(|failure| self.unavailable(&failure))?;
-        self.audit(name, ErrorCode::NONE);
-        self.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await.map(drop)
+    async fn configure(self, topic: &TopicCopy, patch: OptionsPatch) -> Result<(), KafkaError> {
+        let queue = topic.get().row.queue.clone();
+        let name = queue.name.clone();
+        self.kafka.topics.configure(queue, patch).await.map_err(|failure| self.unavailable(&failure))?;
+        self.audit(&name, ErrorCode::NONE);
+        self.topic(&TopicRef::Name(name), Freshness::Confirmed).await.map(drop)
     }
 
     /// The group with this name, if the client may make this kind of request.

@@ -13,7 +13,8 @@ use queen_store::{Job, JobOutput};
 use crate::rig::{self, Rig, TENANT, cursor, id};
 
 async fn configure(rig: &Rig, name: &str, patch: OptionsPatch) -> QueueRow {
-    let admin = Admin::Configure { id: id(), tenant: TENANT, name: name.into(), patch: Box::new(patch) };
+    let admin =
+        Admin::Configure { id: id(), must_exist: false, tenant: TENANT, name: name.into(), patch: Box::new(patch) };
     match rig.admin(admin).await {
         AdminOutcome::Configured(row, _) => row,
         other => panic!("{other:?}"),

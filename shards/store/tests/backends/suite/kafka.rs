@@ -72,3 +72,14 @@ fn a_commit_with_a_lower_fence_is_refused() {
         assert_eq!(rig.cursor_now(partition.id, "g").await.map(|cursor| cursor.next), Some(50));
     });
 }
+
+pub async fn configuring_a_topic_neither_brings_it_back_nor_changes_its_successor(rig: &Rig) {
+    let id = rig.partition("q").await.queue;
+    let configure = Admin::Configure { id, must_exist: true, tenant: TENANT, name: "q".into(), patch: Box::default() };
+    assert!(matches!(rig.admin(configure.clone()).await, AdminOutcome::Configured(..)));
+    rig.admin(Admin::Delete { tenant: TENANT, name: "q".into() }).await;
+    assert_eq!(rig.admin(configure.clone()).await, AdminOutcome::QueueGone);
+    assert_eq!(rig.count("SELECT count(*) FROM @queue"), 0);
+    rig.partition("q").await;
+    assert_eq!(rig.admin(configure).await, AdminOutcome::QueueGone);
+}
