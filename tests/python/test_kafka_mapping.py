@@ -2,6 +2,7 @@
 
 import json
 import urllib.error
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import eventually
@@ -105,6 +106,15 @@ def test_http_neither_pops_nor_seeks_beside_kafka_members_unless_it_takes_over(n
             call()
         assert (refusal.value.code, json.load(refusal.value)["code"]) == (409, "kafka_members")
     assert pop(node, "takeover=true") == [2]
+
+
+def test_a_waiting_pop_is_refused_when_its_group_gets_a_kafka_member(node, group):
+    with ThreadPoolExecutor() as pool:
+        popping = pool.submit(pop, node, "wait=true")
+        eventually("the pop to wait", lambda: node.metric("queen_parked_long_polls") == 1)
+        group.enter()
+        node.push(1)
+        assert popping.exception().code == 409
 
 
 def test_http_moves_and_deletes_the_offsets_of_a_kafka_group(node, group):

@@ -1,7 +1,8 @@
 //! Keeps pops and seeks away from a group while it has Kafka members, which would not see what they do to its cursors.
 //!
 //! A write of a coordinator on this broker counts at once, that of another broker within two seconds. While pops keep
-//! coming, the store is asked in the background, so they do not wait for it.
+//! coming, the store is asked in the background, so they do not wait for it. A pop that is already waiting may
+//! still get messages if the coordinator is on another broker, until the members first commit.
 
 use std::sync::Arc;
 
@@ -65,8 +66,23 @@ impl<T: Copy> Log<T> {
         if known.len() >= GROUPS_MAX {
             known.clear();
         }
-        if known.get(&group).is_none_or(|seen| seen.job < job || has_members) {
-            known.insert(group, Sighting { has_members, job, at_us: self.mono_us });
+        let before = known.get(&group).copied();
+        if has_members && before.is_some_and(|seen| !seen.has_members) {
+            self.wake_pops_of(&group);
+        }
+        if before.is_none_or(|seen| seen.job < job || has_members) {
+            self.kafka_members.0.insert(group, Sighting { has_members, job, at_us: self.mono_us });
+        }
+    }
+
+    /// Wakes the waiting pops of a group in all queues, so that they are refused.
+    fn wake_pops_of(&mut self, id: &GroupId) {
+        let of_group = self
+            .groups
+            .iter()
+            .filter(|(_, group)| group.name == id.name && self.cache.queues[group.queue].row.tenant == id.tenant);
+        for key in of_group.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.forget_cursors(key);
         }
     }
 

@@ -129,7 +129,6 @@ impl<T: Copy> Log<T> {
         {
             return step;
         }
-        pop.request.yields_to_kafka = false;
         let one = match self.targets(key, pop) {
             Targets::Pending => return StepResult::Pending,
             Targets::Absent => return self.found_nothing(key, pop, None),
