@@ -126,8 +126,9 @@ impl Edge {
                 let Some(letter) = letters.first() else { return Ok(not_found(&address)) };
                 let action = Action::PutBack(Arc::clone(&letter.queue));
                 if let Some(settled) = edge.settle(address.tenant, &letters, &action).await? {
-                    let pushed = settled.pushes.first();
-                    return Ok(pushed.map_or_else(|| not_found(&address), |pushed| replayed(letter, pushed)));
+                    let unreadable =
+                        || ApiError::new(Code::MessageNotFound, "the dead letter has no message to put back");
+                    return settled.pushes.first().map(|pushed| replayed(letter, pushed)).ok_or_else(unreadable);
                 }
             }
         }))
