@@ -113,9 +113,11 @@ impl Kind {
             Self::Boolean(_) | Self::OptionalBoolean(_) => "one of true, false, 1, 0, yes, no, on, off".into(),
             Self::Address(_) => "an IPv4 or IPv6 address such as 0.0.0.0 or ::".into(),
             Self::AddressAndPort(_) => "an address with a port, such as 0.0.0.0:8338 or [::]:8338".into(),
-            Self::Advertised(_) => "a host and a port that clients can dial, such as queen-1:9092 or [::1]:9092, and not a wildcard".into(),
-Self::Mechanisms(_) => "plain, oauthbearer, or both with a comma".into(),
-Self::Host(_) => "the name or address of a host, such as queen-1.internal or 10.0.0.7".into(),
+            Self::Advertised(_) => {
+                "a host and a port that clients can dial, such as queen-1:9092 or [::1]:9092, and not a wildcard".into()
+            }
+            Self::Mechanisms(_) => "plain, oauthbearer, or both with a comma".into(),
+            Self::Host(_) => "the name or address of a host, such as queen-1.internal or 10.0.0.7".into(),
             Self::Peers(_) => {
                 format!("at most {PEERS_MAX} hosts such as queen-1 or queen-1:6633, separated by commas")
             }

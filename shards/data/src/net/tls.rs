@@ -1,4 +1,4 @@
-//! The TLS certificate of the {port} port. The broker reads it at boot and again at SIGHUP.
+//! The TLS certificate of a port. The broker reads it at boot and again at SIGHUP.
 //!
 //! A reload applies to new connections. Open ones keep the certificate that they began with, so none is dropped.
 

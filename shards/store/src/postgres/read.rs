@@ -99,7 +99,7 @@ const PARTITIONS: Sql = Sql {
 };
 const PENDING: Sql = Sql {
     text: concat!(
-        "SELECT p.name, greatest(p.next - p.position, 0) FROM ",
+        "SELECT p.name, p.next - p.position FROM ",
         partitions!("p.queue_id = $2"),
         " WHERE p.next > p.position ORDER BY p.number"
     ),

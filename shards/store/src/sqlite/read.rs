@@ -158,7 +158,7 @@ fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>) -> Resu
     let Some(group) = group else {
         let pending = connection
             .prepare_cached(&format!(
-                "SELECT p.name, max(p.next - p.position, 0) FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
+                "SELECT p.name, p.next - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
                  WHERE p.next > p.position ORDER BY p.number"
             ))?
             .query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?

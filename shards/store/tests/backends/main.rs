@@ -99,8 +99,11 @@ on_both! {
         consumed_messages_are_removed_once_every_group_is_past_them,
         limited_steps_finish_eventually,
     };
-    kafka::{configuring_a_topic_neither_brings_it_back_nor_changes_its_successor,
-        retention_keeps_the_tails_back_to_a_snapshot, a_commit_that_changes_nothing_writes_nothing};
+    kafka::{
+        configuring_a_topic_neither_brings_it_back_nor_changes_its_successor,
+        retention_keeps_the_tails_back_to_a_snapshot,
+        a_commit_that_changes_nothing_writes_nothing,
+    };
     letters::{
         letters_are_listed_from_the_newest_failure_on,
         a_list_of_letters_is_read_in_pages,
