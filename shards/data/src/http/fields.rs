@@ -62,6 +62,8 @@ pub(crate) const POP: &[Field] = &POP_MEMBERS;
 const KAFKA: Field =
     field("kafka", Kind::Word(&["plain", "envelope"]), "Whether Kafka's records come as their values or in envelopes.");
 
+pub(crate) const PAYLOADS: &[Field] = &[KAFKA];
+
 /// The query of an ephemeral depth.
 pub(crate) const DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP, CLUSTER];
 

@@ -227,7 +227,7 @@ routes! {
     DurableDelete "durable_delete" Delete ["/api/v1/resources/queues/:queue"] Admin Durable =>
         200 r#"{"deleted":true,"existed":true,"queue":"orders"}"#;
     /// Reads messages by offset, without a lease.
-    Fetch "fetch" Post ["/api/v1/fetch"] ReadWrite Durable body FETCH =>
+    Fetch "fetch" Post ["/api/v1/fetch"] ReadWrite Durable query PAYLOADS body FETCH =>
         200 r#"{"entries":[{"queue":"orders","partition":"eu","records":[],"highWatermark":0,"logStartOffset":0}]}"#;
     /// A fetch that waits. See [`Route::WaitingPop`].
     WaitingFetch "fetch_wait" Post [] ReadWrite Durable => ;
@@ -316,7 +316,7 @@ routes! {
     Messages "messages" Read ["/api/v1/messages"] Read Durable query MESSAGES =>
         200 r#"{"messages":[],"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"total":0,"more":false}"#;
     /// Shows a message, and what became of it in each group.
-    Message "message" Read ["/api/v1/messages/:partition/:transaction"] Read Durable =>
+    Message "message" Read ["/api/v1/messages/:partition/:transaction"] Read Durable query PAYLOADS =>
         200 r#"{"id":"01a22c71-8773-7000-8000-010000000000","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","queue":"orders","status":"pending","data":{"order":8},"consumerGroups":[]}"#;
     /// Deletes the dead letter of a message. The message itself stays where it is.
     DeleteLetter "message_delete" Delete ["/api/v1/messages/:partition/:transaction"] ReadWrite Durable =>
