@@ -158,6 +158,10 @@ impl Core {
     /// Sets the current time, and publishes the second that has ended.
     pub(super) fn set_now(&mut self, now_ns: u64) {
         self.now_ns = now_ns;
+        if self.shared.is_interrupted() {
+            // A request that is due after the interruption must not be sent.
+            self.update_end();
+        }
         if let Some(second) = self.recorder.ended_second(now_ns) {
             self.recorder.take_second(now_ns, |slice| self.shared.second(second, slice));
         }
