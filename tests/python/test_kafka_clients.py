@@ -24,6 +24,8 @@ def sample(count):
 
 def check_round_trip(client, wire, records):
     """Produces the records, and checks that the client reads each once, and in order within its partition."""
+    # A connection has ten seconds for its first request, and the client may take longer.
+    wire.topic_names()
     client.produce(records)
     width = wire.width()
     logs = client.read(width, len(records)).values()
