@@ -27,7 +27,9 @@ TIMEOUT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")
 
 # Outside the range for outgoing connections. Otherwise one of those could take the port of a broker during its restart.
-PORTS = range(20_000, 32_000)
+# For the same reason each of pytest's workers has ports of its own.
+WORKER, WORKERS = int(os.getenv("PYTEST_XDIST_WORKER", "gw0")[2:]), int(os.getenv("PYTEST_XDIST_WORKER_COUNT", "1"))
+PORTS = range(20_000 + WORKER, 32_000, WORKERS)
 
 
 class Broker:
