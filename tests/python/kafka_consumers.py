@@ -1,81 +1,75 @@
-"""Members of consumer groups that keep running while a test acts: confluent-kafka, each in a thread."""
+"""Members of consumer groups that keep running while a test acts.
 
-import contextlib
-import re
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
+Each is a process, so that it can be killed after the test. librdkafka may abort or hang if it is closed during a rebalance.
+"""
 
-import confluent_kafka
+import json
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
-from conftest import eventually
+from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_wire import GROUP, TOPIC
 
-SESSION_S, HEARTBEAT_S, COMMIT_INTERVAL_S = 6, 0.3, 0.3
+SESSION_S, HEARTBEAT_S = 6, 0.3
 QUICK_RECONNECT = {"reconnect.backoff.max.ms": 200, "topic.metadata.refresh.interval.ms": 2000}
 MEMBER_CONFIG = {
     "auto.offset.reset": "earliest",
     "session.timeout.ms": SESSION_S * 1000,
     "heartbeat.interval.ms": int(HEARTBEAT_S * 1000),
 }
-JOINED = re.compile(r"JoinGroup response: GenerationId (\d+), Protocol \S+, LeaderId ([^\s,]+)")
 
 
-class Consumer:
-    """Reads numbers from TOPIC and commits them. `config` has librdkafka's names, with underscores for dots."""
+class History:
+    """What a consumer has done."""
 
-    def __init__(self, *nodes, **config):
+    def __init__(self):
         self.numbers, self.partitions, self.revoked = [], set(), set()
         # A generation is its number and its leader, because each new coordinator counts from 1.
         self.generation, self.assignments = None, {}
-        self.stopping = threading.Event()
-        self._client = confluent_kafka.Consumer({
-            "bootstrap.servers": addresses(nodes), "group.id": GROUP, "enable.auto.commit": False,
-            "debug": "cgrp", "logger": self, **QUICK_RECONNECT, **MEMBER_CONFIG,
-            **{name if callable(value) else name.replace("_", "."): value for name, value in config.items()},
-        })
-        self._running = ThreadPoolExecutor(1).submit(self._run)
+
+    def add(self, kind, value):
+        if kind == "read":
+            self.numbers += value
+        elif kind == "joined":
+            self.generation = tuple(value)
+        elif kind == "assigned":
+            self.partitions = self.assignments[self.generation] = self.partitions.union(value)
+        else:
+            self.partitions, self.revoked = self.partitions.difference(value), self.revoked.union(value)
+
+
+class Consumer:
+    """Runs kafka_member.py on TOPIC. `config` has librdkafka's names, with underscores for dots."""
+
+    def __init__(self, events_path, *nodes, **config):
+        config = {
+            "bootstrap.servers": addresses(nodes), "group.id": GROUP, **QUICK_RECONNECT, **MEMBER_CONFIG,
+            **{name.replace("_", "."): value for name, value in config.items()},
+        }
+        command = [sys.executable, Path(__file__).with_name("kafka_member.py"), TOPIC, json.dumps(config)]
+        with events_path.open("w") as output:
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output)
+        self._events, self._partial_line, self._history = events_path.open(), "", History()
+
+    @property
+    def history(self):
+        """Includes every record that the consumer has committed by now."""
+        assert not self._process.poll(), "the consumer has crashed"
+        *lines, self._partial_line = (self._partial_line + self._events.read()).split("\n")
+        for line in lines:
+            self._history.add(*json.loads(line))
+        return self._history
 
     def stop(self):
-        self.stopping.set()
-        self._running.result()
+        self._process.stdin.close()
+        assert self._process.wait(TIMEOUT_S) == 0
 
-    def log(self, _level, template, *arguments):
-        """Receives the client's log, which alone names the leader."""
-        if joined := JOINED.search(template % arguments):
-            self.generation = joined.groups()
-
-    def _run(self):
-        with contextlib.closing(self._client):
-            self._client.subscribe([TOPIC], on_assign=self._assign, on_revoke=self._revoke)
-            while not self.stopping.is_set():
-                self._read_until(time.monotonic() + COMMIT_INTERVAL_S)
-                self._commit()
-
-    def _read_until(self, deadline):
-        while time.monotonic() < deadline:
-            record = self._client.poll(0.1)
-            if record is None:
-                continue
-            if record.error():
-                print(record.error())
-            else:
-                self.numbers.append(int(record.value()))
-
-    def _commit(self):
-        # A commit fails if nothing is new, and during a rebalance or a failover.
-        with contextlib.suppress(confluent_kafka.KafkaException):
-            self._client.commit(asynchronous=False)
-
-    def _assign(self, _client, added):
-        self.partitions = self.partitions | {one.partition for one in added}
-        self.assignments[self.generation] = self.partitions
-
-    def _revoke(self, _client, removed):
-        self._commit()
-        partitions = {one.partition for one in removed}
-        self.partitions, self.revoked = self.partitions - partitions, self.revoked | partitions
+    def kill(self):
+        with self._process, self._events:
+            self._process.kill()
 
 
 def addresses(nodes):
@@ -86,7 +80,7 @@ def wait_for_shares(consumers, width):
     """Waits until each consumer has a partition, and each partition one consumer."""
 
     def are_shared():
-        shares = [consumer.partitions for consumer in consumers]
+        shares = [consumer.history.partitions for consumer in consumers]
         return all(shares) and sorted(partition for share in shares for partition in share) == list(range(width))
 
     eventually("an owner for each partition", are_shared)
@@ -104,20 +98,19 @@ def check_progress(group, consumers):
     append_numbers(group.wire)
     ends = group.wire.ends()
     eventually("commits up to the end", lambda: group.offsets() == ends)
-    assert sorted(number for consumer in consumers for number in consumer.numbers) == list(range(sum(ends.values())))
+    numbers = [number for consumer in consumers for number in consumer.history.numbers]
+    assert sorted(numbers) == list(range(sum(ends.values())))
 
 
 @pytest.fixture
-def start_consumer(start_node):
-    """Starts consumers that stop after the test, before the nodes do."""
+def start_consumer(start_node, tmp_path):
+    """Starts consumers that are killed after the test, before the nodes are."""
     consumers = []
 
     def start(*nodes, **config):
-        consumers.append(Consumer(*nodes, **config))
+        consumers.append(Consumer(tmp_path / f"consumer-{len(consumers)}", *nodes, **config))
         return consumers[-1]
 
     yield start
     for consumer in consumers:
-        consumer.stopping.set()
-    for consumer in consumers:
-        consumer.stop()
+        consumer.kill()

@@ -47,7 +47,7 @@ def test_a_second_node_with_the_same_id_exits_and_the_first_serves_on(database, 
 def test_c23_members_at_three_nodes_form_one_group_whose_offsets_every_node_knows(cluster, start_consumer):
     consumers = [start_consumer(node) for node in cluster.values()]
     wait_for_shares(consumers, CLUSTER_WIDTH)
-    assert len({consumer.generation for consumer in consumers}) == 1
+    assert len({consumer.history.generation for consumer in consumers}) == 1
     groups = [Group(node.connect()) for node in cluster.values()]
     for end, group in enumerate(groups, 1):
         check_progress(group, consumers)
@@ -138,5 +138,5 @@ def test_without_the_registry_data_flows_and_groups_wait_until_it_is_back(databa
     group = wait_for_coordinator(cluster)
     append_numbers(group.wire)
     eventually("new commits", lambda: group.offsets() == group.wire.ends())
-    assert set(consumer.numbers) == set(range(2 * CLUSTER_WIDTH))
+    assert set(consumer.history.numbers) == set(range(2 * CLUSTER_WIDTH))
     assert [sum("COORDINATOR_NOT_AVAILABLE" in line for line in node.log) for node in cluster.values()] == [1] * 3

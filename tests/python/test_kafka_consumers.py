@@ -42,7 +42,7 @@ def test_c18_the_partitions_of_a_killed_member_move_within_session_timeout_and_j
     survivors = [start_consumer(node) for _ in range(2)]
     config = [f"-X{name}={value}" for name, value in MEMBER_CONFIG.items()]
     with Child("kcat", ["kcat", "-b", node.address, *config, "-G", GROUP, TOPIC]) as victim:
-        eventually("three equal shares", lambda: [len(consumer.partitions) for consumer in survivors] == [4, 4])
+        eventually("three equal shares", lambda: [len(consumer.history.partitions) for consumer in survivors] == [4, 4])
         victim.process.kill()
     killed = time.monotonic()
     append_numbers(group.wire)
@@ -58,11 +58,11 @@ def test_c19_a_static_member_restarts_without_a_rebalance(node, group, start_con
     staying, restarting = start("a"), start("b")
     wait_for_shares([staying, restarting], WIDTH)
     check_progress(group, [staying, restarting])
-    before = staying.generation, restarting.partitions
+    before = staying.history.generation, restarting.history.partitions
     restarting.stop()
     restarted = start("b")
     check_progress(group, [staying, restarting, restarted])
-    assert (staying.generation, restarted.partitions) == before
+    assert (staying.history.generation, restarted.history.partitions) == before
 
 
 def test_c20_a_fourth_cooperative_member_stops_only_the_partitions_that_move(node, group, start_consumer):
@@ -71,14 +71,14 @@ def test_c20_a_fourth_cooperative_member_stops_only_the_partitions_that_move(nod
 
     ok(group.wire.grow(12))
     three = [start() for _ in range(3)]
-    eventually("three equal shares", lambda: [len(consumer.partitions) for consumer in three] == [4, 4, 4])
+    eventually("three equal shares", lambda: [len(consumer.history.partitions) for consumer in three] == [4, 4, 4])
     check_progress(group, three)
     for consumer in three:
-        consumer.revoked.clear()
+        consumer.history.revoked.clear()
     fourth = start()
-    eventually("a share for the fourth member", lambda: len(fourth.partitions) == 3)
+    eventually("a share for the fourth member", lambda: len(fourth.history.partitions) == 3)
     check_progress(group, [*three, fourth])
-    assert set().union(*(consumer.revoked for consumer in three)) == fourth.partitions
+    assert set().union(*(consumer.history.revoked for consumer in three)) == fourth.history.partitions
 
 
 def test_c22_a_commit_on_an_empty_partition_keeps_its_first_record_from_being_skipped(node, group, start_consumer):

@@ -1,7 +1,6 @@
 """Roles and tenants in consumer groups, and logins with OAUTHBEARER."""
 
 import json
-import time
 
 import pytest
 from credentials import TENANTS, token
@@ -50,7 +49,7 @@ def test_c35_groups_of_the_same_name_in_two_tenants_share_nothing(node):
 def test_c36_a_client_consumes_with_oauthbearer_and_its_token_stays_out_of_the_log(node, group, start_consumer):
     bearer = token(role="read-write")
     login = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanisms": "OAUTHBEARER"}
-    check_progress(group, [start_consumer(node, **login, oauth_cb=lambda _: (bearer, time.time() + 3600))])
+    check_progress(group, [start_consumer(node, **login, bearer=bearer)])
     assert bearer[-20:] not in "".join(node.log)
 
 

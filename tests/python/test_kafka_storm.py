@@ -87,7 +87,7 @@ def disturb(cluster, monitor, deadline):
 def check_one_owner_per_generation(consumers):
     owners = collections.Counter(
         (generation, partition)
-        for consumer in consumers for generation, share in consumer.assignments.copy().items() for partition in share
+        for consumer in consumers for generation, share in consumer.history.assignments.items() for partition in share
     )
     assert set(owners.values()) == {1}, owners.most_common(3)
 
@@ -111,5 +111,5 @@ def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(cluster, s
     eventually("commits up to the end", lambda: monitor.check(wire) == dict.fromkeys(GROUPS, ends))
     assert wire.ends() == ends
     for consumers in groups:
-        assert not set(numbers).difference(*(consumer.numbers for consumer in consumers))
+        assert not set(numbers).difference(*(consumer.history.numbers for consumer in consumers))
         check_one_owner_per_generation(consumers)
