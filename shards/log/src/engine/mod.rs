@@ -544,7 +544,7 @@ impl<T: Copy> Log<T> {
     fn step(&mut self, key: OpKey) -> StepResult {
         if self.clock.is_old(self.mono_us) {
             match self.ops[key.slot].kind {
-                // The store gives messages their timestamps itself.
+                // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
                 Kind::Push(_) | Kind::Produce(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
                 Kind::Consume(_) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.

@@ -126,6 +126,12 @@ impl<T: Copy> Log<T> {
         if window_us == 0 || records.hashes.iter().all(|&hash| hash == 0) {
             return Some(vec![None; records.len()]);
         }
+        let has_time = |index| records.get(index).id.and_then(time_of_id).is_some();
+        if self.clock.is_old(self.mono_us) && (0..records.len()).any(has_time) {
+            // The segment records how far its ids are ahead of the store's clock, which may have been set since.
+            self.need(key, Load::Clock);
+            return None;
+        }
         let since_us = self.now_us() - window_us;
         self.cache.forget_ids_before(partition, since_us);
         let mut known = vec![None; records.len()];

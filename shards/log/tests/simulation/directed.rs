@@ -456,6 +456,20 @@ fn fault_06_an_idle_broker_asks_for_the_time_before_it_judges_a_lease() {
     assert_eq!(messages(&mut node, token), Some(0), "it is leased");
 }
 
+/// An idle broker used to compare the time in an id with the time that it knew before the store's clock was set back.
+/// Other brokers then took the segment for too old to have that id.
+#[test]
+fn fault_06_an_id_pushed_to_an_idle_broker_after_the_clock_was_set_back_is_found_by_another() {
+    let mut node = Node::new(2);
+    node.push(0, &["a"]);
+    node.now_us += 100_000_000;
+    node.store.set_clock(-60 * SECOND_US, node.now_us);
+    let made_ms = node.now_us / 1000;
+    let id = format!("{:08x}-{:04x}-7000-8000-000000000000", made_ms >> 16, made_ms & 0xffff);
+    node.push(0, &[&id]);
+    assert!(matches!(node.push(1, &[&id])[..], [Pushed::Duplicate { offset: 1, .. }]));
+}
+
 /// Messages that are stored after the clock was set back have earlier timestamps than the broker's last refresh.
 #[test]
 fn fault_06_a_pop_on_another_broker_gets_messages_stored_after_the_clock_was_set_back() {

@@ -55,7 +55,8 @@ fn one_broker_keeps_its_guarantees() {
 
 #[test]
 fn two_brokers_on_one_store_keep_their_guarantees() {
-    run(2, 3000, 60);
+    // Sixty runs may not have a single claim on append.
+    run(2, 3000, 300);
 }
 
 #[test]
