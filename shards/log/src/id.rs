@@ -59,15 +59,11 @@ impl Uuid {
     #[must_use]
     pub fn text(self) -> [u8; UUID_TEXT_BYTES] {
         const HEX: &[u8; 16] = b"0123456789abcdef";
+        const POSITIONS: &[usize; 16] = &[0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
         let mut text = [b'-'; UUID_TEXT_BYTES];
-        let mut at = 0;
-        for byte in self.0 {
-            if matches!(at, 8 | 13 | 18 | 23) {
-                at += 1;
-            }
+        for (&at, byte) in POSITIONS.iter().zip(&self.0) {
             text[at] = HEX[usize::from(byte >> 4)];
             text[at + 1] = HEX[usize::from(byte & 15)];
-            at += 2;
         }
         text
     }

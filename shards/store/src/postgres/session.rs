@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
     fmt,
     future::poll_fn,
     io,
@@ -11,6 +10,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use hashbrown::HashMap;
 use tokio_postgres::{
     Client, Row, Statement,
     error::{Severity, SqlState},

@@ -11,7 +11,6 @@ mod survey;
 mod usage;
 
 use std::{
-    collections::HashMap,
     fmt,
     future::poll_fn,
     path::Path,
@@ -20,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hashbrown::HashMap;
 use queen_contracts::{
     Control, Switch,
     mesh::MeshProtocol,
