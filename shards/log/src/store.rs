@@ -166,6 +166,9 @@ pub enum Load {
     },
 }
 
+/// If nothing has changed since a horizon that is at most this old, a store may answer [`Load::Changed`] with the same one.
+pub const HORIZON_LAG_MAX_US: i64 = 10_000_000;
+
 /// What a [`Load`] found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {

@@ -16,7 +16,8 @@ use queen_log::{
     read::ReadAnswer,
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
     store::{
-        Admin, AdminOutcome, Batch, ChangedPartition, Committed, Create, Created, Done, Load, Loaded, Retain, Work,
+        Admin, AdminOutcome, Batch, ChangedPartition, Committed, Create, Created, Done, HORIZON_LAG_MAX_US, Load,
+        Loaded, Retain, Work,
     },
     transaction::{RECEIPT_US, Receipt},
 };
@@ -259,24 +260,24 @@ impl Store {
                 let retains = |row: &&QueueRow| row.options.retention_enabled || row.options.max_wait_s > 0;
                 Loaded::Queues(self.queues.values().filter(retains).map(|row| (row.clone(), Vec::new())).collect())
             }
-            Load::Changed { since_us } => {
-                let changed = self.partitions.values().filter(|row| row.stamp_us >= *since_us && row.next > 0);
-                let partitions = changed
-                    .map(|row| ChangedPartition {
-                        queue: row.queue,
-                        partition: row.id,
-                        next: row.next,
-                        stamp_us: row.stamp_us,
-                    })
-                    .collect();
-                let queues = self.changed.iter().filter(|(_, at_us)| **at_us >= *since_us).map(|(id, _)| *id);
-                let queues = queues.filter_map(|id| self.queues.get(&id).cloned()).collect();
-                let dropped = self.dropped.iter().filter(|(_, at_us)| *at_us >= *since_us).map(|(id, _)| *id).collect();
-                let groups = self.changed_groups.iter().filter(|(_, at_us)| **at_us >= *since_us);
-                let groups = groups.filter_map(|((queue, group), _)| self.changed_group(*queue, group)).collect();
-                Loaded::Changed { now_us, safe_us: now_us, partitions, queues, dropped, groups }
-            }
+            Load::Changed { since_us } => self.changes(*since_us, now_us),
         }
+    }
+
+    fn changes(&self, since_us: i64, now_us: i64) -> Loaded {
+        let changed = self.partitions.values().filter(|row| row.stamp_us >= since_us && row.next > 0);
+        let partitions: Vec<_> = changed
+            .map(|row| ChangedPartition { queue: row.queue, partition: row.id, next: row.next, stamp_us: row.stamp_us })
+            .collect();
+        let queues = self.changed.iter().filter(|(_, at_us)| **at_us >= since_us).map(|(id, _)| *id);
+        let queues: Vec<_> = queues.filter_map(|id| self.queues.get(&id).cloned()).collect();
+        let dropped: Vec<_> = self.dropped.iter().filter(|(_, at_us)| *at_us >= since_us).map(|(id, _)| *id).collect();
+        let groups = self.changed_groups.iter().filter(|(_, at_us)| **at_us >= since_us);
+        let groups: Vec<_> = groups.filter_map(|((queue, group), _)| self.changed_group(*queue, group)).collect();
+        let is_quiet = partitions.is_empty() && queues.is_empty() && dropped.is_empty() && groups.is_empty();
+        let is_recent = (now_us - HORIZON_LAG_MAX_US..=now_us).contains(&since_us);
+        let safe_us = if is_quiet && is_recent { since_us } else { now_us };
+        Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups }
     }
 
     fn commit(&mut self, batch: &Batch, now_us: i64) -> Committed {

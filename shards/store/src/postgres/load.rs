@@ -4,12 +4,12 @@ use queen_ids::TenantId;
 use queen_log::{
     id::QueueId,
     row::{GroupRow, QueueRow},
-    store::{ChangedPartition, Load, Loaded},
+    store::{Load, Loaded},
 };
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::Type;
 
 use super::{
-    groups, kafka_groups, keys,
+    changes, kafka_groups, keys,
     session::{QueryError, Session, Sql},
     values::{
         self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -141,36 +141,7 @@ const OFFSET_AT: Sql = Sql {
         FROM queen.partition p WHERE p.id = $1",
     types: &[Type::UUID, Type::INT8],
 };
-/// The safe time: no segment with an earlier timestamp can still appear to statements that begin after this one.
-///
-/// A statement reads the time for its timestamps after its transaction began. So the limit is the start of the oldest
-/// open transaction, or now if there is none. Connections that only read do not count. If the server does not tell when
-/// a transaction began, it is no older than the statement timeout.
-pub(super) const SAFE: Sql = Sql {
-    text:
-        "SELECT (extract(epoch FROM least(now(), min(coalesce(a.xact_start, now() - interval '31 s')))) * 1000000)::int8,
-            (extract(epoch FROM clock_timestamp()) * 1000000)::int8
-        FROM pg_stat_activity a
-        WHERE a.datname = current_database() AND a.usename = current_user AND a.pid <> pg_backend_pid()
-        AND (a.backend_xid IS NOT NULL OR a.backend_xmin IS NOT NULL)
-        AND a.application_name NOT IN ('queen load', 'queen read')",
-    types: &[],
-};
 const CLOCK: Sql = Sql { text: "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8", types: &[] };
-const CHANGED_PARTITIONS: Sql = Sql {
-    text: "SELECT p.queue_id, p.id, s.next, s.stamp_us FROM (
-            SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us FROM queen.segment
-            WHERE stamp_us >= $1 GROUP BY partition_id) s
-        JOIN queen.partition p ON p.id = s.partition_id",
-    types: &[Type::INT8],
-};
-const CHANGED_QUEUES: Sql = Sql {
-    text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.changed_us >= $1"),
-    types: &[Type::INT8],
-};
-
-const DROPPED_PARTITIONS: Sql =
-    Sql { text: "SELECT id FROM queen.dropped_partition WHERE dropped_us >= $1", types: &[Type::INT8] };
 
 /// Runs one load.
 pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, QueryError> {
@@ -256,7 +227,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&CLOCK, &[]).await?;
             Loaded::Clock(rows.first().map_or(Ok(0), |row| get(row, 0))?)
         }
-        Load::Changed { since_us } => changed(session, *since_us).await?,
+        Load::Changed { since_us } => changes::since(session, *since_us).await?,
     })
 }
 
@@ -286,39 +257,4 @@ pub(super) async fn with_groups(
     };
     let with_groups = queues.iter().map(|queue| (queue.clone(), of(queue.id))).collect();
     Ok(with_groups)
-}
-
-/// The safe time, see [`SAFE`], and the present time.
-pub(super) async fn safe_and_now_us(session: &Session) -> Result<(i64, i64), QueryError> {
-    let rows = session.query(&SAFE, &[]).await?;
-    rows.first().map_or(Ok((0, 0)), |row| Ok((get(row, 0)?, get(row, 1)?)))
-}
-
-async fn changed(session: &Session, since_us: i64) -> Result<Loaded, QueryError> {
-    let (safe_us, now_us) = safe_and_now_us(session).await?;
-    let (mut partitions, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    if since_us < i64::MAX {
-        let since: [&(dyn ToSql + Sync); 1] = [&since_us];
-        let asked = [&CHANGED_PARTITIONS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
-        let asked = asked.map(|sql| (sql, &since[..]));
-        let [of_partitions, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
-        for row in of_partitions {
-            partitions.push(ChangedPartition {
-                queue: id(&row, 0)?,
-                partition: id(&row, 1)?,
-                next: count(&row, 2)?,
-                stamp_us: get(&row, 3)?,
-            });
-        }
-        for row in of_queues {
-            queues.push(values::queue(&row, 0)?);
-        }
-        for row in of_dropped {
-            dropped.push(id(&row, 0)?);
-        }
-        for row in of_groups {
-            groups.push(groups::changed_group(&row)?);
-        }
-    }
-    Ok(Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups })
 }

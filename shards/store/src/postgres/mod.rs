@@ -25,6 +25,7 @@ mod access;
 mod admin;
 mod append;
 mod bundles;
+mod changes;
 mod columns;
 mod commit;
 mod config;

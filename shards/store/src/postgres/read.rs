@@ -13,7 +13,7 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    groups, letters, load, messages,
+    changes, groups, letters, load, messages,
     session::{QueryError, Session, Sql},
     summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
@@ -180,7 +180,7 @@ pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, Q
             ReadAnswer::Lags(rows.iter().map(lag).collect::<Result<_, _>>()?)
         }
         Read::Changed { tenant, entries } => {
-            let (safe_us, _) = load::safe_and_now_us(session).await?;
+            let safe_us = changes::safe_us(session).await?;
             let mut answers = Vec::with_capacity(entries.len());
             for entry in entries {
                 answers.push(changed(session, *tenant, entry).await?);

@@ -294,6 +294,35 @@ fn an_open_transaction_holds_back_the_safe_time() {
     });
 }
 
+#[test]
+fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
+    let database = TestDatabase::new();
+    let OpenDatabase { init, .. } = open(config_for(&database));
+    let handle = database.clone();
+    rig::run(async move || {
+        let rig = rig_on(init.start(), &handle);
+        let changes = async |since_us| match rig.load(Load::Changed { since_us }).await {
+            Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups } => {
+                (now_us, safe_us, partitions.len() + queues.len() + dropped.len() + groups.len())
+            }
+            other => panic!("{other:?}"),
+        };
+        assert!(matches!(changes(1).await, (_, 2.., 0)));
+        rig.append(&rig.partition("q").await, 0, 1).await.expect("stored");
+        for change in [
+            "UPDATE queen.segment SET stamp_us = NOW",
+            "UPDATE queen.queue SET changed_us = NOW",
+            "INSERT INTO queen.dropped_partition VALUES (gen_random_uuid(), NOW)",
+            "INSERT INTO queen.group_change (queue_id, group_name, changed_us) SELECT id, 'g', NOW FROM queen.queue",
+        ] {
+            let (now_us, ..) = changes(i64::MAX).await;
+            assert!(matches!(changes(now_us).await, (_, safe_us, 0) if safe_us == now_us), "before {change}");
+            rig.sql(&change.replace("NOW", &now_us.to_string()));
+            assert!(matches!(changes(now_us).await, (_, _, 1)), "after {change}");
+        }
+    });
+}
+
 /// A psql client that runs the SQL from its input and prints nothing.
 pub fn psql(database: &TestDatabase) -> Child {
     Command::new("psql")
