@@ -157,6 +157,12 @@ def database():
         subprocess.run([script, "stop", directory], check=True)
 
 
+@pytest.fixture(params=[pytest.param(10, id="lenient"), pytest.param(1, id="strict", marks=pytest.mark.full)])
+def time_factor(request):
+    """The factor for a promised time. Only `./test --full` judges it strictly, because `./test` runs on busy machines."""
+    return request.param
+
+
 def pytest_collection_modifyitems(items):
     items.sort(key=lambda item: not item.get_closest_marker("early"))
 

@@ -2,10 +2,12 @@
 
 import contextlib
 import json
+import os
 import re
 import signal
 import sqlite3
 import ssl
+import subprocess
 import urllib.request
 from pathlib import Path
 
@@ -116,6 +118,21 @@ def start_node(tmp_path):
         node.kill()
         print("".join(node.log))
     assert not [line for node in nodes for line in node.log if "panicked" in line]
+
+
+@pytest.fixture
+def boot_error(tmp_path):
+    """Starts a broker whose boot has to fail, and returns its log."""
+
+    def boot(**settings):
+        environment = {"PORT": "0", "QUEEN_DATA_DIR": tmp_path, **listener_settings(*free_ports(1)), **settings}
+        ended = subprocess.run(
+            os.environ["QUEEN_BIN"], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S
+        )
+        assert ended.returncode > 0 and "panicked" not in ended.stderr
+        return ended.stderr
+
+    return boot
 
 
 @pytest.fixture

@@ -59,8 +59,9 @@ def test_c3_compressed_batches_stay_compressed_and_both_protocols_read_them(star
 
 @with_clients()
 def test_a_client_creates_a_topic_produces_and_reads(node, name):
-    client, wire = Client(name, node), node.connect()
+    client = Client(name, node)
     client.create(WIDTH)
+    wire = node.connect()
     check_round_trip(client, wire, sample(1000))
     assert wire.width() == WIDTH
 
@@ -74,7 +75,7 @@ def test_c35_a_client_with_the_right_token_works_over_sasl_ssl(secure_node, name
 
 
 @with_clients()
-def test_c35_a_client_reports_a_wrong_token_within_five_seconds(secure_node, name):
+def test_c35_a_client_reports_a_wrong_token_within_five_seconds(secure_node, name, time_factor):
     ok(secure_node.connect(OPERATOR).create())
     # A run that succeeds shows how long the program needs to start.
     started = time.monotonic()
@@ -84,7 +85,7 @@ def test_c35_a_client_reports_a_wrong_token_within_five_seconds(secure_node, nam
     succeeded = time.monotonic()
     with pytest.raises(ClientFailed, match="(?i)SASL[ _]?(PLAIN )?authentication[ _]?(failed|error|exception)"):
         Client(name, secure_node, password="wrong").produce(sample(1))
-    assert time.monotonic() - succeeded < succeeded - started + 5
+    assert time.monotonic() - succeeded < succeeded - started + 5 * time_factor
 
 
 @with_clients("confluent-kafka", "kafka-clients")

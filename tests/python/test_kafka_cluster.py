@@ -14,8 +14,6 @@ from kafka_consumers import append_numbers, check_progress, wait_for_shares
 from kafka_groups import Group
 from kafka_wire import Code, metadata_request, ok
 
-once_and_ten_times = pytest.mark.parametrize("rounds", [1, pytest.param(10, marks=pytest.mark.full)])
-
 
 def test_all_nodes_name_the_same_owners_and_only_the_coordinator_serves_a_group(cluster):
     for node in cluster.values():
@@ -35,11 +33,11 @@ def test_a_node_without_an_id_does_not_register(database, start_node):
     assert query(database, "SELECT count(*) FROM queen.kafka_node") == "0"
 
 
-def test_a_second_node_with_the_same_id_exits_and_the_first_serves_on(database, start_node):
+def test_a_second_node_with_the_same_id_exits_and_the_first_serves_on(database, start_node, boot_error):
     first = start_node(**cluster_settings(database, 1))
     member = wait_for_coordinator({1: first}).enter()
-    second = start_node(**cluster_settings(database, 1))
-    assert second.wait() > 0 and "QUEEN_KAFKA_NODE_ID" in "".join(second.log)
+    log = boot_error(**cluster_settings(database, 1))
+    assert [line for line in log.splitlines() if "QUEEN_KAFKA_NODE_ID" in line and "INFO" not in line]
     ok(member.heartbeat())
     assert query(database, "SELECT port FROM queen.kafka_node") == str(first.port)
 
@@ -55,9 +53,9 @@ def test_c23_members_at_three_nodes_form_one_group_whose_offsets_every_node_know
 
 
 @pytest.fixture
-def median_failover_s(cluster, start_consumer, record_property):
+def median_failover_s(cluster, start_consumer, record_property, time_factor):
     """Ends and restarts the owner of a group that is being read, and times how soon the others take its place."""
-    consumer = start_consumer(*cluster.values())
+    consumer, rounds = start_consumer(*cluster.values()), 10 if time_factor == 1 else 1
 
     def check_reading(group):
         eventually("the consumer at its new coordinator", lambda: group.describe().group_state == "Stable")
@@ -75,7 +73,7 @@ def median_failover_s(cluster, start_consumer, record_property):
         check_reading(wait_for_coordinator(cluster))
         return elapsed_s
 
-    def measure(end_owner, rounds):
+    def measure(end_owner):
         check_reading(wait_for_coordinator(cluster))
         times_s = [fail_over(end_owner) for _ in range(rounds)]
         record_property("failover", f"median {median(times_s):.2f} s, from {min(times_s):.2f} to {max(times_s):.2f} s")
@@ -84,14 +82,12 @@ def median_failover_s(cluster, start_consumer, record_property):
     return measure
 
 
-@once_and_ten_times
-def test_c24_the_group_of_a_killed_node_has_a_new_owner_within_four_seconds(cluster, median_failover_s, rounds):
-    assert median_failover_s(cluster[OWNER].kill, rounds) < 4
+def test_c24_the_group_of_a_killed_node_has_a_new_owner_within_four_seconds(cluster, median_failover_s, time_factor):
+    assert median_failover_s(cluster[OWNER].kill) < 4 * time_factor
 
 
-@once_and_ten_times
-def test_c25_a_stopped_node_leaves_metadata_within_2500_ms_and_its_successor_starts(cluster, median_failover_s, rounds):
-    assert median_failover_s(cluster[OWNER].stop, rounds) < 2.5
+def test_c25_a_stopped_node_leaves_metadata_within_2500_ms_and_its_successor_starts(cluster, median_failover_s, time_factor):
+    assert median_failover_s(cluster[OWNER].stop) < 2.5 * time_factor
 
 
 def test_an_owner_that_was_frozen_cannot_commit_over_its_successor(cluster):

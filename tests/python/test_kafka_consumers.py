@@ -37,7 +37,9 @@ def test_c35_a_group_with_the_right_token_works_over_sasl_ssl(secure_node, name)
     check_resuming(Client(name, secure_node, password=password), secure_node.connect(password))
 
 
-def test_c18_the_partitions_of_a_killed_member_move_within_session_timeout_and_join_delay(node, group, start_consumer):
+def test_c18_the_partitions_of_a_killed_member_move_within_session_timeout_and_join_delay(
+    node, group, start_consumer, time_factor
+):
     ok(group.wire.grow(12))
     survivors = [start_consumer(node) for _ in range(2)]
     config = [f"-X{name}={value}" for name, value in MEMBER_CONFIG.items()]
@@ -47,7 +49,7 @@ def test_c18_the_partitions_of_a_killed_member_move_within_session_timeout_and_j
     killed = time.monotonic()
     append_numbers(group.wire)
     wait_for_shares(survivors, 12)
-    assert SESSION_S / 2 < time.monotonic() - killed < SESSION_S + DEFAULT_JOIN_DELAY_S
+    assert SESSION_S / 2 < time.monotonic() - killed < SESSION_S + DEFAULT_JOIN_DELAY_S * time_factor
     check_progress(group, survivors)
 
 

@@ -118,7 +118,7 @@ def test_deleting_a_topic_ends_the_fetches_that_wait_for_it(node, wire):
     assert fetched(wire.receive_soon())[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_c10_a_waiting_fetch_gets_a_record_within_5_ms_of_its_commit(node, wire):
+def test_c10_a_waiting_fetch_gets_a_record_within_5_ms_of_its_commit(node, wire, time_factor):
     delays_s = []
     for offset in range(15):
         # The kernel spreads the connections over the shards.
@@ -129,7 +129,7 @@ def test_c10_a_waiting_fetch_gets_a_record_within_5_ms_of_its_commit(node, wire)
         answer = consumer.receive_soon()
         delays_s.append(time.monotonic() - committed)
         assert values_by_partition(answer) == {0: [b"a"]}
-    assert statistics.median(delays_s) < 0.005
+    assert statistics.median(delays_s) < 0.005 * time_factor
 
 
 class Session:

@@ -1,12 +1,9 @@
 """What an operator sees of the Kafka listener: settings, the log, /status, and a stop."""
 
 import contextlib
-import os
-import subprocess
 import time
 
 import pytest
-from conftest import TIMEOUT_S, free_ports
 from credentials import SECRET, certify, token
 from kafka_batches import batch
 from kafka_node import OPERATOR, SASL, listener_settings
@@ -39,21 +36,6 @@ BAD_VALUES = {
     "BIN": ["no-such-file"],
     "SHUTDOWN_GRACE_MS": ["-1"],
 }
-
-
-@pytest.fixture
-def boot_error(tmp_path):
-    """Starts a broker whose boot has to fail, and returns its log."""
-
-    def boot(**settings):
-        environment = {"PORT": "0", "QUEEN_DATA_DIR": tmp_path, **listener_settings(*free_ports(1)), **settings}
-        ended = subprocess.run(
-            os.environ["QUEEN_BIN"], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S
-        )
-        assert ended.returncode > 0 and "panicked" not in ended.stderr
-        return ended.stderr
-
-    return boot
 
 
 @pytest.mark.parametrize("suffix", BAD_VALUES)

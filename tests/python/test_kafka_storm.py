@@ -98,9 +98,10 @@ def check_one_owner_per_generation(consumers):
 @pytest.mark.early
 def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(cluster, start_consumer, seconds):
     nodes, monitor, numbers = cluster.values(), OffsetMonitor(), range(seconds * RECORDS_PER_S)
-    groups = [[start_consumer(*nodes, group_id=name) for _ in range(MEMBERS)] for name in GROUPS]
-    for consumers in groups:
-        wait_for_shares(consumers, CLUSTER_WIDTH)
+    groups = []
+    for name in GROUPS:
+        groups.append([start_consumer(*nodes, group_id=name) for _ in range(MEMBERS)])
+        wait_for_shares(groups[-1], CLUSTER_WIDTH)
     with ThreadPoolExecutor() as pool:
         producers = [pool.submit(produce, nodes, numbers[first::PRODUCERS]) for first in range(PRODUCERS)]
         disturb(cluster, monitor, time.monotonic() + seconds)

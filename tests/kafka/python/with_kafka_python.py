@@ -14,7 +14,7 @@ def create(topic, partitions):
 
 def produce(topic):
     # The client logs a refused login at once, but by default it retries for 30 seconds.
-    with closing(KafkaProducer(**connection_options(), bootstrap_timeout_ms=2000)) as producer:
+    with closing(KafkaProducer(**connection_options(), bootstrap_timeout_ms=3500)) as producer:
         for delivery in [producer.send(topic, value, key, HEADERS) for key, value in input_records()]:
             delivery.get()
 
