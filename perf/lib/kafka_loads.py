@@ -23,8 +23,11 @@ CLIENT_MAX_S = 180
 HOT_RECORDS = 100_000
 COLD_RECORDS = 300_000
 # Ten fetches with the clients' default wait. The median of several windows leaves out a run of autovacuum.
-IDLE_S = 5
-IDLE_WINDOWS = 5
+# Long enough for each window to have one of the full refreshes, which come every 11 s on PostgreSQL.
+IDLE_S = 11
+IDLE_WINDOWS = 3
+# How each of the idle rows reads the CPU time.
+IDLE_ROWS = {"idle": lambda server: server.cpu_s(), "idle-broker": lambda server: server.own_cpu_s()}
 
 
 class Loads:
@@ -104,7 +107,7 @@ class Loads:
             server.create_topic("idle", WIDE_PARTITIONS)
             kcat(server, "-P -t idle -X sticky.partitioning.linger.ms=0", b"record\n" * 10 * WIDE_PARTITIONS)
             server.drop_caches()
-        figures = {server: {} for server in servers}
+        figures = {(row, server): {} for row in IDLE_ROWS for server in servers}
         record_core_percent(figures, "alone_percent")
         for name, command in consumers.items():
             with contextlib.ExitStack() as running:
@@ -146,16 +149,16 @@ def consume(server, topic, records):
 
 
 def record_core_percent(figures, name):
-    """Adds to the figures of each server the percentage of a core that it uses now."""
-    for server in figures:
+    """Adds to the figures of each row and server the percentage of a core that it uses now."""
+    for server in {server for _, server in figures}:
         server.settle()
-    readings_s = {server: [server.cpu_s()] for server in figures}
+    readings_s = {(row, server): [IDLE_ROWS[row](server)] for row, server in figures}
     for _ in range(IDLE_WINDOWS):
         time.sleep(IDLE_S)
-        for server in figures:
-            readings_s[server].append(server.cpu_s())
-    for server, times_s in readings_s.items():
-        figures[server][name] = median(after - before for before, after in zip(times_s, times_s[1:])) / IDLE_S * 100
+        for (row, server), times_s in readings_s.items():
+            times_s.append(IDLE_ROWS[row](server))
+    for key, times_s in readings_s.items():
+        figures[key][name] = median(after - before for before, after in zip(times_s, times_s[1:])) / IDLE_S * 100
 
 
 def reported_throughput(report, size_bytes):

@@ -63,11 +63,11 @@ def goals(rows):
             for kafka, limit in zip(KAFKAS, limits):
                 verdicts = (ratio_verdict(Ratio.of(columns[queen], columns[kafka]), side, limit) for queen in QUEENS)
                 yield [row, HEADINGS[name], f"{side} {limit} × {kafka}", *verdicts]
-    if "idle" in rows:
+    for row in (row for row in rows if row.startswith("idle")):
         for name in ("java_percent", "kcat_percent"):
             for base, broker in ("watching_percent", "a broker in use"), ("alone_percent", "an unused broker"):
-                verdicts = (idle_verdict(rows["idle"].get(queen, []), name, base) for queen in QUEENS)
-                yield ["idle", HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
+                verdicts = (idle_verdict(rows[row].get(queen, []), name, base) for queen in QUEENS)
+                yield [row, HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
 
 
 def ratio_verdict(ratio, side, limit):

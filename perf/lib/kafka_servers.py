@@ -41,6 +41,10 @@ class Server:
         """The CPU time so far."""
         return self._total(process_cpu_s)
 
+    def own_cpu_s(self):
+        """The same without PostgreSQL."""
+        return process_cpu_s(self.child.pid)
+
     def memory_bytes(self):
         """The proportional set size (PSS), which counts the memory that PostgreSQL's processes share only once."""
         return self._total(process_pss_bytes)
