@@ -4,7 +4,7 @@ use queen_log::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyWrite},
     transaction::RECEIPT_US,
 };
-use rusqlite::{Connection, OptionalExtension, Result, Savepoint, params};
+use rusqlite::{Connection, OptionalExtension, Result, Transaction, params};
 
 use super::commit;
 
@@ -12,14 +12,14 @@ use super::commit;
 const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
 
 /// Writes those bundles that fit.
-pub(super) fn commit(savepoint: &mut Savepoint<'_>, bundles: &[Bundle], now_us: i64) -> Result<Bundled> {
+pub(super) fn commit(transaction: &mut Transaction<'_>, bundles: &[Bundle], now_us: i64) -> Result<Bundled> {
     let mut outcomes = Vec::with_capacity(bundles.len());
     for bundle in bundles {
         // Rolled back when dropped.
-        let inner = savepoint.savepoint()?;
-        let outcome = write(&inner, bundle, now_us)?;
+        let savepoint = transaction.savepoint()?;
+        let outcome = write(&savepoint, bundle, now_us)?;
         if outcome.is_ok() {
-            inner.commit()?;
+            savepoint.commit()?;
         }
         outcomes.push(outcome);
     }

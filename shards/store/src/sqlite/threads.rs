@@ -272,50 +272,58 @@ fn write_single(
     write_all(connection, std::slice::from_ref(job), clock, outcomes)
 }
 
-/// Runs all jobs in one transaction. A job that fails changes nothing and does not affect the others.
+/// Runs all jobs in one transaction. If one of them is refused, the transaction starts over without it.
+///
+/// A savepoint for each job would avoid that. But SQLite would then copy every page that a job changes, into a temporary
+/// file from 64 KiB on, and jobs are hardly ever refused.
 fn write_all(
     connection: &mut Connection,
     jobs: &[(u64, Job)],
     clock: &Clock,
     outcomes: &Outcomes,
 ) -> rusqlite::Result<Vec<Outcome>> {
-    let mut transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let mut done = Vec::with_capacity(jobs.len());
-    for (number, job) in jobs {
-        let outcome = write_one(&mut transaction, job, clock.now_us());
-        if let Err(error) = &outcome
-            && is_unavailable(error)
-        {
-            // SQLite may have rolled everything back itself.
-            return Err(outcome.expect_err("just seen"));
+    let mut refused: Vec<Outcome> = Vec::new();
+    'attempt: loop {
+        // Rolled back when dropped.
+        let mut transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        let mut done = Vec::with_capacity(jobs.len());
+        for (number, job) in jobs {
+            if refused.iter().any(|(other, _)| other == number) {
+                continue;
+            }
+            match write_one(&mut transaction, job, clock.now_us()) {
+                Ok(output) => done.push((*number, Ok(output))),
+                Err(error) if is_unavailable(&error) => return Err(error),
+                Err(error) => {
+                    refused.push((*number, Err(failure(&error, outcomes))));
+                    continue 'attempt;
+                }
+            }
         }
-        done.push((*number, outcome.map_err(|error| failure(&error, outcomes))));
+        transaction.commit()?;
+        done.append(&mut refused);
+        return Ok(done);
     }
-    transaction.commit()?;
-    Ok(done)
 }
 
 fn write_one(transaction: &mut Transaction<'_>, job: &Job, now_us: i64) -> rusqlite::Result<JobOutput> {
-    let mut savepoint = transaction.savepoint()?;
-    let done = match job {
-        Job::Log(Work::Commit(batch)) => log(Done::Committed(commit::commit(&savepoint, batch, now_us)?)),
-        Job::Log(Work::Bundles(bundles)) => log(Done::Bundled(bundles::commit(&mut savepoint, bundles, now_us)?)),
+    Ok(match job {
+        Job::Log(Work::Commit(batch)) => log(Done::Committed(commit::commit(transaction, batch, now_us)?)),
+        Job::Log(Work::Bundles(bundles)) => log(Done::Bundled(bundles::commit(transaction, bundles, now_us)?)),
         Job::Log(Work::Create(creates)) => {
-            let created = creates.iter().map(|create| create::create(&savepoint, create, now_us));
+            let created = creates.iter().map(|create| create::create(transaction, create, now_us));
             log(Done::Created(created.collect::<rusqlite::Result<_>>()?))
         }
-        Job::Log(Work::Admin(admin)) => log(Done::Admin(admin::admin(&savepoint, admin, now_us)?)),
-        Job::Declare(declaration) => declarations::declare(&savepoint, declaration, now_us)?,
-        Job::Remove(key) => declarations::remove(&savepoint, key, now_us)?,
-        Job::Control(ask) => control::control(&savepoint, ask)?,
-        Job::AddUsage(used) => JobOutput::Usage(usage::add(&savepoint, used)?),
+        Job::Log(Work::Admin(admin)) => log(Done::Admin(admin::admin(transaction, admin, now_us)?)),
+        Job::Declare(declaration) => declarations::declare(transaction, declaration, now_us)?,
+        Job::Remove(key) => declarations::remove(transaction, key, now_us)?,
+        Job::Control(ask) => control::control(transaction, ask)?,
+        Job::AddUsage(used) => JobOutput::Usage(usage::add(transaction, used)?),
         Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Load(_) | Work::Read(_)) | Job::Declarations | Job::Usage { .. } | Job::Survey(_) => {
             unreachable!("the reading threads run these")
         }
-    };
-    savepoint.commit()?;
-    Ok(done)
+    })
 }
 
 fn log(done: Done) -> JobOutput {

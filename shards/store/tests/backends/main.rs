@@ -8,6 +8,7 @@ mod rig;
 mod schema;
 mod server;
 mod snapshot;
+mod sqlite_file;
 mod suite;
 
 /// Runs each function of the suite on both databases.
