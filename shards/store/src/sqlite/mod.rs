@@ -5,6 +5,7 @@
 
 mod admin;
 mod bundles;
+mod checkpoint;
 mod clock;
 mod columns;
 mod commit;
@@ -149,6 +150,7 @@ fn identity(connection: &Connection) -> rusqlite::Result<(i32, SchemaVersion, u3
 
 fn configure(connection: &Connection) -> rusqlite::Result<()> {
     connection.pragma_update(None, "journal_mode", "WAL")?;
+    connection.pragma_update(None, "wal_autocheckpoint", checkpoint::WAL_PAGES.cast_signed())?;
     connection.pragma_update(None, "synchronous", "FULL")
 }
 

@@ -9,7 +9,6 @@
 use std::{
     fs::{self, File},
     io,
-    mem::ManuallyDrop,
     path::{Path, PathBuf},
 };
 
@@ -17,18 +16,20 @@ use queen_log::store::{Admin, Create, Work};
 use rusqlite::{Connection, ErrorCode, Result};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::bundles;
+use super::{bundles, checkpoint};
 use crate::database::{Health, Job};
 
 /// The reserve's name in the data directory.
 const RESERVE_FILE: &str = "queen.reserve";
 
-/// Enough for the WAL, which is checkpointed from 4 MiB on, and for the changes in it that are not checkpointed yet
-/// when the disk is full.
+/// Enough for the WAL, and for the changes in it that are not checkpointed yet when the disk is full.
 const RESERVE_BYTES: u64 = 16 << 20;
 
 /// The part of the reserve that the WAL gets.
 const WAL_BYTES: u64 = RESERVE_BYTES / 2;
+
+/// On a full disk the WAL starts over at half of that, in pages of 4 KiB. The other half is for the commit that fills it.
+const FULL_DISK_WAL_PAGES: u64 = 1000;
 
 /// Commits that append at least this many bytes are written only after a check of the free space.
 const LARGE_COMMIT_BYTES: u64 = 1 << 20;
@@ -52,20 +53,18 @@ pub(super) struct DiskSpace {
     dir: PathBuf,
     /// The maximum size of the database in pages. `None` while there is a reserve.
     pages_max: Option<u64>,
-    /// The database file, once space was preallocated in it. It is never closed: SQLite's locks belong to the process,
-    /// and closing any handle of the file would release them.
-    database: Option<ManuallyDrop<File>>,
+    database: &'static File,
 }
 
 impl DiskSpace {
     /// Creates the reserve if the disk has enough space.
-    pub(super) fn of(database: &Path, connection: &Connection) -> Result<Self> {
-        let dir = database.parent().unwrap_or(Path::new(".")).to_owned();
-        let mut space = Self { dir, pages_max: None, database: None };
+    pub(super) fn of(path: &Path, database: &'static File, connection: &Connection) -> Result<Self> {
+        let dir = path.parent().unwrap_or(Path::new(".")).to_owned();
+        let mut space = Self { dir, pages_max: None, database };
         let is_reserved = fs::metadata(space.reserve_path()).is_ok_and(|reserve| reserve.len() == RESERVE_BYTES);
         if !is_reserved && !space.create_reserve() {
             space.stop_growing(connection)?;
-            tracing::warn!("disk nearly full: durable pushes may fail; the database is {database:?}");
+            tracing::warn!("disk nearly full: durable pushes may fail; the database is {path:?}");
         }
         Ok(space)
     }
@@ -78,7 +77,7 @@ impl DiskSpace {
     /// Whether the jobs may be tried. Large ones need enough free space for both the WAL and the database.
     pub(super) fn has_room_for(&self, jobs: &[(u64, Job)]) -> bool {
         let appended: u64 = jobs.iter().map(|(_, job)| appended_bytes(job)).sum();
-        appended < LARGE_COMMIT_BYTES || self.free_bytes().is_none_or(|free| free >= 2 * appended)
+        appended < LARGE_COMMIT_BYTES || free_bytes(&self.dir).is_none_or(|free| free >= 2 * appended)
     }
 
     /// Removes the reserve after a write failed because the disk is full.
@@ -99,6 +98,7 @@ impl DiskSpace {
             self.pages_max = None;
             set_pragma(connection, "max_page_count", PAGES_MAX)?;
             set_pragma(connection, "temp_store", 0)?;
+            set_pragma(connection, "wal_autocheckpoint", checkpoint::WAL_PAGES)?;
             tracing::info!("the disk has enough free space again");
         } else {
             // The limit rises only if the disk has more space. Otherwise spare pages that are in use would be granted a
@@ -131,7 +131,7 @@ impl DiskSpace {
     /// Creates the reserve if there is twice as much free space. True also on file systems that cannot preallocate,
     /// which go without a reserve.
     fn create_reserve(&self) -> bool {
-        if self.free_bytes().is_some_and(|free| free < 2 * RESERVE_BYTES) {
+        if free_bytes(&self.dir).is_some_and(|free| free < 2 * RESERVE_BYTES) {
             return false;
         }
         let path = self.reserve_path();
@@ -150,8 +150,9 @@ impl DiskSpace {
     fn stop_growing(&mut self, connection: &Connection) -> Result<()> {
         // Statements would otherwise write temporary data to the disk.
         set_pragma(connection, "temp_store", 2)?;
+        set_pragma(connection, "wal_autocheckpoint", FULL_DISK_WAL_PAGES)?;
         // Moves the changes in the WAL to the database. If this fails, the next commit tries again.
-        let _tried_again = connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+        let _tried_again = checkpoint::copy_wal(connection);
         self.pages_max = Some(get_pragma(connection, "page_count")? + self.pages_to_grow(connection)?);
         self.preallocate(connection);
         Ok(())
@@ -159,46 +160,38 @@ impl DiskSpace {
 
     /// The number of pages by which the database can grow and still leave space for a reserve and the WAL.
     fn pages_to_grow(&self, connection: &Connection) -> Result<u64> {
-        let spare = self.free_bytes().unwrap_or_default().saturating_sub(RESERVE_BYTES + RESERVE_BYTES / 4);
+        let spare = free_bytes(&self.dir).unwrap_or_default().saturating_sub(RESERVE_BYTES + RESERVE_BYTES / 4);
         Ok(spare / get_pragma(connection, "page_size")?.max(1))
     }
 
     /// Preallocates space after the ends of the WAL and the database. Skips this if the disk is full or the file system
     /// does not support it.
-    fn preallocate(&mut self, connection: &Connection) {
+    fn preallocate(&self, connection: &Connection) {
         let mut log = self.dir.join(super::DATABASE_FILE).into_os_string();
         log.push("-wal");
         let preallocate = || -> io::Result<()> {
             let log = File::options().write(true).open(log)?;
             fallocate(log, FallocateFlags::KEEP_SIZE, 0, WAL_BYTES)?;
-            let database = match &self.database {
-                Some(database) => database,
-                None => {
-                    let database = File::options().write(true).open(self.dir.join(super::DATABASE_FILE))?;
-                    self.database.insert(ManuallyDrop::new(database))
-                }
-            };
             let pages = |pragma| get_pragma(connection, pragma).map_err(io::Error::other);
             let bytes = (pages("page_count")? + 2 * SPARE_PAGES) * pages("page_size")?;
-            Ok(fallocate(&**database, FallocateFlags::KEEP_SIZE, 0, bytes)?)
+            Ok(fallocate(self.database, FallocateFlags::KEEP_SIZE, 0, bytes)?)
         };
         if let Err(error) = preallocate() {
             tracing::debug!("cannot preallocate disk space: {error}");
         }
     }
+}
 
-    /// The free space on the disk for this process, or `None` if it is unknown.
-    fn free_bytes(&self) -> Option<u64> {
-        statvfs(&self.dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-    }
+/// The free space for this process on the disk of a directory, or `None` if it is unknown.
+fn free_bytes(dir: &Path) -> Option<u64> {
+    statvfs(dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Removes the reserve before the database is opened if the disk is full, as SQLite needs space for its other files.
 pub(super) fn release_reserve_to_open(dir: &Path) {
-    let space = DiskSpace { dir: dir.to_owned(), pages_max: None, database: None };
-    if space.free_bytes().is_some_and(|free| free < LARGE_COMMIT_BYTES) {
+    if free_bytes(dir).is_some_and(|free| free < LARGE_COMMIT_BYTES) {
         // If it is missing, it was removed earlier.
-        let _given_up = fs::remove_file(space.reserve_path());
+        let _given_up = fs::remove_file(dir.join(RESERVE_FILE));
     }
 }
 

@@ -1,10 +1,12 @@
-//! The threads that work on the file: one writes, one loads rows for the log, and one reads lists and counts.
+//! The threads that work on the file: one writes, one loads rows for the log, and one reads lists and counts. A fourth
+//! helps the first with [`checkpoint`]s.
 //!
 //! Writes use group commit: jobs that arrive during a commit share the next transaction, but each has its own outcome.
-//! Under load they share the cost of the commit, and a single job never waits for others. The other two threads have
+//! Under load they share the cost of the commit, and a single job never waits for others. The reading threads have
 //! their own connections and see only committed data, so a long query does not delay a commit.
 
 use std::{
+    fs::File,
     io,
     path::Path,
     sync::{
@@ -21,6 +23,7 @@ use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior};
 
 use super::{
     Sqlite, admin, bundles,
+    checkpoint::{self, Schedule},
     clock::Clock,
     commit, control, create, declarations, load, read,
     room::{self, DiskSpace},
@@ -56,9 +59,9 @@ pub(crate) struct Threads {
 
 /// A thread and the channel to it.
 #[derive(Debug)]
-struct Worker {
+struct Worker<J = (u64, Job)> {
     /// `None` only during the drop, which ends the thread.
-    jobs: Option<Sender<(u64, Job)>>,
+    jobs: Option<Sender<J>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -66,7 +69,7 @@ impl Threads {
     /// Starts the threads on an open file.
     ///
     /// # Errors
-    /// If the file cannot be opened two more times, or a thread cannot be started.
+    /// If the file cannot be opened again, or a thread cannot be started.
     pub(crate) fn start(file: Sqlite) -> Result<Self, StoreError> {
         let outcomes = Arc::new(Outcomes::new(Health::Connected));
         let clock = Arc::new(Clock::new());
@@ -81,10 +84,16 @@ impl Threads {
             let (outcomes, clock) = (Arc::clone(&outcomes), Arc::clone(&clock));
             move |jobs| serve_queries(&read_connection, &jobs, &outcomes, &clock)
         })?;
-        let space = DiskSpace::of(&path, &file.connection).map_err(|source| StoreError::of(&path, source))?;
+        // Never closed: SQLite's locks belong to the process, and closing any handle of the file would release them.
+        let database: &File = Box::leak(Box::new(File::options().write(true).open(&path)?));
+        let checkpointer = Worker::start("queen-wal", {
+            let connection = open_query_only(&path)?;
+            move |requests| checkpoint::serve_steps(&connection, database, &requests)
+        })?;
+        let space = DiskSpace::of(&path, database, &file.connection).map_err(|source| StoreError::of(&path, source))?;
         let writer = Worker::start("queen-write", {
             let outcomes = Arc::clone(&outcomes);
-            move |jobs| serve_writes(file.connection, space, &jobs, &outcomes, &clock)
+            move |jobs| serve_writes(file.connection, space, checkpointer, &jobs, &outcomes, &clock)
         })?;
         Ok(Self { writer, loader, reader, outcomes })
     }
@@ -101,9 +110,7 @@ impl Threads {
             | Job::Control(_)
             | Job::AddUsage(_) => &self.writer,
         };
-        let jobs = worker.jobs.as_ref().expect("only drop takes it");
-        // Sending fails only if the thread has panicked, and a panic ends the process.
-        let _sent = jobs.send((number, job));
+        worker.send((number, job));
     }
 
     /// The outcomes of all jobs.
@@ -112,15 +119,20 @@ impl Threads {
     }
 }
 
-impl Worker {
-    fn start(name: &str, body: impl FnOnce(Receiver<(u64, Job)>) + Send + 'static) -> io::Result<Self> {
+impl<J: Send + 'static> Worker<J> {
+    fn start(name: &str, body: impl FnOnce(Receiver<J>) + Send + 'static) -> io::Result<Self> {
         let (jobs, incoming) = channel();
         let thread = thread::Builder::new().name(name.into()).spawn(move || body(incoming))?;
         Ok(Self { jobs: Some(jobs), thread: Some(thread) })
     }
+
+    fn send(&self, job: J) {
+        // Sending fails only if the thread has panicked, and a panic ends the process.
+        let _sent = self.jobs.as_ref().expect("only drop takes it").send(job);
+    }
 }
 
-impl Drop for Worker {
+impl<J> Drop for Worker<J> {
     fn drop(&mut self) {
         drop(self.jobs.take());
         if let Some(thread) = self.thread.take() {
@@ -130,12 +142,13 @@ impl Drop for Worker {
     }
 }
 
-/// Opens another connection to the file, for queries only.
+/// Opens another connection to the file, for queries and checkpoints only.
 fn open_query_only(path: &Path) -> Result<Connection, StoreError> {
     let failed = |source| StoreError::of(path, source);
     let connection = Connection::open(path).map_err(failed)?;
     connection.busy_timeout(super::BUSY_TIMEOUT).map_err(failed)?;
     connection.pragma_update(None, "query_only", true).map_err(failed)?;
+    connection.pragma_update(None, "synchronous", "FULL").map_err(failed)?;
     connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
     Ok(connection)
 }
@@ -167,10 +180,12 @@ fn serve_queries(connection: &Connection, jobs: &Receiver<(u64, Job)>, outcomes:
 fn serve_writes(
     mut connection: Connection,
     mut space: DiskSpace,
+    checkpointer: Worker<()>,
     jobs: &Receiver<(u64, Job)>,
     outcomes: &Outcomes,
     clock: &Clock,
 ) {
+    let mut schedule = Schedule::default();
     while let Some(first) = next_job(&connection, &mut space, jobs, outcomes) {
         let pending: Vec<_> = std::iter::once(first).chain(jobs.try_iter().take(JOBS_MAX - 1)).collect();
         clock.open();
@@ -180,6 +195,10 @@ fn serve_writes(
             Ok((done, health)) => {
                 outcomes.set_health(health);
                 outcomes.deliver(done);
+                // On a full disk the WAL must start over in time, which a step might prevent.
+                if !space.is_low() && checkpoint::wal_pages(&connection).is_ok_and(|pages| schedule.is_due(pages)) {
+                    checkpointer.send(());
+                }
             }
             Err(error) => {
                 tracing::error!(jobs = pending.len(), "commit to the database failed: {error}");
@@ -189,6 +208,7 @@ fn serve_writes(
             }
         }
     }
+    drop(checkpointer);
     // The last connection to close checkpoints the WAL and removes it.
     if let Err((_, error)) = connection.close() {
         tracing::warn!("database not closed cleanly: {error}; the next start recovers it");

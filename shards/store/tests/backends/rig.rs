@@ -1,6 +1,8 @@
 //! A database under test, with short forms for jobs.
 
-use std::{cell::RefCell, collections::HashMap, future::poll_fn, path::Path, sync::Arc, task::Poll, time::Duration};
+use std::{
+    cell::RefCell, collections::HashMap, future::poll_fn, ops::Range, path::Path, sync::Arc, task::Poll, time::Duration,
+};
 
 use queen_ids::TenantId;
 use queen_log::{
@@ -20,6 +22,9 @@ use crate::cluster::{TestDatabase, config_for};
 
 /// The tenant of most tests.
 pub const TENANT: TenantId = TenantId([1; 16]);
+
+/// Bytes in a mebibyte.
+pub const MIB: u64 = 1 << 20;
 
 /// Runs SQL on a separate connection and returns the first value of the first row.
 type RunSql = Box<dyn Fn(&str) -> String + Send>;
@@ -43,6 +48,11 @@ impl Rig {
 
     /// Runs a test on SQLite.
     pub fn on_sqlite(test: impl AsyncFnOnce(&Rig) + Send + 'static) {
+        Self::on_sqlite_in(async move |rig, _| test(rig).await);
+    }
+
+    /// The same for a test that looks at the data directory.
+    pub fn on_sqlite_in(test: impl AsyncFnOnce(&Rig, &Path) + Send + 'static) {
         let dir = tempfile::tempdir().expect("a directory");
         let opened = DatabaseInit::open(&DatabaseConfig::Sqlite, dir.path()).expect("it opens");
         let file = dir.path().join(queen_store::DATABASE_FILE);
@@ -56,7 +66,7 @@ impl Rig {
             connection.execute_batch(sql).expect("SQL");
             String::new()
         });
-        run(async move || test(&Rig::new(opened.init.start(), run_sql, "")).await);
+        run(async move || test(&Rig::new(opened.init.start(), run_sql, ""), dir.path()).await);
     }
 
     /// Runs a test on PostgreSQL.
@@ -170,6 +180,14 @@ impl Rig {
     pub async fn append(&self, partition: &PartitionRow, base: u64, next: u64) -> Option<i64> {
         let batch = Batch { appends: vec![append(partition, base, next)], ..Batch::default() };
         self.commit(batch).await.stamps[0]
+    }
+
+    /// Appends a segment of 1 MiB at each of these offsets.
+    pub async fn append_mebibytes(&self, partition: &PartitionRow, offsets: Range<u64>) {
+        for base in offsets {
+            let large = Append { data: vec![7; MIB as usize], ..append(partition, base, base + 1) };
+            self.commit(Batch { appends: vec![large], ..Batch::default() }).await.stamps[0].expect("stored");
+        }
     }
 
     /// Appends two segments without waiting in between. The second follows the first. Returns their timestamps.

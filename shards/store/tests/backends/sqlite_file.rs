@@ -1,9 +1,32 @@
 //! Tests of what only SQLite does.
 
-use queen_log::store::{Batch, StoreFailure, Work};
-use queen_store::Job;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
-use crate::rig::{Rig, append};
+use queen_log::store::{Batch, StoreFailure, Work};
+use queen_runtime as rt;
+use queen_store::{DATABASE_FILE, Job};
+
+use crate::rig::{MIB, Rig, append};
+
+#[test]
+fn the_wal_is_copied_before_it_is_full_and_keeps_starting_over() {
+    Rig::on_sqlite_in(async |rig, dir| {
+        let size_mib =
+            |suffix| fs::metadata(dir.join(format!("{DATABASE_FILE}{suffix}"))).expect("it exists").len() / MIB;
+        let partition = rig.partition("q").await;
+        rig.append_mebibytes(&partition, 0..2).await;
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while size_mib("") == 0 {
+            assert!(Instant::now() < deadline, "nothing was copied");
+            rt::sleep(Duration::from_millis(10)).await;
+        }
+        rig.append_mebibytes(&partition, 2..100).await;
+        assert!(size_mib("-wal") < 50, "the WAL has {} MiB", size_mib("-wal"));
+    });
+}
 
 #[test]
 fn a_refused_job_leaves_nothing_and_the_others_of_its_transaction_are_written_once() {

@@ -1,0 +1,81 @@
+//! Checkpoints: copy the write-ahead log (WAL) into the database, so that the WAL can start over.
+//!
+//! SQLite runs a checkpoint in the commit that fills the WAL, and all writes wait for it. So another thread copies most
+//! pages before that, in small steps. The commit that fills the WAL only has the last few pages left.
+
+use std::{fs::File, sync::mpsc::Receiver};
+
+use rusqlite::{Connection, Result};
+
+// In older versions, a checkpoint beside another connection's commit could corrupt the database.
+const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
+
+/// The WAL is full with this many pages of 4 KiB. No step starts from there on, so none keeps it from starting over.
+pub(super) const WAL_PAGES: u64 = 2000;
+
+/// A step starts when the WAL has grown by this many pages. Commits share the disk with it, so it has to be short.
+const STEP_PAGES: u64 = 256;
+
+/// Tells the writing thread when to start a step.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    /// The size of the WAL at the last step, or 0 if the WAL has started over since.
+    stepped_at_pages: u64,
+}
+
+impl Schedule {
+    /// Whether to start a step, after a commit that has left the WAL at this size.
+    pub(super) fn is_due(&mut self, wal_pages: u64) -> bool {
+        if wal_pages < self.stepped_at_pages {
+            self.stepped_at_pages = 0;
+        }
+        let is_due = (self.stepped_at_pages + STEP_PAGES..WAL_PAGES).contains(&wal_pages);
+        if is_due {
+            self.stepped_at_pages = wal_pages;
+        }
+        is_due
+    }
+}
+
+/// The present size of the WAL.
+pub(super) fn wal_pages(connection: &Connection) -> Result<u64> {
+    let mut statement = connection.prepare_cached("PRAGMA wal_checkpoint(NOOP)")?;
+    statement.query_row([], |row| row.get::<_, u32>(1)).map(u64::from)
+}
+
+/// Copies as much of the WAL as it can without waiting for other connections.
+pub(super) fn copy_wal(connection: &Connection) -> Result<()> {
+    connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
+}
+
+/// The body of the thread: runs a step for each request, until the sender is dropped.
+///
+/// # Panics
+/// If the database cannot be synced. Linux may have dropped the pages then, while SQLite counts them as copied. The WAL
+/// still has them, and the next start copies them again.
+pub(super) fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>) {
+    while requests.recv().is_ok() {
+        // One step serves all requests that have piled up.
+        requests.try_iter().for_each(drop);
+        if let Err(error) = copy_wal(connection) {
+            tracing::debug!("checkpoint left to the next step or commit: {error}");
+        }
+        // SQLite only syncs the database if no commit has come in between.
+        if let Err(error) = database.sync_data() {
+            panic!("cannot sync the database file: {error}; check the disk, then start the broker again");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_follow_the_growth_of_the_wal_and_pause_while_it_is_full() {
+        let mut schedule = Schedule::default();
+        let sizes = [100, 300, 500, 600, 1900, 2200, 2600, 10, 280];
+        let due: Vec<_> = sizes.into_iter().filter(|&pages| schedule.is_due(pages)).collect();
+        assert_eq!(due, [300, 600, 1900, 280]);
+    }
+}
