@@ -99,6 +99,23 @@ fn fault_17_other_programs_and_new_groups_cannot_use_the_space_reserved_for_dele
     });
 }
 
+/// The broker has not noticed the full disk yet, so it removes the messages after it has answered.
+#[test]
+fn a_queue_that_is_deleted_before_any_write_has_failed_makes_room_too() {
+    on_a_small_disk("a_queue_that_is_deleted_before_any_write_has_failed_makes_room_too", |disk| {
+        let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
+        let mut client = broker.connect();
+        for _ in 0..40 {
+            assert_eq!(push(&mut client, "goes").status, 201);
+        }
+        fill(disk);
+        assert_eq!(client.request("DELETE", "/api/v1/resources/queues/goes", b"").status, 200);
+        for _ in 0..36 {
+            eventually("room", || (push(&mut client, "kept").status == 201).then_some(()));
+        }
+    });
+}
+
 fn delete_and_push_again(disk: &Path, is_filled_by_another: bool) {
     let mut broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
     let mut client = broker.connect();

@@ -12,3 +12,11 @@
 
 /// The time between moving the start of a log and removing the segments below it.
 pub(crate) const REMOVAL_DELAY_US: i64 = 60_000_000;
+
+/// A step stops removing segments once it has removed this much, whether for retention or of a deleted queue. Other jobs
+/// wait for a step, and its time grows with the bytes.
+pub(crate) const STEP_BYTES: u64 = 8 * 1024 * 1024;
+
+/// The maximum number of segments in a step that removes those of deleted queues, and in any step on a full disk. Their
+/// pages go to SQLite's WAL, which has little space then.
+pub(crate) const STEP_SEGMENTS: u32 = 500;

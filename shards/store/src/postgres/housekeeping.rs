@@ -2,22 +2,36 @@
 
 use std::rc::Rc;
 
+use queen_log::id::PartitionId;
 use tokio_postgres::types::Type;
 
-use super::session::{QueryError, Session, Sql};
-use crate::retention::REMOVAL_DELAY_US;
+use super::{
+    Server,
+    retain::fits_step,
+    session::{QueryError, Session, Sql},
+    values::{Id, id},
+};
+use crate::retention::{REMOVAL_DELAY_US, STEP_BYTES, STEP_SEGMENTS};
 
-/// Segments that one statement removes, which takes some tenths of a second.
-const SEGMENTS: i64 = 5_000;
-
+/// Removes at most `$1` segments of deleted queues, and about `$2` bytes, from the partition `$3` on. Returns the last
+/// partition that had any.
+///
+/// The rows are deleted by their places (`ctid`). A join would be planned for the table's size at the time, and a plan for
+/// an empty table takes many seconds on a full one.
 const SEGMENTS_OF_DROPPED: Sql = Sql {
-    text: "WITH gone AS (
-               DELETE FROM queen.segment WHERE (partition_id, base) IN (
-                   SELECT s.partition_id, s.base FROM queen.dropped_partition d
-                   JOIN queen.segment s ON s.partition_id = d.id LIMIT $1)
-               RETURNING 1)
-           SELECT count(*) FROM gone",
-    types: &[Type::INT8],
+    text: concat!(
+        "WITH found AS MATERIALIZED (
+            SELECT s.id, s.at, ",
+        fits_step!("$2"),
+        " AS fits FROM (
+                SELECT d.id, s.at, s.bytes FROM queen.dropped_partition d CROSS JOIN LATERAL (
+                    SELECT s.ctid AS at, coalesce(s.bytes, octet_length(s.data)) AS bytes FROM queen.segment s
+                    WHERE s.partition_id = d.id ORDER BY s.base LIMIT $1) s
+                WHERE d.id >= $3 ORDER BY d.id LIMIT $1) s),
+        gone AS (DELETE FROM queen.segment WHERE ctid = ANY(ARRAY(SELECT at FROM found WHERE fits)))
+        SELECT id FROM found WHERE fits ORDER BY id DESC LIMIT 1"
+    ),
+    types: &[Type::INT8, Type::INT8, Type::UUID],
 };
 /// Removes what concurrent statements wrote for partitions of a deleted queue, once these statements must have ended.
 const DROPPED: Sql = Sql {
@@ -41,20 +55,29 @@ const GROUP_CHANGES: Sql = Sql {
     types: &[],
 };
 
-/// Removes all obsolete rows. After an error, the next call goes on.
-pub(super) async fn sweep(session: Rc<Session>) {
+/// Removes all obsolete rows, unless that is under way: other jobs would wait for a step of each sweep. After an error,
+/// the next call goes on.
+pub(super) async fn sweep(server: Rc<Server>, session: Rc<Session>) {
+    if server.is_sweeping.replace(true) {
+        return;
+    }
     if let Err(error) = try_sweep(&session).await {
         tracing::debug!("obsolete rows not removed yet: {error}");
     }
+    server.is_sweeping.set(false);
 }
 
 async fn try_sweep(session: &Session) -> Result<(), QueryError> {
+    let (segments, bytes) = (i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
+    let first = PartitionId::default();
+    let mut from = first;
     loop {
-        let rows = session.query(&SEGMENTS_OF_DROPPED, &[&SEGMENTS]).await?;
-        let removed: i64 = rows.first().map_or(Ok(0), |row| super::values::get(row, 0))?;
-        if removed < SEGMENTS {
-            break;
-        }
+        from = match session.query(&SEGMENTS_OF_DROPPED, &[&segments, &bytes, &Id(from)]).await?.first() {
+            Some(row) => id(row, 0)?,
+            // More queues may have been deleted meanwhile.
+            None if from != first => first,
+            None => break,
+        };
     }
     session.query(&DROPPED, &[&REMOVAL_DELAY_US]).await?;
     session.query(&LANES, &[]).await?;

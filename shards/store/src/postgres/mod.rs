@@ -208,6 +208,8 @@ struct Server {
     schema_is_unusable: Cell<bool>,
     /// Whether the task that retries the server is running.
     recovering: Cell<bool>,
+    /// Whether obsolete rows are being removed.
+    is_sweeping: Cell<bool>,
     /// Whether the server answered last time. It may still refuse writes.
     is_reachable: Cell<bool>,
     /// Bytes of the largest batch that failed, until a test write of that size succeeds.
@@ -237,6 +239,7 @@ impl Postgres {
             had_schema: Cell::new(!was_unavailable),
             schema_is_unusable: Cell::new(false),
             recovering: Cell::new(false),
+            is_sweeping: Cell::new(false),
             is_reachable: Cell::new(!was_unavailable),
             failed_batch_bytes: Cell::new(0),
             waiting: RefCell::default(),
@@ -297,7 +300,7 @@ impl Server {
             match execute(&session, &job).await {
                 Ok(done) => {
                     if let Job::Log(Work::Admin(Admin::Delete { .. })) = &job {
-                        rt::spawn_local(housekeeping::sweep(session)).detach();
+                        rt::spawn_local(housekeeping::sweep(Rc::clone(self), session)).detach();
                     }
                     return Ok(done);
                 }
@@ -478,7 +481,7 @@ async fn sweep_periodically(server: Weak<Server>) {
         rt::sleep(HOUSEKEEPING_INTERVAL).await;
         let Some(server) = server.upgrade() else { return };
         if let Ok(session) = server.changer.session(&server).await {
-            housekeeping::sweep(session).await;
+            housekeeping::sweep(server, session).await;
         }
     }
 }

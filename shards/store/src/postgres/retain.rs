@@ -7,12 +7,20 @@ use super::{
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, is_snapshot},
 };
-use crate::retention::REMOVAL_DELAY_US;
+use crate::retention::{REMOVAL_DELAY_US, STEP_BYTES};
 
-/// Removes segments that an earlier step has released: at most `$2`, from the first `$2` partitions that have any. The
-/// newest segments of a partition stay. If fewer than `$2` were removed, these partitions are finished: their newest
-/// segments are emptied if all their messages are released, and `removed_start` is updated. Partitions that another
-/// broker has locked are skipped. Returns the numbers of segments and partitions.
+/// Whether the segment `s` fits into a step of `$bytes` bytes, after the rows before it. The first one always fits.
+macro_rules! fits_step {
+    ($bytes:literal) => {
+        concat!("sum(s.bytes) OVER (ROWS UNBOUNDED PRECEDING) - s.bytes < ", $bytes)
+    };
+}
+pub(super) use fits_step;
+
+/// Removes segments that an earlier step has released: at most `$2` and about `$3` bytes, from the first `$2` partitions
+/// that have any. The newest segments of a partition stay, and are emptied if all their messages are released. If that
+/// was all, these partitions are finished, and `removed_start` is updated. Partitions that another broker has locked are
+/// skipped. Returns whether there may be more.
 const REMOVE: Sql = Sql {
     text: concat!(
         "WITH due AS MATERIALIZED (
@@ -26,22 +34,25 @@ const REMOVE: Sql = Sql {
         is_snapshot!(),
         "
                 ORDER BY s.base DESC LIMIT 1) n),
-        gone AS (
-            DELETE FROM queen.segment WHERE (partition_id, base) IN (
-                SELECT s.partition_id, s.base FROM newest n JOIN queen.segment s ON s.partition_id = n.id
-                WHERE s.next <= n.removable_start AND s.base < n.base LIMIT $2)
-            RETURNING 1),
-        counted AS MATERIALIZED (SELECT count(*) AS gone FROM gone),
+        released AS MATERIALIZED (
+            SELECT s.at, s.stays, ",
+        fits_step!("$3"),
+        " AS fits FROM (
+                SELECT s.ctid AS at, s.base >= n.base AS stays, coalesce(s.bytes, octet_length(s.data)) AS bytes
+                FROM newest n JOIN queen.segment s ON s.partition_id = n.id
+                WHERE s.base < n.removable_start AND s.next <= n.removable_start
+                AND (s.base < n.base OR coalesce(s.bytes, octet_length(s.data)) > 0) LIMIT $2) s),
+        gone AS (DELETE FROM queen.segment WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND NOT stays))),
         emptied AS (
-            UPDATE queen.segment s SET data = '', bytes = 0 FROM newest n, counted
-            WHERE counted.gone < $2 AND s.partition_id = n.id AND s.base >= n.base AND s.next <= n.removable_start
-            AND coalesce(s.bytes, octet_length(s.data)) > 0),
+            UPDATE queen.segment SET data = '', bytes = 0
+            WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND stays))),
+        step AS MATERIALIZED (SELECT count(*) < $2 AND coalesce(bool_and(fits), true) AS is_last FROM released),
         done AS (
-            UPDATE queen.partition p SET removed_start = due.removable_start FROM due, counted
-            WHERE counted.gone < $2 AND p.id = due.id)
-        SELECT counted.gone, (SELECT count(*) FROM due) FROM counted"
+            UPDATE queen.partition p SET removed_start = due.removable_start FROM due, step
+            WHERE step.is_last AND p.id = due.id)
+        SELECT NOT step.is_last OR (SELECT count(*) FROM due) = $2 FROM step"
     ),
-    types: &[Type::UUID, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8],
 };
 /// Moves the starts of logs. The new start is the end of the last segment, among the first `$4` retained ones, that is
 /// at least `$2` old, or at least `$3` old and consumed by every group. A group without a cursor has consumed all
@@ -89,12 +100,8 @@ const RELEASE: Sql = Sql {
 /// Removes segments that an earlier step has released. Once all of them are gone, moves the starts of logs.
 pub(super) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutcome, QueryError> {
     let (queue, limit) = (Id(step.queue), i64::from(step.limit));
-    let rows = session.query(&REMOVE, &[&queue, &limit]).await?;
-    let (segments, partitions): (i64, i64) = match rows.first() {
-        Some(row) => (get(row, 0)?, get(row, 1)?),
-        None => (0, 0),
-    };
-    if segments == limit || partitions == limit {
+    let rows = session.query(&REMOVE, &[&queue, &limit, &STEP_BYTES.cast_signed()]).await?;
+    if get(rows.first().expect("it returns one row"), 0)? {
         // Finding new starts reads every partition, so steps that still have segments to remove skip it.
         return Ok(AdminOutcome::Retained { starts: Vec::new(), messages: 0, more: true });
     }

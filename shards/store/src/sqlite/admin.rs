@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{options_text, random};
 
-/// Runs one job.
-pub(super) fn admin(connection: &Connection, admin: &Admin, now_us: i64) -> Result<AdminOutcome> {
+/// Runs one job, in a transaction that appends this many bytes.
+pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
     match admin {
         Admin::Configure { id, must_exist, tenant, name, patch } => {
             if *must_exist && columns::queue_named(connection, *tenant, name)?.is_none_or(|queue| queue.id != *id) {
@@ -26,7 +26,7 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, now_us: i64) -> Resu
         }
         Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
         Admin::Extend { tenant, lease, for_us } => extend(connection, *tenant, *lease, *for_us, now_us),
-        Admin::Retain(step) => retain::retain(connection, step, now_us),
+        Admin::Retain(step) => retain::retain(connection, step, appended_bytes, now_us),
         Admin::Prune { limit } => {
             let more = keys::prune(connection, *limit, now_us)? | traces::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })
@@ -87,13 +87,20 @@ pub(super) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &st
     Ok(removed > 0)
 }
 
+/// Deletes a queue. Its segments are left to [`retain::remove_dropped`], because all writes wait for this.
 fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueId>> {
     let id: Option<[u8; 16]> = connection
         .prepare_cached("DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id")?
         .query_row(params![tenant.0, name], |row| row.get(0))
         .optional()?;
     let Some(id) = id else { return Ok(None) };
-    for table in ["segment", "cursor", "dead_letter"] {
+    connection
+        .prepare_cached(
+            "INSERT INTO dropped_partition SELECT p.id FROM partition p
+             WHERE p.queue_id = ?1 AND EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)",
+        )?
+        .execute(params![id])?;
+    for table in ["cursor", "dead_letter"] {
         connection
             .prepare_cached(&format!(
                 "DELETE FROM {table} WHERE partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)"

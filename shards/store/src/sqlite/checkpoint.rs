@@ -10,7 +10,8 @@ use rusqlite::{Connection, Result};
 // In older versions, a checkpoint beside another connection's commit could corrupt the database.
 const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
 
-/// The WAL is full with this many pages of 4 KiB. No step starts from there on, so none keeps it from starting over.
+/// The WAL is full with this many pages of 4 KiB. No step is requested from there on: while one runs, a commit skips its
+/// checkpoint, and the WAL cannot start over.
 pub(super) const WAL_PAGES: u64 = 2000;
 
 /// A step starts when the WAL has grown by this many pages. Commits share the disk with it, so it has to be short.
@@ -58,11 +59,13 @@ pub(super) fn serve_steps(connection: &Connection, database: &File, requests: &R
         // One step serves all requests that have piled up.
         requests.try_iter().for_each(drop);
         if let Err(error) = copy_wal(connection) {
-            tracing::debug!("checkpoint left to the next step or commit: {error}");
+            tracing::warn!("checkpoint failed, and will be tried again: {error}");
         }
         // SQLite only syncs the database if no commit has come in between.
         if let Err(error) = database.sync_data() {
-            panic!("cannot sync the database file: {error}; check the disk, then start the broker again");
+            panic!(
+                "cannot sync the database file: {error}; check the disk and its free space, then start the broker again"
+            );
         }
     }
 }

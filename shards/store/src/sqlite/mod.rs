@@ -84,6 +84,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_6.sql")),
     // 5.7: Kafka's groups.
     Migration::Additive(include_str!("schema_5_7.sql")),
+    // 5.8: segments of deleted queues are removed in steps.
+    Migration::Additive(include_str!("schema_5_8.sql")),
 ];
 
 /// The version that this broker writes.

@@ -76,7 +76,7 @@ impl DiskSpace {
 
     /// Whether the jobs may be tried. Large ones need enough free space for both the WAL and the database.
     pub(super) fn has_room_for(&self, jobs: &[(u64, Job)]) -> bool {
-        let appended: u64 = jobs.iter().map(|(_, job)| appended_bytes(job)).sum();
+        let appended = appended_bytes(jobs);
         appended < LARGE_COMMIT_BYTES || free_bytes(&self.dir).is_none_or(|free| free >= 2 * appended)
     }
 
@@ -223,12 +223,14 @@ fn spare_pages(job: &Job) -> u64 {
     if adds_data { 0 } else { SPARE_PAGES }
 }
 
-fn appended_bytes(job: &Job) -> u64 {
-    match job {
+/// The size of the segments that these jobs append.
+pub(super) fn appended_bytes(jobs: &[(u64, Job)]) -> u64 {
+    let sizes = jobs.iter().map(|(_, job)| match job {
         Job::Log(Work::Bundles(bundles)) => bundles::appended_bytes(bundles),
         Job::Log(Work::Commit(batch)) => batch.appends.iter().map(|append| append.data.len() as u64).sum(),
         _ => 0,
-    }
+    });
+    sizes.sum()
 }
 
 fn get_pragma(connection: &Connection, pragma: &str) -> Result<u64> {

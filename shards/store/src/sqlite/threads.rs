@@ -11,7 +11,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel},
     },
     thread::{self, JoinHandle},
     time::Duration,
@@ -25,7 +25,7 @@ use super::{
     Sqlite, admin, bundles,
     checkpoint::{self, Schedule},
     clock::Clock,
-    commit, control, create, declarations, load, read,
+    commit, control, create, declarations, load, read, retain,
     room::{self, DiskSpace},
     survey, usage,
 };
@@ -33,14 +33,11 @@ use crate::{
     StoreError,
     database::{Health, Job, JobOutput, Outcome},
     outcomes::Outcomes,
+    retention::STEP_SEGMENTS,
 };
 
 /// The maximum number of jobs in a transaction: enough to share the cost of a commit, few enough to keep it short.
 const JOBS_MAX: usize = 256;
-
-/// The number of segments to remove per transaction while the disk is full. Their pages go to the WAL, which has little
-/// space.
-const FULL_DISK_SEGMENTS: u32 = 500;
 
 /// How often to check a full disk while there are no writes.
 const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,8 +81,11 @@ impl Threads {
             let (outcomes, clock) = (Arc::clone(&outcomes), Arc::clone(&clock));
             move |jobs| serve_queries(&read_connection, &jobs, &outcomes, &clock)
         })?;
+        let database = File::options().write(true).open(&path);
+        let database =
+            database.map_err(|error| io::Error::other(format!("cannot open {path:?} for writing: {error}")))?;
         // Never closed: SQLite's locks belong to the process, and closing any handle of the file would release them.
-        let database: &File = Box::leak(Box::new(File::options().write(true).open(&path)?));
+        let database: &File = Box::leak(Box::new(database));
         let checkpointer = Worker::start("queen-wal", {
             let connection = open_query_only(&path)?;
             move |requests| checkpoint::serve_steps(&connection, database, &requests)
@@ -186,26 +186,26 @@ fn serve_writes(
     clock: &Clock,
 ) {
     let mut schedule = Schedule::default();
-    while let Some(first) = next_job(&connection, &mut space, jobs, outcomes) {
-        let pending: Vec<_> = std::iter::once(first).chain(jobs.try_iter().take(JOBS_MAX - 1)).collect();
-        clock.open();
-        let result = write_jobs(&mut connection, &mut space, &pending, clock, outcomes);
-        clock.close();
-        match result {
-            Ok((done, health)) => {
-                outcomes.set_health(health);
-                outcomes.deliver(done);
-                // On a full disk the WAL must start over in time, which a step might prevent.
-                if !space.is_low() && checkpoint::wal_pages(&connection).is_ok_and(|pages| schedule.is_due(pages)) {
-                    checkpointer.send(());
-                }
+    // Whether deleted queues may have segments left. Steps that remove them take turns with the jobs.
+    let mut has_dropped = true;
+    loop {
+        let first = if has_dropped { jobs.try_recv() } else { next_job(&connection, &mut space, jobs, outcomes) };
+        match first {
+            Ok(first) => {
+                let pending: Vec<_> = std::iter::once(first).chain(jobs.try_iter().take(JOBS_MAX - 1)).collect();
+                write_and_deliver(&mut connection, &mut space, &pending, clock, outcomes);
+                // Pruning comes regularly, and so repeats a step that has failed.
+                has_dropped |= pending
+                    .iter()
+                    .any(|(_, job)| matches!(job, Job::Log(Work::Admin(Admin::Delete { .. } | Admin::Prune { .. }))));
             }
-            Err(error) => {
-                tracing::error!(jobs = pending.len(), "commit to the database failed: {error}");
-                outcomes.set_health(Health::Disconnected(error.to_string().into()));
-                let failure = failure(&error, outcomes);
-                outcomes.deliver(pending.iter().map(|(number, _)| (*number, Err(failure.clone()))));
-            }
+            Err(TryRecvError::Empty) => {}
+            Err(TryRecvError::Disconnected) => break,
+        }
+        has_dropped = has_dropped && remove_dropped(&mut connection, &mut space);
+        // On a full disk the WAL must start over in time, which a step of a checkpoint might prevent.
+        if !space.is_low() && checkpoint::wal_pages(&connection).is_ok_and(|pages| schedule.is_due(pages)) {
+            checkpointer.send(());
         }
     }
     drop(checkpointer);
@@ -215,17 +215,52 @@ fn serve_writes(
     }
 }
 
-/// Waits for the next job; `None` once the handle is dropped. While the disk is full, this also checks for free space.
+/// Runs the jobs, and reports their outcomes and the health of the database.
+fn write_and_deliver(
+    connection: &mut Connection,
+    space: &mut DiskSpace,
+    jobs: &[(u64, Job)],
+    clock: &Clock,
+    outcomes: &Outcomes,
+) {
+    clock.open();
+    let result = write_jobs(connection, space, jobs, clock, outcomes);
+    clock.close();
+    match result {
+        Ok((done, health)) => {
+            outcomes.set_health(health);
+            outcomes.deliver(done);
+        }
+        Err(error) => {
+            tracing::error!(jobs = jobs.len(), "commit to the database failed: {error}");
+            outcomes.set_health(Health::Disconnected(error.to_string().into()));
+            let failure = failure(&error, outcomes);
+            outcomes.deliver(jobs.iter().map(|(number, _)| (*number, Err(failure.clone()))));
+        }
+    }
+}
+
+/// Removes some segments of deleted queues. Returns whether to go on with that.
+fn remove_dropped(connection: &mut Connection, space: &mut DiskSpace) -> bool {
+    let mut has_more = retain::remove_dropped(connection);
+    if has_more.as_ref().is_err_and(room::is_disk_full) {
+        let made_room = if space.is_low() { checkpoint::copy_wal(connection) } else { space.on_disk_full(connection) };
+        has_more = made_room.and_then(|()| retain::remove_dropped(connection));
+    }
+    has_more.inspect_err(|error| tracing::warn!("messages of deleted queues not removed yet: {error}")).unwrap_or(false)
+}
+
+/// Waits for the next job, or until the handle is dropped. While the disk is full, this also checks for free space.
 fn next_job(
     connection: &Connection,
     space: &mut DiskSpace,
     jobs: &Receiver<(u64, Job)>,
     outcomes: &Outcomes,
-) -> Option<(u64, Job)> {
+) -> Result<(u64, Job), TryRecvError> {
     while space.is_low() {
         match jobs.recv_timeout(FULL_DISK_CHECK_INTERVAL) {
-            Ok(job) => return Some(job),
-            Err(RecvTimeoutError::Disconnected) => return None,
+            Ok(job) => return Ok(job),
+            Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {
                 if let Ok(health) = space.recheck(connection).and_then(|()| space.health(connection)) {
                     outcomes.set_health(health);
@@ -233,7 +268,7 @@ fn next_job(
             }
         }
     }
-    jobs.recv().ok()
+    Ok(jobs.recv()?)
 }
 
 /// Runs all jobs in one transaction. On a full disk each gets its own, so that jobs that free space do not fail with
@@ -281,10 +316,10 @@ fn write_single(
 ) -> rusqlite::Result<Vec<Outcome>> {
     match &job.1 {
         Job::Log(Work::Admin(Admin::Delete { tenant, name })) => {
-            while admin::remove_oldest(connection, *tenant, name, FULL_DISK_SEGMENTS)? {}
+            while admin::remove_oldest(connection, *tenant, name, STEP_SEGMENTS)? {}
         }
         Job::Log(Work::Admin(Admin::Retain(step))) => {
-            let step = Retain { limit: step.limit.min(FULL_DISK_SEGMENTS), ..step.clone() };
+            let step = Retain { limit: step.limit.min(STEP_SEGMENTS), ..step.clone() };
             return write_all(connection, &[(job.0, Job::Log(Work::Admin(Admin::Retain(step))))], clock, outcomes);
         }
         _ => {}
@@ -302,6 +337,7 @@ fn write_all(
     clock: &Clock,
     outcomes: &Outcomes,
 ) -> rusqlite::Result<Vec<Outcome>> {
+    let appended_bytes = room::appended_bytes(jobs);
     let mut refused: Vec<Outcome> = Vec::new();
     'attempt: loop {
         // Rolled back when dropped.
@@ -311,7 +347,7 @@ fn write_all(
             if refused.iter().any(|(other, _)| other == number) {
                 continue;
             }
-            match write_one(&mut transaction, job, clock.now_us()) {
+            match write_one(&mut transaction, job, appended_bytes, clock.now_us()) {
                 Ok(output) => done.push((*number, Ok(output))),
                 Err(error) if is_unavailable(&error) => return Err(error),
                 Err(error) => {
@@ -326,7 +362,12 @@ fn write_all(
     }
 }
 
-fn write_one(transaction: &mut Transaction<'_>, job: &Job, now_us: i64) -> rusqlite::Result<JobOutput> {
+fn write_one(
+    transaction: &mut Transaction<'_>,
+    job: &Job,
+    appended_bytes: u64,
+    now_us: i64,
+) -> rusqlite::Result<JobOutput> {
     Ok(match job {
         Job::Log(Work::Commit(batch)) => log(Done::Committed(commit::commit(transaction, batch, now_us)?)),
         Job::Log(Work::Bundles(bundles)) => log(Done::Bundled(bundles::commit(transaction, bundles, now_us)?)),
@@ -334,7 +375,7 @@ fn write_one(transaction: &mut Transaction<'_>, job: &Job, now_us: i64) -> rusql
             let created = creates.iter().map(|create| create::create(transaction, create, now_us));
             log(Done::Created(created.collect::<rusqlite::Result<_>>()?))
         }
-        Job::Log(Work::Admin(admin)) => log(Done::Admin(admin::admin(transaction, admin, now_us)?)),
+        Job::Log(Work::Admin(admin)) => log(Done::Admin(admin::admin(transaction, admin, appended_bytes, now_us)?)),
         Job::Declare(declaration) => declarations::declare(transaction, declaration, now_us)?,
         Job::Remove(key) => declarations::remove(transaction, key, now_us)?,
         Job::Control(ask) => control::control(transaction, ask)?,

@@ -99,6 +99,8 @@ on_both! {
         the_newest_segment_is_emptied_and_still_guards_the_head,
         consumed_messages_are_removed_once_every_group_is_past_them,
         limited_steps_finish_eventually,
+        a_step_removes_eight_mebibytes_at_most,
+        a_large_queue_is_gone_at_once_and_its_segments_follow_in_steps,
     };
     kafka::{
         configuring_a_topic_neither_brings_it_back_nor_changes_its_successor,

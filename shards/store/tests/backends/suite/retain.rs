@@ -1,12 +1,14 @@
 //! Retention. To let time pass, the tests change the times in the tables.
 
+use std::time::{Duration, Instant};
+
 use queen_log::{
     id::PartitionId,
     row::PartitionRow,
     store::{Admin, AdminOutcome, Batch, Create, CursorWrite, Load, Loaded, Retain},
 };
 
-use crate::rig::{Rig, cursor};
+use crate::rig::{Rig, TENANT, cursor};
 
 const HOUR_US: i64 = 3_600_000_000;
 
@@ -115,4 +117,44 @@ pub async fn limited_steps_finish_eventually(rig: &Rig) {
     }
     assert_eq!(removed, 21);
     assert_eq!(rig.count("SELECT count(*) FROM @segment"), 1);
+}
+
+pub async fn a_step_removes_eight_mebibytes_at_most(rig: &Rig) {
+    let partition = rig.partition("q").await;
+    rig.append_mebibytes(&partition, 0..20).await;
+    rig.sql("UPDATE @segment SET stamp_us = 1");
+    step(rig, &partition, Some(1), None).await;
+    pass_removal_delay(rig);
+    for (left, more) in [(12, true), (4, true), (0, false)] {
+        let outcome = step(rig, &partition, Some(1), None).await;
+        assert_eq!(outcome, AdminOutcome::Retained { starts: Vec::new(), messages: 0, more });
+        assert_eq!(rig.count("SELECT count(*) FROM @segment WHERE length(data) > 0"), left);
+    }
+    assert_eq!(rig.count("SELECT count(*) FROM @partition WHERE removed_start = 20"), 1);
+}
+
+pub async fn a_large_queue_is_gone_at_once_and_its_segments_follow_in_steps(rig: &Rig) {
+    let (large, other) = (rig.partition("large").await, rig.partition("other").await);
+    rig.append_mebibytes(&large, 0..40).await;
+    rig.append(&other, 0, 1).await.expect("stored");
+    if rig.database.is_shared() {
+        rig.sql(
+            "CREATE TABLE @removal (xid int8 DEFAULT txid_current());
+             CREATE FUNCTION @note() RETURNS trigger LANGUAGE plpgsql
+                 AS 'BEGIN INSERT INTO @removal DEFAULT VALUES; RETURN NULL; END';
+             CREATE TRIGGER note AFTER DELETE ON @segment FOR EACH ROW EXECUTE FUNCTION @note()",
+        );
+    }
+    rig.admin(Admin::Delete { tenant: TENANT, name: "large".into() }).await;
+    assert_eq!(rig.partition("large").await.next, 0);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while rig.count("SELECT count(*) FROM @segment") > 1 {
+        assert!(Instant::now() < deadline, "the segments are still there");
+        queen_runtime::sleep(Duration::from_millis(20)).await;
+    }
+    // A unit test counts the steps on SQLite, which does not show its transactions.
+    if rig.database.is_shared() {
+        assert_eq!(rig.count("SELECT count(DISTINCT xid) FROM @removal"), 5);
+    }
+    assert_eq!(bases(rig, other.id).await, [0]);
 }
