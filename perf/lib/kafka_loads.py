@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -19,9 +20,11 @@ PARTITIONS = 8
 WIDE_PARTITIONS = 1024
 GROUP_MEMBERS = 50
 CLIENT_MAX_S = 180
-# Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is larger than PostgreSQL's buffers.
+# Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is many times as large as any.
 HOT_RECORDS = 100_000
-COLD_RECORDS = 300_000
+COLD_RECORDS = 5_000_000
+# What ProducerPerformance sends for each second of a measurement, by the size of a record.
+JAVA_RECORDS_PER_S = {100: 150_000, 1000: 30_000}
 # Ten fetches with the clients' default wait. The median of several windows leaves out a run of autovacuum.
 # Long enough for each window to have one of the full refreshes, which come every 11 s on PostgreSQL.
 IDLE_S = 11
@@ -30,12 +33,35 @@ IDLE_WINDOWS = 3
 IDLE_ROWS = {"idle": lambda server: server.cpu_s(), "idle-broker": lambda server: server.own_cpu_s()}
 
 
+class JavaTools:
+    """Kafka's tools in one JVM, so that they are warmed up only once. The JVM ends with this process."""
+
+    def __init__(self):
+        command = java(str(pathlib.Path(__file__).with_name("Tools.java")))
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        self.process = subprocess.Popen(command, text=True, **pipes)
+
+    def run(self, tool, arguments):
+        """Runs a tool and returns its output."""
+        print(tool, arguments, file=self.process.stdin, flush=True)
+        output = "".join(itertools.takewhile(lambda line: line != "== done\n", self.process.stdout))
+        # The tools print the exception of a failed request and carry on.
+        if re.search("Exception|WARNING", output):
+            raise Failed(f"{tool} {arguments} failed:\n{output[-2000:]}")
+        return output
+
+
 class Loads:
     def __init__(self, loadgen, seconds):
         self.loadgen = loadgen
         self.seconds = seconds
         self.topic_numbers = itertools.count()
         self.cold_topics = {}
+        self.warm_codecs = set()
+
+    @functools.cached_property
+    def tools(self):
+        return JavaTools()
 
     def first_record(self, server):
         """The time from the start of the server's process to its first acknowledgement."""
@@ -54,24 +80,26 @@ class Loads:
         latencies = {f"{name}_ms": report["latency_us"][name] / 1e3 for name in ("p50", "p99", "p999")}
         return reported_throughput(report, size_bytes) | latencies
 
-    def produce_with_java(self, server, size_bytes, compression):
-        """Runs ProducerPerformance, which reports every five seconds. The first interval warms the client up."""
-        arguments = (
-            f"--topic {self._new_topic(server, PARTITIONS)} --num-records 1000000000 --record-size {size_bytes}"
-            f" --throughput -1 --producer-props bootstrap.servers={server.address} acks=all batch.size=65536"
-            f" linger.ms=5 compression.type={compression}"
+    def produce_with_java(self, server, load):
+        """Produces with ProducerPerformance. Its first runs with a codec only warm it up."""
+        size_bytes, batch_kb, partitions, codec = load
+        if codec not in self.warm_codecs:
+            self.warm_codecs.add(codec)
+            for size in 2 * list(JAVA_RECORDS_PER_S):
+                self.produce_with_java(server, (size, *load[1:]))
+        topic, records = self._new_topic(server, partitions), int(JAVA_RECORDS_PER_S[size_bytes] * self.seconds)
+        # Apache Kafka answers before the new partitions have leaders.
+        kcat(server, f"-C -t {topic} -e -q -X fetch.wait.max.ms=1")
+        before_s = server.cpu_s()
+        output = self.tools.run(
+            "ProducerPerformance",
+            f"--topic {topic} --num-records {records} --record-size {size_bytes} --throughput -1 --producer-props"
+            f" bootstrap.servers={server.address} acks=all batch.size={batch_kb * 1024} linger.ms=5"
+            f" compression.type={codec}",
         )
-        command = java("org.apache.kafka.tools.ProducerPerformance", *arguments.split())
-        with Child("ProducerPerformance", command) as client:
-            intervals = lambda: re.findall(r"(\d+) records sent, (\d+)", client.output_text())
-            client.wait_until(intervals)
-            before_s = server.cpu_s()
-            records, per_s = map(int, client.wait_until(lambda: intervals()[1:])[0])
-            cpu_s = server.cpu_s() - before_s
-            # The tool prints the exception of a failed send and carries on.
-            if re.search(r"^org\.apache\.kafka\.\S+Exception", client.output_text(), re.MULTILINE):
-                raise Failed(f"ProducerPerformance failed on {server.name}:\n{client.output_text()[-2000:]}")
-        return throughput(per_s, size_bytes, cpu_s * 1e6 / records)
+        cpu_us = (server.cpu_s() - before_s) * 1e6 / records
+        server.delete_topic(topic)
+        return throughput(float(re.findall(r"([\d.]+) records/sec", output)[-1]), size_bytes, cpu_us)
 
     def consume_hot(self, server):
         """Reads records that were written just before."""
@@ -80,11 +108,17 @@ class Loads:
         return consume(server, topic, HOT_RECORDS)
 
     def consume_cold(self, server):
-        """Reads records from the disk."""
+        """Reads records from the disk with ConsumerPerformance. The time for joining the group does not count."""
         if server not in self.cold_topics:
             self.cold_topics[server] = self._backlog(server, COLD_RECORDS)
+        arguments = f"--bootstrap-server {server.address} --topic {self.cold_topics[server]} --timeout 60000 --messages"
+        # This warms up the tool, and Apache Kafka's group coordinator.
+        self.tools.run("ConsumerPerformance", f"{arguments} {COLD_RECORDS // 10}")
         server.drop_caches()
-        return consume(server, self.cold_topics[server], COLD_RECORDS)
+        before_s = server.cpu_s()
+        output = self.tools.run("ConsumerPerformance", f"{arguments} {COLD_RECORDS}")
+        figures = dict(zip(*(line.split(", ") for line in output.splitlines()[-2:])))
+        return throughput(float(figures["fetch.nMsg.sec"]), 1000, (server.cpu_s() - before_s) * 1e6 / COLD_RECORDS)
 
     def group(self, server):
         """The time until all members of a group read: after they join together, and after one of them leaves."""
@@ -127,8 +161,9 @@ class Loads:
     def _backlog(self, server, records):
         """Creates a topic with this many random records of 1 KB."""
         topic = self._new_topic(server, PARTITIONS)
-        lines = b"\n".join(base64.b64encode(os.urandom(750)) for _ in range(records))
-        kcat(server, f"-P -t {topic} -X batch.size=262144 -X sticky.partitioning.linger.ms=0 -X linger.ms=20", lines)
+        lines = b"\n".join(base64.b64encode(os.urandom(750)) for _ in range(HOT_RECORDS))
+        for _ in range(records // HOT_RECORDS):
+            kcat(server, f"-P -t {topic} -X batch.size=262144 -X sticky.partitioning.linger.ms=0 -X linger.ms=20", lines)
         return topic
 
     def _loadgen(self, server, arguments, seconds):

@@ -20,7 +20,7 @@ KAFKAS = ("kafka", "kafka-fsync")
 # A server has settled when it uses less than this share of a core.
 QUIET_CORE_SHARE = 0.2
 QUIET_CHECK_S = 0.2
-QUIET_CHECKS_MAX = 15
+QUIET_CHECKS_MAX = 100
 
 
 def start(name, broker, running):
@@ -83,17 +83,22 @@ class Server:
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def create_topic(self, topic, partitions):
-        """Sends CreateTopics version 2. Kafka's own tool would take seconds to start."""
+        # One replica, no assignments and no configs; then the timeout and `validate_only`.
+        self._change_topic("create", 19, 2, topic, struct.pack(">ihiii?", partitions, 1, 0, 0, 60_000, False))
+
+    def delete_topic(self, topic):
+        self._change_topic("delete", 20, 1, topic, struct.pack(">i", 60_000))
+
+    def _change_topic(self, verb, api_key, version, topic, fields):
+        """Sends a request for one topic, with these fields after its name. Kafka's own tool takes seconds to start."""
         name = struct.pack(">h", len(topic)) + topic.encode()
-        header = struct.pack(">hhih", 19, 2, 0, -1)
-        # One topic with one replica, no assignments and no configs; then the timeout and `validate_only`.
-        body = struct.pack(">i", 1) + name + struct.pack(">ihiii?", partitions, 1, 0, 0, 60_000, False)
+        request = struct.pack(">hhihi", api_key, version, 0, -1, 1) + name + fields
         with socket.create_connection((HOST, self.port), timeout=60) as connection, connection.makefile("rb") as stream:
-            connection.sendall(struct.pack(">i", len(header + body)) + header + body)
+            connection.sendall(struct.pack(">i", len(request)) + request)
             response = stream.read(int.from_bytes(stream.read(4), "big"))
         # The error code follows the name.
         if name + b"\0\0" not in response:
-            raise Failed(f"{self.name} did not create the topic {topic}: {response!r}")
+            raise Failed(f"{self.name} did not {verb} the topic {topic}: {response!r}")
 
 
 class Kafka(Server):
