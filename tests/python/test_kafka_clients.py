@@ -3,10 +3,10 @@
 import base64
 import json
 import subprocess
-import time
+from datetime import datetime, timezone
 
 import pytest
-from conftest import TIMEOUT_S
+from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, certify, token
 from kafka.record import MemoryRecords
 from kafka_batches import GZIP, LZ4, SNAPPY, ZSTD
@@ -77,15 +77,21 @@ def test_c35_a_client_with_the_right_token_works_over_sasl_ssl(secure_node, name
 @with_clients()
 def test_c35_a_client_reports_a_wrong_token_within_five_seconds(secure_node, name, time_factor):
     ok(secure_node.connect(OPERATOR).create())
-    # A run that succeeds shows how long the program needs to start.
-    started = time.monotonic()
+    with pytest.raises(ClientFailed, match="(?i)SASL[ _]?(PLAIN )?authentication[ _]?(failed|error|exception)"):
+        Client(name, secure_node, password="wrong").produce(sample(1))
+    ended = datetime.now(timezone.utc)
+    # The time counts from the client's first login, because a JVM may take many seconds to start.
+    refusal = eventually("the refusal", lambda: [line for line in secure_node.log if "authentication failed" in line])[0]
+    refused = datetime.strptime(refusal.split()[0], "%Y-%m-%dT%H:%M:%S.%f%z")
+    assert (ended - refused).total_seconds() < 5 * time_factor
+
+
+@with_clients()
+def test_c35_a_client_with_a_write_only_token_may_produce(secure_node, name):
+    ok(secure_node.connect(OPERATOR).create())
     # These two look for their topic in the list of all topics.
     role = "read-write" if name in ("kafka-go", "rskafka") else "write-only"
     Client(name, secure_node, password=token(role=role)).produce(sample(1))
-    succeeded = time.monotonic()
-    with pytest.raises(ClientFailed, match="(?i)SASL[ _]?(PLAIN )?authentication[ _]?(failed|error|exception)"):
-        Client(name, secure_node, password="wrong").produce(sample(1))
-    assert time.monotonic() - succeeded < succeeded - started + 5 * time_factor
 
 
 @with_clients("confluent-kafka", "kafka-clients")
