@@ -29,6 +29,7 @@ JAVA_RECORDS_PER_S = {100: 150_000, 1000: 30_000}
 # Long enough for each window to have one of the full refreshes, which come every 11 s on PostgreSQL.
 IDLE_S = 11
 IDLE_WINDOWS = 3
+IDLE_CROWD = 20
 # How each of the idle rows reads the CPU time.
 IDLE_ROWS = {"idle": lambda server: server.cpu_s(), "idle-broker": lambda server: server.own_cpu_s()}
 
@@ -133,9 +134,11 @@ class Loads:
         The broker watches a topic for a minute after its last use. On PostgreSQL it asks for other brokers' writes once a
         second meanwhile, however many topics and consumers there are. Only a restart ends that at once."""
         source = str(pathlib.Path(__file__).with_name("IdleConsumer.java"))
+        kcat_command = lambda server: ["kcat", "-b", server.address, "-C", "-t", "idle", "-o", "end"]
         consumers = {
-            "java_percent": lambda server: java(source, server.address, "idle"),
-            "kcat_percent": lambda server: ["kcat", "-b", server.address, "-C", "-t", "idle", "-o", "end"],
+            "java_percent": (1, lambda server: java(source, server.address, "idle")),
+            "kcat_percent": (1, kcat_command),
+            "crowd_percent": (IDLE_CROWD, kcat_command),
         }
         for server in servers:
             server.create_topic("idle", WIDE_PARTITIONS)
@@ -143,9 +146,9 @@ class Loads:
             server.drop_caches()
         figures = {(row, server): {} for row in IDLE_ROWS for server in servers}
         record_core_percent(figures, "alone_percent")
-        for name, command in consumers.items():
+        for name, (count, command) in consumers.items():
             with contextlib.ExitStack() as running:
-                for server in servers:
+                for server in count * servers:
                     client = Child(f"the idle consumer of {server.name}", command(server))
                     running.callback(client.stop, signal.SIGKILL)
                     client.wait_until(lambda: client.output_text().count("Reached end of topic") >= WIDE_PARTITIONS)

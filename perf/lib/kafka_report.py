@@ -1,5 +1,6 @@
 """The report of perf/kafka: a table for each row, and the goals that the broker has to reach."""
 
+from .kafka_loads import IDLE_CROWD
 from .kafka_servers import KAFKAS, QUEENS
 from .numbers import Ratio, median
 from .place import machine_text
@@ -17,6 +18,7 @@ HEADINGS = {
     "leave_ms": "until the others read again (ms)",
     "java_percent": "Java consumer (% of a core)",
     "kcat_percent": "kcat (% of a core)",
+    "crowd_percent": f"{IDLE_CROWD} times kcat (% of a core)",
     "watching_percent": "topic in use, no consumer (% of a core)",
     "alone_percent": "no topic in use (% of a core)",
 }
@@ -68,6 +70,8 @@ def goals(rows):
             for base, broker in ("watching_percent", "a broker in use"), ("alone_percent", "an unused broker"):
                 verdicts = (idle_verdict(rows[row].get(queen, []), name, base) for queen in QUEENS)
                 yield [row, HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
+        verdicts = (idle_verdict(rows[row].get(queen, []), "crowd_percent", "alone_percent", IDLE_CROWD) for queen in QUEENS)
+        yield [row, HEADINGS["crowd_percent"], f"each adds less than {IDLE_PERCENT_MAX} to an unused broker", *verdicts]
 
 
 def ratio_verdict(ratio, side, limit):
@@ -76,8 +80,8 @@ def ratio_verdict(ratio, side, limit):
     return verdict(ratio, ratio.median < limit if side == "below" else ratio.median >= limit)
 
 
-def idle_verdict(rounds, name, base):
-    added = median(figures[name] - figures[base] for figures in rounds)
+def idle_verdict(rounds, name, base, consumers=1):
+    added = median((figures[name] - figures[base]) / consumers for figures in rounds)
     return "not measured" if added is None else verdict(f"{added:.3f}", added < IDLE_PERCENT_MAX)
 
 

@@ -22,4 +22,5 @@ class Goals(unittest.TestCase):
 
     def test_an_idle_consumer_is_charged_with_what_it_adds(self):
         figures = {"alone_percent": 0.1, "watching_percent": 0.2, "java_percent": 0.25, "kcat_percent": 0.35}
-        self.assertEqual(verdicts("idle", {"queen-sqlite": [figures]}), ["reached", *["**not reached**"] * 3])
+        figures["crowd_percent"] = 2.05
+        self.assertEqual(verdicts("idle", {"queen-sqlite": [figures]}), ["reached", *["**not reached**"] * 3, "reached"])
