@@ -72,10 +72,10 @@ impl Purpose {
             "enable_seqscan=off",
             "enable_hashjoin=off",
             "enable_mergejoin=off",
+            "enable_sort=off",
         ];
         match self {
-            Self::Read => &ALL[..2],
-            _ => ALL,
+            Self::Commit | Self::Change | Self::Load | Self::Read => ALL,
         }
     }
 
