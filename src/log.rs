@@ -2,7 +2,11 @@
 //!
 //! A data shard that logs must never wait for a slow reader of stderr, so lines pass through a bounded queue. When the
 //! queue is full, lines are dropped and counted. `boot` starts the log, and flushes it when the process ends.
+//!
+//! Events quote what clients have sent. Every line passes through [`OneLine`], so no such text can begin a line of its
+//! own or command a terminal, and those who log need not think of that.
 
+use std::fmt::Write as _;
 use std::io;
 use std::sync::Mutex;
 
@@ -10,6 +14,7 @@ use queen_data::AUDIT_TARGET;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt};
@@ -34,7 +39,7 @@ struct Writer {
 
 impl Writer {
     /// Starts a thread that writes lines to `target`.
-    fn thread(&mut self, name: &str, target: impl io::Write + Send + 'static) -> NonBlocking {
+    fn thread(&mut self, name: &str, target: impl io::Write + Send + 'static) -> OneLine<NonBlocking> {
         let (lines, guard) = NonBlockingBuilder::default()
             .lossy(true)
             .buffered_lines_limit(QUEUED_LINES_MAX)
@@ -42,8 +47,50 @@ impl Writer {
             .finish(target);
         self.dropped.push(lines.error_counter());
         self.guards.push(guard);
-        lines
+        OneLine(lines)
     }
+}
+
+/// A writer of events, each of which comes in one write and ends with a line feed. Other control characters are escaped
+/// as in JSON. In a JSON line they can only stand in a string, whose value stays the same.
+#[derive(Clone)]
+struct OneLine<W>(W);
+
+impl<W: io::Write> io::Write for OneLine<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let mut line = String::with_capacity(event.len());
+        for character in text.chars() {
+            match character {
+                '\n' => line.push_str("\\n"),
+                '\r' => line.push_str("\\r"),
+                '\t' => line.push_str("\\t"),
+                _ if is_control(character) => {
+                    write!(line, "\\u{:04x}", u32::from(character)).expect("a string takes everything");
+                }
+                _ => line.push(character),
+            }
+        }
+        line.push('\n');
+        self.0.write_all(line.as_bytes()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl<W: io::Write + Clone> MakeWriter<'_> for OneLine<W> {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        self.clone()
+    }
+}
+
+/// Whether a character commands a terminal, ends a line for some readers, or changes the direction of the text after it.
+fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Starts the log. Events before that are lost. A second call has no effect.
@@ -91,4 +138,33 @@ pub fn finish() {
 
 fn writer() -> std::sync::MutexGuard<'static, Option<Writer>> {
     WRITER.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn written(event: &str) -> String {
+        let mut out = OneLine(Vec::new());
+        out.write_all(event.as_bytes()).expect("a vector takes everything");
+        String::from_utf8(out.0).expect("text")
+    }
+
+    #[test]
+    fn an_event_is_one_line_without_control_characters() {
+        assert_eq!(written("a\nb\r\tc\x1b[2J\0\u{85}\u{2028}\u{202e}é\n\n"), {
+            let escaped = r"a\nb\r\tc\u001b[2J\u0000\u0085\u2028\u202eé\n";
+            format!("{escaped}\n")
+        });
+    }
+
+    #[test]
+    fn a_json_line_keeps_its_value() {
+        let event = serde_json::json!({ "message": "a\n\\\u{7f}\u{9b}2J\u{2029}" });
+        let line = written(&format!("{event}\n"));
+        assert!(line.trim_end().bytes().all(|byte| byte.is_ascii_graphic()), "{line}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&line).expect("JSON"), event);
+    }
 }
