@@ -39,6 +39,17 @@ impl Address {
         path: &str,
         lines: &str,
     ) -> io::Result<(Stream, Vec<u8>)> {
+        self.upgrade_if(tls, path, lines, |_| Ok(())).await
+    }
+
+    /// The same for a protocol that has rules for the response. `check` gets its head.
+    pub(crate) async fn upgrade_if(
+        &self,
+        tls: Option<&Arc<ClientConfig>>,
+        path: &str,
+        lines: &str,
+        check: impl FnOnce(&[u8]) -> io::Result<()>,
+    ) -> io::Result<(Stream, Vec<u8>)> {
         let tcp = self.connect().await?;
         let mut stream = match (self.is_tls, tls) {
             (false, _) => Stream::Plain(tcp),
@@ -53,7 +64,8 @@ impl Address {
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: {host}:{}\r\nConnection: Upgrade\r\n{lines}\r\n", self.port);
         write_all(&mut stream, request.as_bytes()).await?;
-        let early = read_head(&mut stream).await?;
+        let (head, early) = read_head(&mut stream).await?;
+        check(&head)?;
         Ok((stream, early))
     }
 
@@ -71,14 +83,15 @@ async fn write_all(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the response head, whose status has to be 101. Returns the bytes after it.
-async fn read_head(stream: &mut Stream) -> io::Result<Vec<u8>> {
+/// Reads the response head, whose status has to be 101. Returns it, and the bytes after it.
+async fn read_head(stream: &mut Stream) -> io::Result<(Vec<u8>, Vec<u8>)> {
     const END: &[u8] = b"\r\n\r\n";
     let mut head = Vec::new();
     loop {
         if let Some(at) = head.windows(END.len()).position(|window| window == END) {
             if head.starts_with(b"HTTP/1.1 101 ") {
-                return Ok(head.split_off(at + END.len()));
+                let early = head.split_off(at + END.len());
+                return Ok((head, early));
             }
             let line = head.split(|&byte| byte == b'\r').next().unwrap_or_default();
             let line = String::from_utf8_lossy(line);

@@ -11,7 +11,7 @@ use queen_runtime as rt;
 use rustls::ClientConfig;
 
 use super::{
-    GOING_AWAY, Rembus,
+    GOING_AWAY, Rembus, handshake,
     link::{Outbox, Side},
 };
 use crate::{
@@ -27,10 +27,6 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a link to another address than the first checks whether the first is back.
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-
-/// What a WebSocket client sends besides. The key only shows that the answer is one to a WebSocket.
-const UPGRADE: &str =
-    "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: cXVlZW4tcmVtYnVzLTE2Yg==\r\n";
 
 /// A link to a broker above, which has one address or several.
 pub(super) struct Above {
@@ -67,7 +63,7 @@ impl Above {
     async fn dial(&self, tls: Option<&Arc<ClientConfig>>) -> io::Result<(usize, Stream, Vec<u8>)> {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for at in 0..self.urls.len() {
-            match rt::timeout(DIAL_TIMEOUT, self.address(at).upgrade(tls, "/", UPGRADE)).await {
+            match rt::timeout(DIAL_TIMEOUT, handshake::dial(&self.address(at), tls)).await {
                 Some(Ok((stream, early))) => return Ok((at, stream, early)),
                 Some(Err(error)) => last = error,
                 None => last = io::ErrorKind::TimedOut.into(),

@@ -6,6 +6,7 @@
 
 mod above;
 mod credentials;
+pub(crate) mod handshake;
 mod keeper;
 mod link;
 mod queues;
@@ -19,7 +20,6 @@ use std::{
     time::Duration,
 };
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use queen_ids::{QueueKey, TenantId};
 use queen_rembus::{
     frame::Frame,
@@ -27,8 +27,7 @@ use queen_rembus::{
     router::{Config, Grant, Host, LinkId, Output, Router},
 };
 use queen_runtime::{self as rt, Notify};
-use queen_wire::http::{Method, Request};
-use ring::digest;
+use queen_wire::http::Request;
 
 use self::{
     above::Above,
@@ -199,25 +198,9 @@ impl Rembus {
         })
     }
 
-    /// The response that turns a connection into a link.
-    pub(crate) fn switching(request: &Request<'_>) -> Vec<u8> {
-        let mut digest = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
-        digest.update(request.websocket_key.unwrap_or_default());
-        digest.update(b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11");
-        let accept = STANDARD.encode(digest.finish());
-        let head = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n";
-        format!("{head}Sec-WebSocket-Accept: {accept}\r\n\r\n").into_bytes()
-    }
-
-    /// Whether a request is the upgrade to a link. One from a browser is not: any web page could reach a broker on its
-    /// reader's machine otherwise.
+    /// Whether a request asks for a link, rightly or not.
     pub(crate) fn is_link(&self, request: &Request<'_>) -> bool {
-        request.method == Method::Get
-            && request.path == "/"
-            && request.websocket_key.is_some()
-            && request.upgrade.is_some_and(|upgrade| upgrade.eq_ignore_ascii_case(b"websocket"))
-            && !request.has_origin
-            && !self.shard.node.is_stopping()
+        handshake::is_attempt(request) && !self.shard.node.is_stopping()
     }
 
     /// Starts what runs beside the links.

@@ -85,6 +85,8 @@ codes! {
     InboxInUse 409 "inbox_in_use" None;
     /// The message is larger than its queue may ever hold, or a key or its value is longer than allowed.
     PayloadTooLarge 413 "payload_too_large" None;
+    /// The request asks for another version of WebSocket than 13.
+    UpgradeRequired 426 "upgrade_required" None;
     /// The queue has reached its limits, and its policy is `reject`.
     QueueFull 429 "queue_full" None;
     /// The tenant pushes faster than its rate allows.

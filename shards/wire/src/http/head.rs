@@ -77,6 +77,7 @@ pub(super) struct Head {
     pub(super) authorization: Option<Piece>,
     pub(super) upgrade: Option<Piece>,
     pub(super) websocket_key: Option<Piece>,
+    pub(super) is_websocket_13: Option<bool>,
     pub(super) has_origin: bool,
     /// The offset at which the head ends and the body begins.
     pub(super) end: u32,
@@ -230,6 +231,7 @@ impl Head {
             authorization: fields.authorization.map(|value| Piece::of(value, input)),
             upgrade: fields.upgrade.filter(|_| fields.upgrades).map(|value| Piece::of(value, input)),
             websocket_key: fields.websocket_key.map(|value| Piece::of(value, input)),
+            is_websocket_13: fields.is_websocket_13,
             has_origin: fields.has_origin,
             end: offset(end),
         })
@@ -274,6 +276,7 @@ struct Fields<'a> {
     /// `Connection` lists `upgrade`, which means that `Upgrade` is meant for this server.
     upgrades: bool,
     websocket_key: Option<&'a [u8]>,
+    is_websocket_13: Option<bool>,
     has_origin: bool,
 }
 
@@ -333,7 +336,12 @@ impl<'a> Fields<'a> {
                 once(&mut self.tenant, value, HttpError::TenantRepeated)
             }
             17 if name.eq_ignore_ascii_case("sec-websocket-key") => {
-                self.websocket_key = Some(value);
+                // Two keys are no valid one.
+                self.websocket_key = Some(if self.websocket_key.is_some() { &value[..0] } else { value });
+                Ok(())
+            }
+            21 if name.eq_ignore_ascii_case("sec-websocket-version") => {
+                self.is_websocket_13 = Some(value == b"13" && self.is_websocket_13.is_none());
                 Ok(())
             }
             17 if name.eq_ignore_ascii_case("transfer-encoding") => {

@@ -98,6 +98,8 @@ pub struct Request<'a> {
     pub upgrade: Option<&'a [u8]>,
     /// The value of `Sec-WebSocket-Key`.
     pub websocket_key: Option<&'a [u8]>,
+    /// Whether `Sec-WebSocket-Version` is that of RFC 6455, if there is one.
+    pub is_websocket_13: Option<bool>,
     /// Whether there is an `Origin`: then a web page has sent the request.
     pub has_origin: bool,
     /// The body, without its framing.
@@ -353,6 +355,7 @@ impl Head {
             authorization: self.authorization.map(|value| value.bytes(whole)),
             upgrade: self.upgrade.map(|value| value.bytes(whole)),
             websocket_key: self.websocket_key.map(|value| value.bytes(whole)),
+            is_websocket_13: self.is_websocket_13,
             has_origin: self.has_origin,
             body,
         }

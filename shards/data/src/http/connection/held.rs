@@ -82,6 +82,7 @@ impl UnverifiedRequest {
             authorization: self.authorization.as_deref(),
             upgrade: None,
             websocket_key: None,
+            is_websocket_13: None,
             has_origin: false,
             body: &self.body,
         }

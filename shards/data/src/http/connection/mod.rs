@@ -40,7 +40,7 @@ use crate::{
     http::{Edge, dispatch::HandlerOutcome, listener::LateConnection, observe::is_probe},
     net::stream::Stream,
     peers,
-    rembus::{self, Rembus},
+    rembus::{self, handshake},
     shard::error::ApiError,
 };
 
@@ -247,13 +247,14 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } if edge.rembus.is_link(&request) => {
                     consumed += taken;
                     let is_local = self.stream.tcp().peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
-                    match edge.link_grant(&request, is_local) {
+                    match handshake::check(&request).and_then(|()| edge.link_grant(&request, is_local)) {
                         Ok(grant) => {
-                            out.append_raw(&Rembus::switching(&request));
+                            out.append_raw(&handshake::switching(&request));
                             break Next::Link(grant.map(Box::new));
                         }
                         Err(error) => {
-                            out.reply(&Frame::last(started), &error.into());
+                            let frame = Frame { head_only: request.method == Method::Head, ..Frame::last(started) };
+                            out.reply(&frame.with_header_lines(handshake::header_lines(&error)), &error.into());
                             break Next::Close;
                         }
                     }
