@@ -12,6 +12,7 @@ pub mod browse;
 pub mod bundle;
 pub mod delivery;
 pub mod engine;
+pub mod expiries;
 pub mod groups;
 pub mod id;
 pub mod kafka;

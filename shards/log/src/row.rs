@@ -7,6 +7,7 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 
 use crate::{
+    expiries::Expiries,
     id::{LeaseId, PartitionId, QueueId, Uuid},
     options::QueueOptions,
 };
@@ -105,12 +106,19 @@ pub struct Failures {
     /// How often any message has failed since the cursor last moved, plus how often the lowest one had failed before
     /// that.
     pub since_move: i64,
+    /// The leases that have expired without an ack. They do not count towards the retry limit.
+    pub expiries: Expiries,
 }
 
 impl Failures {
     /// How often a message has failed, as far as the cursor knows.
     pub(crate) fn of(&self, offset: u64) -> i64 {
         if self.offset == offset { self.count } else { 0 }
+    }
+
+    /// How many deliveries of a message have ended with its failure or an expired lease.
+    pub(crate) fn attempts(&self, offset: u64) -> i64 {
+        self.of(offset).saturating_add(self.expiries.of(offset).into())
     }
 }
 

@@ -158,7 +158,7 @@ pub enum Load {
     /// The queues of all tenants that have retention configured, at most 10,000, without their groups:
     /// [`Loaded::Queues`].
     RetentionQueues,
-    /// The partitions with segments whose timestamp is `since_us` or later, and the queues changed since then:
+    /// The partitions with segments whose timestamp is `since_us` or later, and what else has changed since then:
     /// [`Loaded::Changed`].
     Changed {
         /// `safe_us` of an earlier answer. With `i64::MAX`, only `safe_us` is read.
@@ -217,9 +217,11 @@ pub enum Loaded {
         safe_us: i64,
         /// The partitions that have new segments.
         partitions: Vec<ChangedPartition>,
+        /// Partitions that were created, or whose log starts later. A store that only one broker uses reports none.
+        starts: Vec<ChangedStart>,
         /// Queues that were created or changed.
         queues: Vec<QueueRow>,
-        /// Partitions of deleted queues. They are reported for at least a minute after the deletion.
+        /// The ids of deleted queues and of their partitions. They are reported for at least a minute after the deletion.
         dropped: Vec<PartitionId>,
         /// Groups that operators have changed. They are reported for at least a day. A store that only one broker uses
         /// reports none.
@@ -238,6 +240,17 @@ pub struct ChangedPartition {
     pub next: u64,
     /// Timestamp of its newest segment.
     pub stamp_us: i64,
+}
+
+/// A partition that was created, or whose oldest messages retention has removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangedStart {
+    /// Its queue.
+    pub queue: QueueId,
+    /// Its id.
+    pub partition: PartitionId,
+    /// The oldest offset that is kept.
+    pub log_start: u64,
 }
 
 /// Writes that commit atomically.

@@ -24,7 +24,8 @@ pub(super) struct Retention {
     interval_us: Option<u64>,
     due_us: u64,
     under_way: bool,
-    remaining: Vec<Retain>,
+    /// Each step with the news for other brokers, if it removes messages.
+    remaining: Vec<(Retain, News)>,
 }
 
 impl Retention {
@@ -143,13 +144,16 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn retention_queues_loaded(&mut self, queues: Vec<(QueueRow, Vec<GroupRow>)>) {
-        self.retention.remaining = queues.iter().filter_map(|(row, _)| retain(row.id, &row.options)).collect();
+        let steps = queues.into_iter().filter_map(|(row, _)| {
+            Some((retain(row.id, &row.options)?, News::Configured { tenant: row.tenant, queue: row.name }))
+        });
+        self.retention.remaining = steps.collect();
         self.next_retain();
     }
 
     fn next_retain(&mut self) {
         match self.retention.remaining.last() {
-            Some(retain) => {
+            Some((retain, _)) => {
                 self.start(Job::Retain, Work::Admin(Admin::Retain(retain.clone())));
             }
             None => self.end_retention_round(),
@@ -167,6 +171,9 @@ impl<T: Copy> Log<T> {
             done => panic!("retention was answered with {done:?}"),
         };
         self.counters.retained += messages;
+        if let Some((_, news)) = self.retention.remaining.last().filter(|_| !starts.is_empty()) {
+            self.tell(news.clone());
+        }
         let mut empty = Vec::new();
         for (id, log_start) in starts {
             if let Some(partition) = self.cache.partition_by_id(id) {

@@ -33,6 +33,9 @@ impl<T: Copy> Log<T> {
         self.current_job = number;
         let RunningJob { job, at_us } = self.jobs.remove(&number).expect("each job ends once");
         self.current_job_started_us = at_us;
+        if let Job::Load(Load::PartitionById(id)) = &job {
+            self.topics.partition_read(*id);
+        }
         match (job, outcome) {
             (Job::Load(load), Ok(Done::Loaded(loaded))) => self.loaded(&load, loaded),
             (Job::Load(load), Err(failure)) => self.fail_all(&Wait::Load(load), &failure),

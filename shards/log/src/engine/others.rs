@@ -25,7 +25,7 @@ pub enum News {
         /// The partition.
         partition: Arc<str>,
     },
-    /// A queue's options have changed, or an operator has changed a group on it.
+    /// A queue's options have changed, an operator has changed a group on it, or retention has removed messages.
     Configured {
         /// The tenant.
         tenant: TenantId,
@@ -48,7 +48,7 @@ pub enum Heard {
     Available,
     /// It may have messages that no broker has checked yet, so the cached rows are read again.
     Dirty,
-    /// Its options or a group on it have changed, or it was deleted.
+    /// Its options, a group on it or the starts of its logs have changed, or it was deleted.
     Changed,
 }
 

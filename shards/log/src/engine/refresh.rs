@@ -1,13 +1,23 @@
 //! Finds out what other brokers have written to the same store.
 //!
-//! While an operation waits for messages, the log asks the store periodically which partitions have grown. This is a
-//! refresh. The interval doubles while there are no changes, up to a limit. A pop that finds nothing requests a refresh
+//! While an operation waits for messages, the log asks the store periodically which partitions have grown, and
+//! what else has changed. This is a refresh.
+//!
+//! The interval doubles while there are no changes, up to a limit. A pop that finds nothing requests a refresh
 //! at once. If a partition is leased, its cursor is read again too, because another broker may have ended the lease.
 //!
 //! Each refresh asks for the changes since the horizon: the store's time up to which all changes are known.
 
-use super::{Job, Log, op::OpKey, table::GroupSlot};
-use crate::store::{Load, Loaded, Work};
+use super::{
+    Job, Log,
+    op::OpKey,
+    table::{GroupSlot, QueueSlot},
+};
+use crate::{
+    id::Uuid,
+    row::QueueRow,
+    store::{ChangedStart, Load, Loaded, Work},
+};
 
 /// Maximum number of cursors that one refresh reads again.
 const CURSORS_MAX: usize = 100;
@@ -114,7 +124,7 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn refresh_done(&mut self, loaded: Loaded) {
-        let Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups } = loaded else {
+        let Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups } = loaded else {
             panic!("a refresh was answered with {loaded:?}")
         };
         self.read_clock(now_us);
@@ -127,6 +137,7 @@ impl<T: Copy> Log<T> {
             for (_, partition) in self.cache.partitions.iter_mut() {
                 partition.stale = true;
             }
+            self.forget_topics();
         }
         if before_us.is_some_and(|before_us| safe_us - before_us > GROUP_CHANGES_KEPT_US) {
             for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
@@ -138,12 +149,11 @@ impl<T: Copy> Log<T> {
             found |= self.group_changed(changed);
         }
         for id in dropped {
-            self.partition_is_gone(id);
+            self.deletion_reported(id);
         }
         for row in &queues {
             if let Some(key) = self.cache.queue_by_id(row.id) {
-                self.cache.queues[key].row = row.clone();
-                self.publish_row(key);
+                self.row_reported(key, row);
             } else if let Some(old) = self.cache.queue(row.tenant, &row.name) {
                 self.forget_queue(old);
                 found = true;
@@ -154,16 +164,58 @@ impl<T: Copy> Log<T> {
             match self.cache.partition_by_id(changed.partition) {
                 Some(key) => found |= self.observe_log_end(key, changed.next, changed.stamp_us),
                 None if self.cache.queues[queue].complete || self.is_topic(queue) => {
-                    self.read(Load::PartitionById(changed.partition));
+                    self.read_new_partition(queue, changed.partition);
                     found = true;
                 }
                 None => {}
             }
         }
+        for start in &starts {
+            self.start_reported(start);
+        }
         if !queues.is_empty() || found {
             self.wake_awaiting_creation();
         }
         self.next_refresh(found);
+    }
+
+    /// Removes a deleted queue, given its id or that of one of its partitions.
+    fn deletion_reported(&mut self, id: Uuid) {
+        match self.cache.queue_by_id(id) {
+            Some(queue) => self.forget_queue(queue),
+            None => self.partition_is_gone(id),
+        }
+    }
+
+    fn row_reported(&mut self, key: QueueSlot, row: &QueueRow) {
+        let before = std::mem::replace(&mut self.cache.queues[key].row, row.clone()).options;
+        self.publish_row(key);
+        if (before.delayed_s, before.window_buffer_s) != (row.options.delayed_s, row.options.window_buffer_s) {
+            for partition in self.cache.partitions_of(key) {
+                self.evaluate_groups(partition);
+            }
+        }
+    }
+
+    /// Drops the messages that retention has removed from a partition. A topic also needs partitions without messages.
+    fn start_reported(&mut self, start: &ChangedStart) {
+        let Some(queue) = self.cache.queue_by_id(start.queue) else { return };
+        let Some(key) = self.cache.partition_by_id(start.partition) else {
+            if self.is_topic(queue) {
+                self.read_new_partition(queue, start.partition);
+            }
+            return;
+        };
+        let partition = &self.cache.partitions[key];
+        if start.log_start <= partition.log_start || partition.forgotten_by >= self.current_job {
+            return;
+        }
+        if start.log_start > partition.next {
+            // The log has grown too, and its row has both ends.
+            self.read(Load::PartitionById(start.partition));
+        }
+        self.cache.set_log_start(key, start.log_start.min(self.cache.partitions[key].next));
+        self.evaluate_groups(key);
     }
 
     pub(super) fn refresh_failed(&mut self) {

@@ -76,11 +76,13 @@ impl Position {
     /// The failures that still count when the cursor has moved to `next`.
     pub(super) fn failures_at(&self, next: u64) -> Failures {
         if next == self.next {
-            self.failures
-        } else if self.failures.offset < next {
-            Failures::default()
+            return self.failures;
+        }
+        let expiries = self.failures.expiries.since(next);
+        if self.failures.offset < next {
+            Failures { expiries, ..Failures::default() }
         } else {
-            Failures { since_move: self.failures.count, ..self.failures }
+            Failures { since_move: self.failures.count, expiries, ..self.failures }
         }
     }
 }
@@ -95,7 +97,7 @@ impl Failures {
         let count = self.of(offset);
         // Failures that were counted against other messages.
         let others = self.since_move - count;
-        if ends_run || others > 0 { Self { offset, count: count + 1, since_move } } else { self }
+        if ends_run || others > 0 { Self { offset, count: count + 1, since_move, ..self } } else { self }
     }
 
     /// Whether the lowest failed message is to be given up.
@@ -108,10 +110,10 @@ impl Failures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{id::Uuid, row::Lease};
+    use crate::{expiries::Expiries, id::Uuid, row::Lease};
     use AckStatus::{Completed, Dead, Failed, Retry};
 
-    const NONE: Failures = Failures { offset: 0, count: 0, since_move: 0 };
+    const NONE: Failures = Failures { offset: 0, count: 0, since_move: 0, expiries: Expiries::NONE };
 
     /// A cursor with a leased run and failures of one message.
     fn at(next: u64, run_end: u64, offset: u64, count: i64) -> Position {
@@ -121,7 +123,7 @@ mod tests {
 
     /// Failures of one message since the cursor last moved.
     fn failures(offset: u64, count: i64) -> Failures {
-        Failures { offset, count, since_move: count }
+        Failures { offset, count, since_move: count, ..NONE }
     }
 
     fn update(next: u64, failures: Failures, released: bool, dead: Option<u64>) -> CursorUpdate {
@@ -171,7 +173,7 @@ mod tests {
         assert_eq!(apply_acks(&passed, 3, &[(0, Completed), (1, Failed)]), update(1, failures(1, 1), true, None));
         let passed_two = apply_acks(&reached, 3, &[(1, Completed)]);
         assert_eq!(passed_two, update(2, failures(2, 3), false, None), "the failed message is still ahead");
-        let both = Failures { offset: 1, count: 1, since_move: 4 };
+        let both = Failures { offset: 1, count: 1, since_move: 4, ..NONE };
         assert_eq!(apply_acks(&reached, 3, &[(1, Failed)]), update(0, both, true, None));
         let last = apply_acks(&at(0, 5, 2, 3), 3, &[(1, Completed), (2, Failed)]);
         assert_eq!(last, update(3, NONE, true, Some(2)), "it keeps its own count");

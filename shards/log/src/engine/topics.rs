@@ -10,12 +10,12 @@ use queen_ids::TenantId;
 
 use super::{
     Log, Resolution, StepResult,
-    op::OpKey,
+    op::{OpKey, Wait},
     scan::PAGE_ROWS,
     table::{PartitionSlot, QueueSlot},
 };
 use crate::{
-    id::QueueId,
+    id::{PartitionId, QueueId},
     kafka::request::{Head, PARTITIONS_MAX, TopicPartition, TopicRequest, TopicUpdate, TopicWait, WATCH_US, index_of},
     options::{Indexing, QueueOptions},
     request::Answer,
@@ -32,6 +32,8 @@ pub(super) struct Topics {
     views: BTreeMap<QueueSlot, TopicView>,
     /// The last version that any of them got.
     version: u64,
+    /// Partitions that a refresh has found, while their rows are being read.
+    unread: BTreeMap<PartitionId, QueueSlot>,
 }
 
 /// The Kafka partitions of a queue. Unlike the cache, it keeps those that retention has emptied.
@@ -76,6 +78,11 @@ fn is_ranked(row: &QueueRow) -> bool {
 }
 
 impl Topics {
+    /// Notes that the read of a partition's row has ended.
+    pub(super) fn partition_read(&mut self, id: PartitionId) {
+        self.unread.remove(&id);
+    }
+
     /// The queues that somebody watches.
     pub(super) fn watched(&self) -> impl Iterator<Item = QueueSlot> {
         self.views.iter().filter(|(_, view)| !view.watches.is_empty()).map(|(&queue, _)| queue)
@@ -89,12 +96,19 @@ pub(super) struct TopicOp {
     /// When a watch is answered even if nothing has changed.
     pub(super) until_us: u64,
     refreshed: bool,
+    /// Whether it has yet to wait for the partitions that its refresh has found.
+    needs_new_partitions: bool,
 }
 
 impl TopicOp {
     pub(super) fn new(request: TopicRequest, mono_us: u64) -> Self {
         let is_watch = request.wait != TopicWait::Refresh;
-        Self { request, until_us: mono_us + if is_watch { WATCH_US } else { 0 }, refreshed: is_watch }
+        Self {
+            request,
+            until_us: mono_us + if is_watch { WATCH_US } else { 0 },
+            refreshed: is_watch,
+            needs_new_partitions: !is_watch,
+        }
     }
 }
 
@@ -121,7 +135,7 @@ impl<T: Copy> Log<T> {
         let TopicRequest { tenant, ref name, seen, wait } = op.request;
         let row_load = Load::Queue { tenant, name: Arc::clone(name) };
         if self.refresh_once(key, &mut op.refreshed, &[]) {
-            // A refresh does not report the deletion of a queue without partitions.
+            // If an older broker deletes a queue, a refresh only reports its partitions.
             self.need(key, row_load);
             return StepResult::Pending;
         }
@@ -133,7 +147,9 @@ impl<T: Copy> Log<T> {
             Resolution::Pending => return StepResult::Pending,
             Resolution::Absent => return StepResult::Answer(Answer::Topic(None)),
         };
-        if self.read_view(key, queue) {
+        if self.read_view(key, queue)
+            || mem::take(&mut op.needs_new_partitions) && self.await_new_partitions(key, queue)
+        {
             return StepResult::Pending;
         }
         let view = self.topics.views.get_mut(&queue).expect("just read");
@@ -165,6 +181,23 @@ impl<T: Copy> Log<T> {
         });
         let page = view.next_page.map(|after| Load::Partitions { queue: view.row.id, after, limit: PAGE_ROWS });
         page.map(|page| self.need(key, page)).is_some()
+    }
+
+    /// Reads the row of a partition that a refresh has found.
+    pub(super) fn read_new_partition(&mut self, queue: QueueSlot, id: PartitionId) {
+        if self.is_topic(queue) {
+            self.topics.unread.insert(id, queue);
+        }
+        self.read(Load::PartitionById(id));
+    }
+
+    /// Makes an operation wait for such rows of a queue. Returns whether there are any.
+    fn await_new_partitions(&mut self, key: OpKey, queue: QueueSlot) -> bool {
+        let unread: Vec<_> = self.topics.unread.iter().filter(|(_, of)| **of == queue).map(|(id, _)| *id).collect();
+        for &id in &unread {
+            self.wait(key, Wait::Load(Load::PartitionById(id)));
+        }
+        !unread.is_empty()
     }
 
     /// Removes the traces of a watch that has been answered.
@@ -251,7 +284,7 @@ impl<T: Copy> Log<T> {
         self.topics.views.remove(&queue);
     }
 
-    /// Drops all views, because a partition that another broker has created may have been missed.
+    /// Drops all views, because something that another broker has done may have been missed.
     pub(super) fn forget_topics(&mut self) {
         for (key, _) in mem::take(&mut self.topics.views).into_values().flat_map(|view| view.watches) {
             self.make_ready(key);

@@ -16,8 +16,8 @@ use queen_log::{
     read::ReadAnswer,
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
     store::{
-        Admin, AdminOutcome, Batch, ChangedPartition, Committed, Create, Created, Done, HORIZON_LAG_MAX_US, Load,
-        Loaded, Retain, Work,
+        Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done,
+        HORIZON_LAG_MAX_US, Load, Loaded, Retain, Work,
     },
     transaction::{RECEIPT_US, Receipt},
 };
@@ -38,7 +38,9 @@ pub struct Store {
     pub cursors: BTreeMap<Key, CursorRow>,
     pub dead: Vec<DeadLetter>,
     changed: BTreeMap<QueueId, i64>,
-    dropped: Vec<(PartitionId, i64)>,
+    /// When each partition was created, or its start last moved.
+    started: BTreeMap<PartitionId, i64>,
+    dropped: Vec<(Uuid, i64)>,
     /// When operators last changed each group.
     changed_groups: BTreeMap<(QueueId, Arc<str>), i64>,
     /// The version of the last cursor that an operator has moved.
@@ -274,10 +276,14 @@ impl Store {
         let dropped: Vec<_> = self.dropped.iter().filter(|(_, at_us)| *at_us >= since_us).map(|(id, _)| *id).collect();
         let groups = self.changed_groups.iter().filter(|(_, at_us)| **at_us >= since_us);
         let groups: Vec<_> = groups.filter_map(|((queue, group), _)| self.changed_group(*queue, group)).collect();
-        let is_quiet = partitions.is_empty() && queues.is_empty() && dropped.is_empty() && groups.is_empty();
+        let starts = self.partitions.values().filter(|row| self.started[&row.id] >= since_us);
+        let starts: Vec<_> =
+            starts.map(|row| ChangedStart { queue: row.queue, partition: row.id, log_start: row.log_start }).collect();
+        let is_quiet =
+            partitions.is_empty() && starts.is_empty() && queues.is_empty() && dropped.is_empty() && groups.is_empty();
         let is_recent = (now_us - HORIZON_LAG_MAX_US..=now_us).contains(&since_us);
         let safe_us = if is_quiet && is_recent { since_us } else { now_us };
-        Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups }
+        Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups }
     }
 
     fn commit(&mut self, batch: &Batch, now_us: i64) -> Committed {
@@ -513,6 +519,7 @@ impl Store {
                     has_tail: false,
                 };
                 self.partitions.insert(*id, row.clone());
+                self.started.insert(*id, now_us);
                 Created::Partition(row)
             }
             Create::Group { queue, group, mode, from_us, conflation } => {
@@ -556,6 +563,7 @@ impl Store {
                 let id = self.queue(*tenant, name).map(|row| row.id);
                 if let Some(id) = id {
                     self.queues.remove(&id);
+                    self.dropped.push((id, now_us));
                     self.groups.retain(|(queue, _), _| *queue != id);
                     let gone: Vec<_> =
                         self.partitions.values().filter(|row| row.queue == id).map(|row| row.id).collect();
@@ -699,6 +707,7 @@ impl Store {
                 messages += start - partition.log_start;
                 partition.log_start = start;
                 starts.push((id, start));
+                self.started.insert(id, now_us);
                 let last = self.segments_of(id).next_back().map(|row| row.base);
                 self.segments.retain(|(of, base), row| *of != id || row.next > start || Some(*base) == last);
             }

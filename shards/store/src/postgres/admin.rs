@@ -28,7 +28,8 @@ const CHANGE: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::TEXT, Type::TEXT, Type::BOOL, Type::TEXT],
 };
 /// Deletes a queue and everything but its segments. Those are found later by the partition ids in `dropped_partition`,
-/// since concurrent statements may still write some.
+/// since concurrent statements may still write some. The queue's own id is noted there too, so that other brokers learn
+/// of the deletion even if they know none of its partitions.
 const DELETE: Sql = Sql {
     text: "WITH gone AS (DELETE FROM queen.queue WHERE tenant = $1 AND name = $2 RETURNING id),
         partitions AS (DELETE FROM queen.partition p USING gone WHERE p.queue_id = gone.id RETURNING p.id),
@@ -41,7 +42,8 @@ const DELETE: Sql = Sql {
             WHERE c.partition_id = h.partition_id AND c.group_name = h.group_name),
         letters AS (DELETE FROM queen.dead_letter d USING partitions p WHERE d.partition_id = p.id),
         noted AS (INSERT INTO queen.dropped_partition (id, dropped_us)
-            SELECT id, (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM partitions)
+            SELECT id, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
+            FROM (SELECT id FROM partitions UNION ALL SELECT id FROM gone) ids)
         SELECT id FROM gone",
     types: &[Type::UUID, Type::TEXT],
 };
@@ -131,7 +133,7 @@ async fn configure(
 
 async fn extend(session: &Session, tenant: TenantId, lease: LeaseId, for_us: i64) -> Result<AdminOutcome, QueryError> {
     let rows = session.query(&EXTEND, &[&Id::from(tenant), &Id(lease), &for_us, &random::number()]).await?;
-    let now_us = rows.first().map_or(Ok(0), |row| get(row, 12))?;
+    let now_us = rows.first().map_or(Ok(0), |row| get(row, 13))?;
     let mut cursors = Vec::with_capacity(rows.len());
     for row in &rows {
         // If no lease was extended, there is one row without a cursor, for the time.

@@ -123,7 +123,7 @@ const APPEND: Sql = Sql {
         Type::INT8_ARRAY,
     ],
 };
-/// Parameters: 1 lane, 2 batch; 3-16 cursors.
+/// Parameters: 1 lane, 2 batch; 3-17 cursors.
 const CURSORS: Sql = Sql {
     text: concat!(
         "WITH ",
@@ -153,28 +153,30 @@ const CURSORS: Sql = Sql {
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
     ],
 };
 const LETTERS: Sql = Sql {
     text: "SELECT 1 FROM queen.dead_letter WHERE id = ANY($1) ORDER BY id FOR UPDATE",
     types: &[Type::UUID_ARRAY],
 };
-/// Parameters: 1 lane, 2 batch; 3-6 appends; 7-21 cursors; 22-30 new dead letters; 31-39 keys; 40-41 dead letters to
-/// remove; 42-44 receipts. The first column of each kind is the place of its bundle, from 1.
+/// Parameters: 1 lane, 2 batch; 3-6 appends; 7-22 cursors; 23-31 new dead letters; 32-40 keys; 41-42 dead letters to
+/// remove; 43-45 receipts. The first column of each kind is the place of its bundle, from 1.
 const WRITE: Sql = Sql {
     text: concat!(
         "WITH ",
         clock!(),
         ", cursors AS MATERIALIZED (
     SELECT w.*, clock.now_us, c.ctid AS at, c.version AS held
-    FROM clock CROSS JOIN unnest($7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, $21) WITH ORDINALITY
+    FROM clock CROSS JOIN unnest($7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22)
+        WITH ORDINALITY
         AS w(bundle, partition_id, group_name, expect, version, next, run_end, lease_id, floor_us, for_us, retries,
-            consumed, failed_at, failures, lease_length_us, place)
+            consumed, failed_at, failures, lease_length_us, expiries, place)
     LEFT JOIN LATERAL (SELECT c.ctid, c.version FROM queen.cursor c WHERE ",
         newest_cursor!("w.partition_id", "w.group_name"),
         ") c ON true
 ), ",
-        keys!("$31, $32, $33, $34, $35, $36, $37, $38, $39"),
+        keys!("$32, $33, $34, $35, $36, $37, $38, $39, $40"),
         ", misfits AS MATERIALIZED (
     SELECT a.bundle, 0 AS part, a.place
     FROM unnest($3, $4, $5, $6) WITH ORDINALITY AS a(bundle, partition_id, base, mark, place)
@@ -187,10 +189,10 @@ const WRITE: Sql = Sql {
         is_misfit!(),
         "
     UNION ALL
-    SELECT l.bundle, 3, l.place FROM unnest($40, $41) WITH ORDINALITY AS l(bundle, id, place)
+    SELECT l.bundle, 3, l.place FROM unnest($41, $42) WITH ORDINALITY AS l(bundle, id, place)
     WHERE NOT EXISTS (SELECT FROM queen.dead_letter d WHERE d.id = l.id)
     UNION ALL
-    SELECT r.bundle, 4, r.place FROM clock, unnest($42, $43, $44) WITH ORDINALITY AS r(bundle, tenant, digest, place)
+    SELECT r.bundle, 4, r.place FROM clock, unnest($43, $44, $45) WITH ORDINALITY AS r(bundle, tenant, digest, place)
     WHERE EXISTS (SELECT FROM queen.receipt k
         WHERE k.tenant = r.tenant AND k.digest = r.digest AND k.until_us > clock.now_us)
 ), rejected AS MATERIALIZED (
@@ -205,18 +207,18 @@ const WRITE: Sql = Sql {
     ",
         insert_letters!(),
         "
-    FROM clock t CROSS JOIN unnest($22, $23, $24, $25, $26, $27, $28, $29, $30)
+    FROM clock t CROSS JOIN unnest($23, $24, $25, $26, $27, $28, $29, $30, $31)
         AS d(bundle, id, partition_id, at_offset, group_name, transaction_id, error, retries, record)
     WHERE d.bundle NOT IN (SELECT bundle FROM rejected)
     ON CONFLICT DO NOTHING
 ), ",
         write_keys!(),
         ", unburied AS (
-    DELETE FROM queen.dead_letter d USING unnest($40, $41) AS l(bundle, id)
+    DELETE FROM queen.dead_letter d USING unnest($41, $42) AS l(bundle, id)
     WHERE d.id = l.id AND l.bundle NOT IN (SELECT bundle FROM rejected)
 ), kept AS (
     INSERT INTO queen.receipt (tenant, digest, until_us)
-    SELECT r.tenant, r.digest, clock.now_us + 60000000 FROM clock, unnest($42, $43, $44) AS r(bundle, tenant, digest)
+    SELECT r.tenant, r.digest, clock.now_us + 60000000 FROM clock, unnest($43, $44, $45) AS r(bundle, tenant, digest)
     WHERE r.bundle NOT IN (SELECT bundle FROM rejected)
     ON CONFLICT (tenant, digest) DO UPDATE SET until_us = excluded.until_us
 )
@@ -247,6 +249,7 @@ const WRITE: Sql = Sql {
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
         // New dead letters.
         Type::INT8_ARRAY,
         Type::UUID_ARRAY,

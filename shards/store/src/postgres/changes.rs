@@ -3,7 +3,7 @@
 //! A broker asks periodically while a consumer waits, and for every pop that finds nothing. Mostly nothing has changed,
 //! and one statement tells that.
 
-use queen_log::store::{ChangedPartition, HORIZON_LAG_MAX_US, Loaded};
+use queen_log::store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded};
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
@@ -34,6 +34,7 @@ const PROBE: Sql = Sql {
     text: concat!(
         "SELECT now_us, CASE WHEN $1 NOT BETWEEN now_us - $2 AND now_us
             OR (SELECT max(stamp_us) FROM queen.segment WHERE stamp_us >= $1) IS NOT NULL
+            OR (SELECT max(changed_us) FROM queen.partition WHERE changed_us >= $1) IS NOT NULL
             OR EXISTS (SELECT FROM queen.queue WHERE changed_us >= $1)
             OR EXISTS (SELECT FROM queen.dropped_partition WHERE dropped_us >= $1)
             OR EXISTS (SELECT FROM queen.group_change WHERE changed_us >= $1)
@@ -51,6 +52,8 @@ const CHANGED_PARTITIONS: Sql = Sql {
         JOIN queen.partition p ON p.id = s.partition_id",
     types: &[Type::INT8],
 };
+const CHANGED_STARTS: Sql =
+    Sql { text: "SELECT queue_id, id, log_start FROM queen.partition WHERE changed_us >= $1", types: &[Type::INT8] };
 const CHANGED_QUEUES: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.changed_us >= $1"),
     types: &[Type::INT8],
@@ -69,11 +72,12 @@ pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, Qu
     let row = rows.first().expect("the probe returns one row");
     let (now_us, safe_us): (i64, Option<i64>) = (get(row, 0)?, get(row, 1)?);
     let (mut partitions, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut starts = Vec::new();
     if safe_us.is_some() && since_us < i64::MAX {
         let since: [&(dyn ToSql + Sync); 1] = [&since_us];
-        let asked = [&CHANGED_PARTITIONS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
+        let asked = [&CHANGED_PARTITIONS, &CHANGED_STARTS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
         let asked = asked.map(|sql| (sql, &since[..]));
-        let [of_partitions, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
+        let [of_partitions, of_starts, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
         for row in of_partitions {
             partitions.push(ChangedPartition {
                 queue: id(&row, 0)?,
@@ -81,6 +85,9 @@ pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, Qu
                 next: count(&row, 2)?,
                 stamp_us: get(&row, 3)?,
             });
+        }
+        for row in of_starts {
+            starts.push(ChangedStart { queue: id(&row, 0)?, partition: id(&row, 1)?, log_start: count(&row, 2)? });
         }
         for row in of_queues {
             queues.push(values::queue(&row, 0)?);
@@ -92,5 +99,5 @@ pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, Qu
             groups.push(groups::changed_group(&row)?);
         }
     }
-    Ok(Loaded::Changed { now_us, safe_us: safe_us.unwrap_or(since_us), partitions, queues, dropped, groups })
+    Ok(Loaded::Changed { now_us, safe_us: safe_us.unwrap_or(since_us), partitions, starts, queues, dropped, groups })
 }

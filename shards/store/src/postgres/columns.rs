@@ -35,13 +35,13 @@ impl<'a> Columns<'a> {
         self.add(appends, |append| append.mark);
     }
 
-    /// Fourteen columns.
+    /// Fifteen columns.
     pub(super) fn add_cursors(&mut self, cursors: impl Iterator<Item = &'a CursorWrite> + Clone) {
         self.add_cursor_names(cursors.clone());
         self.add_cursor_places(cursors);
     }
 
-    /// Fifteen columns: the fifth is the partition of the append that a cursor needs.
+    /// Sixteen columns: the fifth is the partition of the append that a cursor needs.
     pub(super) fn add_cursors_with_needs(&mut self, batch: &'a Batch) {
         self.add_cursor_names(batch.cursors.iter());
         self.add(&batch.cursors, |cursor| cursor.needs_append.map(|needed| Id(batch.appends[needed].partition)));
@@ -66,7 +66,8 @@ impl<'a> Columns<'a> {
         self.add(cursors.clone(), |cursor| cursor.consumed.cast_signed());
         self.add(cursors.clone(), |cursor| cursor.failures.offset.cast_signed());
         self.add(cursors.clone(), |cursor| cursor.failures.since_move);
-        self.add(cursors, |cursor| cursor.lease.and_then(|lease| lease.length_us));
+        self.add(cursors.clone(), |cursor| cursor.lease.and_then(|lease| lease.length_us));
+        self.add(cursors, |cursor| cursor.failures.expiries.encode());
     }
 
     /// Nine columns: the second is the place of the cursor in the batch, from 1.

@@ -79,7 +79,7 @@ macro_rules! cursor_place {
 }
 pub(super) use cursor_place;
 
-/// The cursors to write, from the parameters 3 to 16.
+/// The cursors to write, from the parameters 3 to 17.
 macro_rules! wanted_cursors {
     () => {
         concat!(
@@ -88,9 +88,10 @@ macro_rules! wanted_cursors {
             cursor_place!(),
             "
     FROM clock CROSS JOIN unnest($3::uuid[], $4::text[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::uuid[],
-        $10::int8[], $11::int8[], $12::int8[], $13::int8[], $14::int8[], $15::int8[], $16::int8[]) WITH ORDINALITY
+        $10::int8[], $11::int8[], $12::int8[], $13::int8[], $14::int8[], $15::int8[], $16::int8[], $17::bytea[])
+        WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, next, run_end, lease_id, floor_us, for_us, retries, consumed,
-            failed_at, failures, lease_length_us, place)
+            failed_at, failures, lease_length_us, expiries, place)
 )"
         )
     };
@@ -115,7 +116,8 @@ macro_rules! update_cursors {
     () => {
         "UPDATE queen.cursor c SET version = w.version, next = w.next, run_end = w.run_end, lease_id = w.lease_id,
         lease_until_us = greatest(w.floor_us, w.now_us + w.for_us), retries = w.retries, consumed = w.consumed,
-        failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version"
+        failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version,
+        expiries = w.expiries"
     };
 }
 pub(super) use update_cursors;
@@ -124,10 +126,10 @@ pub(super) use update_cursors;
 macro_rules! insert_cursors {
     () => {
         "INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries,
-        consumed, failed_at, failures, lease_length_us, as_of_version)
+        consumed, failed_at, failures, lease_length_us, as_of_version, expiries)
     SELECT w.partition_id, w.group_name, w.version, w.next, w.run_end, w.lease_id,
         greatest(w.floor_us, w.now_us + w.for_us), w.retries, w.consumed, w.failed_at, w.failures, w.lease_length_us,
-        w.version
+        w.version, w.expiries
     FROM (SELECT count(*) AS locks FROM held) h CROSS JOIN wanted w JOIN queen.partition p ON p.id = w.partition_id
     WHERE w.expect IS NULL AND h.locks >= 0
     ORDER BY w.partition_id, w.group_name COLLATE \"C\"
@@ -190,7 +192,7 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-28 cursors; 29-37 dead letters. Returns no row if the lane's row is
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters. Returns no row if the lane's row is
 /// not as expected.
 const COMMIT: Sql = Sql {
     text: concat!(
@@ -211,9 +213,9 @@ const COMMIT: Sql = Sql {
         "
     FROM done CROSS JOIN unnest($14::uuid[], $15::text[], $16::int8[], $17::int8[], $18::uuid[], $19::int8[],
         $20::int8[], $21::uuid[], $22::int8[], $23::int8[], $24::int8[], $25::int8[], $26::int8[], $27::int8[],
-        $28::int8[]) WITH ORDINALITY
+        $28::int8[], $29::bytea[]) WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, needs, next, run_end, lease_id, floor_us, for_us, retries,
-            consumed, failed_at, failures, lease_length_us, place)
+            consumed, failed_at, failures, lease_length_us, expiries, place)
     WHERE w.needs IS NULL OR w.needs IN (SELECT partition_id FROM appended)
 ), ",
         cursors_written!(),
@@ -221,8 +223,8 @@ const COMMIT: Sql = Sql {
     ",
         insert_letters!(),
         "
-    FROM done t CROSS JOIN unnest($29::uuid[], $30::int8[], $31::uuid[], $32::int8[], $33::text[], $34::bytea[],
-        $35::bytea[], $36::int8[], $37::bytea[])
+    FROM done t CROSS JOIN unnest($30::uuid[], $31::int8[], $32::uuid[], $33::int8[], $34::text[], $35::bytea[],
+        $36::bytea[], $37::int8[], $38::bytea[])
         AS d(id, place, partition_id, at_offset, group_name, transaction_id, error, retries, record)
     WHERE d.place IN (SELECT place FROM changed)
         OR (d.partition_id, d.group_name) IN (SELECT partition_id, group_name FROM made)
@@ -262,6 +264,7 @@ const COMMIT: Sql = Sql {
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
         // Dead letters.
         Type::UUID_ARRAY,
         Type::INT8_ARRAY,
@@ -275,7 +278,7 @@ const COMMIT: Sql = Sql {
     ],
 };
 
-/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-16 cursors, which need no appends.
+/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-17 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {
     text: concat!(
         "WITH ",
@@ -305,6 +308,7 @@ const COMMIT_CURSORS: Sql = Sql {
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
         Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
     ],
 };
 

@@ -144,7 +144,8 @@ const WRITE: Sql = Sql {
             WHERE held.locks >= 0 ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
                 run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
-                consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note
+                consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note,
+                expiries = NULL
             RETURNING 1
         ), registered AS (
             INSERT INTO queen.queue_group AS g

@@ -189,7 +189,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
                 session.query(&CURSORS_OF, &[&parameters.0, &parameters.1, &parameters.2, &parameters.3]).await?;
             Loaded::Cursors(
                 rows.iter()
-                    .map(|row| Ok((count(row, 12)?, values::cursor(row, 0)?)))
+                    .map(|row| Ok((count(row, 13)?, values::cursor(row, 0)?)))
                     .collect::<Result<_, QueryError>>()?,
             )
         }
@@ -216,7 +216,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         }
         Load::Lease { tenant, lease } => {
             let rows = session.query(&LEASE, &[&Id::from(*tenant), &Id(*lease)]).await?;
-            let row = |row| Ok((count(row, 12)?, values::cursor(row, 0)?));
+            let row = |row| Ok((count(row, 13)?, values::cursor(row, 0)?));
             Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
         }
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),

@@ -82,7 +82,7 @@ const MOVE: Sql = Sql {
         held AS MATERIALIZED (
             SELECT p.id, m.log_start, m.start FROM (SELECT * FROM moves WHERE start > log_start LIMIT $4) m
             JOIN queen.partition p ON p.id = m.id WHERE p.log_start = m.log_start ORDER BY p.id FOR UPDATE OF p)
-        UPDATE queen.partition p SET log_start = h.start FROM held h WHERE p.id = h.id
+        UPDATE queen.partition p SET log_start = h.start, changed_us = now.us FROM held h, now WHERE p.id = h.id
         RETURNING p.id, h.log_start, h.start",
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };

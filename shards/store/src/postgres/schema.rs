@@ -32,6 +32,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_5.sql")),
     Migration::Additive(include_str!("schema_3_6.sql")),
     Migration::Additive(include_str!("schema_3_7.sql")),
+    Migration::Additive(include_str!("schema_3_8.sql")),
 ];
 
 /// The version that this broker writes.

@@ -5,6 +5,7 @@ use std::{error::Error, sync::Arc};
 use bytes::{BufMut, BytesMut};
 use queen_ids::TenantId;
 use queen_log::{
+    expiries::Expiries,
     id::Uuid,
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
 };
@@ -83,14 +84,14 @@ macro_rules! group_columns {
         "g.group_name, g.mode, g.from_us, g.created_us, g.conflation"
     };
 }
-/// The twelve columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
+/// The thirteen columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
 /// count for the next message, and the length of the lease is unknown.
 macro_rules! cursor_columns {
     () => {
         "c.partition_id, c.group_name, c.version, c.next, c.run_end, c.lease_id, c.lease_until_us, c.retries, c.consumed,
          CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at,
          CASE WHEN c.as_of_version = c.version THEN c.failures ELSE c.retries END AS failures,
-         CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us"
+         CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries"
     };
 }
 
@@ -196,7 +197,12 @@ pub(super) fn cursor(row: &Row, at: usize) -> Result<CursorRow, QueryError> {
         next: count(row, at + 3)?,
         run_end: count(row, at + 4)?,
         lease,
-        failures: Failures { offset: count(row, at + 9)?, count: get(row, at + 7)?, since_move: get(row, at + 10)? },
+        failures: Failures {
+            offset: count(row, at + 9)?,
+            count: get(row, at + 7)?,
+            since_move: get(row, at + 10)?,
+            expiries: Expiries::decode(get::<Option<&[u8]>>(row, at + 12)?.unwrap_or_default()),
+        },
         consumed: count(row, at + 8)?,
     })
 }

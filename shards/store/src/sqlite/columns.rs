@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
+    expiries::Expiries,
     id::Uuid,
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
 };
@@ -27,7 +28,7 @@ pub(super) const CURSOR: &str = "c.partition_id, c.group_name, c.version, c.next
     c.lease_until_us, c.retries, c.consumed, \
     CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at, \
     CASE WHEN c.as_of_version = c.version THEN c.failures ELSE c.retries END AS failures, \
-    CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us";
+    CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries";
 
 /// Reads an id.
 pub(super) fn id(row: &Row<'_>, at: usize) -> Result<Uuid> {
@@ -97,7 +98,12 @@ pub(super) fn cursor(row: &Row<'_>) -> Result<CursorRow> {
         next: count(row, 3)?,
         run_end: count(row, 4)?,
         lease,
-        failures: Failures { offset: count(row, 9)?, count: row.get(7)?, since_move: row.get(10)? },
+        failures: Failures {
+            offset: count(row, 9)?,
+            count: row.get(7)?,
+            since_move: row.get(10)?,
+            expiries: Expiries::decode(row.get_ref(12)?.as_blob_or_null()?.unwrap_or_default()),
+        },
         consumed: count(row, 8)?,
     })
 }

@@ -85,6 +85,7 @@ pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> R
 pub(super) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) -> Result<bool> {
     let lease_id = write.lease.map(|lease| lease.id.0);
     let lease_until_us = write.lease.map(|lease| lease_end_us(lease, now_us));
+    let expiries = write.failures.expiries.encode();
     let row = params![
         write.partition.0,
         write.group,
@@ -98,17 +99,18 @@ pub(super) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
         write.expect,
         write.failures.offset.cast_signed(),
         write.failures.since_move,
-        write.lease.and_then(|lease| lease.length_us)
+        write.lease.and_then(|lease| lease.length_us),
+        expiries
     ];
     let mut statement = connection.prepare_cached(if write.expect.is_some() {
         "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
-         consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3
+         consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14
          WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10"
     } else {
         "INSERT OR IGNORE INTO cursor
          (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries, consumed, failed_at,
-             failures, lease_length_us, as_of_version)
-         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3
+             failures, lease_length_us, as_of_version, expiries)
+         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14
          WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1)"
     })?;
     Ok(statement.execute(row)? == 1)

@@ -70,7 +70,7 @@ const SEEK: &str = "
     WHERE true
     ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
         run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0, failures = 0,
-        lease_length_us = NULL, as_of_version = excluded.version";
+        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version";
 
 /// Reads a page of positions.
 pub(super) fn positions(connection: &Connection, page: &PositionsPage, now_us: i64) -> Result<Positions> {

@@ -78,7 +78,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
                      WHERE p.queue_id = ?1 AND p.number > ?3 ORDER BY p.number LIMIT ?4"
                 ))?
                 .query_map(params![queue.0, group, after.cast_signed(), limit], |row| {
-                    Ok((columns::count(row, 12)?, columns::cursor(row)?))
+                    Ok((columns::count(row, 13)?, columns::cursor(row)?))
                 })?
                 .collect::<Result<_>>()?,
         ),
@@ -100,7 +100,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
                     "SELECT {CURSOR}, p.number FROM cursor c JOIN partition p ON p.id = c.partition_id
                      JOIN queue q ON q.id = p.queue_id WHERE c.lease_id = ?1 AND q.tenant = ?2 LIMIT 1000"
                 ))?
-                .query_map(params![lease.0, tenant.0], |row| Ok((columns::count(row, 12)?, columns::cursor(row)?)))?
+                .query_map(params![lease.0, tenant.0], |row| Ok((columns::count(row, 13)?, columns::cursor(row)?)))?
                 .collect::<Result<_>>()?,
         ),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(connection, group, now_us)?),
@@ -211,7 +211,7 @@ fn offset_at(connection: &Connection, partition: Uuid, stamp_us: i64) -> Result<
 fn changed(connection: &Connection, since_us: i64, now_us: i64, safe_us: i64) -> Result<Loaded> {
     if since_us == i64::MAX {
         let (partitions, queues, dropped, groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        return Ok(Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups });
+        return Ok(Loaded::Changed { now_us, safe_us, partitions, starts: Vec::new(), queues, dropped, groups });
     }
     let partitions = connection
         .prepare_cached(
@@ -232,6 +232,7 @@ fn changed(connection: &Connection, since_us: i64, now_us: i64, safe_us: i64) ->
         .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.changed_us >= ?1"))?
         .query_map(params![since_us], columns::queue)?
         .collect::<Result<_>>()?;
-    // Only this broker deletes queues and changes groups, so the log knows already.
-    Ok(Loaded::Changed { now_us, safe_us, partitions, queues, dropped: Vec::new(), groups: Vec::new() })
+    // Only this broker moves starts, deletes queues and changes groups, so the log knows already.
+    let (starts, dropped, groups) = (Vec::new(), Vec::new(), Vec::new());
+    Ok(Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups })
 }

@@ -86,6 +86,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_7.sql")),
     // 5.8: segments of deleted queues are removed in steps.
     Migration::Additive(include_str!("schema_5_8.sql")),
+    // 5.9: the expired leases of a cursor's messages.
+    Migration::Additive(include_str!("schema_5_9.sql")),
 ];
 
 /// The version that this broker writes.

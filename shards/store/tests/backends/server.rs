@@ -302,8 +302,8 @@ fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
     rig::run(async move || {
         let rig = rig_on(init.start(), &handle);
         let changes = async |since_us| match rig.load(Load::Changed { since_us }).await {
-            Loaded::Changed { now_us, safe_us, partitions, queues, dropped, groups } => {
-                (now_us, safe_us, partitions.len() + queues.len() + dropped.len() + groups.len())
+            Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups } => {
+                (now_us, safe_us, partitions.len() + starts.len() + queues.len() + dropped.len() + groups.len())
             }
             other => panic!("{other:?}"),
         };
@@ -311,6 +311,7 @@ fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
         rig.append(&rig.partition("q").await, 0, 1).await.expect("stored");
         for change in [
             "UPDATE queen.segment SET stamp_us = NOW",
+            "UPDATE queen.partition SET changed_us = NOW",
             "UPDATE queen.queue SET changed_us = NOW",
             "INSERT INTO queen.dropped_partition VALUES (gen_random_uuid(), NOW)",
             "INSERT INTO queen.group_change (queue_id, group_name, changed_us) SELECT id, 'g', NOW FROM queen.queue",

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_log::{
+    expiries::Expiries,
     groups::{
         GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions, PositionsPage, SeekTarget,
     },
@@ -106,7 +107,7 @@ pub async fn a_seek_moves_cursors_creates_missing_ones_and_ends_leases(rig: &Rig
     let leased = |partition| CursorWrite {
         run_end: 4,
         lease: Some(LeaseWrite { id: id(), floor_us: 0, for_us: 60_000_000, length_us: Some(5) }),
-        failures: Failures { offset: 3, count: 2, since_move: 2 },
+        failures: Failures { offset: 3, count: 2, since_move: 2, expiries: Expiries::NONE.plus_run(4) },
         ..cursor(partition, "g", 3)
     };
     let mut cursors = vec![leased(&one), leased(&other), cursor(&one, "else", 3)];
