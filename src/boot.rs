@@ -183,7 +183,8 @@ fn prepare(settings: Settings) -> Result<Ready, BootError> {
         );
     }
     let open_files = checks::raise_open_files();
-    checks::io_uring()?;
+    checks::driver(settings.cores.driver)?;
+    queen_runtime::choose_driver(settings.cores.driver);
     let data_dir = DataDir::open(&settings.process.data_dir)?;
     let server_id = identity::server_id(settings.mesh.server_id.as_deref(), data_dir.path())?;
     let [tls, kafka_tls] = load_tls(&settings)?;

@@ -1,17 +1,11 @@
 //! Checks what the machine has to offer before an executor starts, and raises the limits that the process may raise.
 //!
-//! Without io_uring, the runtime fails late and with a general error. Here each requirement is tried by itself, and its
-//! error names the command that fixes it. Called by `boot`.
+//! Each requirement is tried by itself, and its error names the command that fixes it. Called by `boot`.
 
-use std::fs;
 use std::io;
 
-use io_uring::IoUring;
-use queen_runtime::RING_LOCKED_BYTES;
+use queen_runtime::{Driver, DriverChoice, NoRing, RING_LOCKED_BYTES};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-/// The first kernel whose io_uring has everything that the runtime needs.
-const KERNEL_MIN: (u32, u32) = (5, 13);
 
 /// Descriptors that are not available for connections: the log, the store's files, peers, a margin for `accept`.
 const RESERVED_FILES: u64 = 128;
@@ -19,34 +13,12 @@ const RESERVED_FILES: u64 = 128;
 /// Descriptors that one executor uses: its rings, its wake-ups, its listener.
 const FILES_PER_EXECUTOR: u64 = 32;
 
-/// The file that says whether io_uring is switched off: 0 for no, 1 for unprivileged processes, 2 for all.
-const IO_URING_DISABLED: &str = "/proc/sys/kernel/io_uring_disabled";
-
 /// A requirement that this machine does not meet, and how to fix that.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The kernel is too old for the io_uring that is needed.
-    #[error("kernel {release} is too old: 5.13 or newer is needed")]
-    Kernel {
-        /// The release, as `uname -r` shows it.
-        release: String,
-    },
-    /// io_uring is switched off.
-    #[error(
-        "io_uring is switched off (kernel.io_uring_disabled = {level}): run `sysctl kernel.io_uring_disabled=0` as root"
-    )]
-    Disabled {
-        /// The sysctl's value.
-        level: u8,
-    },
-    /// io_uring is refused although the kernel has it, usually by the filter of a container.
-    #[error(
-        "io_uring is refused ({source}): in a container, start it with `docker run --security-opt seccomp=unconfined` or a seccomp profile that allows io_uring_setup, io_uring_enter and io_uring_register"
-    )]
-    Refused {
-        /// The kernel's answer.
-        source: io::Error,
-    },
+    /// io_uring is demanded, and cannot be had.
+    #[error("QUEEN_IO=io_uring, but {0}; or set QUEEN_IO=auto, which falls back to epoll")]
+    NoRing(NoRing),
     /// Too little memory may be locked for the rings of all executors.
     #[error(
         "{limit_kib} KiB of locked memory is too little for io_uring: {executors} executors need {needed_kib} KiB, besides what other processes of this user have locked: run `ulimit -l {raised_kib}` as root (LimitMEMLOCK={raised_kib}K in a systemd unit, `docker run --ulimit memlock={raised_bytes}`)",
@@ -90,31 +62,27 @@ pub fn raise_open_files() -> u64 {
     current.unwrap_or(u64::MAX)
 }
 
-/// Checks that executors can start on this machine.
+/// Checks that executors can start on this machine with the chosen driver.
 ///
 /// # Errors
-/// The first thing that is missing; see [`CheckError`].
-pub fn io_uring() -> Result<(), CheckError> {
-    let uname = rustix::system::uname();
-    kernel(&uname.release().to_string_lossy())?;
-    match IoUring::new(2) {
-        Ok(_ring) => Ok(()),
+/// [`CheckError::NoRing`].
+pub fn driver(choice: DriverChoice) -> Result<(), CheckError> {
+    if choice != DriverChoice::Only(Driver::IoUring) {
+        return Ok(());
+    }
+    match queen_runtime::ring_form().map_err(NoRing::of) {
         // Executors will not start either. By then it is known how much memory they need.
-        Err(source) if is_out_of_memory(&source) => Ok(()),
-        Err(source) => Err(refusal(source, fs::read_to_string(IO_URING_DISABLED).ok())),
+        Ok(_) | Err(NoRing::LockedMemory) => Ok(()),
+        Err(cause) => Err(CheckError::NoRing(cause)),
     }
 }
 
-fn is_out_of_memory(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::OutOfMemory
-}
-
-/// Returns the error to report if an executor could not start because of the limit of locked memory. Kernels before
-/// 5.12 and from 6.14 on count rings towards that limit, unless the process may lock any amount.
+/// Returns the error to report if an executor could not start because of the limit of locked memory. Kernels from
+/// 6.14 on count rings towards that limit, unless the process may lock any amount.
 #[must_use]
 pub fn locked_memory(error: &io::Error, executors: usize) -> Option<CheckError> {
     let limit_bytes = getrlimit(Resource::Memlock).current?;
-    is_out_of_memory(error).then(|| too_little_locked(limit_bytes / 1024, executors))
+    (error.kind() == io::ErrorKind::OutOfMemory).then(|| too_little_locked(limit_bytes / 1024, executors))
 }
 
 fn too_little_locked(limit_kib: u64, executors: usize) -> CheckError {
@@ -122,26 +90,6 @@ fn too_little_locked(limit_kib: u64, executors: usize) -> CheckError {
     // If the limit is enough for this process, others have used it up.
     let raised_kib = if limit_kib < needed_kib { needed_kib } else { limit_kib + needed_kib };
     CheckError::LockedMemory { limit_kib, executors, needed_kib, raised_kib }
-}
-
-/// Why no ring could be created, given the content of the sysctl's file, if there is one.
-fn refusal(source: io::Error, disabled: Option<String>) -> CheckError {
-    match disabled.and_then(|text| text.trim().parse().ok()) {
-        Some(level @ 1..) if source.kind() == io::ErrorKind::PermissionDenied => CheckError::Disabled { level },
-        _ => CheckError::Refused { source },
-    }
-}
-
-/// Checks the kernel's release. One that does not begin with two numbers passes, because creating a ring is the better
-/// test.
-fn kernel(release: &str) -> Result<(), CheckError> {
-    let mut numbers = release.split(|byte: char| !byte.is_ascii_digit()).map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < KERNEL_MIN => {
-            Err(CheckError::Kernel { release: release.to_owned() })
-        }
-        _ => Ok(()),
-    }
 }
 
 /// How many connections the node accepts: the configured number, or what the limit of open files allows.
@@ -169,32 +117,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_can_run_executors() {
-        io_uring().unwrap();
-    }
-
-    #[test]
     fn the_raised_limit_is_the_hard_one() {
         assert_eq!(raise_open_files(), getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX));
-    }
-
-    #[test]
-    fn a_kernel_from_five_thirteen_on_passes() {
-        for release in ["5.13.0", "5.15.0-28-amd64", "6.1", "10.0.0", "custom"] {
-            assert!(kernel(release).is_ok(), "{release}");
-        }
-        for release in ["5.12.19", "4.19.0-26-amd64", "3.10"] {
-            assert!(kernel(release).is_err(), "{release}");
-        }
-    }
-
-    #[test]
-    fn a_ring_refused_by_the_sysctl_names_the_sysctl() {
-        let refused = || io::Error::from_raw_os_error(1);
-        let text = |disabled: &str| refusal(refused(), Some(disabled.into())).to_string();
-        assert!(text("2\n").contains("sysctl kernel.io_uring_disabled=0"));
-        assert!(text("0\n").contains("--security-opt"));
-        assert!(refusal(refused(), None).to_string().contains("--security-opt"));
     }
 
     /// A limit of 64 KiB of locked memory used to be reported as "Cannot allocate memory".

@@ -143,9 +143,8 @@ fn more_connections_than_open_files_is_a_configuration_error_that_names_ulimit()
     assert!(stderr.contains("ulimit -n") && stderr.contains("QUEEN_HTTP_MAX_CONNECTIONS"), "{stderr}");
 }
 
-/// The error used to be only "Cannot allocate memory". Kernels that do not count rings as locked memory let it serve.
-#[test]
-fn fault_14_a_locked_memory_limit_that_is_too_low_is_reported_with_the_command_that_raises_it() {
+/// The log of a broker that may lock 64 KiB of memory, until it listens or ends.
+fn log_with_little_locked_memory(io: &str) -> Vec<String> {
     let root = tempfile::tempdir().unwrap();
     // Root is exempt from the limit unless it loses the capability.
     let bound =
@@ -155,6 +154,7 @@ fn fault_14_a_locked_memory_limit_that_is_too_low_is_reported_with_the_command_t
         .env_clear()
         .envs([("PATH", "/usr/bin:/bin"), ("PORT", "0"), ("QUEEN_BIND_ADDR", "127.0.0.1")])
         .env("QUEEN_DATA_DIR", root.path())
+        .env("QUEEN_IO", io)
         .stderr(Stdio::piped())
         .spawn()
         .expect("a shell");
@@ -163,11 +163,26 @@ fn fault_14_a_locked_memory_limit_that_is_too_low_is_reported_with_the_command_t
     let _ = child.kill();
     child.wait().expect("it is our child");
     assert!(log.iter().any(|line| line.contains("queen starts")), "{log:?}");
-    if let Some(failed) = log.iter().find(|line| line.contains("ERROR")) {
-        for part in ["64 KiB of locked memory", "ulimit -l", "LimitMEMLOCK="] {
+    log
+}
+
+/// Kernels that do not count rings as locked memory let it serve.
+#[test]
+fn a_locked_memory_limit_that_is_too_low_for_io_uring_is_reported_with_the_command_that_raises_it() {
+    let has_ring = queen_runtime::ring_form().is_ok();
+    if let Some(failed) = log_with_little_locked_memory("io_uring").iter().find(|line| line.contains("ERROR")) {
+        let parts =
+            if has_ring { &["64 KiB of locked memory", "ulimit -l", "LimitMEMLOCK="][..] } else { &["QUEEN_IO"] };
+        for part in parts {
             assert!(failed.contains(part), "{part} is missing in\n{failed}");
         }
     }
+}
+
+#[test]
+fn a_low_limit_of_locked_memory_does_not_stop_the_start_by_default() {
+    let log = log_with_little_locked_memory("auto");
+    assert!(log.last().is_some_and(|line| line.contains("io: using")), "{log:?}");
 }
 
 #[test]

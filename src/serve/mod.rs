@@ -40,7 +40,7 @@ use queen_fabric::{
     slice,
 };
 use queen_mesh::MeshConfig;
-use queen_runtime::{self as rt, Executor, ExecutorError, ExecutorOptions, JoinHandle, ReservedPort, RingForm};
+use queen_runtime::{self as rt, Executor, ExecutorError, ExecutorOptions, JoinHandle, ReservedPort};
 use queen_store::{DatabaseConfig, Start, Store, StoreConfig, StoreError};
 
 use self::drain::Drain;
@@ -204,11 +204,6 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
             StoreError::Executor(error) => ServeError::of_executor(error, executors),
             error => error.into(),
         })?;
-    if rt::ring_form().is_ok_and(|form| form == RingForm::Interrupting) {
-        tracing::warn!(
-            "io_uring: this kernel is older than Linux 6.1; completions interrupt the shards and cost more CPU"
-        );
-    }
     tracing::info!("connections: at most {max_connections}, of {} open files", open_files);
 
     let stop = Stop::default();
@@ -432,7 +427,7 @@ impl Launcher {
     }
 }
 
-/// Counts the shards that do not listen yet. The last one to listen logs the node's address.
+/// Counts the shards that do not listen yet. The last one to listen logs the driver and the node's address.
 struct ListenCountdown {
     missing: AtomicUsize,
     address: SocketAddr,
@@ -441,6 +436,7 @@ struct ListenCountdown {
 impl ListenCountdown {
     fn shard_listens(&self) {
         if self.missing.fetch_sub(1, Ordering::AcqRel) == 1 {
+            roles::log_driver();
             tracing::info!("listening on {}", self.address);
         }
     }

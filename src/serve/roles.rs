@@ -2,6 +2,7 @@
 
 use queen_data::{Node, RoleLine};
 use queen_fabric::placement::{RoleLocation, Roles};
+use queen_runtime::{self as rt, Driver, RingForm};
 
 /// One line per role, the data shards first, in the order of their ids.
 pub(super) fn lines(roles: &Roles, shards: usize) -> Vec<RoleLine> {
@@ -36,5 +37,18 @@ pub(super) fn log(node: &Node, roles: &Roles) {
     }
     for cpu in roles.shared_cpus() {
         tracing::warn!("CPU {cpu} is set for more than one role; the roles will slow each other down");
+    }
+}
+
+/// Logs what the executors wait for events with. All of them have to be running.
+pub(super) fn log_driver() {
+    match (rt::fallback_cause(), rt::driver()) {
+        (Some(cause), _) => {
+            tracing::warn!("io: using epoll, because {cause}; or set QUEEN_IO=epoll to keep it without this warning")
+        }
+        (None, Driver::IoUring) if rt::ring_form().is_ok_and(|form| form == RingForm::Interrupting) => tracing::warn!(
+            "io_uring: this kernel is older than Linux 6.1; completions interrupt the shards and cost more CPU"
+        ),
+        (None, driver) => tracing::info!("io: using {driver}"),
     }
 }

@@ -11,6 +11,7 @@ use queen_data::CallPolicy;
 use queen_fabric::placement::CpuList;
 use queen_kafka::{cluster::Address, sasl::Mechanism};
 use queen_mesh::{PEERS_MAX, parse_peers};
+use queen_runtime::DriverChoice;
 use queen_store::SslMode;
 use tracing_subscriber::filter::Targets;
 use ureq::http::Uri;
@@ -73,6 +74,8 @@ pub(super) enum Kind {
     Cpu(Field<Option<usize>>),
     /// A list of cores.
     Cpus(Field<Option<CpuList>>),
+    /// A driver of the runtime.
+    Driver(Field<DriverChoice>),
     /// A log level by its name.
     Level(Field<LogLevel>),
     /// A filter in the syntax of `tracing-subscriber`.
@@ -125,6 +128,7 @@ impl Kind {
             Self::Directory(_) => "a path in UTF-8".into(),
             Self::Cpu(_) => format!("the number of a core, from 0 to {}", CpuList::CPU_MAX),
             Self::Cpus(_) => "a list of cores such as 0-3,6".into(),
+            Self::Driver(_) => DriverChoice::EXPECTED.into(),
             Self::Level(_) => "one of error, warn, info, debug, trace".into(),
             Self::Filter(_) => "a log filter such as info,queen_data=debug".into(),
             Self::Text(_) | Self::Secret(_) => "text in UTF-8".into(),
@@ -207,6 +211,7 @@ impl Kind {
                 *(field.get_mut)(settings) = Some(usize::try_from(cpu).ok()?);
             }
             Self::Cpus(field) => *(field.get_mut)(settings) = Some(CpuList::parse(text).ok()?),
+            Self::Driver(field) => *(field.get_mut)(settings) = DriverChoice::named(text)?,
             Self::Level(field) => *(field.get_mut)(settings) = level(text)?,
             Self::Filter(field) => {
                 // Filters by span, in brackets, are not supported, and would silence everything.
@@ -256,6 +261,7 @@ impl Kind {
             Self::Directory(field) => Some((field.get)(settings).display().to_string()),
             Self::Cpu(field) => (field.get)(settings).map(|cpu| cpu.to_string()),
             Self::Cpus(field) => (field.get)(settings).as_ref().map(ToString::to_string),
+            Self::Driver(field) => Some((field.get)(settings).to_string()),
             Self::Level(field) => Some((field.get)(settings).to_string()),
             Self::Filter(field)
             | Self::Text(field)

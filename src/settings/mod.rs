@@ -20,6 +20,7 @@ use jwt::Jwt;
 pub use kafka::Kafka;
 pub use mesh::Mesh;
 use queen_fabric::placement::CpuList;
+use queen_runtime::DriverChoice;
 pub use rembus::Rembus;
 pub use render::{effective, help, markdown, non_default};
 pub use storage::{Storage, SubscriptionMode};
@@ -111,6 +112,8 @@ pub struct Cores {
     pub spin_us: Option<u64>,
     /// `QUEEN_COUNT_IOWAIT`: whether the sleep of an executor counts as waiting for I/O.
     pub counts_iowait: bool,
+    /// `QUEEN_IO`: what executors wait for events with.
+    pub driver: DriverChoice,
 }
 
 /// The data directory and how the process ends.

@@ -235,6 +235,14 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::OptionalInteger { min: 0, max: 10_000, field: field!(cores.spin_us) },
     },
     Setting {
+        name: "QUEEN_IO",
+        aliases: &[],
+        unset: Unset::Value("auto"),
+        unit: "",
+        meaning: "What shards wait for sockets with: `io_uring`, `epoll`, or `auto`, which takes io_uring where it is allowed, and otherwise epoll with a warning.",
+        kind: Kind::Driver(field!(cores.driver)),
+    },
+    Setting {
         name: "QUEEN_COUNT_IOWAIT",
         aliases: &[],
         unset: Unset::Value("false"),

@@ -23,6 +23,8 @@ Scenarios:
 A scenario can also be a .toml file. Its keys have the names of the flags (scenario = \"push-pop\", rate = 1000), and
 its limits go under [limits]. Flags override the file.
 
+QUEEN_IO chooses what it waits for sockets with: io_uring, epoll, or auto (the default), which falls back to epoll.
+
 Exit codes:
   0    the run passed
   1    a check failed or a limit was exceeded

@@ -13,6 +13,9 @@ pub enum CliError {
     /// A flag or key is missing, or conflicts with another.
     #[error("{0}")]
     Conflict(String),
+    /// `QUEEN_IO` names no driver.
+    #[error("QUEEN_IO={0:?}: must be {expected}", expected = queen_runtime::DriverChoice::EXPECTED)]
+    Driver(String),
     /// The scenario is neither a known one nor a file.
     #[error("{0}, or the path of a .toml file")]
     Scenario(super::words::ParseError),

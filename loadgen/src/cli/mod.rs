@@ -27,13 +27,14 @@ mod units;
 mod words;
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use clap::Parser;
 use hdrhistogram::Histogram;
+use queen_runtime::DriverChoice;
 
 use self::{
     args::{Cli, Command, PlotArgs, RunArgs, SlaArgs, WatchArgs},
@@ -51,7 +52,11 @@ use crate::plan::{Pacing, Scenario};
 /// takes it for a complete one.
 #[must_use]
 pub fn main() -> ExitCode {
-    match run() {
+    let outcome = run();
+    if let Some(cause) = queen_runtime::fallback_cause() {
+        eprintln!("loadgen: used epoll, because {cause}; or set QUEEN_IO=epoll to keep it without this warning");
+    }
+    match outcome {
         Ok(code) => code,
         Err(CliError::Usage(error)) => {
             // Clap also reports help and version this way. They go to stdout.
@@ -67,11 +72,21 @@ pub fn main() -> ExitCode {
 
 fn run() -> Result<ExitCode, CliError> {
     let Cli { command, run } = Cli::try_parse()?;
+    choose_driver()?;
     match command {
         None => run_scenario(run),
         Some(Command::Plot(args)) => plot_reports(&args),
         Some(Command::Sla(args)) => run_slas(*args),
     }
+}
+
+/// Takes the driver that `QUEEN_IO` names, as the broker does.
+fn choose_driver() -> Result<(), CliError> {
+    let name = env::var_os("QUEEN_IO").unwrap_or_default().to_string_lossy().into_owned();
+    if !name.is_empty() {
+        queen_runtime::choose_driver(DriverChoice::named(&name).ok_or(CliError::Driver(name))?);
+    }
+    Ok(())
 }
 
 fn run_scenario(args: RunArgs) -> Result<ExitCode, CliError> {

@@ -175,7 +175,9 @@ impl Drop for EndGuard {
 }
 
 fn failed(error: &ExecutorError) -> RunError {
-    RunError::Executor(format!("{error}: check that the cores exist (--cpus) and that io_uring is allowed here"))
+    RunError::Executor(format!(
+        "{error}: check that the cores exist (--cpus) and, with QUEEN_IO=io_uring, that it is allowed here"
+    ))
 }
 
 /// The share of each flow's rate that an executor has: its part of the connections that send what is due.

@@ -12,18 +12,17 @@ use std::{
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-use crate::{local::Local, ring::RingForm};
+use crate::{driver::Driver, local::Local, ring::RingForm};
 
 /// Why an executor gave no result.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecutorError {
-    /// The thread or its ring could not be created, or the thread could not be pinned. Check io_uring and the memlock
-    /// limit.
+    /// The thread or its driver could not be created, or the thread could not be pinned.
     #[error("the executor could not start: {0}")]
     Start(#[source] io::Error),
-    /// The ring failed under the executor.
-    #[error("the executor's ring failed: {0}")]
-    Ring(#[source] io::Error),
+    /// The driver failed under the executor.
+    #[error("the executor's driver failed: {0}")]
+    Driver(#[source] io::Error),
     /// A task panicked; the panic's message is on standard error.
     #[error("the executor panicked")]
     Panicked,
@@ -36,7 +35,9 @@ pub struct ExecutorOptions {
     pub cpu: Option<usize>,
     /// How long it looks for work before it sleeps.
     pub spin: Duration,
-    /// The form of its ring.
+    /// Its driver. `None` takes the one of the process, see [`choose_driver`](crate::choose_driver).
+    pub driver: Option<Driver>,
+    /// The form of its ring, if it has one.
     pub ring: RingForm,
     /// Whether the kernel counts its sleep as waiting for a disk, as kernels before 6.15 always do. Some machines run
     /// an idle core at a higher clock then.
@@ -54,7 +55,7 @@ impl Executor {
     ///
     /// # Errors
     ///
-    /// [`ExecutorError::Start`] when the thread or its ring cannot be created, or the CPU does not exist. Later errors
+    /// [`ExecutorError::Start`] when the thread or its driver cannot be created, or the CPU does not exist. Later errors
     /// are returned by [`JoinHandle::join`].
     pub fn spawn<G, F, T>(name: &str, options: ExecutorOptions, make_future: G) -> Result<JoinHandle<T>, ExecutorError>
     where
@@ -66,7 +67,7 @@ impl Executor {
         let body = move || {
             let local = pin_to(options.cpu).and_then(|()| Local::install(&options)).map_err(ExecutorError::Start)?;
             start_sender.send(()).expect("the spawner waits for this");
-            let output = local.run(async move { make_future().await }, options.spin).map_err(ExecutorError::Ring);
+            let output = local.run(async move { make_future().await }, options.spin).map_err(ExecutorError::Driver);
             local.shut_down();
             output
         };

@@ -1,12 +1,13 @@
 //! The runtime: executors, tasks, timers and sockets as the shards use them.
 //!
-//! Each executor has a pinned thread and an io_uring, and tasks never leave their thread. Nothing outside this crate
-//! knows what the runtime is built on.
+//! Each executor has a pinned thread and an io_uring, or an epoll instance where io_uring is forbidden. Tasks never
+//! leave their thread. Nothing outside this crate knows what the runtime is built on.
 //!
 //! ```text
 //! executor   threads, spawning, joining
 //! local      one thread's executor: ready tasks, its turns, wakes from other threads
-//! ring       polls descriptors, and lets the thread sleep
+//! poller     watches descriptors, and lets the thread sleep: by ring or by epoll, as driver says
+//! watches    which descriptors are ready, and who waits for them
 //! timers     the armed timers, by time
 //! source     a polled descriptor; net, poll_set and precise_timer use it
 //! resolve    from a host name to a connection
@@ -14,20 +15,25 @@
 //! ```
 
 mod deadline;
+mod driver;
+mod epoll;
 mod executor;
 mod local;
 mod net;
 mod notify;
 mod offload;
 mod poll_set;
+mod poller;
 mod port;
 mod precise_timer;
 mod resolve;
 mod ring;
 mod source;
 mod timers;
+mod watches;
 
 pub use deadline::{Deadline, sleep, sleep_until, timeout};
+pub use driver::{Driver, DriverChoice, NoRing, choose_driver, driver, fallback_cause};
 pub use executor::{Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, spawn_local};
 pub use local::{defer_to_turn_end, yield_now};
 pub use net::{TcpListener, TcpStream, UnixStream};

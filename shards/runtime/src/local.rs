@@ -1,7 +1,7 @@
-//! An executor on its own thread: the tasks that are ready, the ring, the timers, and the queue through which other
+//! An executor on its own thread: the tasks that are ready, the poller, the timers, and the queue through which other
 //! threads wake its tasks.
 //!
-//! A turn runs every task that was ready when it began, once and in order, and then checks the timers and the ring. So
+//! A turn runs every task that was ready when it began, once and in order, and then checks the timers and the poller. So
 //! no task waits longer than one run of each of the others, and a task that yields lets the executor check its sockets.
 //! Tasks may defer their writes to the end of the turn, so that these leave together.
 
@@ -23,8 +23,9 @@ use slab::Slab;
 
 use crate::{
     executor::ExecutorOptions,
-    ring::{Ring, Sleep, Watch},
+    poller::{Poller, Sleep},
     timers::Timers,
+    watches::Watch,
 };
 
 thread_local! {
@@ -38,7 +39,7 @@ pub(crate) struct Local {
     ready: RefCell<VecDeque<Runnable>>,
     /// A waker for every task that has not ended, to cancel those that are left when the executor ends.
     tasks: RefCell<Slab<Waker>>,
-    pub(crate) ring: RefCell<Ring>,
+    pub(crate) poller: RefCell<Poller>,
     pub(crate) timers: RefCell<Timers>,
     /// The poll of the remote queue's eventfd.
     remote_wakes: Watch,
@@ -85,13 +86,13 @@ impl Local {
     /// Makes this thread's executor.
     pub(crate) fn install(options: &ExecutorOptions) -> io::Result<Rc<Self>> {
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let mut ring = Ring::new(options.ring, options.counts_iowait)?;
-        let remote_wakes = ring.watch(eventfd.as_fd());
+        let mut poller = Poller::new(options)?;
+        let remote_wakes = poller.watch(eventfd.as_fd());
         let local = Rc::new(Self {
             remote_queue: Arc::new(RemoteQueue { eventfd, tasks: Mutex::default() }),
             ready: RefCell::default(),
             tasks: RefCell::default(),
-            ring: RefCell::new(ring),
+            poller: RefCell::new(poller),
             timers: RefCell::default(),
             remote_wakes,
             woken: RefCell::default(),
@@ -172,9 +173,9 @@ impl Local {
             // Dropping a `Runnable` cancels its task and drops the future.
             drop(runnables);
         }
-        self.ring.borrow_mut().unwatch(self.remote_wakes);
+        self.poller.borrow_mut().unwatch(self.remote_wakes);
         // Cancels the polls of what was closed. The kernel keeps a file open for as long as it is polled.
-        let _no_task_left = self.ring.borrow_mut().turn(None, &mut Vec::new());
+        let _no_task_left = self.poller.borrow_mut().turn(None, &mut Vec::new());
     }
 
     /// Runs the tasks that are ready now, then the deferred ones and those that were woken in the meantime.
@@ -207,9 +208,12 @@ impl Local {
         is_deferred
     }
 
-    /// Checks the timers and the ring, and sleeps if no task is ready.
+    /// Checks the timers and the poller, and sleeps if no task is ready.
     fn turn(&self, spin: Duration) -> io::Result<()> {
-        self.poll_events(None)?;
+        // Where a check costs a system call, an idle executor leaves it to the call in which it sleeps.
+        if self.poller.borrow().is_free_to_check() || !self.ready.borrow().is_empty() {
+            self.poll_events(None)?;
+        }
         if !self.ready.borrow().is_empty() {
             return Ok(());
         }
@@ -230,18 +234,18 @@ impl Local {
         self.poll_events(Some(sleep))
     }
 
-    /// Processes the events of the ring and the timers, and wakes the tasks that wait for them. With `sleep`, waits for
+    /// Processes the events of the poller and the timers, and wakes the tasks that wait for them. With `sleep`, waits for
     /// an event first.
     pub(crate) fn poll_events(&self, sleep: Option<Sleep>) -> io::Result<()> {
         let mut woken = self.woken.take();
-        let polled = self.ring.borrow_mut().turn(sleep, &mut woken);
+        let polled = self.poller.borrow_mut().turn(sleep, &mut woken);
         self.timers.borrow_mut().take_due(&mut woken);
         woken.drain(..).for_each(Waker::wake);
         self.woken.replace(woken);
         polled?;
         let (has_remote_wakes, is_broken) = {
-            let ring = self.ring.borrow();
-            (ring.may_read(self.remote_wakes), ring.has_ended(self.remote_wakes))
+            let watches = &self.poller.borrow().watches;
+            (watches.may_read(self.remote_wakes), watches.has_ended(self.remote_wakes))
         };
         if is_broken {
             return Err(io::Error::other("cannot poll the eventfd through which other threads wake this executor"));
@@ -254,7 +258,7 @@ impl Local {
 
     /// Takes over the tasks that other threads have woken.
     fn drain_remote_queue(&self) {
-        self.ring.borrow_mut().clear_readable(self.remote_wakes);
+        self.poller.borrow_mut().watches.clear_readable(self.remote_wakes);
         // Reset the counter first: a wake that comes after the queue was taken finds it empty and writes again.
         let _counter_or_nothing = rustix::io::read(&self.remote_queue.eventfd, &mut [0_u8; 8]);
         let woken = std::mem::take(&mut *self.remote_queue.lock());

@@ -157,7 +157,7 @@ impl TcpStream {
     ///
     /// # Errors
     ///
-    /// When the executor's ring takes no more descriptors.
+    /// When the executor takes no more descriptors.
     pub fn from_fd(fd: OwnedFd) -> io::Result<Self> {
         Ok(Self(Source::new(fd)))
     }

@@ -9,7 +9,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use crate::{local::Local, ring::Watch};
+use crate::{local::Local, watches::Watch};
 
 /// A descriptor that is polled for as long as this exists. Closed on drop.
 pub(crate) struct Source {
@@ -23,12 +23,13 @@ impl Source {
     /// Polls a descriptor on this thread's executor. It must be non-blocking.
     pub(crate) fn new(fd: OwnedFd) -> Self {
         let local = Local::here();
-        let watch = local.ring.borrow_mut().watch(fd.as_fd());
+        let watch = local.poller.borrow_mut().watch(fd.as_fd());
         Self { local, watch, fd: Some(fd) }
     }
 
     /// Releases the descriptor without closing it.
     pub(crate) fn release(&mut self) -> OwnedFd {
+        self.local.poller.borrow().release(self.as_fd());
         self.fd.take().expect("a source has a descriptor until it is released")
     }
 
@@ -46,16 +47,16 @@ impl Source {
         mut read: impl FnMut(BorrowedFd<'_>) -> Result<usize, Errno>,
     ) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.local.ring.borrow_mut().poll_read(self.watch, cx));
+            ready!(self.local.poller.borrow_mut().watches.poll_read(self.watch, cx));
             match read(self.as_fd()) {
                 Ok(n) => {
                     if n < wanted {
-                        self.local.ring.borrow_mut().clear_readable(self.watch);
+                        self.local.poller.borrow_mut().watches.clear_readable(self.watch);
                     }
                     return Poll::Ready(Ok(n));
                 }
                 Err(Errno::AGAIN) => {
-                    if !self.local.ring.borrow_mut().clear_readable(self.watch) {
+                    if !self.local.poller.borrow_mut().watches.clear_readable(self.watch) {
                         // The other side has ended, and yet there is nothing to read. No event will come that would
                         // wake the task.
                         cx.waker().wake_by_ref();
@@ -78,9 +79,9 @@ impl Source {
             match write(self.as_fd()) {
                 Ok(n) => return Poll::Ready(Ok(n)),
                 Err(Errno::AGAIN) => {
-                    let mut ring = self.local.ring.borrow_mut();
-                    ring.clear_writable(self.watch);
-                    ready!(ring.poll_write(self.watch, cx));
+                    let watches = &mut self.local.poller.borrow_mut().watches;
+                    watches.clear_writable(self.watch);
+                    ready!(watches.poll_write(self.watch, cx));
                 }
                 Err(Errno::INTR) => {}
                 Err(error) => return Poll::Ready(Err(error.into())),
@@ -90,22 +91,22 @@ impl Source {
 
     /// Ready when a write may find room.
     pub(crate) fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.local.ring.borrow_mut().poll_write(self.watch, cx)
+        self.local.poller.borrow_mut().watches.poll_write(self.watch, cx)
     }
 
-    /// Whether a read may find something, as far as the ring knows.
+    /// Whether a read may find something, as far as the driver has reported.
     pub(crate) fn may_read(&self) -> bool {
-        self.local.ring.borrow().may_read(self.watch)
+        self.local.poller.borrow().watches.may_read(self.watch)
     }
 
     /// Ready when the other side has ended.
     pub(crate) fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.local.ring.borrow_mut().poll_ended(self.watch, cx)
+        self.local.poller.borrow_mut().watches.poll_ended(self.watch, cx)
     }
 
-    /// Whether the other side has ended, as far as the ring knows.
+    /// Whether the other side has ended, as far as the driver has reported.
     pub(crate) fn has_ended(&self) -> bool {
-        self.local.ring.borrow().has_ended(self.watch)
+        self.local.poller.borrow().watches.has_ended(self.watch)
     }
 }
 
@@ -117,6 +118,6 @@ impl AsFd for Source {
 
 impl Drop for Source {
     fn drop(&mut self) {
-        self.local.ring.borrow_mut().unwatch(self.watch);
+        self.local.poller.borrow_mut().unwatch(self.watch);
     }
 }

@@ -5,5 +5,10 @@ use queen_runtime::{ExecutorOptions, RingForm};
 #[path = "rt/cases.rs"]
 mod cases;
 
-const OPTIONS: ExecutorOptions =
-    ExecutorOptions { cpu: None, spin: std::time::Duration::ZERO, ring: RingForm::Newest, counts_iowait: false };
+const OPTIONS: ExecutorOptions = ExecutorOptions {
+    cpu: None,
+    spin: std::time::Duration::ZERO,
+    driver: None,
+    ring: RingForm::Newest,
+    counts_iowait: false,
+};

@@ -1,4 +1,4 @@
-//! Tests of the runtime. Compiled once for each form of the ring.
+//! Tests of the runtime. Compiled once for each form of the ring, and once for epoll.
 
 use std::{
     cell::Cell,

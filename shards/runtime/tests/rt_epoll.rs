@@ -1,0 +1,14 @@
+//! The runtime on epoll.
+
+use queen_runtime::{Driver, ExecutorOptions, RingForm};
+
+#[path = "rt/cases.rs"]
+mod cases;
+
+const OPTIONS: ExecutorOptions = ExecutorOptions {
+    cpu: None,
+    spin: std::time::Duration::ZERO,
+    driver: Some(Driver::Epoll),
+    ring: RingForm::Newest,
+    counts_iowait: false,
+};
