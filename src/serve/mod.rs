@@ -245,11 +245,11 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let mut running = Vec::with_capacity(executors);
     if let RoleLocation::Own { cpu } = roles.store {
         let role = store_role.take().map(|role| move || role.run());
-        running.extend(role.map(|role| launcher.role("store", cpu, role)).transpose()?);
+        running.extend(role.map(|role| launcher.role("store", roles.pin(cpu), role)).transpose()?);
     }
     if let RoleLocation::Own { cpu } = roles.mesh {
         let role = mesh_role.take().map(|role| move || role.run());
-        running.extend(role.map(|role| launcher.role("mesh", cpu, role)).transpose()?);
+        running.extend(role.map(|role| launcher.role("mesh", roles.pin(cpu), role)).transpose()?);
     }
     let runs_in = |location: RoleLocation, shard: usize| matches!(location, RoleLocation::InData { shard: host } if usize::from(host) == shard);
     for (shard, ((peers, store), mesh)) in peers.into_iter().zip(store_lanes).zip(mesh_lanes).enumerate() {
@@ -260,7 +260,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
             mesh: mesh_role.take_if(|_| runs_in(roles.mesh, shard)),
             drain: drain.take(),
         };
-        running.push(launcher.data(shard, roles.data[shard], init, hosted)?);
+        running.push(launcher.data(shard, roles.pin(roles.data[shard]), init, hosted)?);
     }
     let outcome = join(running);
     // The ports stay reserved until the last listener is gone.
@@ -352,14 +352,14 @@ struct Launcher {
 }
 
 impl Launcher {
-    fn options(&self, cpu: usize) -> ExecutorOptions {
-        ExecutorOptions { cpu: Some(cpu), ..self.options }
+    fn options(&self, cpu: Option<usize>) -> ExecutorOptions {
+        ExecutorOptions { cpu, ..self.options }
     }
 
     fn data(
         &self,
         shard: usize,
-        cpu: usize,
+        cpu: Option<usize>,
         init: ShardInit,
         hosted: HostedRoles,
     ) -> Result<JoinHandle<Result<(), ServeError>>, ServeError> {
@@ -393,7 +393,7 @@ impl Launcher {
     fn role<F: Future<Output = Result<(), ServeError>> + 'static>(
         &self,
         name: &str,
-        cpu: usize,
+        cpu: Option<usize>,
         run: impl FnOnce() -> F + Send + 'static,
     ) -> Result<JoinHandle<Result<(), ServeError>>, ServeError> {
         let end = StopOnDrop(self.stop.clone());

@@ -8,7 +8,7 @@ use queen_runtime::{self as rt, Driver, RingForm};
 pub(super) fn lines(roles: &Roles, shards: usize) -> Vec<RoleLine> {
     let data = roles.data.iter().enumerate().map(|(shard, &cpu)| RoleLine {
         role: "data",
-        cpu: Some(cpu),
+        cpu: roles.pin(cpu),
         host: None,
         owns: format!("slice {} of {shards} of the ephemeral queues, and the connections it accepts", shard + 1),
     });
@@ -19,10 +19,10 @@ pub(super) fn lines(roles: &Roles, shards: usize) -> Vec<RoleLine> {
 
 fn role(name: &'static str, roles: &Roles, location: RoleLocation, owns: &str) -> RoleLine {
     match location {
-        RoleLocation::Own { cpu } => RoleLine { role: name, cpu: Some(cpu), host: None, owns: owns.to_owned() },
+        RoleLocation::Own { cpu } => RoleLine { role: name, cpu: roles.pin(cpu), host: None, owns: owns.to_owned() },
         RoleLocation::InData { shard } => RoleLine {
             role: name,
-            cpu: roles.data.get(usize::from(shard)).copied(),
+            cpu: roles.data.get(usize::from(shard)).and_then(|&cpu| roles.pin(cpu)),
             host: Some(usize::from(shard)),
             owns: format!("{owns}; a task queue of data shard {shard}"),
         },
@@ -34,6 +34,11 @@ pub(super) fn log(node: &Node, roles: &Roles) {
     for line in &node.roles {
         let cpu = line.cpu.map_or_else(|| "any".to_owned(), |cpu| cpu.to_string());
         tracing::info!("shard role={} cpu={cpu} owns {}", line.role, line.owns);
+    }
+    if node.roles.iter().any(|line| line.cpu.is_none()) {
+        tracing::info!(
+            "shards are not pinned, because the CPU quota is below the number of cores; QUEEN_DATA_CPUS pins them"
+        );
     }
     for cpu in roles.shared_cpus() {
         tracing::warn!("CPU {cpu} is set for more than one role; the roles will slow each other down");

@@ -10,6 +10,9 @@
 //! - A named mesh or store CPU gives the role an executor of its own at any `N`. Data shards stay off that CPU unless
 //!   no other is left for them or it is named for data too. One CPU may be named for two roles: the operator has chosen
 //!   it, and tests on two cores need it. [`Roles::shared_cpus`] lists such CPUs for the boot log.
+//!
+//! Under a CPU quota that is smaller than the set of CPUs, only named CPUs are pinned. The others are shared with the
+//! host's other processes, and every broker among them would choose the same ones.
 
 use super::{Available, CpuList};
 use crate::ShardId;
@@ -38,6 +41,8 @@ pub struct Roles {
     pub mesh: RoleLocation,
     /// Where the store runs.
     pub store: RoleLocation,
+    /// The CPUs of this plan that only stand for a share of the quota: their executors may run on any CPU.
+    unpinned: Vec<usize>,
 }
 
 /// A setting that names CPUs.
@@ -118,6 +123,11 @@ impl Roles {
         let budget = available.parallelism().saturating_sub(available.cpus.iter().filter(|&cpu| named(cpu)).count());
         let mut free: Vec<usize> = available.cpus.iter().filter(|&cpu| !named(cpu)).take(budget).collect();
 
+        let unpinned = match available.parallelism() < available.cpus.len() {
+            true => available.cpus.iter().filter(|&cpu| !named(cpu)).collect(),
+            false => Vec::new(),
+        };
+
         let own_executors = available.parallelism() >= OWN_EXECUTORS_FROM;
         let unnamed_roles = usize::from(mesh.is_none()) + usize::from(store.is_none());
         // Data shards come first: an unnamed role gets a core only if one is left for them.
@@ -138,7 +148,14 @@ impl Roles {
             data,
             mesh: mesh_cpu.map_or(RoleLocation::InData { shard: 0 }, |cpu| RoleLocation::Own { cpu }),
             store: store_cpu.map_or(RoleLocation::InData { shard: last }, |cpu| RoleLocation::Own { cpu }),
+            unpinned,
         })
+    }
+
+    /// What the executor for a CPU of this plan is pinned to: that CPU, or none.
+    #[must_use]
+    pub fn pin(&self, cpu: usize) -> Option<usize> {
+        (!self.unpinned.contains(&cpu)).then_some(cpu)
     }
 
     /// CPUs that more than one executor is pinned to, ascending. Worth a warning, because these executors slow each
@@ -197,7 +214,11 @@ mod tests {
     }
 
     fn roles(data: &[usize], mesh: RoleLocation, store: RoleLocation) -> Roles {
-        Roles { data: data.to_vec(), mesh, store }
+        Roles { data: data.to_vec(), mesh, store, unpinned: Vec::new() }
+    }
+
+    fn without_pins(plan: Roles) -> Roles {
+        Roles { unpinned: Vec::new(), ..plan }
     }
 
     #[test]
@@ -215,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_quota_limits_the_data_shards_that_are_not_named() {
-        let plan = |quota| Roles::plan(&available("0-7", Some(quota)), None, None, None).unwrap();
+        let plan = |quota| without_pins(Roles::plan(&available("0-7", Some(quota)), None, None, None).unwrap());
         assert_eq!(plan(1), roles(&[0], in_data(0), in_data(0)));
         assert_eq!(plan(3), roles(&[0, 1, 2], in_data(0), in_data(2)));
         assert_eq!(plan(5), roles(&[0, 1, 2], own(3), own(4)));
@@ -223,7 +244,22 @@ mod tests {
 
         let data = CpuList::parse("0-5").unwrap();
         let named = Roles::plan(&available("0-7", Some(2)), Some(&data), None, None).unwrap();
-        assert_eq!(named, roles(&[0, 1, 2, 3, 4, 5], in_data(0), in_data(5)));
+        assert_eq!(without_pins(named), roles(&[0, 1, 2, 3, 4, 5], in_data(0), in_data(5)));
+    }
+
+    #[test]
+    fn under_a_quota_below_the_number_of_cpus_only_named_cpus_are_pinned() {
+        let pins = |quota, data: Option<&str>| {
+            let data = data.map(|data| CpuList::parse(data).unwrap());
+            let plan = Roles::plan(&available("0-2", Some(quota)), data.as_ref(), None, None).unwrap();
+            plan.data.iter().map(|&cpu| plan.pin(cpu)).collect::<Vec<_>>()
+        };
+        assert_eq!(pins(2, None), [None, None]);
+        assert_eq!(pins(3, None), [Some(0), Some(1), Some(2)]);
+        assert_eq!(pins(2, Some("1-2")), [Some(1), Some(2)]);
+        let plan = Roles::plan(&available("0-63", Some(4)), None, Some(9), None).unwrap();
+        assert_eq!((plan.mesh, plan.pin(9)), (own(9), Some(9)));
+        assert_eq!((plan.store, plan.pin(2)), (own(2), None));
     }
 
     #[test]
