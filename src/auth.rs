@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use queen_auth::{Secret, SharedKeys, Verifier, VerifierConfig, VerifierError};
+use queen_wire::pem::shown_path;
 use ureq::http::Uri;
 
 use crate::jwks::Fetcher;
@@ -32,7 +33,7 @@ pub struct Authentication {
 #[derive(Debug, thiserror::Error)]
 pub enum AuthError {
     /// The file of the public key cannot be read.
-    #[error("JWT_PUBLIC_KEY: {} cannot be read: {source}; set it to a PEM file or to the key itself", path.display())]
+    #[error("JWT_PUBLIC_KEY: {} cannot be read: {source}; set it to a PEM file or to the key itself", shown_path(path))]
     PublicKeyFile {
         /// The file.
         path: PathBuf,

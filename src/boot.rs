@@ -6,6 +6,7 @@
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     env,
+    ffi::OsString,
     io::{self, Write as _},
     panic::{self, PanicHookInfo},
     process::ExitCode,
@@ -114,10 +115,13 @@ pub fn run(serve: impl FnOnce(Ready) -> Exit) -> Exit {
     match cli::parse(env::args_os().skip(1)) {
         Ok(cli::Command::Serve) => boot_and_serve(serve),
         Ok(cli::Command::CheckConfig) => match read_settings() {
-            Ok(settings) => match check_machine(&settings) {
-                Exit::Clean => print(&settings::effective(&settings)),
-                wrong => wrong,
-            },
+            Ok(settings) => {
+                env_file_warnings().iter().for_each(|warning| print_error(&format!("warning: {warning}")));
+                match check_machine(&settings) {
+                    Exit::Clean => print(&settings::effective(&settings)),
+                    wrong => wrong,
+                }
+            }
             Err(exit) => exit,
         },
         Ok(cli::Command::Help) => print(&cli::help()),
@@ -161,6 +165,11 @@ fn read_settings() -> Result<Settings, Exit> {
     })
 }
 
+fn env_file_warnings() -> Vec<String> {
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    settings::env_file_warnings(env::vars_os().map(|(name, value)| (text(name), text(value))))
+}
+
 fn prepare(settings: Settings) -> Result<Ready, BootError> {
     tracing::info!(version = env!("CARGO_PKG_VERSION"), pid = std::process::id(), "queen starts");
     for (name, value) in settings::non_default(&settings) {
@@ -173,6 +182,9 @@ fn prepare(settings: Settings) -> Result<Ready, BootError> {
             Some(nearest) => tracing::warn!("unknown setting {name}; did you mean {nearest}?"),
             None => tracing::warn!("unknown setting {name}; --help lists all settings"),
         }
+    }
+    for warning in env_file_warnings() {
+        tracing::warn!("{warning}");
     }
     for warning in &settings.kafka.warnings {
         tracing::warn!("ignoring a setting while QUEEN_KAFKA is off: {warning}");

@@ -4,6 +4,8 @@
 
 use std::ffi::OsString;
 
+use queen_wire::pem::HIDDEN;
+
 use crate::settings;
 
 /// What the command line asks for.
@@ -23,8 +25,19 @@ pub enum Command {
 
 /// An unknown argument.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown argument {0:?}; use --help, --version or --check-config; settings are environment variables")]
+#[error("unknown argument {:?}; use --help, --version or --check-config; settings are environment variables", self.shown())]
 pub struct UnknownArgument(pub OsString);
+
+impl UnknownArgument {
+    /// The argument without a value that may be a secret. A short number is none.
+    fn shown(&self) -> String {
+        let argument = settings::redacted(&self.0.to_string_lossy());
+        match argument.split_once('=') {
+            Some((name, value)) if value.parse::<u16>().is_err() => format!("{name}={HIDDEN}"),
+            _ => argument,
+        }
+    }
+}
 
 /// Parses the arguments, without the program's own name. Of several, the first that is not `--check-config` decides, so
 /// that `--check-config --help` prints the help.

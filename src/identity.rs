@@ -44,8 +44,10 @@ pub fn server_id(set: Option<&str>, data_dir: &Path) -> Result<String, IdentityE
     }
     let path = data_dir.join(ID_FILE);
     match fs::read_to_string(&path) {
-        Ok(text) if is_server_id(text.trim_end()) => Ok(text.trim_end().to_owned()),
-        Ok(_) => Err(IdentityError::Malformed { path }),
+        Ok(text) => {
+            let id = text.trim_start_matches('\u{feff}').trim_end();
+            if is_server_id(id) { Ok(id.to_owned()) } else { Err(IdentityError::Malformed { path }) }
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let id = new_id(&rustix::system::uname().nodename().to_string_lossy());
             store_id(&id, data_dir, &path).map_err(|source| IdentityError::Unusable { path, source })?;
@@ -84,6 +86,13 @@ mod tests {
         assert_eq!(id.rsplit_once('-').unwrap().1.len(), 8);
         assert_eq!(server_id(None, dir.path()).unwrap(), id);
         assert_ne!(server_id(None, tempfile::tempdir().unwrap().path()).unwrap(), id);
+    }
+
+    #[test]
+    fn a_file_that_an_editor_of_windows_has_saved_keeps_its_id() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(ID_FILE), "\u{feff}queen-1\r\n").unwrap();
+        assert_eq!(server_id(None, dir.path()).unwrap(), "queen-1");
     }
 
     #[test]

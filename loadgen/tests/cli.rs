@@ -98,6 +98,24 @@ fn an_unknown_scenario_lists_the_known_ones() {
 }
 
 #[test]
+fn where_io_uring_is_forbidden_a_run_follows_queen_io() {
+    let (loadgen, target) = (Loadgen::new(), stub());
+    let run = |io: &str| {
+        let mut command = Command::new("python3");
+        command
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/without_io_uring.py"))
+            .arg(env!("CARGO_BIN_EXE_loadgen"));
+        command.args(format!("push --target {target} {SHORT}").split_whitespace());
+        RunOutput::new(io, &command.current_dir(&loadgen.directory).env("QUEEN_IO", io).output().unwrap())
+    };
+    for (io, code, warnings) in [("auto", 0, 1), ("epoll", 0, 0), ("io_uring", 2, 0), ("select", 2, 0)] {
+        let ran = run(io);
+        assert_eq!((ran.code, ran.stderr.matches("used epoll").count()), (Some(code), warnings), "{ran:?}");
+        assert!(code == 0 || ran.stderr.contains("QUEEN_IO"), "{ran:?}");
+    }
+}
+
+#[test]
 fn an_error_names_the_invalid_flag() {
     let loadgen = Loadgen::new();
     for (arguments, says) in [

@@ -6,15 +6,14 @@ use std::{
 };
 
 use queen_contracts::mesh::Alone;
-use queen_data::Cluster;
+use queen_data::{Cluster, read_pem};
 use queen_mesh::{Config, MeshConfig};
 use queen_store::DatabaseConfig;
-use queen_wire::mesh::{Identity, Secret};
-use rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject},
+use queen_wire::{
+    mesh::{Identity, Secret},
+    pem,
 };
+use rustls::{ClientConfig, RootCertStore, crypto::ring};
 
 use crate::settings::{Mesh, Settings};
 
@@ -106,10 +105,8 @@ fn authorities(file: Option<&str>) -> Result<RootCertStore, ClusterError> {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         return Ok(roots);
     };
-    let wrong = |reason: String| ClusterError::Authorities { path: path.to_owned(), reason };
-    let found = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| wrong(format!("cannot be read: {error}")))?;
+    let wrong = |reason: String| ClusterError::Authorities { path: pem::shown_path(path), reason };
+    let found = read_pem(path.as_ref(), pem::certificates).map_err(wrong)?;
     match roots.add_parsable_certificates(found) {
         (0, _) => Err(wrong("holds no certificate".to_owned())),
         _ => Ok(roots),

@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
-use queen_data::{PinDigest, RembusConfig};
-use rustls::{
-    crypto::ring::sign,
-    pki_types::{PrivateKeyDer, pem::PemObject},
-    sign::SigningKey,
-};
+use queen_data::{PinDigest, RembusConfig, read_pem};
+use queen_wire::pem;
+use rustls::{crypto::ring::sign, sign::SigningKey};
 
 use super::mesh::{self, ClusterError};
 use crate::settings::{self, Settings};
@@ -26,10 +23,12 @@ pub(super) enum RembusError {
         reason: String,
     },
     /// An address of a broker above is no URL.
-    #[error("QUEEN_REMBUS_LINKS={url:?}: must be the URL of a broker, such as ws://queen-1:8338 or wss://queen-1:6632")]
+    #[error(
+        "QUEEN_REMBUS_LINKS={links:?}: must be URLs of brokers without user, path or query, such as ws://queen-1:8338 or wss://queen-1:6632"
+    )]
     Link {
-        /// The address.
-        url: String,
+        /// What may be shown of the setting.
+        links: String,
     },
     /// The authorities that verify brokers above cannot be used.
     #[error(transparent)]
@@ -44,8 +43,9 @@ pub(super) fn config(settings: &Settings) -> Result<RembusConfig, RembusError> {
         .flat_map(|links| links.split_whitespace())
         .map(|urls| urls.split(',').map(str::to_owned).collect())
         .collect();
-    if let Some(url) = links.iter().flatten().find(|url| !RembusConfig::is_link(url)) {
-        return Err(RembusError::Link { url: url.clone() });
+    if links.iter().flatten().any(|url| url.contains('@') || !RembusConfig::is_link(url)) {
+        // A password may have a comma or a space, so no single address can be shown.
+        return Err(RembusError::Link { links: settings::redacted(rembus.links.as_deref().unwrap_or_default()) });
     }
     let is_encrypted = links.iter().flatten().any(|url| url.starts_with("wss:"));
     let admins = rembus.admins.iter().flat_map(|names| names.split(','));
@@ -67,7 +67,7 @@ pub(super) fn config(settings: &Settings) -> Result<RembusConfig, RembusError> {
 
 fn key(rembus: &settings::Rembus) -> Result<Option<Arc<dyn SigningKey>>, RembusError> {
     let Some(path) = &rembus.key else { return Ok(None) };
-    let wrong = |reason: String| RembusError::Key { path: path.clone(), reason };
-    let der = PrivateKeyDer::from_pem_file(path).map_err(|error| wrong(format!("cannot be read: {error}")))?;
+    let wrong = |reason: String| RembusError::Key { path: pem::shown_path(path), reason };
+    let der = read_pem(path.as_ref(), pem::private_key).map_err(wrong)?;
     sign::any_supported_type(&der).map(Some).map_err(|error| wrong(format!("cannot be used: {error}")))
 }

@@ -54,7 +54,7 @@ impl PublicKeySource {
 
     /// Accepts PEM if it is a key that can verify tokens. Any text that is not PEM is a path.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        if !text.trim_start().starts_with(Self::PEM_BEGIN) {
+        if !text.trim_start_matches('\u{feff}').trim_start().starts_with(Self::PEM_BEGIN) {
             return Some(Self::File(PathBuf::from(text)));
         }
         let config = VerifierConfig { public_key_pem: Some(text.to_owned()), ..VerifierConfig::default() };
@@ -75,15 +75,6 @@ pub(super) fn web_url(text: &str) -> Option<Uri> {
     let host = url.host().is_some_and(|host| !host.is_empty());
     let user_info = url.authority().is_some_and(|authority| authority.as_str().contains('@'));
     (right_scheme && host && !user_info).then_some(url)
-}
-
-/// A URL without its query, which may hold a key.
-pub(super) fn shown_url(url: &Uri) -> String {
-    let text = url.to_string();
-    match text.split_once('?') {
-        Some((place, _)) => format!("{place}?{}", Secret::HIDDEN),
-        None => text,
-    }
 }
 
 /// Parses paths that are separated by commas. White space around them is ignored.

@@ -13,6 +13,7 @@ use queen_kafka::{cluster::Address, sasl::Mechanism};
 use queen_mesh::{PEERS_MAX, parse_peers};
 use queen_runtime::DriverChoice;
 use queen_store::SslMode;
+use queen_wire::pem::shown_path;
 use tracing_subscriber::filter::Targets;
 use ureq::http::Uri;
 
@@ -21,6 +22,7 @@ use super::{
     jwt::{self, PublicKeySource},
     kafka::mechanism_names,
     mesh,
+    redact::{redacted, redacted_url},
     rembus::POLICIES,
     storage::{self, Secret, SubscriptionMode},
 };
@@ -80,6 +82,8 @@ pub(super) enum Kind {
     Level(Field<LogLevel>),
     /// A filter in the syntax of `tracing-subscriber`.
     Filter(Field<Option<String>>),
+    /// The path of a PEM file. It is shown only if it cannot be the content instead.
+    PemFile(Field<Option<String>>),
     /// Any text.
     Text(Field<Option<String>>),
     /// Any text, which is never shown.
@@ -131,6 +135,7 @@ impl Kind {
             Self::Driver(_) => DriverChoice::EXPECTED.into(),
             Self::Level(_) => "one of error, warn, info, debug, trace".into(),
             Self::Filter(_) => "a log filter such as info,queen_data=debug".into(),
+            Self::PemFile(_) => "the path of a PEM file in UTF-8, and not the file's content".into(),
             Self::Text(_) | Self::Secret(_) => "text in UTF-8".into(),
             Self::PreviousSecret(_) => "the secret that is being replaced, or unset, but not empty".into(),
             Self::PostgresUrl(_) => {
@@ -165,12 +170,9 @@ impl Kind {
     pub(super) fn shown(&self, text: &str) -> String {
         match self {
             _ if self.is_secret() => Secret::HIDDEN.to_owned(),
-            // The part before an @ may contain a password.
-            Self::WebUrl(_) => match text.rsplit_once('@') {
-                Some((_, rest)) => format!("{}@{rest}", Secret::HIDDEN),
-                None => text.to_owned(),
-            },
-            _ => text.to_owned(),
+            Self::PemFile(_) => redacted(&shown_path(text)),
+            Self::WebUrl(_) => redacted_url(&redacted(text)),
+            _ => redacted(text),
         }
     }
 
@@ -218,6 +220,10 @@ impl Kind {
                 utf8(text)?.parse::<Targets>().ok().filter(|_| !text.contains('['))?;
                 *(field.get_mut)(settings) = Some(text.to_owned());
             }
+            Self::PemFile(field) => {
+                let path = utf8(text).filter(|text| !text.contains("-----BEGIN"))?;
+                *(field.get_mut)(settings) = Some(path.to_owned());
+            }
             Self::Text(field) => *(field.get_mut)(settings) = Some(utf8(text)?.to_owned()),
             Self::Secret(field) => *(field.get_mut)(settings) = Some(Secret::new(utf8(text)?)),
             Self::PreviousSecret(field) => {
@@ -248,6 +254,10 @@ impl Kind {
 
     /// The effective value, as one would set it; `None` when it is absent.
     pub(super) fn show(&self, settings: &Settings) -> Option<String> {
+        self.value(settings).map(|value| self.shown(&value))
+    }
+
+    fn value(&self, settings: &Settings) -> Option<String> {
         match self {
             Self::Integer { field, .. } => Some((field.get)(settings).to_string()),
             Self::OptionalInteger { field, .. } => (field.get)(settings).map(|n| n.to_string()),
@@ -264,6 +274,7 @@ impl Kind {
             Self::Driver(field) => Some((field.get)(settings).to_string()),
             Self::Level(field) => Some((field.get)(settings).to_string()),
             Self::Filter(field)
+            | Self::PemFile(field)
             | Self::Text(field)
             | Self::Host(field)
             | Self::Peers(field)
@@ -277,7 +288,7 @@ impl Kind {
                 let policy = (field.get)(settings);
                 POLICIES.iter().find(|(_, known)| known == policy).map(|(word, _)| (*word).to_owned())
             }
-            Self::WebUrl(field) => (field.get)(settings).as_ref().map(jwt::shown_url),
+            Self::WebUrl(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::PublicKey(field) => (field.get)(settings).as_ref().map(|_| Secret::HIDDEN.to_owned()),
             Self::Claim(field) => Some((field.get)(settings).clone()),
             Self::Paths(field) => Some((field.get)(settings).join(",")),

@@ -4,10 +4,12 @@
 //! generated from it. This file has the typed result, and the checks that involve more than one setting. It is pure:
 //! the environment is passed in as a function, so a test passes a closure. Called by `boot` alone.
 
+mod env_file;
 pub mod jwt;
 pub mod kafka;
 mod kind;
 mod mesh;
+mod redact;
 mod rembus;
 mod render;
 mod storage;
@@ -16,11 +18,14 @@ mod unknown;
 
 use std::{fmt, net::IpAddr, path::PathBuf};
 
+pub use env_file::env_file_warnings;
 use jwt::Jwt;
 pub use kafka::Kafka;
 pub use mesh::Mesh;
 use queen_fabric::placement::CpuList;
 use queen_runtime::DriverChoice;
+use queen_wire::pem::shown_path;
+pub use redact::redacted;
 pub use rembus::Rembus;
 pub use render::{effective, help, markdown, non_default};
 pub use storage::{Storage, SubscriptionMode};
@@ -219,7 +224,7 @@ impl fmt::Display for LogLevel {
 
 /// A setting that stops the boot: its name, its value, and what is expected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name}={value:?}: must be {expected}")]
+#[error("{name}={:?}: must be {expected}", redacted(value))]
 pub struct SettingError {
     /// The variable that was set, which may be an alias.
     pub name: &'static str,
@@ -423,7 +428,7 @@ fn half_a_certificate(certificate: Named<'_>, key: Named<'_>) -> Option<Contradi
         return None;
     };
     let expected = format!("unset, or {other} set too: a port that speaks TLS needs both");
-    Some(Contradiction { error: SettingError { name, value: value.clone(), expected }, others: vec![other] })
+    Some(Contradiction { error: SettingError { name, value: shown_path(value), expected }, others: vec![other] })
 }
 
 #[cfg(test)]

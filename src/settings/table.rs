@@ -2,6 +2,7 @@
 
 use super::{
     SettingError, Settings,
+    env_file::oddity,
     kind::{Kind, field},
 };
 
@@ -56,7 +57,8 @@ impl Setting {
                 continue;
             }
             if self.kind.fill(settings, &value).is_none() {
-                let expected = self.kind.expected();
+                let oddity = oddity(&value).map(|oddity| format!("; the value {oddity}")).unwrap_or_default();
+                let expected = self.kind.expected() + &oddity;
                 let value = shown(&value);
                 return Err(SettingError { name, value, expected });
             }
@@ -112,7 +114,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("none: plain HTTP"),
         unit: "",
         meaning: "A PEM file with the port's certificate and those above it. With this and the key, the port accepts TLS and nothing else. SIGHUP reloads both.",
-        kind: Kind::Text(field!(listen.tls_certificate)),
+        kind: Kind::PemFile(field!(listen.tls_certificate)),
     },
     Setting {
         name: "QUEEN_TLS_KEY",
@@ -120,7 +122,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("none: plain HTTP"),
         unit: "",
         meaning: "A PEM file with the private key of that certificate.",
-        kind: Kind::Text(field!(listen.tls_key)),
+        kind: Kind::PemFile(field!(listen.tls_key)),
     },
     integer!(
         "QUEEN_MAX_BODY_BYTES",
@@ -336,7 +338,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("the system's"),
         unit: "",
         meaning: "A file of PEM certificates to trust.",
-        kind: Kind::Text(field!(storage.ssl_root_cert)),
+        kind: Kind::PemFile(field!(storage.ssl_root_cert)),
     },
     integer!(
         "DB_POOL_SIZE",
@@ -600,7 +602,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("the system's"),
         unit: "",
         meaning: "A PEM file with the authorities that verify the certificates of peers whose HTTP port uses TLS.",
-        kind: Kind::Text(field!(mesh.peer_tls_ca)),
+        kind: Kind::PemFile(field!(mesh.peer_tls_ca)),
     },
     Setting {
         name: "QUEEN_SYNC_ENABLED",
@@ -712,7 +714,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("none"),
         unit: "",
         meaning: "A PEM file with the private key that proves this broker's name to Rembus brokers above it: RSA, or on the curve P-256.",
-        kind: Kind::Text(field!(rembus.key)),
+        kind: Kind::PemFile(field!(rembus.key)),
     },
     Setting {
         name: "QUEEN_KAFKA",
@@ -768,7 +770,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("none"),
         unit: "",
         meaning: "A PEM file with the certificate chain of the Kafka port, which then speaks TLS; SIGHUP reads it again.",
-        kind: Kind::Text(field!(kafka.tls_certificate)),
+        kind: Kind::PemFile(field!(kafka.tls_certificate)),
     },
     Setting {
         name: "QUEEN_KAFKA_TLS_KEY",
@@ -776,7 +778,7 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Derived("none"),
         unit: "",
         meaning: "A PEM file with the private key of that certificate.",
-        kind: Kind::Text(field!(kafka.tls_key)),
+        kind: Kind::PemFile(field!(kafka.tls_key)),
     },
     Setting {
         name: "QUEEN_KAFKA_SASL",

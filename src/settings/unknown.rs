@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_name_unlike_any_setting_is_reported_without_a_suggestion() {
-        assert_eq!(unknown(&["QUEEN_X"])[0].nearest, None);
+        assert_eq!(unknown(&["QUEEN_XYZZY_PLUGH"])[0].nearest, None);
     }
 
     #[test]

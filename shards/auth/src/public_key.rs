@@ -91,7 +91,7 @@ impl PublicKey {
     /// environment variables often cannot hold others. Returns `None` when it is anything else.
     #[must_use]
     pub fn from_pem(text: &str) -> Option<Self> {
-        let text = text.replace("\\n", "\n");
+        let text = text.trim_start_matches('\u{feff}').replace("\\n", "\n");
         let (_, pem) = parse_x509_pem(text.trim_start().as_bytes()).ok()?;
         match pem.label.as_str() {
             "PUBLIC KEY" => Self::from_der(&pem.contents),

@@ -28,6 +28,7 @@ pub mod kafka;
 pub mod mesh;
 pub mod name;
 pub mod peer;
+pub mod pem;
 pub mod response;
 mod scan;
 pub mod target;

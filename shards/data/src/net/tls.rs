@@ -3,7 +3,7 @@
 //! A reload applies to new connections. Open ones keep the certificate that they began with, so none is dropped.
 
 use std::{
-    fmt, io,
+    fmt, fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -13,13 +13,11 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use queen_wire::pem::{self, PemError, shown_path};
 use rustls::{
     ServerConfig, ServerConnection,
     crypto::ring::{self, Ticketer},
-    pki_types::{
-        CertificateDer, PrivateKeyDer,
-        pem::{self, PemObject},
-    },
+    pki_types::{CertificateDer, PrivateKeyDer},
     server::NoServerSessionStorage,
 };
 
@@ -30,7 +28,10 @@ const EXPIRES_SOON_S: i64 = 14 * 24 * 3600;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The certificate chain cannot be read.
-    #[error("{prefix}_CERT: {path:?} {reason}; set it to a PEM file that begins with the broker's certificate")]
+    #[error(
+        "{prefix}_CERT: {:?} {reason}; set it to a PEM file that begins with the broker's certificate",
+        shown_path(path)
+    )]
     Certificate {
         /// How the names of the port's settings begin.
         prefix: &'static str,
@@ -40,7 +41,10 @@ pub enum TlsError {
         reason: String,
     },
     /// The private key cannot be read.
-    #[error("{prefix}_KEY: {path:?} {reason}; set it to a PEM file with the certificate's private key, not encrypted")]
+    #[error(
+        "{prefix}_KEY: {:?} {reason}; set it to a PEM file with the certificate's private key, not encrypted",
+        shown_path(path)
+    )]
     Key {
         /// How the names of the port's settings begin.
         prefix: &'static str,
@@ -151,20 +155,12 @@ struct LoadedCertificate {
 fn read(port: TlsPort, certificate: &Path, key: &Path) -> Result<LoadedCertificate, TlsError> {
     let prefix = port.settings_prefix;
     let bad_certificate = |reason: String| TlsError::Certificate { prefix, path: certificate.to_owned(), reason };
-    let chain = CertificateDer::pem_file_iter(certificate)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| bad_certificate(describe(&error)))?;
-    let Some(own) = chain.first() else {
-        return Err(bad_certificate("contains no PEM certificate".to_owned()));
-    };
-    let (_, parsed) = x509_parser::parse_x509_certificate(own)
+    let chain = read_pem(certificate, pem::certificates).map_err(bad_certificate)?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(&chain[0])
         .map_err(|_| bad_certificate("contains an invalid certificate".to_owned()))?;
     let expires_s = parsed.validity().not_after.timestamp();
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| TlsError::Key {
-        prefix,
-        path: key.to_owned(),
-        reason: describe(&error),
-    })?;
+    let private =
+        read_pem(key, pem::private_key).map_err(|reason| TlsError::Key { prefix, path: key.to_owned(), reason })?;
     let config = config(port, chain, private).map_err(|reason| TlsError::Pair {
         prefix,
         certificate: certificate.to_owned(),
@@ -174,13 +170,13 @@ fn read(port: TlsPort, certificate: &Path, key: &Path) -> Result<LoadedCertifica
     Ok(LoadedCertificate { config, expires_s })
 }
 
-/// Says what is wrong with a file. The text follows the file's name.
-fn describe(error: &pem::Error) -> String {
-    match error {
-        pem::Error::Io(error) => format!("cannot be read: {error}"),
-        pem::Error::NoItemsFound => "contains no PEM item of this kind".to_owned(),
-        other => format!("is not valid PEM: {other}"),
-    }
+/// Reads a PEM file with one of the functions of [`pem`]. Blocks on the disk.
+///
+/// # Errors
+/// What is wrong, as a text that follows the file's name and has nothing of its content.
+pub fn read_pem<T>(path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, String> {
+    let file = fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
+    parse(&file).map_err(|error| error.to_string())
 }
 
 /// TLS 1.3 and 1.2. Clients resume sessions by tickets, which they keep themselves. So the broker

@@ -1,0 +1,41 @@
+//! What may be shown of a text that is not meant to be a secret. People paste keys and URLs into the wrong place.
+
+use queen_wire::pem::HIDDEN;
+
+/// The text without what may be a secret: a private key, a connection string's password, a URL's user and query.
+#[must_use]
+pub fn redacted(text: &str) -> String {
+    if text.contains("PRIVATE KEY") || (text.contains("password=") && !text.contains("://")) {
+        return HIDDEN.to_owned();
+    }
+    if text.contains("://") { redacted_url(text) } else { text.to_owned() }
+}
+
+/// A URL, valid or not, without what stands before its last `@` and behind its first `?`.
+pub(super) fn redacted_url(text: &str) -> String {
+    let (place, query) = text.split_once('?').map_or((text, None), |(place, query)| (place, Some(query)));
+    // Either a password has a `?` or the query has an `@`.
+    if query.is_some_and(|query| query.contains('@')) || place.contains("password=") {
+        return HIDDEN.to_owned();
+    }
+    let place = place.rsplit_once('@').map_or_else(|| place.to_owned(), |(_, host)| format!("{HIDDEN}@{host}"));
+    if query.is_some() { format!("{place}?{HIDDEN}") } else { place }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_keeps_its_host_and_path() {
+        assert_eq!(redacted("ws://u:p@ss@host/path?key=k"), "(not shown)@host/path?(not shown)");
+        assert_eq!(redacted("https://issuer.example/realm"), "https://issuer.example/realm");
+    }
+
+    #[test]
+    fn a_text_in_which_the_secret_cannot_be_told_from_the_rest_is_hidden() {
+        for text in ["ws://u:p?ss@host", "ws://host?key=a@b", "host=db password=x", "-----BEGIN EC PRIVATE KEY-----"] {
+            assert_eq!(redacted(text), HIDDEN);
+        }
+    }
+}
