@@ -10,7 +10,9 @@ use tokio_postgres::types::Type;
 
 use super::{
     create::{self, NewQueue},
-    groups, kafka_groups, keys, load, retain,
+    groups, kafka_groups, keys, load,
+    lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
+    retain,
     session::{QueryError, Session, Sql},
     traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
@@ -18,33 +20,42 @@ use super::{
 use crate::{options_text, random};
 
 const REVISION: Sql = Sql {
-    text: concat!("SELECT ", queue_columns!(), ", q.revision FROM queen.queue q WHERE q.tenant = $1 AND q.name = $2"),
+    text: concat!("SELECT ", queue_columns!(), ", q.revision FROM ", queue_by_name!("$1", "$2"), " q"),
     types: &[Type::UUID, Type::TEXT],
 };
 const CHANGE: Sql = Sql {
     text: "UPDATE queen.queue SET namespace = $3, task = $4, retains = $5, options = $6, revision = revision + 1,
             changed_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8
-        WHERE id = $1 AND revision = $2 RETURNING 1",
+        WHERE ctid = (SELECT ctid FROM queen.queue WHERE id BETWEEN $1 AND $1 ORDER BY id LIMIT 1) AND revision = $2
+        RETURNING 1",
     types: &[Type::UUID, Type::INT8, Type::TEXT, Type::TEXT, Type::BOOL, Type::TEXT],
 };
 /// Deletes a queue and everything but its segments. Those are found later by the partition ids in `dropped_partition`,
 /// since concurrent statements may still write some. The queue's own id is noted there too, so that other brokers learn
 /// of the deletion even if they know none of its partitions.
+///
+/// The queue is named by the columns of all its indexes, so any of them finds it at once.
 const DELETE: Sql = Sql {
-    text: "WITH gone AS (DELETE FROM queen.queue WHERE tenant = $1 AND name = $2 RETURNING id),
-        partitions AS (DELETE FROM queen.partition p USING gone WHERE p.queue_id = gone.id RETURNING p.id),
-        groups AS (DELETE FROM queen.queue_group g USING gone WHERE g.queue_id = gone.id),
+    text: concat!(
+        "WITH found AS MATERIALIZED ",
+        queue_by_name!("$1", "$2"),
+        ", gone AS (
+            DELETE FROM queen.queue WHERE tenant = $1 AND name = $2 AND id = (SELECT id FROM found)
+            AND created_us = (SELECT created_us FROM found) RETURNING id),
+        partitions AS (DELETE FROM queen.partition WHERE queue_id = (SELECT id FROM gone) RETURNING id),
+        groups AS (DELETE FROM queen.queue_group WHERE queue_id = (SELECT id FROM gone)),
         held AS MATERIALIZED (
-            SELECT c.partition_id, c.group_name FROM queen.partition p JOIN queen.cursor c ON c.partition_id = p.id
-            WHERE p.queue_id IN (SELECT id FROM queen.queue WHERE tenant = $1 AND name = $2)
-            ORDER BY c.partition_id, c.group_name FOR UPDATE OF c),
-        cursors AS (DELETE FROM queen.cursor c USING held h
-            WHERE c.partition_id = h.partition_id AND c.group_name = h.group_name),
-        letters AS (DELETE FROM queen.dead_letter d USING partitions p WHERE d.partition_id = p.id),
+            SELECT partition_id FROM queen.cursor WHERE partition_id = ANY(ARRAY(SELECT id FROM ",
+        partitions_of!("(SELECT id FROM found)"),
+        " p))
+            ORDER BY partition_id, group_name FOR UPDATE),
+        cursors AS (DELETE FROM queen.cursor WHERE partition_id = ANY(ARRAY(SELECT partition_id FROM held))),
+        letters AS (DELETE FROM queen.dead_letter WHERE partition_id = ANY(ARRAY(SELECT id FROM partitions))),
         noted AS (INSERT INTO queen.dropped_partition (id, dropped_us)
             SELECT id, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
             FROM (SELECT id FROM partitions UNION ALL SELECT id FROM gone) ids)
-        SELECT id FROM gone",
+        SELECT id FROM gone"
+    ),
     types: &[Type::UUID, Type::TEXT],
 };
 /// Extends a lease, and never shortens it. Takes locks in the same order as [`super::commit`].
@@ -52,15 +63,19 @@ const EXTEND: Sql = Sql {
     text: concat!(
         "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
         held AS MATERIALIZED (
-            SELECT c.partition_id, c.group_name FROM queen.cursor c, now
-            WHERE c.lease_id = $2 AND c.lease_until_us > now.us
+            SELECT c.partition_id, c.group_name FROM queen.cursor c
+            WHERE c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now)
             ORDER BY c.partition_id, c.group_name FOR UPDATE OF c),
+        own AS MATERIALIZED (SELECT h.*, (SELECT us FROM now) FROM held h CROSS JOIN LATERAL ",
+        partition_by_id!("h.partition_id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE q.tenant = $1),
         extended AS (
-            UPDATE queen.cursor c SET lease_until_us = greatest(c.lease_until_us, now.us + $3), version = $4,
+            UPDATE queen.cursor c SET lease_until_us = greatest(c.lease_until_us, h.us + $3), version = $4,
                 lease_length_us = CASE WHEN c.lease_length_us < $3 THEN $3 ELSE c.lease_length_us END,
                 as_of_version = CASE WHEN c.as_of_version = c.version THEN $4 END
-            FROM now, held h JOIN queen.partition p ON p.id = h.partition_id JOIN queen.queue q ON q.id = p.queue_id
-            WHERE q.tenant = $1 AND c.partition_id = h.partition_id AND c.group_name = h.group_name
+            FROM own h WHERE c.partition_id BETWEEN h.partition_id AND h.partition_id AND c.group_name = h.group_name
             RETURNING ",
         cursor_columns!(),
         ")

@@ -11,6 +11,7 @@ use tokio_postgres::types::Type;
 use super::{
     columns::Columns,
     commit::insert_segments,
+    lookup::segment_at,
     session::{QueryError, Session, Sql},
     values::{Id, get},
 };
@@ -39,11 +40,15 @@ const APPEND: Sql = Sql {
 };
 /// Returns those segments of a batch that are stored, and the time in any case.
 const MARKED: Sql = Sql {
-    text: "SELECT s.partition_id, s.stamp_us, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
+    text: concat!(
+        "SELECT s.partition_id, s.stamp_us, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
         FROM (SELECT) one LEFT JOIN (
             SELECT s.partition_id, s.stamp_us
             FROM unnest($1::uuid[], $2::int8[], $3::int8[]) AS a(partition_id, base, mark)
-            JOIN queen.segment s ON s.partition_id = a.partition_id AND s.base = a.base AND s.mark = a.mark) s ON true",
+            CROSS JOIN LATERAL ",
+        segment_at!("a.partition_id", "a.base"),
+        " s WHERE s.mark = a.mark) s ON true"
+    ),
     types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY],
 };
 

@@ -2,8 +2,7 @@
 //!
 //! These are its statements, in order:
 //!
-//! 1. [`LOCK`] locks the keys and receipts. There may be no row to lock, so these are advisory locks, whose numbers are
-//!    hashes. Two names may share one, so they are sorted by number, not by name.
+//! 1. [`Locks`] has the statement that locks the keys and receipts.
 //! 2. [`OPEN`] locks the lane's row and notes the time there.
 //! 3. [`APPEND`] inserts the segments, like a batch does.
 //! 4. [`CURSORS`] locks the cursors that have the expected version, and inserts new ones.
@@ -17,12 +16,11 @@
 //!
 //! As with batches, the lane's row has the outcome, in case the connection dies before the answer arrives.
 
-use queen_ids::TenantId;
 use queen_log::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     row::DeadLetter,
     store::{Append, CursorWrite},
-    transaction::{RECEIPT_US, Receipt},
+    transaction::RECEIPT_US,
 };
 use tokio_postgres::types::{ToSql, Type};
 
@@ -33,6 +31,8 @@ use super::{
         update_cursors, wanted_cursors,
     },
     keys::newest_key,
+    locks::Locks,
+    lookup::{letter_place, segment_at},
     session::{QueryError, Session, Sql},
     values::{Id, newest_cursor},
 };
@@ -49,13 +49,13 @@ macro_rules! keys {
     ($columns:literal) => {
         concat!(
             "keys AS MATERIALIZED (
-    SELECT k.*, clock.now_us, n.version AS held,
+    SELECT k.*, clock.now_us, n.at, n.version AS held,
         n.value IS NOT NULL AND (n.expires_us IS NULL OR n.expires_us > clock.now_us) AS live
     FROM clock CROSS JOIN unnest(",
             $columns,
             ") WITH ORDINALITY AS k(bundle, tenant, namespace, key, expect, writes, value, until_us, for_us, place)
     LEFT JOIN LATERAL (",
-            newest_key!("v.version, v.value, v.expires_us", "k.tenant", "k.namespace", "k.key"),
+            newest_key!("v.ctid AS at, v.version, v.value, v.expires_us", "k.tenant", "k.namespace", "k.key"),
             ") n ON true
 )"
         )
@@ -69,18 +69,19 @@ macro_rules! is_misfit {
     };
 }
 
-/// Writes the keys of the bundles that fit.
+/// Writes the keys of the bundles that fit. `written` has all keys; those that are not written have no version.
 macro_rules! write_keys {
     () => {
         "written AS MATERIALIZED (
-    SELECT k.*, greatest(k.now_us + k.place, k.held + 1) AS version FROM keys k
-    WHERE k.writes AND k.bundle NOT IN (SELECT bundle FROM rejected)
+    SELECT k.*, CASE WHEN k.writes AND k.bundle NOT IN (SELECT bundle FROM rejected)
+        THEN greatest(k.now_us + k.place, k.held + 1) END AS version
+    FROM keys k
 ), put AS (
     INSERT INTO queen.key_value (tenant, namespace, key, version, value, expires_us, updated_us)
     SELECT tenant, namespace, key, version, value, coalesce(until_us, now_us + for_us), now_us FROM written
+    WHERE version IS NOT NULL
 ), replaced AS (
-    DELETE FROM queen.key_value v USING written w
-    WHERE v.tenant = w.tenant AND v.namespace = w.namespace AND v.key = w.key AND v.version = w.held
+    DELETE FROM queen.key_value WHERE ctid = ANY(ARRAY(SELECT at FROM written WHERE version IS NOT NULL))
 )"
     };
 }
@@ -91,14 +92,13 @@ macro_rules! note_outcome {
         "UPDATE queen.lane l SET batch = $2,
     rejected = (SELECT array_agg(r.bundle ORDER BY r.bundle) FROM rejected r),
     misfits = (SELECT array_agg(r.part * 4294967296 + r.place ORDER BY r.bundle) FROM rejected r),
-    versions = (SELECT array_agg(coalesce(w.version, 0) ORDER BY k.place) FROM keys k
-        LEFT JOIN written w ON w.place = k.place AND w.value IS NOT NULL)
+    versions = (SELECT array_agg(CASE WHEN value IS NULL THEN 0 ELSE coalesce(version, 0) END ORDER BY place)
+        FROM written)
 FROM clock WHERE l.id = $1
 RETURNING l.batch, l.now_us, NULL::int8[], NULL::int8[], l.rejected, l.misfits, l.versions"
     };
 }
 
-const LOCK: Sql = Sql { text: "SELECT pg_advisory_xact_lock(k) FROM unnest($1) AS k", types: &[Type::INT8_ARRAY] };
 const OPEN: Sql = Sql {
     text: "UPDATE queen.lane SET now_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8
         WHERE id = $1 AND batch = $2 - 1 AND NOT closed",
@@ -181,7 +181,7 @@ const WRITE: Sql = Sql {
     SELECT a.bundle, 0 AS part, a.place
     FROM unnest($3, $4, $5, $6) WITH ORDINALITY AS a(bundle, partition_id, base, mark, place)
     WHERE NOT EXISTS (SELECT FROM queen.segment s
-        WHERE s.partition_id = a.partition_id AND s.base = a.base AND s.mark = a.mark)
+        WHERE s.partition_id = a.partition_id AND s.base = a.base AND s.mark = a.mark OFFSET 0)
     UNION ALL
     SELECT c.bundle, 1, c.place FROM cursors c WHERE c.held IS DISTINCT FROM coalesce(c.expect, c.version)
     UNION ALL
@@ -190,11 +190,12 @@ const WRITE: Sql = Sql {
         "
     UNION ALL
     SELECT l.bundle, 3, l.place FROM unnest($41, $42) WITH ORDINALITY AS l(bundle, id, place)
-    WHERE NOT EXISTS (SELECT FROM queen.dead_letter d WHERE d.id = l.id)
+    WHERE ",
+        letter_place!("l.id"),
+        " IS NULL
     UNION ALL
     SELECT r.bundle, 4, r.place FROM clock, unnest($43, $44, $45) WITH ORDINALITY AS r(bundle, tenant, digest, place)
-    WHERE EXISTS (SELECT FROM queen.receipt k
-        WHERE k.tenant = r.tenant AND k.digest = r.digest AND k.until_us > clock.now_us)
+    WHERE (SELECT k.until_us FROM queen.receipt k WHERE k.tenant = r.tenant AND k.digest = r.digest) > clock.now_us
 ), rejected AS MATERIALIZED (
     SELECT DISTINCT ON (bundle) bundle, part, place FROM misfits ORDER BY bundle, part, place
 ), changed AS (
@@ -214,8 +215,9 @@ const WRITE: Sql = Sql {
 ), ",
         write_keys!(),
         ", unburied AS (
-    DELETE FROM queen.dead_letter d USING unnest($41, $42) AS l(bundle, id)
-    WHERE d.id = l.id AND l.bundle NOT IN (SELECT bundle FROM rejected)
+    DELETE FROM queen.dead_letter WHERE ctid = ANY(ARRAY(SELECT ",
+        letter_place!("l.id"),
+        " FROM unnest($41, $42) AS l(bundle, id) WHERE l.bundle NOT IN (SELECT bundle FROM rejected)))
 ), kept AS (
     INSERT INTO queen.receipt (tenant, digest, until_us)
     SELECT r.tenant, r.digest, clock.now_us + 60000000 FROM clock, unnest($43, $44, $45) AS r(bundle, tenant, digest)
@@ -313,13 +315,21 @@ const WRITE_KEYS: Sql = Sql {
 };
 /// Parameters: 1 lane; 2-5 appends; 6-9 new cursors. The first column of each kind is the place of its bundle.
 const UNDO: Sql = Sql {
-    text: "WITH rejected AS MATERIALIZED (SELECT unnest(rejected) AS bundle FROM queen.lane WHERE id = $1),
-        segments AS (DELETE FROM queen.segment s USING unnest($2, $3, $4, $5) AS a(bundle, partition_id, base, mark)
-            WHERE s.partition_id = a.partition_id AND s.base = a.base AND s.mark = a.mark
-            AND a.bundle IN (SELECT bundle FROM rejected))
-        DELETE FROM queen.cursor c USING unnest($6, $7, $8, $9) AS w(bundle, partition_id, group_name, version)
-        WHERE c.partition_id = w.partition_id AND c.group_name = w.group_name AND c.version = w.version
-        AND w.bundle IN (SELECT bundle FROM rejected)",
+    text: concat!(
+        "WITH rejected AS MATERIALIZED (
+            SELECT unnest((SELECT rejected FROM queen.lane WHERE id = $1)) AS bundle),
+        segments AS (DELETE FROM queen.segment WHERE ctid = ANY(ARRAY(
+            SELECT s.at FROM unnest($2, $3, $4, $5) AS a(bundle, partition_id, base, mark)
+            CROSS JOIN LATERAL ",
+        segment_at!("a.partition_id", "a.base"),
+        " s
+            WHERE s.mark = a.mark AND (a.bundle IN (SELECT bundle FROM rejected)) IS TRUE)))
+        DELETE FROM queen.cursor WHERE ctid = ANY(ARRAY(
+            SELECT (SELECT c.ctid FROM queen.cursor c
+                WHERE c.partition_id = w.partition_id AND c.group_name = w.group_name AND c.version = w.version)
+            FROM unnest($6, $7, $8, $9) AS w(bundle, partition_id, group_name, version)
+            WHERE (w.bundle IN (SELECT bundle FROM rejected)) IS TRUE))"
+    ),
     types: &[
         Type::UUID,
         Type::INT8_ARRAY,
@@ -342,8 +352,7 @@ pub(super) struct Parts<'a> {
     keys: Vec<(i64, &'a KeyWrite)>,
     letters: Vec<(i64, Id)>,
     receipts: Vec<(i64, (Id, Id))>,
-    /// The numbers of the locks for keys and receipts, in order.
-    locks: Vec<i64>,
+    locks: Locks,
 }
 
 impl<'a> Parts<'a> {
@@ -355,24 +364,18 @@ impl<'a> Parts<'a> {
             let placed = (1..).zip(bundles);
             placed.flat_map(move |(place, bundle)| parts(bundle).into_iter().map(move |part| (place, part)))
         }
-        let keys: Vec<(i64, &KeyWrite)> = all(bundles, |bundle| bundle.keys.iter().collect()).collect();
-        let receipts = bundles.iter().flat_map(|bundle| &bundle.receipts);
-        let names = keys.iter().map(|(_, key)| lock_of(key)).chain(receipts.map(lock_of_receipt));
-        let mut locks: Vec<_> = names.collect();
-        locks.sort_unstable();
-        locks.dedup();
         Self {
             bundles,
             appends: all(bundles, |bundle| bundle.appends.iter().collect()).collect(),
             cursors: all(bundles, |bundle| bundle.cursors.iter().collect()).collect(),
             dead: all(bundles, |bundle| bundle.dead.iter().map(|(_, letter)| letter).collect()).collect(),
-            keys,
+            keys: all(bundles, |bundle| bundle.keys.iter().collect()).collect(),
             letters: all(bundles, |bundle| bundle.letters.iter().copied().map(Id).collect()).collect(),
             receipts: all(bundles, |bundle| {
                 bundle.receipts.iter().map(|(tenant, receipt)| (Id::from(*tenant), Id(*receipt))).collect()
             })
             .collect(),
-            locks,
+            locks: Locks::of(bundles),
         }
     }
 
@@ -390,13 +393,13 @@ impl<'a> Parts<'a> {
         let (writes, undo) = (self.write_columns(), self.undo_columns());
         let (appends, cursors, writes) = (appends.after(&first), cursors.after(&first), writes.after(&first));
         let undo = undo.after(&first[..1]);
-        let lock: [&(dyn ToSql + Sync); 1] = [&self.locks];
+        let lock = self.locks.statement();
         let letters: Vec<_> = self.letters.iter().map(|(_, letter)| *letter).collect();
         let letters: [&(dyn ToSql + Sync); 1] = [&letters];
         // What has no rows takes no time.
         let mut steps: Vec<(&Sql, &[&(dyn ToSql + Sync)])> = Vec::with_capacity(6);
-        if !self.locks.is_empty() {
-            steps.push((&LOCK, &lock));
+        if let Some((sql, parameters)) = &lock {
+            steps.push((sql, parameters));
         }
         steps.push((&OPEN, &first));
         if !self.appends.is_empty() {
@@ -516,21 +519,6 @@ impl<'a> Parts<'a> {
 const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
 
 const _: () = assert!(RECEIPT_US == 60_000_000, "as in the statement");
-
-/// The number of a key's lock.
-fn lock_of(key: &KeyWrite) -> i64 {
-    let mut name = Vec::with_capacity(16 + key.name.namespace.len() + 1 + key.name.key.len());
-    name.extend_from_slice(&key.tenant.0);
-    name.extend_from_slice(key.name.namespace.as_bytes());
-    name.push(0);
-    name.extend_from_slice(key.name.key.as_bytes());
-    queen_log::id::hash_of_id(&name).cast_signed()
-}
-
-/// The same for a receipt.
-fn lock_of_receipt((tenant, receipt): &(TenantId, Receipt)) -> i64 {
-    queen_log::id::hash_of_id(&[tenant.0, receipt.0].concat()).cast_signed()
-}
 
 /// A part from its kind and its place, from 1. `before` has the number of parts of each kind in the bundles before.
 fn part_of(misfit: i64, before: [usize; 5]) -> BundlePart {

@@ -8,6 +8,7 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::{
     groups,
+    lookup::partition_by_id,
     session::{QueryError, Session, Sql},
     values::{self, count, get, id, queue_columns},
 };
@@ -28,13 +29,11 @@ macro_rules! safe_time {
 }
 const SAFE: Sql = Sql { text: safe_time!(), types: &[] };
 /// Returns the present time and the safe time. The latter is null if nothing has changed since a recent horizon.
-///
-/// With `EXISTS` instead of `max`, a connection that allows sequential scans might read all segments.
 const PROBE: Sql = Sql {
     text: concat!(
         "SELECT now_us, CASE WHEN $1 NOT BETWEEN now_us - $2 AND now_us
-            OR (SELECT max(stamp_us) FROM queen.segment WHERE stamp_us >= $1) IS NOT NULL
-            OR (SELECT max(changed_us) FROM queen.partition WHERE changed_us >= $1) IS NOT NULL
+            OR (SELECT stamp_us FROM queen.segment WHERE stamp_us >= $1 ORDER BY stamp_us DESC LIMIT 1) IS NOT NULL
+            OR (SELECT changed_us FROM queen.partition WHERE changed_us >= $1 ORDER BY changed_us DESC LIMIT 1) IS NOT NULL
             OR EXISTS (SELECT FROM queen.queue WHERE changed_us >= $1)
             OR EXISTS (SELECT FROM queen.dropped_partition WHERE dropped_us >= $1)
             OR EXISTS (SELECT FROM queen.group_change WHERE changed_us >= $1)
@@ -46,10 +45,15 @@ const PROBE: Sql = Sql {
     types: &[Type::INT8, Type::INT8],
 };
 const CHANGED_PARTITIONS: Sql = Sql {
-    text: "SELECT p.queue_id, p.id, s.next, s.stamp_us FROM (
-            SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us FROM queen.segment
-            WHERE stamp_us >= $1 GROUP BY partition_id) s
-        JOIN queen.partition p ON p.id = s.partition_id",
+    text: concat!(
+        "SELECT p.queue_id, p.id, s.next, s.stamp_us FROM (
+            SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us
+            FROM (SELECT partition_id, next, stamp_us FROM queen.segment WHERE stamp_us >= $1 OFFSET 0) s
+            GROUP BY partition_id) s
+        CROSS JOIN LATERAL ",
+        partition_by_id!("s.partition_id"),
+        " p"
+    ),
     types: &[Type::INT8],
 };
 const CHANGED_STARTS: Sql =

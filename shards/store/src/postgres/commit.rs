@@ -58,7 +58,7 @@ macro_rules! insert_segments {
         SELECT s.next, s.stamp_us, s.mark FROM queen.segment s
         WHERE s.partition_id = a.partition_id ORDER BY s.base DESC LIMIT 1) newest ON true
     WHERE a.base = coalesce(newest.next, 0) AND (a.follows IS NULL OR a.follows = newest.mark)
-    AND EXISTS (SELECT FROM queen.partition p WHERE p.id = a.partition_id)
+    AND EXISTS (SELECT FROM queen.partition p WHERE p.id = a.partition_id OFFSET 0)
     ORDER BY a.partition_id, a.base
     ON CONFLICT DO NOTHING
     RETURNING "
@@ -130,8 +130,9 @@ macro_rules! insert_cursors {
     SELECT w.partition_id, w.group_name, w.version, w.next, w.run_end, w.lease_id,
         greatest(w.floor_us, w.now_us + w.for_us), w.retries, w.consumed, w.failed_at, w.failures, w.lease_length_us,
         w.version, w.expiries
-    FROM (SELECT count(*) AS locks FROM held) h CROSS JOIN wanted w JOIN queen.partition p ON p.id = w.partition_id
-    WHERE w.expect IS NULL AND h.locks >= 0
+    FROM wanted w
+    WHERE (SELECT count(*) FROM held) >= 0 AND w.expect IS NULL
+    AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.partition_id OFFSET 0)
     ORDER BY w.partition_id, w.group_name COLLATE \"C\"
     ON CONFLICT DO NOTHING"
     };
@@ -368,12 +369,15 @@ impl Outcome {
         } else {
             BundleOutcomes::default()
         };
-        Ok(Self { batch: get(row, 0)?, now_us: get(row, 1)?, left_appends: list(2)?, left_cursors: list(3)?, bundles })
+        let (mut left_appends, mut left_cursors): (Vec<i64>, Vec<i64>) = (list(2)?, list(3)?);
+        left_appends.sort_unstable();
+        left_cursors.sort_unstable();
+        Ok(Self { batch: get(row, 0)?, now_us: get(row, 1)?, left_appends, left_cursors, bundles })
     }
 
     /// The result of this batch. The timestamps follow from the time.
     pub(super) fn committed(&self, batch: &Batch) -> Committed {
-        let is_left = |left: &[i64], at: usize| left.contains(&(at as i64 + 1));
+        let is_left = |left: &[i64], at: usize| left.binary_search(&(at as i64 + 1)).is_ok();
         let stamp = |at: usize, floor_us: i64| (!is_left(&self.left_appends, at)).then(|| floor_us.max(self.now_us));
         Committed {
             now_us: self.now_us,

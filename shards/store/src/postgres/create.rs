@@ -18,6 +18,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     load,
+    lookup::{group_by_name, partition_by_name, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{self, Id, group_columns, id, partition_columns, partition_from, queue_columns, text},
 };
@@ -44,31 +45,34 @@ const QUEUES: Sql = Sql {
     text: concat!(
         "SELECT ",
         queue_columns!(),
-        " FROM unnest($1::uuid[], $2::text[]) AS w(tenant, name)
-          JOIN queen.queue q ON q.tenant = w.tenant AND q.name = w.name"
+        " FROM unnest($1::uuid[], $2::text[]) AS w(tenant, name) CROSS JOIN LATERAL ",
+        queue_by_name!("w.tenant", "w.name"),
+        " q"
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
 /// Locks the queues, so that none is deleted meanwhile and leaves a partition behind. The lock also makes a queue's
 /// partitions appear in the order of their numbers, which gives them their ranks as Kafka partitions.
 const MAKE_PARTITIONS: Sql = Sql {
-    text: "WITH live AS MATERIALIZED (
+    text: concat!(
+        "WITH live AS MATERIALIZED (
             SELECT id FROM queen.queue WHERE id = ANY($2) ORDER BY id FOR NO KEY UPDATE)
         INSERT INTO queen.partition (id, queue_id, name, created_us)
         SELECT w.id, w.queue_id, w.name, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
         FROM unnest($1::uuid[], $2::uuid[], $3::text[]) AS w(id, queue_id, name)
-        WHERE w.queue_id IN (SELECT id FROM live)
-            AND NOT EXISTS (SELECT FROM queen.partition p WHERE p.queue_id = w.queue_id AND p.name = w.name)
-        ORDER BY w.queue_id, w.name COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING id",
+        WHERE (w.queue_id IN (SELECT id FROM live)) IS TRUE AND NOT EXISTS (SELECT FROM ",
+        partition_by_name!("w.queue_id", "w.name"),
+        " p OFFSET 0)
+        ORDER BY w.queue_id, w.name COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING id"
+    ),
     types: &[Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
 const PARTITIONS: Sql = Sql {
     text: concat!(
         "SELECT ",
         partition_columns!(),
-        " FROM unnest($1::uuid[], $2::text[]) AS w(queue_id, name) JOIN (",
-        partition_from!(),
-        ") ON p.queue_id = w.queue_id AND p.name = w.name"
+        " FROM unnest($1::uuid[], $2::text[]) AS w(queue_id, name) CROSS JOIN LATERAL ",
+        partition_from!(partition_by_name!("w.queue_id", "w.name"))
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
@@ -82,7 +86,7 @@ const MAKE_GROUPS: Sql = Sql {
         FROM (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us FROM (SELECT count(*) FROM live) l) now
         CROSS JOIN unnest($1::uuid[], $2::text[], $3::text[], $4::int8[], $5::bool[])
             AS w(queue_id, group_name, mode, from_us, conflation)
-        WHERE w.queue_id IN (SELECT id FROM live)
+        WHERE (w.queue_id IN (SELECT id FROM live)) IS TRUE
         ORDER BY w.queue_id, w.group_name COLLATE \"C\" ON CONFLICT DO NOTHING RETURNING queue_id, group_name",
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::BOOL_ARRAY],
 };
@@ -90,9 +94,11 @@ const GROUPS: Sql = Sql {
     text: concat!(
         "SELECT g.queue_id, ",
         group_columns!(),
-        " FROM unnest($1::uuid[], $2::text[]) AS w(queue_id, group_name)
-          JOIN queen.queue_group g ON g.queue_id = w.queue_id AND g.group_name = w.group_name
-          JOIN queen.queue q ON q.id = g.queue_id"
+        " FROM unnest($1::uuid[], $2::text[]) AS w(queue_id, group_name) CROSS JOIN LATERAL ",
+        group_by_name!("w.queue_id", "w.group_name"),
+        " g CROSS JOIN LATERAL ",
+        queue_by_id!("g.queue_id"),
+        " q"
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };

@@ -19,6 +19,7 @@ use tokio_postgres::{
 
 use super::{
     kafka_groups,
+    lookup::{cursors_of, group_by_name, groups_of, has_no_cursor, partitions_of, queue_by_id, queues_of},
     session::{QueryError, Session, Sql},
     values::{self, Id, count, get, group_columns, id, partition_from, text},
 };
@@ -30,24 +31,31 @@ use crate::random;
 const POSITIONS: Sql = Sql {
     text: concat!(
         "WITH page AS MATERIALIZED (
-            SELECT q.id AS queue_id, q.name AS queue, p.* FROM queen.queue q CROSS JOIN LATERAL (
+            SELECT q.id AS queue_id, q.name AS queue, p.*
+            FROM (SELECT id, name FROM queen.queue WHERE tenant = $1 AND name >= $2 ORDER BY name) q CROSS JOIN LATERAL (
                 SELECT p.id, p.number, p.name, p.log_start, coalesce(n.next, 0) AS next FROM ",
         partition_from!(),
         "       WHERE p.queue_id = q.id AND p.number > CASE WHEN q.name = $2 THEN $3 ELSE 0 END
                 ORDER BY p.number LIMIT $4) p
-            WHERE q.tenant = $1 AND q.name >= $2 ORDER BY q.name, p.number LIMIT $4
+            ORDER BY q.name, p.number LIMIT $4
         ), placed AS (
             SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, true AS has_cursor
-            FROM page p JOIN queen.cursor c ON c.partition_id = p.id
+            FROM page p CROSS JOIN LATERAL ",
+ cursors_of!("p.id"),
+ " c
             UNION ALL
             SELECT p.*, g.group_name, CASE WHEN g.from_us <= 0 THEN 0 ELSE coalesce((SELECT s.next FROM queen.segment s
                 WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0) END,
                 0, NULL, NULL, false
-            FROM page p JOIN queen.queue_group g ON g.queue_id = p.queue_id
-            WHERE NOT EXISTS (SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
+            FROM page p CROSS JOIN LATERAL ",
+ groups_of!("p.queue_id"),
+ " g WHERE ",
+ has_no_cursor!("p.id", "g.group_name"),
+ "
             UNION ALL
-            SELECT p.*, $6, 0, 0, NULL, NULL, false FROM page p
-            WHERE NOT EXISTS (SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $6)
+            SELECT p.*, $6, 0, 0, NULL, NULL, false FROM page p WHERE ",
+ has_no_cursor!("p.id", "$6"),
+ "
             UNION ALL
             SELECT p.*, NULL, 0, 0, NULL, NULL, false FROM page p
         )
@@ -61,15 +69,18 @@ const POSITIONS: Sql = Sql {
         " FROM (
             SELECT p.*, greatest(p.log_start, p.at) AS start, greatest(p.next - greatest(p.log_start, p.at), 0) AS pending
             FROM placed p WHERE p.group_name IS NULL OR $5 IS NULL OR p.group_name = $5
-        ) p LEFT JOIN queen.queue_group g ON g.queue_id = p.queue_id AND g.group_name = p.group_name
-        ORDER BY p.queue, p.number, p.group_name"
+        ) p LEFT JOIN LATERAL ",
+ group_by_name!("p.queue_id", "p.group_name"),
+ " g ON true ORDER BY p.queue, p.number, p.group_name"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8, Type::TEXT, Type::TEXT],
 };
 const QUEUES: Sql = Sql {
-    text:
-        "SELECT id, name FROM queen.queue WHERE tenant = $1 AND ($2 IS NULL OR name = $2) AND ($3 IS NULL OR name > $3)
-        ORDER BY name LIMIT $4",
+    text: concat!(
+        "SELECT id, name FROM ",
+        queues_of!("$1", "$2"),
+        " q WHERE name >= coalesce($3, '') AND name IS DISTINCT FROM $3 ORDER BY name LIMIT $4"
+    ),
     types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8],
 };
 
@@ -87,23 +98,38 @@ macro_rules! locked_cursor {
 
 pub(super) use locked_cursor;
 
-/// Notes the queues in `changed` on which the group `$2` was changed. A later change always has a later time.
-macro_rules! noted {
-    () => {
-        "noted AS (
-            INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)
-            SELECT c.queue_id, $2, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
-            FROM changed c WHERE c.cursors + c.registrations > 0 ORDER BY c.queue_id
-            ON CONFLICT (queue_id, group_name) DO UPDATE SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
-            RETURNING k.queue_id, k.changed_us
-        )
-        SELECT q.id, q.name, k.changed_us, c.cursors, c.registrations, "
+/// The time at which `noted` has noted a change on a queue. A join would compare all pairs of queues.
+macro_rules! noted_us {
+    ($queue:literal) => {
+        concat!("((SELECT jsonb_object_agg(queue_id, changed_us) FROM noted) ->> ", $queue, "::text)::int8")
     };
 }
-/// What follows the columns of the group.
-macro_rules! from_noted {
-    () => {
-        " FROM noted k JOIN changed c ON c.queue_id = k.queue_id JOIN queen.queue q ON q.id = k.queue_id "
+
+pub(super) use noted_us;
+
+/// Notes the queues in `changed` on which the group `$2` was changed, and returns them with the registration `$group`. A
+/// later change always has a later time.
+macro_rules! noted {
+    ($group:expr) => {
+        concat!(
+            "noted AS (
+                INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)
+                SELECT c.queue_id, $2, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
+                FROM changed c WHERE c.cursors + c.registrations > 0 ORDER BY c.queue_id
+                ON CONFLICT (queue_id, group_name) DO UPDATE
+                SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
+                RETURNING k.queue_id, k.changed_us
+            )
+            SELECT q.id, q.name, ",
+            noted_us!("q.id"),
+            ", c.cursors, c.registrations, ",
+            group_columns!(),
+            " FROM changed c CROSS JOIN LATERAL ",
+            queue_by_id!("c.queue_id"),
+            " q LEFT JOIN LATERAL ",
+            $group,
+            " WHERE c.cursors + c.registrations > 0 ORDER BY q.id"
+        )
     };
 }
 
@@ -120,8 +146,8 @@ const SEEK: Sql = Sql {
                         ORDER BY o.base LIMIT 1)
                     ORDER BY s.base DESC LIMIT 1), 0) END)) AS at
             FROM ",
-        partition_from!(),
-        "   WHERE p.queue_id = $1 AND ($3 IS NULL OR p.name = $3) ORDER BY p.id
+        partition_from!(partitions_of!("$1", "$3")),
+        " ORDER BY p.id
         ), held AS MATERIALIZED (
             SELECT 1 FROM wanted w CROSS JOIN LATERAL ",
         locked_cursor!("w.id"),
@@ -130,7 +156,7 @@ const SEEK: Sql = Sql {
             INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
                 failures, as_of_version)
             SELECT w.id, $2, $6, w.at, w.at, 0, 0, 0, 0, $6
-            FROM (SELECT count(*) AS locks FROM held) h CROSS JOIN wanted w WHERE h.locks >= 0 ORDER BY w.id
+            FROM wanted w WHERE (SELECT count(*) FROM held) >= 0 ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
                 run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0,
                 failures = 0, expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version
@@ -138,10 +164,7 @@ const SEEK: Sql = Sql {
         ), changed AS MATERIALIZED (
             SELECT $1 AS queue_id, (SELECT count(*) FROM moved) AS cursors, 0::int8 AS registrations
         ), ",
-        noted!(),
-        group_columns!(),
-        from_noted!(),
-        "LEFT JOIN queen.queue_group g ON g.queue_id = k.queue_id AND g.group_name = $2"
+        noted!(concat!(group_by_name!("q.id", "$2"), " g ON true"))
     ),
     types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8, Type::INT8],
 };
@@ -150,7 +173,8 @@ const DELETE: Sql = Sql {
     text: concat!(
         "WITH held AS MATERIALIZED (
             SELECT p.queue_id, c.partition_id
-            FROM (SELECT id, queue_id FROM queen.partition WHERE queue_id = ANY($1) ORDER BY id) p CROSS JOIN LATERAL ",
+            FROM (SELECT * FROM (SELECT id, queue_id FROM queen.partition WHERE queue_id = ANY($1) OFFSET 0) p
+                ORDER BY id) p CROSS JOIN LATERAL ",
         locked_cursor!("p.id"),
         " c
         ), gone AS (
@@ -164,10 +188,7 @@ const DELETE: Sql = Sql {
                 UNION ALL SELECT queue_id, 0, 1 FROM forgotten) d
             GROUP BY d.queue_id
         ), ",
-        noted!(),
-        group_columns!(),
-        from_noted!(),
-        "LEFT JOIN queen.queue_group g ON g.queue_id = k.queue_id AND g.group_name = $2 AND NOT $3"
+        noted!(concat!(group_by_name!("q.id", "$2"), " g ON NOT $3"))
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::BOOL],
 };
@@ -180,12 +201,9 @@ const START_FROM: Sql = Sql {
             RETURNING g.queue_id, ",
         group_columns!(),
         "), changed AS MATERIALIZED (
-            SELECT queue_id, 0::int8 AS cursors, 1::int8 AS registrations FROM registered
+            SELECT *, 0::int8 AS cursors, 1::int8 AS registrations FROM registered
         ), ",
-        noted!(),
-        group_columns!(),
-        from_noted!(),
-        "JOIN registered g ON g.queue_id = k.queue_id"
+        noted!("(SELECT c.*) g ON true")
     ),
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::INT8],
 };
@@ -194,9 +212,11 @@ pub(super) const CHANGED: Sql = Sql {
     text: concat!(
         "SELECT q.id, q.name, k.changed_us, k.group_name, ",
         group_columns!(),
-        " FROM queen.group_change k JOIN queen.queue q ON q.id = k.queue_id
-        LEFT JOIN queen.queue_group g ON g.queue_id = k.queue_id AND g.group_name = k.group_name
-        WHERE k.changed_us >= $1"
+        " FROM queen.group_change k CROSS JOIN LATERAL ",
+        queue_by_id!("k.queue_id"),
+        " q LEFT JOIN LATERAL ",
+        group_by_name!("k.queue_id", "k.group_name"),
+        " g ON true WHERE k.changed_us >= $1"
     ),
     types: &[Type::INT8],
 };

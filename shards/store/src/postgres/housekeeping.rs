@@ -38,10 +38,10 @@ const DROPPED: Sql = Sql {
     text: "WITH over AS MATERIALIZED (
                SELECT id FROM queen.dropped_partition
                WHERE dropped_us < (extract(epoch FROM now()) * 1000000)::int8 - $1 ORDER BY id FOR UPDATE SKIP LOCKED),
-           cursors AS (DELETE FROM queen.cursor WHERE partition_id IN (SELECT id FROM over)),
-           letters AS (DELETE FROM queen.dead_letter WHERE partition_id IN (SELECT id FROM over)),
-           segments AS (DELETE FROM queen.segment WHERE partition_id IN (SELECT id FROM over))
-           DELETE FROM queen.dropped_partition WHERE id IN (SELECT id FROM over)",
+           cursors AS (DELETE FROM queen.cursor WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
+           letters AS (DELETE FROM queen.dead_letter WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
+           segments AS (DELETE FROM queen.segment WHERE partition_id = ANY(ARRAY(SELECT id FROM over)))
+           DELETE FROM queen.dropped_partition WHERE id = ANY(ARRAY(SELECT id FROM over))",
     types: &[Type::INT8],
 };
 const LANES: Sql = Sql {

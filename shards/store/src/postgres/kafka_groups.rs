@@ -17,7 +17,8 @@ use tokio_postgres::{
 
 use super::{
     columns::Columns,
-    groups::{changed_group, locked_cursor},
+    groups::{changed_group, locked_cursor, noted_us},
+    lookup::{group_by_name, groups_of, optional_name, queue_by_id},
     registry,
     session::{QueryError, Session, Sql},
     values::{Id, count, get, group_columns, id, newest_cursor, text},
@@ -46,23 +47,31 @@ const LIST: Sql = Sql {
     text: concat!(
         "SELECT ",
         presence_columns!(),
-        ", n.name FROM (
-            SELECT name FROM queen.kafka_group WHERE tenant = $1 AND ($2 IS NULL OR name = $2)
-            UNION SELECT g.group_name FROM queen.queue q JOIN queen.queue_group g ON g.queue_id = q.id
-            WHERE q.tenant = $1 AND ($2 IS NULL OR g.group_name = $2)) n
-        LEFT JOIN queen.kafka_group k ON k.tenant = $1 AND k.name = n.name ORDER BY n.name LIMIT 100000"
+        ", n.name FROM (SELECT name FROM queen.kafka_group WHERE ",
+        optional_name!("queen.kafka_group", "tenant = $1", "name", "$2"),
+        " UNION SELECT g.group_name FROM queen.queue q CROSS JOIN LATERAL (SELECT * FROM queen.queue_group WHERE ",
+        optional_name!("queen.queue_group", "queue_id = q.id", "group_name", "$2"),
+        " OFFSET 0) g WHERE q.tenant = $1) n
+        LEFT JOIN LATERAL (SELECT * FROM queen.kafka_group WHERE tenant = $1 AND name = n.name LIMIT 1) k ON true
+        ORDER BY n.name LIMIT 100000"
     ),
     types: &[Type::UUID, Type::TEXT],
 };
 
+/// The server takes every array for short, and so makes a hash table of the registrations however many it expects.
 const IDLE: Sql = Sql {
     text: concat!(
-        "SELECT k.tenant, k.name FROM queen.kafka_group k, (SELECT ",
+        "WITH now AS MATERIALIZED (SELECT ",
         now_us!(),
-        " AS us) now
-        WHERE ($1 IS NULL OR (k.tenant, k.name) > ($1, $2))
-            AND (k.written_us < now.us - $3 OR k.written_us < now.us - $4 AND (k.tenant, k.name) NOT IN (
-                SELECT q.tenant, g.group_name FROM queen.queue q JOIN queen.queue_group g ON g.queue_id = q.id))
+        " AS us)
+        SELECT k.tenant, k.name FROM queen.kafka_group k
+        WHERE (k.tenant, k.name) >= (coalesce($1, '00000000-0000-0000-0000-000000000000'), coalesce($2, ''))
+            AND (k.tenant, k.name) IS DISTINCT FROM ($1, $2)
+            AND (k.written_us < (SELECT us FROM now) - $3 OR k.written_us < (SELECT us FROM now) - $4
+                AND k.tenant::text || k.name NOT IN (SELECT unnest(ARRAY(
+                    SELECT DISTINCT q.tenant::text || g.group_name FROM queen.queue q CROSS JOIN LATERAL ",
+        groups_of!("q.id"),
+        " g))))
         ORDER BY k.tenant, k.name LIMIT 1000"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8],
@@ -79,14 +88,21 @@ const FORGET: Sql = Sql {
 
 /// The queues on which a group is registered.
 const REGISTERED: Sql = Sql {
-    text: "SELECT q.id FROM queen.queue q JOIN queen.queue_group g ON g.queue_id = q.id
-        WHERE q.tenant = $1 AND g.group_name = $2",
+    text: concat!(
+        "SELECT q.id FROM queen.queue q CROSS JOIN LATERAL ",
+        group_by_name!("q.id", "$2"),
+        " g WHERE q.tenant = $1"
+    ),
     types: &[Type::UUID, Type::TEXT],
 };
 
 const RANGES: Sql = Sql {
-    text: "SELECT q.id, coalesce(g.kafka_ranges, '') FROM queen.queue q
-        LEFT JOIN queen.queue_group g ON g.queue_id = q.id AND g.group_name = $2 WHERE q.id = ANY($1) ORDER BY q.id",
+    text: concat!(
+        "SELECT q.id, coalesce(g.kafka_ranges, '') FROM (SELECT id FROM queen.queue WHERE id = ANY($1) ORDER BY id) q
+        LEFT JOIN LATERAL ",
+        group_by_name!("q.id", "$2"),
+        " g ON true ORDER BY q.id"
+    ),
     types: &[Type::UUID_ARRAY, Type::TEXT],
 };
 
@@ -107,8 +123,9 @@ const POSITIONS: Sql = Sql {
         "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, (
                 SELECT s.next FROM queen.segment s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
                 ORDER BY s.base DESC LIMIT 1))), coalesce(c.note, '')
-        FROM queen.partition p LEFT JOIN queen.queue_group g ON g.queue_id = p.queue_id AND g.group_name = $2
-        LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        FROM queen.partition p LEFT JOIN LATERAL ",
+        group_by_name!("p.queue_id", "$2"),
+        " g ON true LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
         newest_cursor!("p.id", "$2"),
         ") c ON true WHERE p.queue_id = ANY($1) AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')"
     ),
@@ -140,8 +157,8 @@ const WRITE: Sql = Sql {
             INSERT INTO queen.cursor AS c (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
                 failures, as_of_version, note)
             SELECT w.id, $2, $8, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $8, w.note
-            FROM owned, held, unnest($9, $10, $11) AS w(id, next, note) JOIN queen.partition p ON p.id = w.id
-            WHERE held.locks >= 0 ORDER BY w.id
+            FROM owned, held, unnest($9, $10, $11) AS w(id, next, note)
+            WHERE held.locks >= 0 AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.id OFFSET 0) ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
                 run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
                 consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note,
@@ -161,8 +178,8 @@ const WRITE: Sql = Sql {
             ON CONFLICT (queue_id, group_name) DO UPDATE SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
             RETURNING k.queue_id, k.changed_us
         )
-        SELECT q.id, q.name, k.changed_us, g.group_name, ", group_columns!(), ", owned.generation FROM owned LEFT JOIN (
-            noted k JOIN registered g ON g.queue_id = k.queue_id JOIN queen.queue q ON q.id = k.queue_id) ON true"),
+        SELECT q.id, q.name, ", noted_us!("q.id"), ", g.group_name, ", group_columns!(), ", owned.generation
+        FROM owned LEFT JOIN (registered g CROSS JOIN LATERAL ", queue_by_id!("g.queue_id"), " q) ON true"),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT, Type::INT4, Type::INT4, Type::TEXT, Type::INT8,
         Type::UUID_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };

@@ -51,34 +51,48 @@ const KEYS: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::TEXT_ARRAY],
 };
 /// Goes from key to key, until it has one more than the limit or than the size allows. `bytes` is the size of the values
-/// before. `live` tells whether the key
-/// exists. Parameters: 1 tenant, 2 namespace, 3 prefix, 4 its end, 5 after, 6 limit, 7 size in bytes, 8 whether to leave
-/// out the values.
-const PAGE: Sql = Sql {
-    text: "WITH RECURSIVE clock AS MATERIALIZED (
-            SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us
-        ), page(key, version, value, expires_us, updated_us, live, number, bytes) AS (
-            SELECT n.*, n.live::int4, 0::int8 FROM (
-                SELECT v.key, v.version, v.value, v.expires_us, v.updated_us,
-                    v.value IS NOT NULL AND (v.expires_us IS NULL OR v.expires_us > c.now_us) AS live
-                FROM queen.key_value v, clock c
-                WHERE v.tenant = $1 AND v.namespace = $2 AND v.key >= $3 AND ($4 IS NULL OR v.key < $4)
-                    AND ($5 IS NULL OR v.key > $5)
-                ORDER BY v.key, v.version DESC LIMIT 1) n
-            UNION ALL
-            SELECT n.*, p.number + n.live::int4,
-                p.bytes + CASE WHEN p.live AND NOT $8 THEN octet_length(p.value) ELSE 0 END
-            FROM page p CROSS JOIN LATERAL (
-                SELECT v.key, v.version, v.value, v.expires_us, v.updated_us,
-                    v.value IS NOT NULL AND (v.expires_us IS NULL OR v.expires_us > c.now_us) AS live
-                FROM queen.key_value v, clock c
-                WHERE v.tenant = $1 AND v.namespace = $2 AND v.key > p.key AND ($4 IS NULL OR v.key < $4)
-                ORDER BY v.key, v.version DESC LIMIT 1) n
-            WHERE p.number <= $6 AND p.bytes <= $7)
-        SELECT 0::int8, key, CASE WHEN $8 THEN ''::bytea ELSE value END, version, expires_us, updated_us
-        FROM page WHERE live ORDER BY key",
-    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT4, Type::INT8, Type::BOOL],
-};
+/// before. `live` tells whether the key exists. `$end` is the condition for the end of the range.
+///
+/// Parameters: 1 tenant, 2 namespace, 3 prefix, 4 its end, 5 after, 6 limit, 7 size in bytes, 8 whether to leave out the
+/// values.
+macro_rules! page {
+    ($end:literal) => {
+        Sql {
+            text: concat!(
+                "WITH RECURSIVE clock AS MATERIALIZED (
+                    SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us
+                ), page(key, version, value, expires_us, updated_us, live, number, bytes) AS (
+                    SELECT n.*, n.live::int4, 0::int8 FROM ",
+                first_key!("v.key >= $3 AND v.key > coalesce($5, '')", $end),
+                " n UNION ALL
+                    SELECT n.*, p.number + n.live::int4,
+                        p.bytes + CASE WHEN p.live AND NOT $8 THEN octet_length(p.value) ELSE 0 END
+                    FROM page p CROSS JOIN LATERAL ",
+                first_key!("v.key > p.key", $end),
+                " n WHERE p.number <= $6 AND p.bytes <= $7)
+                SELECT 0::int8, key, CASE WHEN $8 THEN ''::bytea ELSE value END, version, expires_us, updated_us
+                FROM page WHERE live ORDER BY key"
+            ),
+            types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT4, Type::INT8, Type::BOOL],
+        }
+    };
+}
+/// The newest version of the first key in a range, for `page!`.
+macro_rules! first_key {
+    ($start:literal, $end:literal) => {
+        concat!(
+            "(SELECT v.key, v.version, v.value, v.expires_us, v.updated_us,
+                v.value IS NOT NULL AND (v.expires_us IS NULL OR v.expires_us > (SELECT now_us FROM clock)) AS live
+            FROM queen.key_value v WHERE v.tenant = $1 AND v.namespace = $2 AND ",
+            $start,
+            $end,
+            " ORDER BY v.key, v.version DESC LIMIT 1)"
+        )
+    };
+}
+const PAGE: Sql = page!(" AND v.key < $4");
+/// For a prefix that no other text follows.
+const LAST_PAGE: Sql = page!("");
 const RECEIPT: Sql = Sql {
     text: "SELECT 1 FROM queen.receipt WHERE tenant = $1 AND digest = $2
         AND until_us > (extract(epoch FROM clock_timestamp()) * 1000000)::int8",
@@ -87,10 +101,10 @@ const RECEIPT: Sql = Sql {
 const PRUNE: Sql = Sql {
     text: "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us),
         keys AS (DELETE FROM queen.key_value WHERE ctid = ANY(ARRAY(
-                SELECT v.ctid FROM queen.key_value v, clock WHERE v.expires_us <= clock.now_us
+                SELECT v.ctid FROM queen.key_value v WHERE v.expires_us <= (SELECT now_us FROM clock)
                 ORDER BY v.expires_us LIMIT $1 FOR UPDATE OF v SKIP LOCKED)) RETURNING 1),
         receipts AS (DELETE FROM queen.receipt WHERE ctid = ANY(ARRAY(
-                SELECT r.ctid FROM queen.receipt r, clock WHERE r.until_us <= clock.now_us
+                SELECT r.ctid FROM queen.receipt r WHERE r.until_us <= (SELECT now_us FROM clock)
                 ORDER BY r.until_us LIMIT $1 FOR UPDATE OF r SKIP LOCKED)) RETURNING 1)
         SELECT greatest((SELECT count(*) FROM keys), (SELECT count(*) FROM receipts))",
     types: &[Type::INT8],
@@ -119,7 +133,7 @@ pub(super) async fn page(
     let (limit, after) = (i32::try_from(range.limit).unwrap_or(i32::MAX), range.after.as_deref());
     let found = session
         .query(
-            &PAGE,
+            if end.is_some() { &PAGE } else { &LAST_PAGE },
             &[
                 &Id::from(tenant),
                 &&*range.namespace,

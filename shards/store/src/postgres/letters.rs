@@ -11,6 +11,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, text},
 };
@@ -53,27 +54,35 @@ macro_rules! letter_columns {
         "d.*, q.name AS queue, p.name AS partition, p.number"
     };
 }
+/// Adds the partition `p` with an id, and its queue `q`.
+macro_rules! with_owners {
+    ($partition:literal) => {
+        concat!(
+            " CROSS JOIN LATERAL ",
+            partition_by_id!($partition),
+            " p CROSS JOIN LATERAL ",
+            queue_by_id!("p.queue_id"),
+            " q "
+        )
+    };
+}
 /// The letters `l` of a selection, in order. Parameters: 1 tenant, 2 queue, 3 partition, 4 group, 5 latest time; 6
 /// number, 7 offset and 8 id of the place before; 9 limit.
 ///
-/// The server reads one partition after the other, and stops at the limit. It does not know the value of the inner limit
-/// when it plans: otherwise it may expect few letters in a partition, and read and sort all of them for each page.
+/// The server reads one partition after the other, and stops at the limit.
 macro_rules! selected {
     () => {
         concat!(
             "WITH l AS (
-                SELECT d.*, p.queue, p.partition, p.number
-                FROM (
-                    SELECT p.id, p.number, p.name AS partition, q.name AS queue
-                    FROM queen.queue q JOIN queen.partition p ON p.queue_id = q.id
-                    WHERE q.tenant = $1 AND q.name = $2 AND ($3 IS NULL OR p.name = $3) AND p.number >= $6
-                    ORDER BY p.number) p
+                SELECT d.*, $2 AS queue, p.name AS partition, p.number FROM ",
+            partitions_of!(concat!("(SELECT id FROM ", queue_by_name!("$1", "$2"), " q)"), "$3"),
+            " p
                 CROSS JOIN LATERAL (
                     SELECT d.* FROM queen.dead_letter d
                     WHERE d.partition_id = p.id AND ($4 IS NULL OR d.group_name = $4) AND d.failed_us <= $5
                     AND (d.at_offset, d.id) > (CASE WHEN p.number = $6 THEN $7 ELSE -1 END, $8)
-                    ORDER BY d.at_offset, d.id LIMIT (SELECT $9)) d
-                LIMIT $9
+                    ORDER BY d.at_offset, d.id LIMIT $9) d
+                WHERE p.number >= $6 LIMIT $9
             ) "
         )
     };
@@ -85,9 +94,9 @@ macro_rules! selected_by_id {
             "WITH l AS (
                 SELECT ",
             letter_columns!(),
-            "   FROM queen.dead_letter d JOIN queen.partition p ON p.id = d.partition_id
-                JOIN queen.queue q ON q.id = p.queue_id
-                WHERE d.id = ANY($10) AND q.tenant = $1 AND q.name = $2 AND ($3 IS NULL OR p.name = $3)
+            " FROM (SELECT * FROM queen.dead_letter WHERE id = ANY($10) ORDER BY id OFFSET 0) d",
+            with_owners!("d.partition_id"),
+            "WHERE q.tenant = $1 AND q.name = $2 AND ($3 IS NULL OR p.name = $3)
                 AND ($4 IS NULL OR d.group_name = $4) AND d.failed_us <= $5
                 AND (p.number, d.at_offset, d.id) > ($6, $7, $8)
                 ORDER BY p.number, d.at_offset, d.id LIMIT $9
@@ -109,12 +118,13 @@ const LIST: Sql = Sql {
         ), l AS (
             SELECT ",
         letter_columns!(),
-        "   FROM dead JOIN queen.partition p ON p.id = dead.id JOIN queen.queue q ON q.id = p.queue_id
-            CROSS JOIN LATERAL (
+        " FROM dead",
+        with_owners!("dead.id"),
+        "CROSS JOIN LATERAL (
                 SELECT d.* FROM queen.dead_letter d
-                WHERE d.partition_id = p.id AND ($3 IS NULL OR d.group_name = $3) AND (d.failed_us, d.id) < ($4, $5)
-                ORDER BY d.failed_us DESC, d.id DESC LIMIT (SELECT $6)) d
-            WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2)
+                WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2)
+                AND d.partition_id = p.id AND ($3 IS NULL OR d.group_name = $3) AND (d.failed_us, d.id) < ($4, $5)
+                ORDER BY d.failed_us DESC, d.id DESC LIMIT $6) d
             ORDER BY d.failed_us DESC, d.id DESC LIMIT $6
         ) ",
         page!("failed_us DESC, id DESC", "$7", "$8", "$9")
@@ -165,10 +175,12 @@ const OF_MESSAGE: Sql = Sql {
         "WITH l AS (
             SELECT ",
         letter_columns!(),
-        "   FROM queen.dead_letter d JOIN queen.partition p ON p.id = d.partition_id
-            JOIN queen.queue q ON q.id = p.queue_id
-            WHERE d.partition_id = $1 AND substr(d.transaction_id, 1, 100) = substr($2, 1, 100)
-            AND d.transaction_id = $2 AND q.tenant = $3
+        " FROM (
+                SELECT * FROM queen.dead_letter
+                WHERE partition_id = $1 AND substr(transaction_id, 1, 100) BETWEEN substr($2, 1, 100) AND substr($2, 1, 100)
+                ORDER BY substr(transaction_id, 1, 100) OFFSET 0) d",
+        with_owners!("d.partition_id"),
+        "WHERE d.transaction_id = $2 AND q.tenant = $3
             ORDER BY d.at_offset, d.id LIMIT 1000
         ) ",
         page!("at_offset, id", "0", "1000", "8388608")

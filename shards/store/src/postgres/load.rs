@@ -10,6 +10,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     changes, kafka_groups, keys,
+    lookup::{partition_by_id, partition_by_name, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{
         self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -18,7 +19,7 @@ use super::{
 };
 
 const QUEUE: Sql = Sql {
-    text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.tenant = $1 AND q.name = $2"),
+    text: concat!("SELECT ", queue_columns!(), " FROM ", queue_by_name!("$1", "$2"), " q"),
     types: &[Type::UUID, Type::TEXT],
 };
 const GROUPS: Sql = Sql {
@@ -43,13 +44,7 @@ const RETAINING: Sql = Sql {
     types: &[],
 };
 const PARTITION: Sql = Sql {
-    text: concat!(
-        "SELECT ",
-        partition_columns!(),
-        " FROM ",
-        partition_from!(),
-        " WHERE p.queue_id = $1 AND p.name = $2"
-    ),
+    text: concat!("SELECT ", partition_columns!(), " FROM ", partition_from!(partition_by_name!("$1", "$2"))),
     types: &[Type::UUID, Type::TEXT],
 };
 const PARTITION_BY_ID: Sql = Sql {
@@ -60,7 +55,9 @@ const PARTITION_BY_ID: Sql = Sql {
         queue_columns!(),
         " FROM ",
         partition_from!(),
-        " JOIN queen.queue q ON q.id = p.queue_id WHERE p.id = $1"
+        " CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE p.id = $1"
     ),
     types: &[Type::UUID],
 };
@@ -94,8 +91,11 @@ const LEASE: Sql = Sql {
     text: concat!(
         "SELECT ",
         cursor_columns!(),
-        ", p.number FROM queen.cursor c JOIN queen.partition p ON p.id = c.partition_id
-          JOIN queen.queue q ON q.id = p.queue_id WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+        ", p.number FROM queen.cursor c CROSS JOIN LATERAL ",
+        partition_by_id!("c.partition_id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID],
 };
@@ -106,8 +106,8 @@ const SEGMENTS: Sql = Sql {
         SELECT s.*, row_number() OVER (ORDER BY s.base) AS place,
             sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY s.base) AS up_to
         FROM (
-            SELECT s.* FROM queen.partition p JOIN queen.segment s ON s.partition_id = p.id
-            WHERE p.id = $1 AND s.partition_id = $1 AND s.next > $2 AND s.next > p.log_start
+            SELECT s.* FROM queen.segment s
+            WHERE s.partition_id = $1 AND s.next > $2 AND s.next > (SELECT log_start FROM queen.partition WHERE id = $1)
             AND s.base >= coalesce((SELECT f.base FROM queen.segment f WHERE f.partition_id = $1 AND f.base <= $2
                 ORDER BY f.base DESC LIMIT 1), 0)
             ORDER BY s.base LIMIT 1024) s) s

@@ -18,6 +18,7 @@ use tokio_postgres::{
 
 use super::{
     letters, load,
+    lookup::{groups_of, has_no_cursor, partitions_of, queues_of, segment_at},
     session::{QueryError, Session, Sql},
     values::{self, Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
 };
@@ -30,10 +31,11 @@ const PARTITIONS: Sql = Sql {
         ", ",
         queue_columns!(),
         " FROM ",
-        partition_from!(),
-        " JOIN queen.queue q ON q.id = p.queue_id
-        WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2) AND ($3 IS NULL OR q.namespace = $3)
-        AND ($4 IS NULL OR q.task = $4) AND ($5 IS NULL OR p.name = $5) AND n.stamp_us >= $6 AND n.next > p.log_start
+        queues_of!("$1", "$2"),
+        " q CROSS JOIN LATERAL ",
+        partition_from!(partitions_of!("q.id", "$5")),
+        " WHERE ($3 IS NULL OR q.namespace = $3) AND ($4 IS NULL OR q.task = $4)
+        AND n.stamp_us >= $6 AND n.next > p.log_start
         ORDER BY n.stamp_us DESC, p.number DESC LIMIT $7"
     ),
     types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8],
@@ -44,11 +46,14 @@ const CURSORS: Sql = Sql {
 };
 /// The groups that have no cursor in these partitions yet, and where they will start.
 const REGISTERED: Sql = Sql {
-    text: "SELECT p.id, g.group_name, coalesce((SELECT e.next FROM queen.segment e
+    text: concat!(
+        "SELECT p.id, g.group_name, coalesce((SELECT e.next FROM queen.segment e
             WHERE g.from_us > 0 AND e.partition_id = p.id AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
-        FROM queen.partition p JOIN queen.queue_group g ON g.queue_id = p.queue_id
-        WHERE p.id = ANY($1) AND NOT EXISTS (
-            SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)",
+        FROM queen.partition p CROSS JOIN LATERAL ",
+        groups_of!("p.queue_id"),
+        " g WHERE p.id = ANY($1) AND ",
+        has_no_cursor!("p.id", "g.group_name")
+    ),
     types: &[Type::UUID_ARRAY],
 };
 const SPANS: Sql = Sql {
@@ -62,12 +67,14 @@ const SPANS: Sql = Sql {
 };
 /// The server knows the length of a segment without reading its data.
 const SEGMENTS: Sql = Sql {
-    text: "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
+    text: concat!(
+        "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
             SELECT s.*, row_number() OVER (ORDER BY w.place) AS place,
                 sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY w.place) AS up_to
-            FROM unnest($1, $2) WITH ORDINALITY AS w(id, base, place)
-            JOIN queen.segment s ON s.partition_id = w.id AND s.base = w.base) s
-        WHERE place = 1 OR up_to <= $3 ORDER BY place",
+            FROM unnest($1, $2) WITH ORDINALITY AS w(id, base, place) CROSS JOIN LATERAL ",
+        segment_at!("w.id", "w.base"),
+        " s) s WHERE place = 1 OR up_to <= $3 ORDER BY place"
+    ),
     types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8],
 };
 const SEGMENT_WITH_OFFSET: Sql = Sql {

@@ -40,6 +40,8 @@ mod keys;
 mod lane;
 mod letters;
 mod load;
+mod locks;
+mod lookup;
 mod messages;
 mod pool;
 mod read;

@@ -13,16 +13,18 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    changes, groups, letters, load, messages,
+    changes, groups, letters, load,
+    lookup::{partitions_of, queues_of},
+    messages,
     session::{QueryError, Session, Sql},
     summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
 
-/// The partitions `p` that match `$condition`, with their end, their newest timestamp and the position of the slowest
+/// The partitions `p` of a subquery, with their end, their newest timestamp and the position of the slowest
 /// group. `$1` is the name of queue mode.
 macro_rules! partitions {
-    ($condition:literal) => {
+    ($partitions:expr) => {
         concat!(
             "(SELECT p.*, coalesce(n.next, 0) AS next, n.stamp_us, greatest(p.log_start, coalesce(
                 (SELECT min(g.position) FROM (
@@ -31,12 +33,11 @@ macro_rules! partitions {
                     SELECT coalesce((SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id
                         AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
                     FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> $1 AND NOT EXISTS (
-                        SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)) g),
+                        SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name
+                        OFFSET 0)) g),
                 (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $1), 0)) AS position
             FROM ",
-            partition_from!(),
-            " WHERE ",
-            $condition,
+            partition_from!($partitions),
             ") p"
         )
     };
@@ -64,24 +65,22 @@ const QUEUES: Sql = Sql {
     text: concat!(
         "SELECT ",
         queue_columns!(),
-        ", coalesce(p.partitions, 0), coalesce(p.bytes, 0), coalesce(p.segments, 0), coalesce(p.total, 0),
+        ", p.partitions, coalesce(p.bytes, 0), coalesce(p.segments, 0), coalesce(p.total, 0),
             coalesce(p.pending, 0), coalesce(p.processing, 0), coalesce(p.dead, 0)
-         FROM queen.queue q LEFT JOIN (
-            SELECT p.queue_id, count(*) AS partitions, sum(p.bytes)::int8 AS bytes, sum(p.segments)::int8 AS segments,
+         FROM ",
+        queues_of!("$2", "$3"),
+        " q CROSS JOIN LATERAL (
+            SELECT count(*) AS partitions, sum(p.bytes)::int8 AS bytes, sum(p.segments)::int8 AS segments,
                 sum(p.total)::int8 AS total, sum(p.pending)::int8 AS pending, sum(p.processing)::int8 AS processing,
                 sum(p.dead)::int8 AS dead
-            FROM (SELECT p.queue_id, ",
+            FROM (SELECT ",
         count_columns!(),
-        ",      k.bytes, k.segments
-                FROM ",
-        partitions!(
-            "p.queue_id IN (SELECT q.id FROM queen.queue q WHERE q.tenant = $2 AND ($3 IS NULL OR q.name = $3))"
-        ),
+        ", k.bytes, k.segments FROM ",
+        partitions!(partitions_of!("q.id")),
         "       CROSS JOIN LATERAL (SELECT sum(coalesce(s.bytes, octet_length(s.data))) AS bytes, count(*) AS segments
                     FROM queen.segment s WHERE s.partition_id = p.id AND s.next > p.log_start) k
-            ) p GROUP BY p.queue_id
-         ) p ON p.queue_id = q.id
-         WHERE q.tenant = $2 AND ($3 IS NULL OR q.name = $3) ORDER BY q.created_us DESC, q.id DESC"
+            ) p
+         ) p ORDER BY q.created_us DESC, q.id DESC"
     ),
     types: &[Type::TEXT, Type::UUID, Type::TEXT],
 };
@@ -92,7 +91,7 @@ const PARTITIONS: Sql = Sql {
         ", ",
         count_columns!(),
         " FROM ",
-        partitions!("p.queue_id = $2"),
+        partitions!(partitions_of!("$2")),
         " ORDER BY p.number"
     ),
     types: &[Type::TEXT, Type::UUID],
@@ -100,7 +99,7 @@ const PARTITIONS: Sql = Sql {
 const PENDING: Sql = Sql {
     text: concat!(
         "SELECT p.name, p.next - p.position FROM ",
-        partitions!("p.queue_id = $2"),
+        partitions!(partitions_of!("$2")),
         " WHERE p.next > p.position ORDER BY p.number"
     ),
     types: &[Type::TEXT, Type::UUID],
@@ -126,15 +125,15 @@ const LAGS: Sql = Sql {
     text: concat!(
         "SELECT q.name, p.name, p.id, ((extract(epoch FROM now()) * 1000000)::int8 - p.oldest_us), p.total, p.pending,
             p.processing, p.dead
-         FROM (SELECT p.queue_id, p.number, p.name, p.id, ",
+         FROM ",
+        queues_of!("$2", "$3"),
+        " q CROSS JOIN LATERAL (SELECT p.number, p.name, p.id, ",
         oldest_column!(),
         ", ",
         count_columns!(),
         " FROM ",
-        partitions!(
-            "p.queue_id IN (SELECT q.id FROM queen.queue q WHERE q.tenant = $2 AND ($3 IS NULL OR q.name = $3))"
-        ),
-        ") p JOIN queen.queue q ON q.id = p.queue_id ORDER BY p.pending DESC, p.number LIMIT $4"
+        partitions!(partitions_of!("q.id")),
+        ") p ORDER BY p.pending DESC, p.number LIMIT $4"
     ),
     types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8],
 };

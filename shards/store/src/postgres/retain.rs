@@ -38,18 +38,20 @@ const REMOVE: Sql = Sql {
             SELECT s.at, s.stays, ",
         fits_step!("$3"),
         " AS fits FROM (
-                SELECT s.ctid AS at, s.base >= n.base AS stays, coalesce(s.bytes, octet_length(s.data)) AS bytes
-                FROM newest n JOIN queen.segment s ON s.partition_id = n.id
-                WHERE s.base < n.removable_start AND s.next <= n.removable_start
-                AND (s.base < n.base OR coalesce(s.bytes, octet_length(s.data)) > 0) LIMIT $2) s),
+                SELECT s.* FROM newest n CROSS JOIN LATERAL (
+                    SELECT s.ctid AS at, s.base >= n.base AS stays, coalesce(s.bytes, octet_length(s.data)) AS bytes
+                    FROM queen.segment s
+                    WHERE s.partition_id = n.id AND s.base < n.removable_start AND s.next <= n.removable_start
+                    AND (s.base < n.base OR coalesce(s.bytes, octet_length(s.data)) > 0) ORDER BY s.base) s
+                LIMIT $2) s),
         gone AS (DELETE FROM queen.segment WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND NOT stays))),
         emptied AS (
             UPDATE queen.segment SET data = '', bytes = 0
             WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND stays))),
         step AS MATERIALIZED (SELECT count(*) < $2 AND coalesce(bool_and(fits), true) AS is_last FROM released),
         done AS (
-            UPDATE queen.partition p SET removed_start = due.removable_start FROM due, step
-            WHERE step.is_last AND p.id = due.id)
+            UPDATE queen.partition p SET removed_start = due.removable_start FROM due
+            WHERE (SELECT is_last FROM step) AND p.id BETWEEN due.id AND due.id)
         SELECT NOT step.is_last OR (SELECT count(*) FROM due) = $2 FROM step"
     ),
     types: &[Type::UUID, Type::INT8, Type::INT8],
@@ -75,14 +77,16 @@ const MOVE: Sql = Sql {
                         SELECT coalesce((SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id
                             AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
                         FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND NOT EXISTS (
-                            SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
+                            SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name
+                            OFFSET 0)
                     ) d))) AS start
             FROM queen.partition p CROSS JOIN now WHERE p.queue_id = $1
         ),
         held AS MATERIALIZED (
-            SELECT p.id, m.log_start, m.start FROM (SELECT * FROM moves WHERE start > log_start LIMIT $4) m
-            JOIN queen.partition p ON p.id = m.id WHERE p.log_start = m.log_start ORDER BY p.id FOR UPDATE OF p)
-        UPDATE queen.partition p SET log_start = h.start, changed_us = now.us FROM held h, now WHERE p.id = h.id
+            SELECT m.* FROM (SELECT * FROM (SELECT * FROM moves WHERE start > log_start LIMIT $4) m ORDER BY id) m
+            CROSS JOIN LATERAL (SELECT FROM queen.partition p WHERE p.id = m.id AND p.log_start = m.log_start FOR UPDATE) p)
+        UPDATE queen.partition p SET log_start = h.start, changed_us = (SELECT us FROM now)
+        FROM held h WHERE p.id BETWEEN h.id AND h.id
         RETURNING p.id, h.log_start, h.start",
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
@@ -91,9 +95,13 @@ const MOVE: Sql = Sql {
 const RELEASE: Sql = Sql {
     text: "UPDATE queen.partition SET removable_start = log_start,
             removable_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8 + $2
-        WHERE id IN (SELECT id FROM queen.partition
-            WHERE queue_id = $1 AND removable_start = removed_start AND log_start > removable_start
-            ORDER BY id FOR UPDATE)",
+        WHERE id = ANY(ARRAY(
+            SELECT p.id FROM (SELECT id FROM (
+                SELECT id FROM queen.partition
+                WHERE queue_id = $1 AND removable_start = removed_start AND log_start > removable_start OFFSET 0) c
+                ORDER BY id) c
+            CROSS JOIN LATERAL (SELECT id FROM queen.partition
+                WHERE id = c.id AND removable_start = removed_start AND log_start > removable_start FOR UPDATE) p))",
     types: &[Type::UUID, Type::INT8],
 };
 

@@ -33,7 +33,7 @@ const SUMS: Sql = Sql {
         FROM (SELECT p.queue_id, ",
         count_columns!(),
         " FROM ",
-        partitions!("p.queue_id = ANY($2)"),
+        partitions!("(SELECT * FROM queen.partition WHERE queue_id = ANY($2) OFFSET 0)"),
         ") p GROUP BY p.queue_id"
     ),
     types: &[Type::TEXT, Type::UUID_ARRAY],

@@ -5,6 +5,7 @@ use queen_log::row::QUEUE_MODE;
 use tokio_postgres::{Row, types::Type};
 
 use super::{
+    lookup::{cursors_of, groups_of, has_no_cursor, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, partition_from, tenant, text},
 };
@@ -25,21 +26,27 @@ const PARTITIONS: Sql = Sql {
 /// mode. A group without a cursor starts where [`read`](super::read) says. The segment that holds a position is the last
 /// one that begins at or before it.
 const GROUPS: Sql = Sql {
-    text: "WITH page AS MATERIALIZED (
+    text: concat!(
+        "WITH page AS MATERIALIZED (
             SELECT * FROM unnest($2::uuid[], $3::uuid[], $4::int8[], $5::int8[]) AS p(id, queue_id, log_start, next)),
         positions AS (
             SELECT p.id, p.queue_id, p.next, c.group_name, true AS is_known, greatest(c.next, p.log_start) AS position
-            FROM page p JOIN queen.cursor c ON c.partition_id = p.id
+            FROM page p CROSS JOIN LATERAL ",
+        cursors_of!("p.id"),
+        " c
             UNION ALL
             SELECT p.id, p.queue_id, p.next, g.group_name, true, greatest(p.log_start, CASE WHEN g.from_us > 0 THEN
                 (SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id AND e.stamp_us < g.from_us
                  ORDER BY e.base DESC LIMIT 1) END)
-            FROM page p JOIN queen.queue_group g ON g.queue_id = p.queue_id
-            WHERE g.group_name <> $1 AND NOT EXISTS (
-                SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
+            FROM page p CROSS JOIN LATERAL ",
+        groups_of!("p.queue_id"),
+        " g WHERE g.group_name <> $1 AND ",
+        has_no_cursor!("p.id", "g.group_name"),
+        "
             UNION ALL
-            SELECT p.id, p.queue_id, p.next, $1 COLLATE \"C\", false, p.log_start FROM page p
-            WHERE NOT EXISTS (SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $1)),
+            SELECT p.id, p.queue_id, p.next, $1 COLLATE \"C\", false, p.log_start FROM page p WHERE ",
+        has_no_cursor!("p.id", "$1"),
+        "),
         counts AS (
             SELECT t.queue_id, t.group_name, t.is_known, greatest(t.next - t.position, 0) AS pending,
                 CASE WHEN t.next > t.position THEN (SELECT s.stamp_us FROM queen.segment s
@@ -48,19 +55,29 @@ const GROUPS: Sql = Sql {
             FROM positions t
             UNION ALL
             SELECT p.queue_id, d.group_name, false, 0, NULL, 1 FROM page p
-            JOIN queen.dead_letter d ON d.partition_id = p.id)
-        SELECT q.id, q.tenant, q.name, c.group_name, bool_or(c.is_known), sum(c.pending)::int8,
-            (extract(epoch FROM clock_timestamp()) * 1000000)::int8 - min(c.oldest_us), sum(c.dead)::int8
-        FROM counts c JOIN queen.queue q ON q.id = c.queue_id GROUP BY q.id, c.group_name ORDER BY q.id",
+            CROSS JOIN LATERAL (SELECT group_name FROM queen.dead_letter WHERE partition_id = p.id OFFSET 0) d)
+        SELECT q.id, q.tenant, q.name, c.group_name, c.is_known, c.pending,
+            (extract(epoch FROM clock_timestamp()) * 1000000)::int8 - c.oldest_us, c.dead
+        FROM (SELECT queue_id, group_name, bool_or(is_known) AS is_known, sum(pending)::int8 AS pending,
+                min(oldest_us) AS oldest_us, sum(dead)::int8 AS dead
+            FROM counts GROUP BY queue_id, group_name) c
+        CROSS JOIN LATERAL ",
+        queue_by_id!("c.queue_id"),
+        " q ORDER BY q.id, c.group_name"
+    ),
     types: &[Type::TEXT, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY],
 };
 /// The stored bytes of the tenants `$4` in some partitions.
 const BYTES: Sql = Sql {
-    text: "SELECT q.tenant, sum(coalesce(s.bytes, octet_length(s.data)))::int8
-        FROM unnest($1::uuid[], $2::uuid[], $3::int8[]) AS p(id, queue_id, log_start)
-        JOIN queen.queue q ON q.id = p.queue_id
-        JOIN queen.segment s ON s.partition_id = p.id AND s.base >= p.log_start
-        WHERE q.tenant = ANY ($4) GROUP BY q.tenant",
+    text: concat!(
+        "SELECT q.tenant, sum(s.bytes)::int8
+        FROM unnest($1::uuid[], $2::uuid[], $3::int8[]) AS p(id, queue_id, log_start) CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q CROSS JOIN LATERAL (
+            SELECT coalesce(s.bytes, octet_length(s.data)) AS bytes FROM queen.segment s
+            WHERE q.tenant = ANY ($4) AND s.partition_id = p.id AND s.base >= p.log_start OFFSET 0) s
+        GROUP BY q.tenant"
+    ),
     types: &[Type::UUID_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::UUID_ARRAY],
 };
 

@@ -13,22 +13,30 @@ use queen_log::{
 use tokio_postgres::types::Type;
 
 use super::{
+    lookup::queue_by_id,
     session::{QueryError, Session, Sql},
     values::{self, Id, get, queue_columns},
 };
 
-const TOPICS: Sql = Sql {
-    text: concat!(
-        "SELECT ",
-        queue_columns!(),
-        ", p.indexes, p.partitions FROM queen.queue q CROSS JOIN LATERAL (
-            SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes,
-                least(count(*), 100000)::int4 AS partitions
-            FROM queen.partition WHERE queue_id = q.id) p
-        WHERE q.tenant = $1 AND ($2 IS NULL OR q.id = $2) ORDER BY q.name LIMIT 200000"
-    ),
-    types: &[Type::UUID, Type::UUID],
-};
+/// Those of `$queues` that belong to the tenant `$1`, as topics.
+macro_rules! topics {
+    ($queues:expr) => {
+        concat!(
+            "SELECT ",
+            queue_columns!(),
+            ", p.indexes, p.partitions FROM ",
+            $queues,
+            " q CROSS JOIN LATERAL (
+                SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes,
+                    least(count(*), 100000)::int4 AS partitions
+                FROM queen.partition WHERE queue_id = q.id) p
+            WHERE q.tenant = $1 ORDER BY q.name LIMIT 200000"
+        )
+    };
+}
+
+const TOPICS: Sql = Sql { text: topics!("queen.queue"), types: &[Type::UUID] };
+const TOPIC_BY_ID: Sql = Sql { text: topics!(queue_by_id!("$2")), types: &[Type::UUID, Type::UUID] };
 
 const BYTES: Sql = Sql {
     text: "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, octet_length(s.data))), 0)::int8 FROM queen.segment s
@@ -65,7 +73,10 @@ pub(super) async fn list(
     tenant: TenantId,
     id: Option<QueueId>,
 ) -> Result<Vec<TopicRow>, QueryError> {
-    let rows = session.query(&TOPICS, &[&Id::from(tenant), &id.map(Id)]).await?;
+    let rows = match id {
+        None => session.query(&TOPICS, &[&Id::from(tenant)]).await?,
+        Some(id) => session.query(&TOPIC_BY_ID, &[&Id::from(tenant), &Id(id)]).await?,
+    };
     let topic = |row| {
         Ok(TopicRow {
             queue: values::queue(row, 0)?,

@@ -12,10 +12,46 @@ use tokio_postgres::{
 };
 
 use super::{
+    lookup::{partition_by_id, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, text},
 };
 use crate::traces::CHECK_EVERY;
+
+/// The trace with a number.
+macro_rules! trace_by_number {
+    ($number:literal) => {
+        concat!(
+            "(SELECT * FROM queen.trace WHERE number BETWEEN ",
+            $number,
+            " AND ",
+            $number,
+            " ORDER BY number LIMIT 1)"
+        )
+    };
+}
+/// The names of a trace `t`, with their places `at`.
+macro_rules! names_of_trace {
+    () => {
+        "(SELECT name, ctid AS at FROM queen.trace_name WHERE number BETWEEN t.number AND t.number ORDER BY number)"
+    };
+}
+/// The traces of the tenant `$1`, newest first.
+macro_rules! newest_traces {
+    () => {
+        "FROM queen.trace WHERE tenant BETWEEN $1 AND $1 ORDER BY tenant DESC, number DESC"
+    };
+}
+/// Deletes the names of the traces in `gone`.
+macro_rules! delete_names {
+    () => {
+        concat!(
+            "DELETE FROM queen.trace_name WHERE ctid = ANY(ARRAY(SELECT n.at FROM gone t CROSS JOIN LATERAL ",
+            names_of_trace!(),
+            " n))"
+        )
+    };
+}
 
 /// Parameters: 1 id, 2 tenant, 3 partition, 4 hash, 5 transaction id, 6 group, 7 event, 8 data, 9 names. Returns the
 /// trace's number, unless an earlier attempt has stored it.
@@ -43,66 +79,85 @@ const STORE: Sql = Sql {
 };
 /// Removes all traces of a tenant but the newest. Parameters: 1 tenant, 2 number of traces to keep.
 const LIMIT: Sql = Sql {
-    text: "WITH gone AS (
-            DELETE FROM queen.trace WHERE tenant = $1 AND number <= (
-                SELECT number FROM queen.trace WHERE tenant = $1 ORDER BY number DESC LIMIT 1 OFFSET $2)
-            RETURNING number)
-        DELETE FROM queen.trace_name WHERE number IN (SELECT number FROM gone)",
+    text: concat!(
+        "WITH gone AS (DELETE FROM queen.trace WHERE ctid = ANY(ARRAY(SELECT ctid ",
+        newest_traces!(),
+        " OFFSET $2)) RETURNING number) ",
+        delete_names!()
+    ),
     types: &[Type::UUID, Type::INT8],
 };
 /// Removes expired traces. Parameters: 1 their maximum number, 2 the age.
 const PRUNE: Sql = Sql {
-    text: "WITH gone AS (
-            DELETE FROM queen.trace WHERE number IN (SELECT number FROM queen.trace ORDER BY number LIMIT $1)
+    text: concat!(
+        "WITH gone AS (
+            DELETE FROM queen.trace WHERE ctid = ANY(ARRAY(SELECT ctid FROM queen.trace ORDER BY number LIMIT $1))
             AND created_us <= (extract(epoch FROM now()) * 1000000)::int8 - $2 RETURNING number),
-        names AS (DELETE FROM queen.trace_name WHERE number IN (SELECT number FROM gone))
-        SELECT count(*) FROM gone",
+        names AS (",
+        delete_names!(),
+        ") SELECT count(*) FROM gone"
+    ),
     types: &[Type::INT8, Type::INT8],
 };
 
 /// Finds traces `$from`. Parameters: 1 tenant, 2 the longest age, 3 number of rows, 4 rows to skip. The first column is
 /// the number of all that match.
 macro_rules! find {
-    ($from:literal) => {
+    ($from:expr) => {
         concat!(
             "WITH found AS MATERIALIZED (
                 SELECT t.number FROM ",
             $from,
             "   AND t.created_us > (extract(epoch FROM now()) * 1000000)::int8 - $2)
             SELECT (SELECT count(*) FROM found), t.id, t.partition_id, t.transaction_id, t.group_name, t.event, t.data,
-                t.created_us, ARRAY(SELECT n.name FROM queen.trace_name n WHERE n.number = t.number ORDER BY n.name),
-                q.name, p.name
+                t.created_us, (SELECT coalesce(array_agg(n.name ORDER BY n.name), '{}') FROM ",
+            names_of_trace!(),
+            " n), q.name, p.name
             FROM (SELECT) one
             LEFT JOIN (SELECT number FROM found ORDER BY number LIMIT $3 OFFSET $4) f ON true
-            LEFT JOIN queen.trace t ON t.number = f.number
-            LEFT JOIN queen.partition p ON p.id = t.partition_id
-            LEFT JOIN queen.queue q ON q.id = p.queue_id AND q.tenant = t.tenant
-            ORDER BY t.number"
+            LEFT JOIN LATERAL ",
+            trace_by_number!("f.number"),
+            " t ON true LEFT JOIN LATERAL ",
+            partition_by_id!("t.partition_id"),
+            " p ON true LEFT JOIN LATERAL ",
+            queue_by_id!("p.queue_id"),
+            " q ON q.tenant = t.tenant ORDER BY t.number"
         )
     };
 }
 /// Parameter 5 is the name.
 const NAMED: Sql = Sql {
-    text: find!("queen.trace_name f JOIN queen.trace t ON t.number = f.number WHERE f.tenant = $1 AND f.name = $5"),
+    text: find!(concat!(
+        "(SELECT number FROM queen.trace_name WHERE tenant = $1 AND name = $5 OFFSET 0) f CROSS JOIN LATERAL ",
+        trace_by_number!("f.number"),
+        " t WHERE t.tenant = $1"
+    )),
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::TEXT],
 };
 /// Parameters: 5 partition, 6 hash, 7 transaction id.
 const OF_MESSAGE: Sql = Sql {
-    text: find!("queen.trace t WHERE t.tenant = $1 AND t.partition_id = $5 AND t.hash = $6 AND t.transaction_id = $7"),
+    text: find!(
+        "(SELECT * FROM queen.trace WHERE partition_id = $5 AND hash = $6 OFFSET 0) t
+        WHERE t.tenant = $1 AND t.transaction_id = $7"
+    ),
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::UUID, Type::INT8, Type::BYTEA],
 };
 /// Parameters: 1 tenant, 2 number of traces, 3 number of rows, 4 rows to skip. The first column is the number of names.
 const NAMES: Sql = Sql {
-    text: "WITH newest AS MATERIALIZED (
-            SELECT number, partition_id, hash, created_us FROM queen.trace WHERE tenant = $1
-            ORDER BY number DESC LIMIT $2
+    text: concat!(
+        "WITH newest AS MATERIALIZED (SELECT number, partition_id, hash, created_us ",
+        newest_traces!(),
+        " LIMIT $2
         ), names AS MATERIALIZED (
             SELECT n.name, count(*) AS traces, count(DISTINCT (t.partition_id, t.hash)) AS messages,
                 max(t.created_us) AS last_us
-            FROM newest t JOIN queen.trace_name n ON n.number = t.number GROUP BY n.name)
+            FROM newest t CROSS JOIN LATERAL ",
+        names_of_trace!(),
+        " n GROUP BY n.name)
         SELECT (SELECT count(*) FROM names), n.* FROM (SELECT) one
         LEFT JOIN (SELECT * FROM names ORDER BY last_us DESC, name LIMIT $3 OFFSET $4) n ON true
-        ORDER BY n.last_us DESC, n.name",
+        ORDER BY n.last_us DESC, n.name"
+    ),
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 

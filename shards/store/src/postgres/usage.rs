@@ -21,7 +21,8 @@ const ADD: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY],
 };
 const LOAD: Sql = Sql {
-    text: "SELECT tenant_id, requests, messages, bytes FROM queen.durable_usage WHERE $1 IS NULL OR tenant_id > $1
+    text: "SELECT tenant_id, requests, messages, bytes FROM queen.durable_usage
+        WHERE tenant_id >= coalesce($1, '00000000-0000-0000-0000-000000000000') AND tenant_id IS DISTINCT FROM $1
         ORDER BY tenant_id LIMIT $2",
     types: &[Type::UUID, Type::INT8],
 };

@@ -63,12 +63,18 @@ macro_rules! partition_columns {
         "p.id, p.number, p.queue_id, p.name, p.log_start, n.next, n.stamp_us, n.ahead_us, n.mark, n.has_tail"
     };
 }
-/// A partition `p` and its newest segment `n`.
+/// A partition `p` and its newest segment `n`. The partition is a row of the table, or of a [subquery](super::lookup).
 macro_rules! partition_from {
     () => {
-        "queen.partition p LEFT JOIN LATERAL (
-         SELECT s.next, s.stamp_us, s.ahead_us, s.mark, s.tail <> '' AS has_tail FROM queen.segment s
-         WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1) n ON true"
+        partition_from!("queen.partition")
+    };
+    ($partitions:expr) => {
+        concat!(
+            $partitions,
+            " p LEFT JOIN LATERAL (
+            SELECT s.next, s.stamp_us, s.ahead_us, s.mark, s.tail <> '' AS has_tail FROM queen.segment s
+            WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1) n ON true"
+        )
     };
 }
 /// Whether the tail of a segment `s` [is a snapshot](queen_log::kafka::producers::is_snapshot).

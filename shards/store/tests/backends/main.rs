@@ -4,6 +4,8 @@
 mod beside;
 mod cluster;
 mod control;
+mod locks;
+mod plans;
 mod rig;
 mod schema;
 mod server;

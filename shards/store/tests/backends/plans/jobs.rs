@@ -1,0 +1,352 @@
+//! Every kind of job, each with the number of rows that it is about.
+
+use std::{sync::Arc, time::Duration};
+
+use queen_contracts::DurableUsage;
+use queen_ids::TenantId;
+use queen_log::{
+    browse::{MessageAddress, MessageList},
+    bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
+    groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
+    id::Uuid,
+    kafka::{
+        groups::{CommittedOffset, GroupId, GroupJob, GroupWrite, OffsetWrite, Presence},
+        time::TimeTarget,
+    },
+    key::{KeyName, KeyRange},
+    letter::{LetterList, LetterPlace, LetterSelection},
+    read::{ChangedEntry, Read},
+    row::{DeadLetter, PartitionRow},
+    store::{Admin, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Retain, Work},
+    summary::SummaryPage,
+    trace::{NewTrace, Page, Trace, TraceFilter},
+};
+use queen_runtime as rt;
+use queen_store::{Job, JobOutput, SurveyPage};
+
+use super::{OTHERS, meter::Meter};
+use crate::rig::{TENANT, append, cursor, id, partition, queue};
+
+const PAGE: Page = Page { offset: 0, limit: 10 };
+
+/// The queue that the jobs work on.
+struct Subject<'a> {
+    meter: &'a Meter<'a>,
+    name: Arc<str>,
+    partitions: Vec<PartitionRow>,
+    /// The number of partitions.
+    width: u64,
+}
+
+/// Runs all jobs on a new queue with `width` partitions.
+pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
+    let created = create(meter, vec![queue(name)]).await;
+    let [Created::Queue(row, _)] = &created[..] else { panic!("{created:?}") };
+    let created = create(meter, (0..width).map(|index| partition(row.id, &index.to_string())).collect()).await;
+    let partitions = created.into_iter().map(|created| match created {
+        Created::Partition(row) => row,
+        other => panic!("{other:?}"),
+    });
+    let subject = Subject { meter, name: name.into(), partitions: partitions.collect(), width };
+    let letters = subject.batches().await;
+    subject.letters(&letters).await;
+    subject.bundles(letters).await;
+    subject.keys().await;
+    subject.loads().await;
+    subject.reads().await;
+    subject.one_of_many_partitions().await;
+    subject.groups().await;
+    subject.kafka_groups().await;
+    subject.traces().await;
+    subject.whole_tables().await;
+    subject.removals().await;
+}
+
+async fn create(meter: &Meter<'_>, creates: Vec<Create>) -> Vec<Created> {
+    let output = meter.work(creates.len() as u64, Work::Create(creates)).await;
+    let JobOutput::Log(done) = output else { panic!("{output:?}") };
+    let Done::Created(created) = *done else { panic!("{done:?}") };
+    created
+}
+
+fn key(key: &str) -> KeyName {
+    KeyName { namespace: "n".into(), key: key.into() }
+}
+
+fn put(name: &str) -> KeyWrite {
+    let change = KeyChange::Put { value: b"1"[..].into(), expiry: KeyExpiry::Never };
+    KeyWrite { tenant: TENANT, name: key(name), expect: KeyExpectation::Any, change }
+}
+
+fn letter(partition: &PartitionRow) -> DeadLetter {
+    DeadLetter {
+        id: id(),
+        partition: partition.id,
+        offset: 0,
+        group: "g".into(),
+        transaction_id: "t".into(),
+        error: String::new(),
+        retries: 0,
+        record: Vec::new(),
+    }
+}
+
+fn selection(queue: &str, partition: Option<&str>, ids: Option<Vec<Uuid>>) -> LetterSelection {
+    let (queue, partition, after) = (queue.into(), partition.map(Arc::from), LetterPlace::default());
+    LetterSelection { tenant: TENANT, queue, partition, group: None, ids, after, until_us: None }
+}
+
+fn messages(queue: &str, partition: Option<&str>) -> Read {
+    Read::Messages(MessageList {
+        tenant: TENANT,
+        queue: Some(queue.into()),
+        partition: partition.map(Arc::from),
+        namespace: None,
+        task: None,
+        status: None,
+        from_us: Some(0),
+        to_us: None,
+        skip: 0,
+        limit: 10,
+    })
+}
+
+fn change(queue: Option<&str>, after: Option<&str>, limit: u64, action: GroupAction) -> Admin {
+    let change = GroupChange { tenant: TENANT, group: "g".into(), queue: queue.map(Arc::from), action };
+    Admin::Group(GroupStep { change, after: after.map(Arc::from), limit: limit as u32 })
+}
+
+impl Subject<'_> {
+    fn each<T>(&self, part: impl FnMut(&PartitionRow) -> T) -> Vec<T> {
+        self.partitions.iter().map(part).collect()
+    }
+
+    fn queue(&self) -> Uuid {
+        self.partitions[0].queue
+    }
+
+    /// Returns the ids of the dead letters that it writes.
+    async fn batches(&self) -> Vec<Uuid> {
+        let commit = async |batch| self.meter.work(self.width, Work::Commit(batch)).await;
+        // The second one is left out, and looked for.
+        for _ in 0..2 {
+            commit(Batch { appends: self.each(|row| append(row, 0, 1)), ..Batch::default() }).await;
+        }
+        commit(Batch { cursors: self.each(|row| cursor(row, "g", 0)), ..Batch::default() }).await;
+        let lease = Some(LeaseWrite { id: self.queue(), floor_us: 0, for_us: 600_000_000, length_us: None });
+        let moved = |row: &PartitionRow| CursorWrite { expect: Some(1), version: 2, lease, ..cursor(row, "g", 1) };
+        let dead: Vec<_> = self.each(letter).into_iter().enumerate().collect();
+        let letters = dead.iter().map(|(_, letter)| letter.id).collect();
+        commit(Batch { appends: self.each(|row| append(row, 1, 2)), cursors: self.each(moved), dead, behind: None })
+            .await;
+        letters
+    }
+
+    async fn letters(&self, letters: &[Uuid]) {
+        for ids in [None, Some(letters.to_vec())] {
+            let selection = selection(&self.name, None, ids);
+            let page = Read::SelectedLetters { selection: selection.clone(), limit: 1000, max_bytes: None };
+            self.meter.read(self.width, page).await;
+            self.meter.read(self.width, Read::LetterCount { selection, limit: 1000 }).await;
+        }
+        for queue in [None, Some(Arc::clone(&self.name))] {
+            let list = LetterList { tenant: TENANT, queue, group: None, after: None, skip: 0, limit: 9, max_bytes: 99 };
+            self.meter.read(self.width, Read::Letters(list)).await;
+        }
+    }
+
+    /// Bundles with parts of all kinds. First they are all rejected, then they are all written.
+    async fn bundles(&self, letters: Vec<Uuid>) {
+        for expect in [KeyExpectation::Version(1), KeyExpectation::Any] {
+            let bundle = |(row, old): (&PartitionRow, &Uuid)| Bundle {
+                appends: vec![append(row, 2, 3)],
+                cursors: vec![CursorWrite { expect: Some(2), version: 3, ..cursor(row, "g", 2) }, cursor(row, "h", 2)],
+                dead: vec![(0, letter(row))],
+                keys: vec![KeyWrite { expect, ..put(&format!("m-{}", row.name)) }],
+                letters: vec![*old],
+                receipts: vec![(TENANT, id())],
+            };
+            let bundles = self.partitions.iter().zip(&letters).map(bundle).collect();
+            self.meter.work(self.width, Work::Bundles(bundles)).await;
+        }
+    }
+
+    async fn keys(&self) {
+        let names: Vec<_> = (0..self.width * 64 / 5).map(|number| format!("k-{number}")).collect();
+        for _ in 0..2 {
+            let bundle =
+                |names: &[String]| Bundle { keys: names.iter().map(|name| put(name)).collect(), ..Bundle::default() };
+            self.meter.work(names.len() as u64, Work::Bundles(names.chunks(256).map(bundle).collect())).await;
+        }
+        self.meter.load(self.width, Load::Keys(self.each(|row| (TENANT, key(&row.name))))).await;
+        for (prefix, after) in [("k", None), ("a", Some("a9")), ("b", None), ("a1999", None), ("\u{10ffff}", None)] {
+            let (prefix, after) = (prefix.into(), after.map(Arc::from));
+            let range = KeyRange { namespace: "n".into(), prefix, after, limit: 10, keys_only: false };
+            self.meter.load(10, Load::KeyPage { tenant: TENANT, range, max_bytes: 1000 }).await;
+        }
+        self.meter.load(1, Load::Receipt(TENANT, id())).await;
+    }
+
+    async fn loads(&self) {
+        let (queue, partition) = (self.queue(), self.partitions[0].id);
+        for load in [
+            Load::Queue { tenant: TENANT, name: Arc::clone(&self.name) },
+            Load::PartitionById(partition),
+            Load::Partitions { queue, after: 0, limit: 5 },
+            Load::CursorsOf { queue, group: "g".into(), after: 0, limit: 5 },
+            Load::Cursor { partition, group: "g".into() },
+            Load::Segments { partition, from: 0, max_bytes: 1000 },
+            Load::Indexes { partition, since_us: i64::MAX, below: 3 },
+            Load::OffsetAt { partition, stamp_us: i64::MAX },
+            Load::Tails { partition, below: 3 },
+            Load::KafkaMembers(GroupId { tenant: TENANT, name: "g".into() }),
+        ] {
+            self.meter.load(1, load).await;
+        }
+    }
+
+    async fn reads(&self) {
+        let (tenant, queue, partition) = (TENANT, || Arc::clone(&self.name), self.partitions[0].id);
+        let entries = vec![ChangedEntry { queue: queue(), since_us: Some(0), after: 0, limit: 1000 }];
+        let after = Place { queue: queue(), partition: 0 };
+        for read in [
+            Read::Queue { tenant, queue: queue() },
+            Read::Depth { tenant, queue: queue(), group: None },
+            Read::Depth { tenant, queue: queue(), group: Some("new".into()) },
+            Read::Lags { tenant, queue: Some(queue()), limit: 10 },
+            Read::Changed { tenant, entries },
+            Read::Positions(PositionsPage { tenant, group: None, after, limit: 10 }),
+            Read::Summaries(SummaryPage { tenant, namespace: None, task: None, page: Page { offset: 0, limit: 1 } }),
+            messages(&self.name, None),
+            Read::Topics { tenant, id: Some(self.queue()) },
+            Read::SegmentAt(partition, TimeTarget::From(1)),
+            Read::SegmentAt(partition, TimeTarget::Latest),
+            Read::PartitionBytes(self.queue()),
+        ] {
+            self.meter.read(self.width, read).await;
+        }
+        let page = SurveyPage { after: (self.queue(), 0), limit: self.width as u32, measured: vec![TENANT] };
+        self.meter.job(self.width, Job::Survey(page)).await;
+        self.meter.job(1, Job::AddUsage(vec![(TENANT, DurableUsage::default())])).await;
+        self.meter.job(10, Job::Usage { after: Some(TenantId([0xf0; 16])), limit: 10 }).await;
+        let configure = Admin::Configure { id: id(), must_exist: false, tenant, name: queue(), patch: Box::default() };
+        self.meter.admin(1, configure).await;
+    }
+
+    /// Jobs for one partition of the queue that has thousands, and for one of thousands of dead letters.
+    async fn one_of_many_partitions(&self) {
+        let rig = self.meter.rig;
+        let queue = match rig.load(Load::Queue { tenant: TENANT, name: "wide".into() }).await {
+            Loaded::Queue(Some((row, _))) => row.id,
+            _ => self.queue(),
+        };
+        self.meter.load(1, Load::Partition { queue, name: "999".into() }).await;
+        let group = Create::Group { queue, group: "new".into(), mode: "all".into(), from_us: None, conflation: false };
+        let created = create(self.meter, vec![partition(queue, "2"), partition(queue, &self.name), group]).await;
+        let Created::Partition(row) = &created[0] else { panic!("{created:?}") };
+        let message = MessageAddress { tenant: TENANT, partition: row.id, transaction_id: "999".into() };
+        self.meter.read(1, Read::MessageLetters(message.clone())).await;
+        self.meter.read(1, Read::Message(MessageAddress { partition: self.partitions[0].id, ..message })).await;
+        self.meter.read(1, messages("wide", Some(&self.name))).await;
+        self.meter.read(1, Read::LetterCount { selection: selection("wide", Some("999"), None), limit: 10 }).await;
+        self.meter.read(10, Read::LetterCount { selection: selection("wide", None, None), limit: 10 }).await;
+        let seek = GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End };
+        self.meter.admin(1, change(Some("wide"), None, 1, seek)).await;
+    }
+
+    async fn groups(&self) {
+        let seek = GroupAction::Seek { partition: None, to: SeekTarget::Time(i64::MAX) };
+        self.meter.admin(self.width, change(Some(&self.name), None, 1, seek)).await;
+        self.meter.admin(self.width, change(None, Some("other-5"), self.width, GroupAction::StartFrom(5))).await;
+        let delete = || GroupAction::Delete { registration: true };
+        self.meter.admin(self.width, change(None, Some("other-7"), self.width, delete())).await;
+        self.meter.admin(self.width, change(Some(&self.name), None, 1, delete())).await;
+    }
+
+    /// A commit for many partitions of one topic, and for as many topics.
+    async fn kafka_groups(&self) {
+        let run = async |items, job| self.meter.admin(items, Admin::KafkaGroups(Arc::new(job))).await;
+        let group = GroupId { tenant: TENANT, name: "kafka".into() };
+        let topics = create(self.meter, self.each(|row| queue(&format!("{}-{}", self.name, row.name)))).await;
+        for offset in [Some(CommittedOffset::bare(1)), None] {
+            let mut offsets = self.each(|row| {
+                let index = row.name.parse().expect("a number");
+                OffsetWrite { queue: row.queue, index, partition: Some(row.id), offset: offset.clone() }
+            });
+            offsets.extend(topics.iter().map(|topic| {
+                let Created::Queue(row, _) = topic else { panic!("{topic:?}") };
+                OffsetWrite { queue: row.id, index: 0, partition: None, offset: Some(CommittedOffset::bare(0)) }
+            }));
+            let (group, presence) = (group.clone(), Presence::default());
+            let write = GroupWrite { group, fence: Some(1), presence, renews_presence: true, offsets };
+            run(self.width, GroupJob::Write(write)).await;
+        }
+        run(self.width, GroupJob::Offsets(group.clone(), Some(vec![self.queue()]))).await;
+        let after = Some(GroupId { tenant: TENANT, name: "other-99".into() });
+        run(10, GroupJob::Idle { after, with_offsets_us: Some(0), without_offsets_us: i64::MAX / 2 }).await;
+        // No index finds the registrations of a group, so these look at each queue once.
+        run(OTHERS, GroupJob::Offsets(group, None)).await;
+        run(OTHERS, GroupJob::List(TENANT, None)).await;
+        run(OTHERS, GroupJob::List(TENANT, Some("kafka".into()))).await;
+        run(OTHERS, GroupJob::Idle { after: None, with_offsets_us: None, without_offsets_us: 0 }).await;
+    }
+
+    async fn traces(&self) {
+        let (tenant, partition) = (TENANT, self.partitions[0].id);
+        // The next number is one at which the store checks whether there are too many.
+        self.meter.rig.sql("SELECT setval('@trace_number_seq', nextval('@trace_number_seq') | 255)");
+        let names = vec![Arc::clone(&self.name)];
+        let trace =
+            Trace { partition, transaction_id: "t".into(), group: None, event: "info".into(), names, data: [].into() };
+        self.meter.admin(OTHERS, Admin::Trace(Arc::new(NewTrace { id: id(), tenant, trace }))).await;
+        let of_message = TraceFilter::Message { partition, transaction_id: "t".into() };
+        for filter in [of_message, TraceFilter::Name(Arc::clone(&self.name))] {
+            self.meter.read(1, Read::Traces { tenant, filter, page: PAGE }).await;
+        }
+        self.meter.read(1, Read::TraceNames { tenant: TenantId([9; 16]), page: PAGE }).await;
+        self.meter.read(OTHERS, Read::TraceNames { tenant, page: PAGE }).await;
+    }
+
+    /// Jobs that read a table from end to end. They must do so only once.
+    async fn whole_tables(&self) {
+        let (tenant, lease) = (TENANT, id());
+        let row = &self.partitions[0];
+        let leased = CursorWrite {
+            lease: Some(LeaseWrite { id: lease, floor_us: 0, for_us: 600_000_000, length_us: None }),
+            ..cursor(row, "leased", 0)
+        };
+        self.meter.work(1, Work::Commit(Batch { cursors: vec![leased], ..Batch::default() })).await;
+        for load in [
+            Load::Discover { tenant, namespace: Some("ns".into()), task: None },
+            Load::RetentionQueues,
+            Load::Lease { tenant, lease },
+            Load::Changed { since_us: 0 },
+        ] {
+            self.meter.load(OTHERS, load).await;
+        }
+        self.meter.admin(OTHERS, Admin::Extend { tenant, lease, for_us: 1 }).await;
+        self.meter.read(OTHERS, Read::Queues { tenant }).await;
+        self.meter.read(OTHERS, Read::Topics { tenant, id: None }).await;
+    }
+
+    async fn removals(&self) {
+        let (meter, rig) = (self.meter, self.meter.rig);
+        let step = Retain { queue: self.queue(), age_us: Some(0), consumed_age_us: Some(0), limit: 1000 };
+        meter.admin(self.width, Admin::Retain(step.clone())).await;
+        rig.sql(
+            "UPDATE @partition SET removable_us = 0 WHERE removable_us > 0;
+            UPDATE @trace SET created_us = 0 WHERE number IN (SELECT number FROM @trace ORDER BY number LIMIT 100);
+            UPDATE @key_value SET expires_us = 0 WHERE key LIKE 'm-%';
+            INSERT INTO @dropped_partition SELECT gen_random_uuid(), 0 FROM generate_series(1, 50)",
+        );
+        meter.admin(self.width, Admin::Retain(step)).await;
+        meter.admin(self.width, Admin::Prune { limit: self.width as u32 }).await;
+        meter.admin(self.width, Admin::Delete { tenant: TENANT, name: Arc::clone(&self.name) }).await;
+        // Housekeeping follows by itself, and its statements count for the next job.
+        while rig.count("SELECT count(*) FROM @dropped_partition WHERE dropped_us = 0") > 0 {
+            rt::sleep(Duration::from_millis(10)).await;
+        }
+        rig.sql("DELETE FROM @dropped_partition");
+        meter.admin(self.width, Admin::Prune { limit: 1 }).await;
+    }
+}

@@ -1,0 +1,31 @@
+-- Rows that the jobs of the test have no business with, `count` of each kind, in the tenant of the jobs. There is a queue
+-- with many partitions, `wide`, and one of those has many segments and dead letters.
+\set tenant '''01010101-0101-0101-0101-010101010101''::uuid'
+\set now '(extract(epoch FROM now() - interval ''1 h'') * 1000000)::int8'
+CREATE TEMPORARY VIEW other AS SELECT n, md5('queue' || n)::uuid AS queue, md5('partition' || n)::uuid AS partition,
+    :tenant AS tenant, :now + n AS us FROM generate_series(1, :count) n;
+INSERT INTO queen.queue (id, tenant, name, namespace, task, created_us, changed_us, retains, options)
+    SELECT queue, tenant, CASE n WHEN 1 THEN 'wide' ELSE 'other-' || n END, '', '', us, us, false, '{}' FROM other
+    ON CONFLICT DO NOTHING;
+INSERT INTO queen.partition (id, queue_id, name, created_us, changed_us)
+    SELECT partition, md5('queue1')::uuid, n::text, us, us FROM other
+    UNION ALL SELECT md5('only' || n)::uuid, queue, 'only', us, us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+    SELECT partition, 0, 1, us, 0, ''::bytea, ''::bytea FROM other
+    UNION ALL SELECT md5('partition2')::uuid, n, n + 1, us, 0, '', '' FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, retries, consumed)
+    SELECT partition, 'g', 1, 0, 0, 0, 0 FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.queue_group (queue_id, group_name, mode, from_us, created_us, conflation)
+    SELECT queue, 'g', 'all', 0, us, false FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.group_change SELECT queue, 'g', us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.dead_letter (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
+    SELECT queue, md5('partition2')::uuid, n, 'g', n::text::bytea, '', 0, '', us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.key_value (tenant, namespace, key, version, value, expires_us, updated_us)
+    SELECT tenant, 'n', prefix || n, 1, '1', us * 2, us FROM other, unnest('{a,z}'::text[]) prefix ON CONFLICT DO NOTHING;
+INSERT INTO queen.receipt SELECT tenant, queue, us * 2 FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.trace (id, tenant, partition_id, hash, transaction_id, event, data, created_us)
+    SELECT queue, tenant, partition, n, '', 'info', '', us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.trace_name SELECT tenant, 'other', number FROM queen.trace ON CONFLICT DO NOTHING;
+INSERT INTO queen.kafka_group (tenant, name, fence, state, members, generation, protocol_type, written_us)
+    SELECT tenant, 'other-' || n, 0, 'Empty', 0, 0, '', us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.durable_usage SELECT queue, 1, 1, 1 FROM other ON CONFLICT DO NOTHING;
