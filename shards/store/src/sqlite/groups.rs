@@ -14,6 +14,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params}
 
 use super::{
     columns::{self, GROUP},
+    filter::equals_if,
     kafka_groups,
 };
 use crate::random;
@@ -51,8 +52,9 @@ const POSITIONS: &str = "
     ORDER BY p.queue, p.number, p.group_name";
 
 /// Moves the cursors of a group, and creates those that do not exist.
-const SEEK: &str = "
-    INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures,
+fn seek(has_partition: bool) -> String {
+    format!(
+"    INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures,
         as_of_version)
     SELECT id, :group, :version, at, at, 0, 0, 0, 0, :version FROM (
         SELECT p.id, max(p.log_start, min(p.next, CASE
@@ -66,11 +68,13 @@ const SEEK: &str = "
         FROM (
             SELECT p.id, p.log_start, coalesce((
                 SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0) AS next
-            FROM partition p WHERE p.queue_id = :queue AND (:partition IS NULL OR p.name = :partition)) p)
+            FROM partition p WHERE p.queue_id = :queue AND {}) p)
     WHERE true
     ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
         run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0, failures = 0,
-        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version";
+        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version",
+ equals_if("p.name", ":partition", has_partition))
+}
 
 /// Reads a page of positions.
 pub(super) fn positions(connection: &Connection, page: &PositionsPage, now_us: i64) -> Result<Positions> {
@@ -116,10 +120,11 @@ fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
 pub(super) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> Result<GroupChanged> {
     let GroupChange { tenant, group, queue, action } = &step.change;
     let queues: Vec<(Uuid, Arc<str>)> = connection
-        .prepare_cached(
-            "SELECT id, name FROM queue WHERE tenant = ?1 AND (?2 IS NULL OR name = ?2) AND (?3 IS NULL OR name > ?3)
+        .prepare_cached(&format!(
+            "SELECT id, name FROM queue WHERE tenant = ?1 AND {} AND name >= coalesce(?3, '') AND name IS NOT ?3
              ORDER BY name LIMIT ?4",
-        )?
+            equals_if("name", "?2", queue.is_some())
+        ))?
         .query_map(params![tenant.0, queue, step.after, step.limit], |row| {
             Ok((columns::id(row, 0)?, columns::text(row, 1)?))
         })?
@@ -152,7 +157,7 @@ fn change_on(connection: &Connection, queue: QueueId, group: &str, action: &Grou
                 SeekTarget::Time(time_us) => (Some(time_us), None),
                 SeekTarget::Offset(offset) => (None, Some(i64::try_from(offset).unwrap_or(i64::MAX))),
             };
-            let moved = connection.prepare_cached(SEEK)?.execute(named_params! {
+            let moved = connection.prepare_cached(&seek(partition.is_some()))?.execute(named_params! {
                 ":queue": queue.0, ":group": group, ":partition": partition, ":time_us": time_us, ":offset": offset,
                 ":version": random::number()
             })?;

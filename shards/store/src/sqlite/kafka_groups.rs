@@ -13,7 +13,7 @@ use queen_log::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::{columns, groups::registration};
+use super::{columns, filter::equals_if, groups::registration};
 use crate::random;
 
 /// The columns of [`presence`], from the table `k`.
@@ -58,10 +58,12 @@ fn registered_queues(connection: &Connection, group: &GroupId) -> Result<Vec<Que
 fn list(connection: &Connection, tenant: TenantId, name: Option<&str>, now_us: i64) -> Result<GroupOutcome> {
     let mut statement = connection.prepare_cached(&format!(
         "SELECT {PRESENCE}, n.name FROM (
-            SELECT name FROM kafka_group WHERE tenant = ?1
-            UNION SELECT g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id WHERE q.tenant = ?1) n
-         LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name
-         WHERE ?2 IS NULL OR n.name = ?2 ORDER BY n.name LIMIT 100000"
+            SELECT name FROM kafka_group WHERE tenant = ?1 AND {}
+            UNION SELECT g.group_name FROM queue q CROSS JOIN queue_group g ON g.queue_id = q.id
+            WHERE q.tenant = ?1 AND {}) n
+         LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name ORDER BY n.name LIMIT 100000",
+        equals_if("name", "?2", name.is_some()),
+        equals_if("g.group_name", "?2", name.is_some())
     ))?;
     let groups =
         statement.query_map(params![tenant.0, name], |row| Ok((columns::text(row, 5)?, presence(row, now_us)?)))?;
@@ -77,7 +79,7 @@ fn idle(
 ) -> Result<GroupOutcome> {
     let (tenant, name) = after.map(|group| (group.tenant.0, &*group.name)).unzip();
     let mut statement = connection.prepare_cached(
-        "SELECT tenant, name FROM kafka_group WHERE (?1 IS NULL OR (tenant, name) > (?1, ?2))
+        "SELECT tenant, name FROM kafka_group WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
             AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
                 SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
          ORDER BY tenant, name LIMIT 1000",

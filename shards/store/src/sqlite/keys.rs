@@ -36,10 +36,11 @@ pub(super) fn page(
     max_bytes: u32,
     now_us: i64,
 ) -> Result<Loaded> {
+    // SQLite bounds its search by one condition on each side. An empty blob comes after every text.
     let mut statement = connection.prepare_cached(&format!(
-        "SELECT {KEY} FROM key_value WHERE tenant = :tenant AND namespace = :namespace AND key >= :prefix
-         AND (:end IS NULL OR key < :end) AND (:after IS NULL OR key > :after) AND value IS NOT NULL
-         AND (expires_us IS NULL OR expires_us > :now_us) ORDER BY key LIMIT :limit"
+        "SELECT {KEY} FROM key_value WHERE tenant = :tenant AND namespace = :namespace
+         AND key >= max(:prefix, coalesce(:after, '')) AND key < coalesce(:end, x'') AND key IS NOT :after
+         AND value IS NOT NULL AND (expires_us IS NULL OR expires_us > :now_us) ORDER BY key LIMIT :limit"
     ))?;
     let mut found = statement.query(named_params! {
         ":tenant": tenant.0, ":namespace": range.namespace, ":prefix": range.prefix,

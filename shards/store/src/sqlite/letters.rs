@@ -7,7 +7,7 @@ use queen_log::{
 };
 use rusqlite::{Connection, Result, Row, named_params, params};
 
-use super::columns;
+use super::{columns, filter::equals_if};
 
 /// The maximum number of letters of one message in a result, and the maximum size of their records in bytes.
 const LETTERS_OF_MESSAGE_MAX: u32 = 1000;
@@ -108,15 +108,16 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
         return Ok(found.into_iter().take(limit as usize).map(|(_, _, _, row)| row).collect());
     }
     connection
-        .prepare_cached(
+        .prepare_cached(&format!(
             "SELECT d.rowid FROM queue q CROSS JOIN partition p ON p.queue_id = q.id
              CROSS JOIN dead_letter d ON d.partition_id = p.id
              WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
-             AND (:partition IS NULL OR p.name = :partition) AND (:group IS NULL OR d.group_name = :group)
+             AND {} AND (:group IS NULL OR d.group_name = :group)
              AND d.failed_us <= :until_us
              AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -1 END, :id)
              ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
-        )?
+            equals_if("p.name", ":partition", partition.is_some())
+        ))?
         .query_map(
             named_params! {
                 ":tenant": tenant.0, ":queue": queue, ":partition": partition, ":group": group, ":until_us": until_us,

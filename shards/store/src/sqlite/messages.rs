@@ -14,6 +14,7 @@ use rusqlite::{Connection, OptionalExtension, Result, named_params, params};
 
 use super::{
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    filter::equals_if,
     letters, load,
 };
 
@@ -76,20 +77,24 @@ pub(super) fn find(connection: &Connection, address: &MessageAddress, now_us: i6
 /// The partitions that match, those with the newest messages first.
 fn partitions(connection: &Connection, list: &MessageList, now_us: i64) -> Result<Vec<PartitionProgress>> {
     let MessageList { tenant, queue, partition, namespace, task, .. } = list;
+    let is_queue = |parameter| equals_if("q.name", parameter, queue.is_some());
     let queues: HashMap<_, _> = connection
         .prepare_cached(&format!(
-            "SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.name = ?2)
-             AND (?3 IS NULL OR q.namespace = ?3) AND (?4 IS NULL OR q.task = ?4)"
+            "SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND {}
+             AND (?3 IS NULL OR q.namespace = ?3) AND (?4 IS NULL OR q.task = ?4)",
+            is_queue("?2")
         ))?
         .query_map(params![tenant.0, queue, namespace, task], |row| columns::queue(row).map(|queue| (queue.id, queue)))?
         .collect::<Result<_>>()?;
     let partitions: Vec<PartitionRow> = connection
         .prepare_cached(&format!(
             "SELECT {PARTITION} FROM queue q CROSS JOIN {PARTITION_FROM}
-             WHERE p.queue_id = q.id AND q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue)
+             WHERE p.queue_id = q.id AND q.tenant = :tenant AND {}
              AND (:namespace IS NULL OR q.namespace = :namespace) AND (:task IS NULL OR q.task = :task)
-             AND (:partition IS NULL OR p.name = :partition) AND s.stamp_us >= :from_us AND s.next > p.log_start
-             ORDER BY s.stamp_us DESC, p.number DESC LIMIT :limit"
+             AND {} AND s.stamp_us >= :from_us AND s.next > p.log_start
+             ORDER BY s.stamp_us DESC, p.number DESC LIMIT :limit",
+            is_queue(":queue"),
+            equals_if("p.name", ":partition", partition.is_some())
         ))?
         .query_map(
             named_params! {

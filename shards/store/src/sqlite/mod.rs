@@ -12,7 +12,10 @@ mod commit;
 mod control;
 mod create;
 mod declarations;
+mod filter;
 mod groups;
+#[cfg(test)]
+mod growth;
 mod kafka_groups;
 mod keys;
 mod letters;

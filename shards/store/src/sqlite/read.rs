@@ -16,6 +16,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
 
 use super::{
     columns::{self, PARTITION, PARTITION_FROM, QUEUE},
+    filter::equals_if,
     groups, letters, messages, summary, topics, traces,
 };
 
@@ -113,10 +114,11 @@ fn queues(connection: &Connection, tenant: TenantId, name: Option<&Arc<str>>, no
                       WHERE s.partition_id = p.id AND s.next > p.log_start) AS bytes,
                      (SELECT count(*) FROM segment s
                       WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments
-                 FROM ({PARTITIONS}) AS p
+                 FROM queue q CROSS JOIN ({PARTITIONS}) AS p ON p.queue_id = q.id WHERE q.tenant = :tenant AND {0}
              ) AS p ON p.queue_id = q.id
-             WHERE q.tenant = :tenant AND (:name IS NULL OR q.name = :name)
-             GROUP BY q.id ORDER BY q.created_us DESC, q.id DESC"
+             WHERE q.tenant = :tenant AND {0}
+             GROUP BY q.id ORDER BY q.created_us DESC, q.id DESC",
+            equals_if("q.name", ":name", name.is_some())
         ))?
         .query_map(
             named_params! {":tenant": tenant.0, ":name": name, ":now_us": now_us, ":queue_mode": QUEUE_MODE},
@@ -198,8 +200,9 @@ fn lags(
     connection
         .prepare_cached(&format!(
             "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
-             ON p.queue_id = q.id WHERE q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue)
-             ORDER BY pending DESC, p.number LIMIT :limit"
+             ON p.queue_id = q.id WHERE q.tenant = :tenant AND {}
+             ORDER BY pending DESC, p.number LIMIT :limit",
+            equals_if("q.name", ":queue", queue.is_some())
         ))?
         .query_map(
             named_params! {

@@ -12,7 +12,10 @@ use queen_log::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::columns::{self, QUEUE};
+use super::{
+    columns::{self, QUEUE},
+    filter::equals_if,
+};
 
 /// The latest time in a segment `s`, without reading its data.
 const TIME_MS: &str = "coalesce((SELECT t.time_max_ms FROM segment t INDEXED BY segment_time
@@ -24,7 +27,8 @@ pub(super) fn list(connection: &Connection, tenant: TenantId, id: Option<QueueId
             "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
                 WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT)),
                 (SELECT min(count(*), 100000) FROM partition p WHERE p.queue_id = q.id)
-             FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.id = ?2) ORDER BY q.name LIMIT 200000"
+             FROM queue q WHERE q.tenant = ?1 AND {} ORDER BY q.name LIMIT 200000",
+            equals_if("q.id", "?2", id.is_some())
         ))?
         .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
             Ok(TopicRow { queue: columns::queue(row)?, indexes: row.get(7)?, partitions: row.get(8)? })

@@ -30,7 +30,7 @@ pub(super) fn load(
 ) -> Result<Vec<(TenantId, DurableUsage)>> {
     connection
         .prepare_cached(
-            "SELECT tenant_id, requests, messages, bytes FROM durable_usage WHERE ?1 IS NULL OR tenant_id > ?1
+            "SELECT tenant_id, requests, messages, bytes FROM durable_usage WHERE tenant_id > coalesce(?1, x'')
              ORDER BY tenant_id LIMIT ?2",
         )?
         .query_map(params![after.map(|tenant| tenant.0), limit], row)?

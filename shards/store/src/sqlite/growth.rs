@@ -1,0 +1,128 @@
+//! Tests that jobs do not read the rows beside those that they are about. The measure is the number of instructions that
+//! SQLite executes.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use queen_ids::TenantId;
+use queen_log::{
+    browse::MessageList,
+    groups::{GroupAction, GroupChange, GroupStep, SeekTarget},
+    id::Uuid,
+    kafka::groups::{GroupId, GroupJob},
+    key::KeyRange,
+    letter::{LetterPlace, LetterSelection},
+    read::Read,
+    store::Admin,
+};
+use rusqlite::{Connection, Result};
+
+use super::{Sqlite, admin, keys, read, usage};
+
+const TENANT: TenantId = TenantId([1; 16]);
+
+/// The queue `small` has one partition, and `wide` has 5,000. Most other tables have as many rows.
+const ROWS: &str = "
+    CREATE TEMPORARY TABLE other AS WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers LIMIT 5000)
+        SELECT n, CAST(format('%016d', n) AS BLOB) AS id, x'01010101010101010101010101010101' AS tenant FROM numbers;
+    INSERT INTO queue (id, tenant, name, namespace, task, created_us, changed_us, retains, options)
+        SELECT id, tenant, CASE n WHEN 1 THEN 'small' WHEN 2 THEN 'wide' ELSE 'other-' || n END, '', '', n, n, 0, '{}'
+        FROM other;
+    INSERT INTO partition (id, queue_id, name, created_us)
+        SELECT id, CAST(format('%016d', min(n, 2)) AS BLOB), n, n FROM other;
+    INSERT INTO key_value (tenant, namespace, key, version, value, updated_us)
+        SELECT tenant, 'n', 'm' || n, 1, x'31', n FROM other;
+    INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
+        SELECT x'02020202020202020202020202020202', n, 'Empty', 0, 0, '', 0 FROM other;
+    INSERT INTO durable_usage SELECT id, 1, 1, 1 FROM other";
+
+struct Meter {
+    connection: Connection,
+    instructions: Arc<AtomicU64>,
+    _dir: tempfile::TempDir,
+}
+
+impl Meter {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut connection = Sqlite::open(dir.path()).unwrap().0.connection;
+        connection.execute_batch(ROWS).unwrap();
+        let instructions = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&instructions);
+        let count = move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            false
+        };
+        connection.progress_handler(1, Some(count)).unwrap();
+        Self { connection, instructions, _dir: dir }
+    }
+
+    /// Reading a row takes at least one instruction, so a job that reads them all fails.
+    fn assert_cheap<T>(&self, what: &impl std::fmt::Debug, job: impl FnOnce(&Connection) -> Result<T>) {
+        self.instructions.store(0, Ordering::Relaxed);
+        job(&self.connection).unwrap();
+        let instructions = self.instructions.load(Ordering::Relaxed);
+        assert!((1..2500).contains(&instructions), "{instructions} instructions for {what:?}");
+    }
+}
+
+#[test]
+fn a_page_of_keys_reads_no_keys_before_or_after_it() {
+    let meter = Meter::new();
+    for (prefix, after) in [("a", None), ("m1000", None), ("m", Some("m9")), ("m9", Some("a")), ("\u{10ffff}", None)] {
+        let (prefix, after) = (prefix.into(), after.map(Arc::from));
+        let range = KeyRange { namespace: "n".into(), prefix, after, limit: 10, keys_only: false };
+        meter.assert_cheap(&range, |connection| keys::page(connection, TENANT, &range, 1000, 0));
+    }
+}
+
+#[test]
+fn a_read_of_one_queue_or_partition_reads_no_others() {
+    let meter = Meter::new();
+    let (tenant, wide, partition) = (TENANT, Arc::<str>::from("wide"), Some(Arc::from("999")));
+    let messages = MessageList {
+        tenant,
+        queue: Some(Arc::clone(&wide)),
+        partition: partition.clone(),
+        namespace: None,
+        task: None,
+        status: None,
+        from_us: None,
+        to_us: None,
+        skip: 0,
+        limit: 10,
+    };
+    let after = LetterPlace::default();
+    let selection = LetterSelection { tenant, queue: wide, partition, group: None, ids: None, after, until_us: None };
+    for job in [
+        Read::Queue { tenant, queue: "small".into() },
+        Read::Lags { tenant, queue: Some("small".into()), limit: 10 },
+        Read::Topics { tenant, id: Some(Uuid(*b"0000000000000001")) },
+        Read::Messages(messages),
+        Read::LetterCount { selection, limit: 10 },
+    ] {
+        meter.assert_cheap(&job, |connection| read::read(connection, &job, 0, 0));
+    }
+}
+
+#[test]
+fn a_job_for_a_group_or_a_late_page_reads_no_rows_before_it() {
+    let meter = Meter::new();
+    let change = |queue: Option<&str>, after: Option<&str>, action| {
+        let change = GroupChange { tenant: TENANT, group: "g".into(), queue: queue.map(Arc::from), action };
+        Admin::Group(GroupStep { change, after: after.map(Arc::from), limit: 10 })
+    };
+    let tenant = TenantId([2; 16]);
+    let after = Some(GroupId { tenant, name: "99".into() });
+    for job in [
+        change(Some("wide"), None, GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End }),
+        change(None, Some("other-9"), GroupAction::StartFrom(0)),
+        Admin::KafkaGroups(Arc::new(GroupJob::List(tenant, Some("999".into())))),
+        Admin::KafkaGroups(Arc::new(GroupJob::Idle { after, with_offsets_us: Some(0), without_offsets_us: 0 })),
+    ] {
+        meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
+    }
+    meter.assert_cheap(&"usage", |connection| usage::load(connection, Some(TenantId(*b"0000000000004000")), 10));
+}
