@@ -19,8 +19,12 @@
 //!
 //! Each component has a thread that reads its link. Methods and subscribers run on it, one after the other, so they must
 //! not call the same component. When the link ends, so does the component: [`Error::Closed`]. Links are not encrypted.
+//!
+//! Doubles arrive bit for bit. What a [`Value`] cannot hold, such as bytes or an integer beyond 64 bits, is
+//! `{"$cbor": …}` with the CBOR in base64, in both directions.
 
 mod session;
+mod values;
 
 use std::{
     collections::HashMap,
@@ -36,13 +40,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use queen_rembus::{
-    frame::{self, Flags, Frame, FrameId, Publication, Status},
-    json,
-};
+use queen_rembus::frame::{self, Flags, Frame, FrameId, Publication, Status};
 use serde_json::Value;
 
 pub use self::session::{Event, Refused, Session};
+use self::values::{arguments, item, list_item, value_of};
 
 /// How long a broker may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +58,7 @@ pub enum Error {
     /// An address is no URL of a broker.
     #[error("{0:?} is not the URL of a broker: write ws://host:port/name")]
     Url(String),
-    /// The broker cannot be reached.
+    /// The broker cannot be reached. With the kind `InvalidInput`, an argument is nested too deeply to be sent.
     #[error("cannot reach the broker: {0}")]
     Io(#[from] io::Error),
     /// The broker accepts no link.
@@ -174,7 +176,7 @@ impl Component {
     ///
     /// [`Error::Status`] if nobody has the method, or if it has failed.
     pub fn call(&self, method: &str, args: &[Value]) -> Result<Value, Error> {
-        let args = json::from_payload(Value::from(args).to_string().as_bytes(), true).expect("it was just written");
+        let args = list_item(args)?;
         self.link.ask(|id| frame::call(id, method, &args))
     }
 
@@ -184,7 +186,7 @@ impl Component {
     ///
     /// See [`Error`].
     pub fn publish(&self, topic: &str, args: &[Value], quality: Quality) -> Result<(), Error> {
-        let args = json::from_payload(Value::from(args).to_string().as_bytes(), true).expect("it was just written");
+        let args = list_item(args)?;
         match quality {
             Quality::AtMostOnce => {
                 let flags = Flags::default();
@@ -315,16 +317,6 @@ fn text(text: &str) -> Vec<u8> {
     item
 }
 
-/// The arguments of a call or a publication.
-fn arguments(args: &[u8]) -> Vec<Value> {
-    let (payload, is_list) = json::to_payload(args);
-    let value: Value = serde_json::from_str(&payload).unwrap_or_default();
-    match value {
-        Value::Array(args) if is_list => args,
-        value => vec![value],
-    }
-}
-
 impl Link {
     fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
@@ -392,7 +384,7 @@ impl Link {
     fn take(&self, message: &[u8]) -> Option<Vec<u8>> {
         match Frame::read(message).ok()? {
             Frame::Response { id, status, data } => {
-                let data = data.map_or(Value::Null, |data| serde_json::from_str(&value(data)).unwrap_or_default());
+                let data = data.map_or(Value::Null, value_of);
                 self.answer(id, (status, data));
             }
             Frame::Ack(id) => self.answer(id, (Status::OK, Value::Null)),
@@ -401,8 +393,10 @@ impl Link {
                 let Some(method) = methods.get_mut(topic) else {
                     return Some(frame::text_response(id, Status::UNKNOWN_METHOD, topic));
                 };
-                return Some(match method(&arguments(args)) {
-                    Ok(result) => frame::response(id, Status::OK, &item(&result)),
+                let result =
+                    method(&arguments(args)).and_then(|result| item(&result).map_err(|error| error.to_string()));
+                return Some(match result {
+                    Ok(result) => frame::response(id, Status::OK, &result),
                     Err(error) => frame::text_response(id, Status::FAILED, &error),
                 });
             }
@@ -424,18 +418,4 @@ impl Link {
             let _given_up = sender.send(answer);
         }
     }
-}
-
-/// An item of CBOR as JSON text.
-fn value(item: &[u8]) -> String {
-    let mut args = vec![0x81];
-    args.extend_from_slice(item);
-    json::to_payload(&args).0
-}
-
-/// A value as an item of CBOR.
-fn item(value: &Value) -> Vec<u8> {
-    let mut args = json::from_payload(value.to_string().as_bytes(), false).expect("it was just written");
-    args.drain(..1);
-    args
 }

@@ -129,8 +129,13 @@ impl<'a> Reader<'a> {
 
     /// Reads an item of any kind and returns its bytes.
     pub fn item(&mut self) -> Result<&'a [u8], Invalid> {
+        self.item_within(DEPTH_MAX)
+    }
+
+    /// The same for an item that is nested at most `depth` deep. A scalar is 1 deep.
+    pub fn item_within(&mut self, depth: u32) -> Result<&'a [u8], Invalid> {
         let before = self.rest;
-        self.skip(DEPTH_MAX)?;
+        self.skip(depth)?;
         Ok(&before[..before.len() - self.rest.len()])
     }
 
@@ -211,24 +216,24 @@ pub const NULL: u8 = 0xf6;
 
 /// Appends the beginning of an item in its shortest form.
 pub fn append_head(major: Major, argument: u64, out: &mut Vec<u8>) {
-    let first = (major as u8) << 5;
-    let bytes = argument.to_be_bytes();
-    match argument {
-        0..24 => out.push(first | argument as u8),
-        24..0x100 => out.extend_from_slice(&[first | 24, bytes[7]]),
-        0x100..0x1_0000 => {
-            out.push(first | 25);
-            out.extend_from_slice(&bytes[6..]);
-        }
-        0x1_0000..0x1_0000_0000 => {
-            out.push(first | 26);
-            out.extend_from_slice(&bytes[4..]);
-        }
-        _ => {
-            out.push(first | 27);
-            out.extend_from_slice(&bytes);
-        }
+    match encode_head(major, argument) {
+        ([first, ..], 1) => out.push(first),
+        (head, bytes) => out.extend_from_slice(&head[..bytes]),
     }
+}
+
+/// The beginning of an item in its shortest form, and how many of the bytes it takes.
+pub(crate) fn encode_head(major: Major, argument: u64) -> ([u8; 9], usize) {
+    let (low, width) = match argument {
+        0..24 => (argument as u8, 0),
+        24..0x100 => (24, 1),
+        0x100..0x1_0000 => (25, 2),
+        0x1_0000..0x1_0000_0000 => (26, 4),
+        _ => (27, 8),
+    };
+    let mut head = [(major as u8) << 5 | low; 9];
+    head[1..].copy_from_slice(&argument.unbounded_shl(64 - 8 * width).to_be_bytes());
+    (head, 1 + width as usize)
 }
 
 /// Appends a text.

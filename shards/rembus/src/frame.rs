@@ -5,7 +5,10 @@
 
 use std::fmt;
 
-use crate::cbor::{self, Invalid, Major, Reader, append_bytes, append_head, append_text};
+use crate::{
+    cbor::{self, Invalid, Major, Reader, append_bytes, append_head, append_text},
+    value::arguments,
+};
 
 /// The id of a frame. Responses and acks repeat it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -394,13 +397,7 @@ pub fn publication(publication: &Publication<'_>) -> Vec<u8> {
 pub fn matched_publication(pattern: &str, topic: &str, args: &[u8]) -> Vec<u8> {
     let mut out = vec![0x83, 1];
     append_text(pattern, &mut out);
-    let mut elements = Reader::new(args);
-    let count = elements.array();
-    let (count, rest) = match count {
-        Ok(count) => (count, elements.rest()),
-        // A single argument without a list around it. An indefinite list is one argument, too.
-        Err(Invalid) => (1, args),
-    };
+    let (count, rest) = arguments(args);
     append_head(Major::Array, 1 + count, &mut out);
     append_text(topic, &mut out);
     out.extend_from_slice(rest);
@@ -501,6 +498,8 @@ mod tests {
             (&[21], b"\x82\x63r/a\x15"),
             (&[cbor::NULL], b"\x82\x63r/a\xf6"),
             (&[0x80], b"\x81\x63r/a"),
+            (&[0x9f, 1, 2, 0xff], b"\x83\x63r/a\x01\x02"),
+            (&[0xd9, 0xd9, 0xf7, 0x81, 21], b"\x82\x63r/a\x15"),
         ] {
             let message = matched_publication("r/*", "r/a", args);
             let Ok(Frame::Publication(read)) = Frame::read(&message) else { panic!("a publication") };

@@ -16,3 +16,4 @@ pub mod json;
 pub mod pattern;
 mod recent;
 pub mod router;
+pub mod value;

@@ -101,12 +101,14 @@ pub(crate) enum DropReason {
     Lane,
     /// A publication without an ack could not be stored.
     Store,
+    /// A value cannot be converted between JSON and CBOR.
+    Value,
 }
 
 impl DropReason {
     /// All reasons, each with its word in the metrics.
-    pub(crate) const ALL: [(Self, &str); 3] =
-        [(Self::SlowLink, "slow_link"), (Self::Lane, "lane"), (Self::Store, "store")];
+    pub(crate) const ALL: [(Self, &str); 4] =
+        [(Self::SlowLink, "slow_link"), (Self::Lane, "lane"), (Self::Store, "store"), (Self::Value, "value")];
 }
 
 /// A shard's share in what Kafka's clients do.

@@ -3,6 +3,12 @@
 //! The payload is JSON, for all who read the queue. What else belongs to a publication is in a header that Kafka clients
 //! see, too.
 
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::{Rc, Weak},
+};
+
 use queen_log::{
     id::{Uuid, message_id},
     record::{Content, Record, Records},
@@ -34,14 +40,14 @@ pub(super) fn is_acked(submission: &Submission) -> bool {
 }
 
 /// The payload of a publication as JSON text.
-pub(super) fn payload(submission: &Submission) -> Vec<u8> {
-    json::to_payload(publication(submission).args).0.into_bytes()
+pub(super) fn payload(submission: &Submission) -> Result<Vec<u8>, json::Error> {
+    json::to_payload(publication(submission).args).map(|(payload, _)| payload.into_bytes())
 }
 
-/// Appends a publication to the messages for its queue.
-pub(super) fn append(submission: &Submission, records: &mut Records) {
+/// Appends a publication to the messages for its queue. Returns the size of its payload.
+pub(super) fn append(submission: &Submission, records: &mut Records) -> Result<usize, json::Error> {
     let publication = publication(submission);
-    let (payload, is_list) = json::to_payload(publication.args);
+    let (payload, is_list) = json::to_payload(publication.args)?;
     let mut value = Vec::new();
     append_head(Major::Array, 3, &mut value);
     append_head(Major::Unsigned, (publication.flags.0 & !Flags::WITH_ID).into(), &mut value);
@@ -57,6 +63,7 @@ pub(super) fn append(submission: &Submission, records: &mut Records) {
         payload: payload.as_bytes(),
         ..Record::default()
     });
+    Ok(payload.len())
 }
 
 /// One header, as Kafka encodes a record's headers.
@@ -109,40 +116,40 @@ pub(super) struct Message {
     id: FrameId,
     flags: Flags,
     publisher: Option<String>,
-    args: Vec<u8>,
+    args: Result<Vec<u8>, json::Error>,
+}
+
+/// The records of a run in a partition with this number, each with its message id.
+pub(super) fn records(number: u64, slices: &[Slice]) -> impl Iterator<Item = (Record<'_>, Uuid)> {
+    let all = slices.iter().flat_map(move |slice| {
+        let with_id = move |offset| (slice.segment.record(offset), message_id(number, offset, slice.segment.stamp_us));
+        (slice.from..slice.to).map(with_id)
+    });
+    all.filter(|(record, _)| !record.control)
+}
+
+/// What [`append`] has put into the header: the flags, whether the payload is a list of arguments, and the publisher.
+fn read_header(value: &[u8]) -> Result<(Flags, bool, Option<String>), Invalid> {
+    let mut value = Reader::new(value);
+    value.array()?;
+    // Kafka's clients can write any header, and other bits would make another kind of frame.
+    let flags = Flags(value.unsigned()? as u8 & (Flags::ONCE | Flags::SLOT));
+    let is_list = value.item()? == [0xf5];
+    Ok((flags, is_list, value.text().ok().map(str::to_owned)))
 }
 
 impl Message {
-    /// The messages of a run in a partition with this number. Those that no publication can be are left out.
-    pub(super) fn all<'s>(number: u64, slices: &'s [Slice]) -> impl Iterator<Item = Self> + 's {
-        slices.iter().flat_map(move |slice| {
-            (slice.from..slice.to).filter_map(move |offset| {
-                let record = slice.segment.record(offset);
-                let id = message_id(number, offset, slice.segment.stamp_us);
-                if record.control { None } else { Self::read(&record, id).ok() }
-            })
-        })
-    }
-
-    fn read(record: &Record<'_>, message_id: Uuid) -> Result<Self, Invalid> {
-        let (flags, is_list, publisher) = match record.headers.and_then(header_value) {
-            Some(value) => {
-                let mut value = Reader::new(value);
-                value.array()?;
-                let flags = Flags(value.unsigned()? as u8);
-                let is_list = value.item()? == [0xf5];
-                (flags, is_list, value.text().ok().map(str::to_owned))
-            }
-            None => (Flags::default(), false, None),
-        };
+    pub(super) fn read(record: &Record<'_>, message_id: Uuid) -> Self {
+        let header = record.headers.and_then(header_value).and_then(|value| read_header(value).ok());
+        let (flags, is_list, publisher) = header.unwrap_or_default();
         let args = match record.content {
-            Content::Json => json::from_payload(record.payload, is_list)?,
+            Content::Json => json::from_payload(record.payload, is_list),
             Content::Bytes => {
                 let mut args = vec![0x81];
                 append_bytes(record.payload, &mut args);
-                args
+                Ok(args)
             }
-            Content::Null => vec![0x81, NULL],
+            Content::Null => Ok(vec![0x81, NULL]),
         };
         let transaction_id: Box<str> = match record.id {
             Some(id) => String::from_utf8_lossy(id).into(),
@@ -152,16 +159,47 @@ impl Message {
         // All brokers that read the queue find the same id for a message that somebody else has pushed.
         let (high, low) = message_id.0.split_at(8);
         let other = || std::array::from_fn(|at| high[at] ^ low[at]);
-        Ok(Self { transaction_id, id: FrameId(own.map_or_else(other, u64::to_le_bytes)), flags, publisher, args })
+        let id = FrameId(own.map_or_else(other, u64::to_le_bytes));
+        Self { transaction_id, id, flags, publisher, args }
     }
 
     pub(super) fn id(&self) -> FrameId {
         self.id
     }
 
-    pub(super) fn publication<'m>(&'m self, topic: &'m str) -> StoredPublication<'m> {
+    /// The publication, or why the payload cannot be one.
+    pub(super) fn publication<'m>(&'m self, topic: &'m str) -> Result<StoredPublication<'m>, json::Error> {
         let Self { id, flags, publisher, args, .. } = self;
-        StoredPublication { id: *id, flags: *flags, publisher: publisher.as_deref(), topic, args }
+        let args = args.as_deref().map_err(|error| *error)?;
+        Ok(StoredPublication { id: *id, flags: *flags, publisher: publisher.as_deref(), topic, args })
+    }
+}
+
+/// The messages that are on their way to names with a place. Each name pops for itself, but those that have a message at
+/// the same time share one conversion.
+#[derive(Default)]
+pub(super) struct SharedMessages {
+    by_id: RefCell<HashMap<[u8; 16], Weak<Message>>>,
+    /// With this many entries, those that nobody holds are removed.
+    sweep_at: Cell<usize>,
+}
+
+/// The fewest entries that are worth a sweep.
+const SWEEP_AT_MIN: usize = 256;
+
+impl SharedMessages {
+    pub(super) fn read(&self, record: &Record<'_>, message_id: Uuid) -> Rc<Message> {
+        let mut by_id = self.by_id.borrow_mut();
+        if let Some(message) = by_id.get(&message_id.0).and_then(Weak::upgrade) {
+            return message;
+        }
+        if by_id.len() >= self.sweep_at.get() {
+            by_id.retain(|_, message| message.strong_count() > 0);
+            self.sweep_at.set(SWEEP_AT_MIN.max(2 * by_id.len()));
+        }
+        let message = Rc::new(Message::read(record, message_id));
+        by_id.insert(message_id.0, Rc::downgrade(&message));
+        message
     }
 }
 
@@ -196,10 +234,10 @@ mod tests {
                 message: Bytes::from(message),
             };
             let mut records = Records::default();
-            append(&submission, &mut records);
-            let read = Message::read(&records.get(0), Uuid::default()).expect("a publication");
+            append(&submission, &mut records).expect("a payload");
+            let read = Message::read(&records.get(0), Uuid::default());
             let expected = StoredPublication { id, flags: Flags(flags), publisher, topic: "t", args };
-            assert_eq!(read.publication("t"), expected);
+            assert_eq!(read.publication("t"), Ok(expected));
             assert_eq!(&*read.transaction_id, "rembus-0807060504030201");
         }
     }
@@ -214,9 +252,32 @@ mod tests {
         ] {
             for headers in [None, Some(&b"\x02\x02k\x02v"[..]), Some(b"\x02\xff")] {
                 let record = Record { content, payload, headers, ..Record::default() };
-                let read = Message::read(&record, id).expect("a publication");
-                assert_eq!((&read.args[..], &*read.transaction_id), (args, &*id.to_string()));
+                let read = Message::read(&record, id);
+                assert_eq!((read.args.as_deref(), &*read.transaction_id), (Ok(args), &*id.to_string()));
             }
         }
+    }
+
+    #[test]
+    fn a_foreign_header_with_our_key_neither_loses_a_message_nor_changes_its_kind() {
+        for value in [&b"text"[..], b"", b"\x83\x02\xf4\xf6"] {
+            let headers = header(value);
+            let record = Record { payload: b"1", headers: Some(&headers), ..Record::default() };
+            let read = Message::read(&record, Uuid::default());
+            let read = read.publication("t").expect("a publication");
+            assert_eq!((read.flags, read.args), (Flags::default(), &b"\x81\x01"[..]));
+        }
+    }
+
+    #[test]
+    fn names_share_a_message_while_one_of_them_has_it() {
+        let (shared, record) = (SharedMessages::default(), Record { payload: b"1", ..Record::default() });
+        let id = |number: u128| Uuid(number.to_be_bytes());
+        let held = shared.read(&record, id(0));
+        for number in 1..10_000 {
+            assert!(!Rc::ptr_eq(&held, &shared.read(&record, id(number))));
+        }
+        assert!(Rc::ptr_eq(&held, &shared.read(&record, id(0))));
+        assert!(shared.by_id.borrow().len() <= SWEEP_AT_MIN);
     }
 }

@@ -4,6 +4,7 @@
 //! What is pushed reaches subscribers through a [`Tail`], or through their own [`Place`] in the queue.
 
 mod catalog;
+mod losses;
 mod message;
 mod place;
 mod tail;
@@ -12,6 +13,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::{HashMap, HashSet},
     future::poll_fn,
+    mem,
     ops::Bound,
     pin::pin,
     rc::Rc,
@@ -30,6 +32,7 @@ use queen_log::{
 };
 use queen_rembus::{
     frame::FrameId,
+    json,
     router::{LinkId, Output, Since, Submission, Subscription},
 };
 use queen_runtime::{self as rt, Notify};
@@ -37,6 +40,8 @@ use queen_runtime::{self as rt, Notify};
 pub(super) use self::catalog::Catalog;
 use self::{
     catalog::{Kind, QueueName},
+    losses::Warnings,
+    message::{Message, SharedMessages},
     place::Place,
     tail::Tail,
 };
@@ -58,13 +63,21 @@ pub(super) struct Queues {
     tails: RefCell<HashMap<QueueName, Rc<Tail>>>,
     /// By the name that they belong to.
     places: RefCell<HashMap<Arc<str>, Vec<Rc<Place>>>>,
+    messages: SharedMessages,
+    warnings: Warnings,
 }
+
+/// Publications that are stored together, by topic, each with its record.
+type Batch = HashMap<Arc<str>, (Vec<Submission>, Records)>;
 
 /// How long a queue keeps its messages that was made by a subscription.
 const RETENTION_S: i64 = 3600;
 
 /// The most publications that are stored together.
 const SUBMISSIONS_AT_ONCE: usize = 1000;
+
+/// With this many bytes of payloads, no more are converted until they are stored. JSON may be much longer than its CBOR.
+const CONVERTED_BYTES_MAX: usize = 16 << 20;
 
 /// The most bytes of publications that wait to be stored. Those beyond are dropped, and come again if they want an ack.
 const SUBMITTED_BYTES_MAX: usize = 64 << 20;
@@ -88,6 +101,8 @@ impl Queues {
             last_looked_up: RefCell::default(),
             tails: RefCell::default(),
             places: RefCell::default(),
+            messages: SharedMessages::default(),
+            warnings: Warnings::default(),
         }
     }
 
@@ -179,11 +194,16 @@ impl Rembus {
         });
         let named: Vec<_> = named.collect();
         queues.catalog.look_up(named.iter().map(|(name, _)| name.clone())).await;
-        let mut by_tenant: HashMap<TenantId, HashMap<Arc<str>, Vec<Submission>>> = HashMap::new();
+        let mut by_tenant: HashMap<TenantId, Batch> = HashMap::new();
+        let mut converted_bytes = 0;
         for (name, submission) in named {
             match queues.catalog.kind(&name) {
                 Some(Kind::DurableQueue) => {
-                    by_tenant.entry(name.0).or_default().entry(name.1).or_default().push(submission);
+                    converted_bytes += self.convert(&name, submission, by_tenant.entry(name.0).or_default());
+                    if converted_bytes >= CONVERTED_BYTES_MAX {
+                        self.store_all(mem::take(&mut by_tenant)).await;
+                        converted_bytes = 0;
+                    }
                     continue;
                 }
                 Some(Kind::EphemeralQueue) => self.push(name.0, &submission).await,
@@ -193,23 +213,60 @@ impl Rembus {
             queues.catalog.done(&name);
             self.do_outputs();
         }
-        for (tenant, topics) in by_tenant {
-            self.store(tenant, topics).await;
+        self.store_all(by_tenant).await;
+    }
+
+    /// Adds a publication to a batch, and returns the size of its payload. One that cannot be a payload gets no ack.
+    fn convert(&self, name: &QueueName, submission: Submission, batch: &mut Batch) -> usize {
+        let (submissions, records) = batch.entry(Arc::clone(&name.1)).or_default();
+        match message::append(&submission, records) {
+            Ok(bytes) => {
+                submissions.push(submission);
+                bytes
+            }
+            Err(error) => {
+                self.value_lost(&name.1, "a publication was not stored", error, None);
+                self.hub().queues.catalog.done(name);
+                0
+            }
         }
+    }
+
+    async fn store_all(self: &Rc<Self>, by_tenant: HashMap<TenantId, Batch>) {
+        for (tenant, mut batch) in by_tenant {
+            batch.retain(|_, (submissions, _)| !submissions.is_empty());
+            if !batch.is_empty() {
+                self.store(tenant, batch).await;
+            }
+        }
+    }
+
+    /// Reports a message of a queue that subscribers do not get. It stays in the queue for other consumers.
+    fn message_lost(&self, queue: &str, message: &Message, error: json::Error) {
+        self.value_lost(
+            queue,
+            "a pushed message was not delivered to subscribers",
+            error,
+            Some(&message.transaction_id),
+        );
     }
 
     /// Pushes a publication to the ephemeral queue of its name. Subscribers get it whatever becomes of that.
     async fn push(&self, tenant: TenantId, submission: &Submission) {
-        if let Err(error) = self.try_push(tenant, submission).await {
-            let queue = &submission.topic;
-            tracing::debug!("rembus: a publication was not pushed to the ephemeral queue {queue}: {error}");
+        let (queue, what) = (&submission.topic, "a publication was not pushed to the ephemeral queue");
+        match message::payload(submission) {
+            Ok(payload) => {
+                if let Err(error) = self.try_push(tenant, queue, payload).await {
+                    self.push_lost(queue, what, &error);
+                }
+            }
+            Err(error) => self.value_lost(queue, what, error, None),
         }
     }
 
-    async fn try_push(&self, tenant: TenantId, submission: &Submission) -> Result<(), ApiError> {
+    async fn try_push(&self, tenant: TenantId, queue: &str, bytes: Vec<u8>) -> Result<(), ApiError> {
         self.shard.check_ephemeral(tenant, false)?;
-        let bytes = message::payload(submission);
-        let key = QueueKey { tenant, queue: submission.topic.to_string() };
+        let key = QueueKey { tenant, queue: queue.to_owned() };
         let owner = self.shard.owner_of(tenant, &key.queue, DEFAULT_PARTITION);
         let ends = vec![bytes.len()];
         let ask = PushAsk { key, partition: DEFAULT_PARTITION.to_owned(), bytes, ends, reply_to: None };
@@ -221,16 +278,15 @@ impl Rembus {
     }
 
     /// Pushes the publications of a tenant, and acks them.
-    async fn store(self: &Rc<Self>, tenant: TenantId, topics: HashMap<Arc<str>, Vec<Submission>>) {
-        let mut parts = Vec::with_capacity(topics.len());
-        for (topic, submissions) in &topics {
-            let is_wanted = self.hub().router.borrow().is_wanted(&submissions[0].tenant, topic);
+    async fn store(self: &Rc<Self>, tenant: TenantId, batch: Batch) {
+        let (mut parts, mut topics) = (Vec::with_capacity(batch.len()), HashMap::with_capacity(batch.len()));
+        for (topic, (submissions, records)) in batch {
+            let is_wanted = self.hub().router.borrow().is_wanted(&submissions[0].tenant, &topic);
             if is_wanted {
-                self.follow(&submissions[0].tenant, &(tenant, Arc::clone(topic)), false).await;
+                self.follow(&submissions[0].tenant, &(tenant, Arc::clone(&topic)), false).await;
             }
-            let mut records = Records::default();
-            submissions.iter().for_each(|submission| message::append(submission, &mut records));
-            parts.push(PushPart { queue: Arc::clone(topic), partition: DEFAULT_PARTITION.into(), records });
+            parts.push(PushPart { queue: Arc::clone(&topic), partition: DEFAULT_PARTITION.into(), records });
+            topics.insert(topic, submissions);
         }
         let allowed = if self.shard.grants.is_push_maintenance() {
             Err(ApiError::maintenance())

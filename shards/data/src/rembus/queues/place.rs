@@ -14,7 +14,12 @@ use queen_log::request::{
 use queen_rembus::{frame::FrameId, router::Sent};
 use queen_runtime::{self as rt, Notify};
 
-use super::{super::Rembus, catalog::QueueName, message::Message, unless};
+use super::{
+    super::Rembus,
+    catalog::QueueName,
+    message::{self, Message},
+    unless,
+};
 
 /// The place of a name in a queue.
 pub(super) struct Place {
@@ -84,16 +89,28 @@ impl Place {
         }
     }
 
+    /// Sends one message. One that cannot be a publication is skipped, so that the place moves behind it.
+    fn send(&self, rembus: &Rembus, message: &Message) -> Sent {
+        match message.publication(&self.queue.1) {
+            Ok(publication) => {
+                rembus.hub().router.borrow_mut().send_missed(&self.name, &publication, rembus.shard.now_ms())
+            }
+            Err(error) => {
+                rembus.message_lost(&self.queue.1, message, error);
+                Sent::Skipped
+            }
+        }
+    }
+
     /// Sends messages to the name, and moves its place behind those that it has acked.
     async fn deliver(&self, rembus: &Rc<Rembus>, popped: &Popped) {
         let Some(lease) = popped.lease else { return };
         let (mut sent, mut is_present) = (Vec::new(), true);
         self.delivered.borrow_mut().clear();
         'runs: for run in &popped.runs {
-            for message in Message::all(run.number, &run.slices) {
-                let publication = message.publication(&self.queue.1);
-                let now_ms = rembus.shard.now_ms();
-                match rembus.hub().router.borrow_mut().send_missed(&self.name, &publication, now_ms) {
+            for (record, id) in message::records(run.number, &run.slices) {
+                let message = rembus.hub().queues.messages.read(&record, id);
+                match self.send(rembus, &message) {
                     Sent::Yes => {}
                     Sent::Skipped => drop(self.delivered.borrow_mut().insert(message.id())),
                     Sent::Away => {
@@ -121,7 +138,7 @@ impl Place {
             let _extended = rembus.shard.store.request(Request::Extend(request)).await;
         }
         // What comes after the first one that was not acked is delivered again, so that the order stays.
-        let is_acked = |(_, message): &&(_, Message)| self.delivered.borrow().contains(&message.id());
+        let is_acked = |(_, message): &&(_, Rc<Message>)| self.delivered.borrow().contains(&message.id());
         let acked = &sent[..sent.iter().take_while(is_acked).count()];
         let acks = acked.iter().map(|(partition, message)| Ack {
             partition: Some(*partition),
@@ -137,7 +154,8 @@ impl Place {
             // If this fails, the lease expires, and the messages are delivered again.
             if rembus.shard.store.request(Request::Ack(request)).await.is_ok() {
                 let mut router = rembus.hub().router.borrow_mut();
-                acked.iter().for_each(|(_, message)| router.passed(&self.name, &message.publication(&self.queue.1)));
+                let publications = acked.iter().filter_map(|(_, message)| message.publication(&self.queue.1).ok());
+                publications.for_each(|publication| router.passed(&self.name, &publication));
             }
             rembus.do_outputs();
         }

@@ -14,7 +14,7 @@ use queen_runtime::{self as rt, Notify};
 use super::{
     super::Rembus,
     catalog::{Kind, QueueName},
-    message::Message,
+    message::{self, Message},
     unless,
 };
 
@@ -143,9 +143,12 @@ impl Tail {
 
     fn deliver(&self, rembus: &Rc<Rembus>, fetched: &Fetched) {
         let now_ms = rembus.shard.now_ms();
-        for message in Message::all(fetched.number, &fetched.slices) {
-            let publication = message.publication(&self.queue.1);
-            rembus.hub().router.borrow_mut().deliver_stored(&self.tenant, &publication, now_ms);
+        for (record, id) in message::records(fetched.number, &fetched.slices) {
+            let message = Message::read(&record, id);
+            match message.publication(&self.queue.1) {
+                Ok(publication) => rembus.hub().router.borrow_mut().deliver_stored(&self.tenant, &publication, now_ms),
+                Err(error) => rembus.message_lost(&self.queue.1, &message, error),
+            }
         }
         rembus.do_outputs();
     }
