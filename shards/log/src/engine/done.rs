@@ -7,6 +7,7 @@ use super::{
     batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose},
     cache::Arrival,
     dedup,
+    first_read::FirstRead,
     group::{CursorState, Scan},
     op::{AckState, Kind, OpKey, PartState, Wait},
     produce::BatchState,
@@ -132,7 +133,8 @@ impl<T: Copy> Log<T> {
         let Some(op) = self.op_mut(key) else { return };
         let answer = match (&mut op.kind, failure) {
             (Kind::Pop(pop), StoreFailure::Unavailable(_)) if pop.request.wait_ms > 0 => {
-                if op.due_us > mono_us {
+                let is_late = std::mem::replace(&mut pop.first_read, FirstRead::Done) == FirstRead::Late;
+                if op.due_us > mono_us && !is_late {
                     if self.awaiting_store.is_empty() {
                         self.store_retry_due_us = mono_us + STORE_RETRY_US;
                     }

@@ -26,6 +26,7 @@ mod consume;
 mod dedup;
 mod done;
 mod fetch;
+mod first_read;
 mod forget;
 mod formats;
 mod group;

@@ -7,6 +7,7 @@ use queen_ids::TenantId;
 
 use super::{
     changes::ChangeOp,
+    first_read::FirstRead,
     positions::GroupsOp,
     produce::ProduceOp,
     table::{GroupSlot, PartitionSlot},
@@ -124,6 +125,7 @@ pub(super) struct PopOp {
     pub(super) discovered: Option<Vec<QueueId>>,
     /// The store's time when the pop came. A group that it creates starts here.
     pub(super) arrived_us: Option<i64>,
+    pub(super) first_read: FirstRead,
     /// Until when it waits for a fuller batch.
     pub(super) linger_until_us: Option<u64>,
     /// Whether the store was asked for other brokers' changes since the pop came.

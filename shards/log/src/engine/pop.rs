@@ -8,6 +8,7 @@ use std::{collections::VecDeque, sync::Arc};
 use super::{
     Log, Resolution, StepResult,
     batch::{CursorPlan, PopPlan, RunPlan, WritePurpose},
+    first_read::FirstRead,
     group::{Availability, CursorState, Position, Scan},
     op::{Kind, OpKey, PopOp, Wait},
     table::{GroupSlot, PartitionSlot, QueueSlot},
@@ -95,6 +96,7 @@ impl PopOp {
             groups: Vec::new(),
             discovered: None,
             arrived_us: None,
+            first_read: FirstRead::Pending,
             linger_until_us: None,
             refreshed: false,
             awaited_creation: false,
@@ -695,7 +697,7 @@ impl<T: Copy> Log<T> {
     fn should_linger(&mut self, key: OpKey, pop: &mut PopOp, group: GroupSlot) -> bool {
         let queue = self.groups[group].queue;
         let wait_us = self.cache.queues[queue].row.options.min_pop_wait_ms.unsigned_abs() * 1000;
-        if wait_us == 0 || pop.request.wait_ms == 0 {
+        if wait_us == 0 || pop.request.wait_ms == 0 || pop.first_read == FirstRead::Late {
             return false;
         }
         let until_us = *pop.linger_until_us.get_or_insert_with(|| {
@@ -707,6 +709,7 @@ impl<T: Copy> Log<T> {
             return false;
         }
         self.timers.wake_at(until_us, key);
+        pop.first_read = FirstRead::Pending;
         true
     }
 
@@ -715,9 +718,10 @@ impl<T: Copy> Log<T> {
         if self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
-        if pop.request.wait_ms == 0 {
+        if pop.request.wait_ms == 0 || pop.first_read == FirstRead::Late {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }
+        pop.first_read = FirstRead::Done;
         self.park(key, pop, one)
     }
 

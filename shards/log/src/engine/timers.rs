@@ -54,7 +54,9 @@ impl Timers {
 impl<T: Copy> Log<T> {
     pub(super) fn fire_timers(&mut self) {
         while let Some(key) = self.timers.pop_deadline(self.mono_us) {
-            self.finish_early(key);
+            if !self.extend_for_first_read(key) {
+                self.finish_early(key);
+            }
         }
         while let Some(key) = self.timers.pop_wakeup(self.mono_us) {
             self.make_ready(key);

@@ -10,6 +10,7 @@ mod clients;
 mod directed;
 mod kafka;
 mod retries;
+mod short_waits;
 mod store;
 mod transactions;
 
