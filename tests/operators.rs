@@ -397,3 +397,34 @@ fn the_rate_limit_of_a_tenant_applies_across_all_shards() {
     eventually("the higher rate", || (push_as(&mut clients[0], ONE, "q", &["x".into()]).status == 201).then_some(()));
     assert_eq!(push_as(&mut clients[0], OTHER, "q", &["x".into()]).status, 201, "the other tenant has its own limit");
 }
+
+#[test]
+fn a_change_holds_on_every_connection_as_soon_as_it_is_answered() {
+    let broker = Broker::start(&[TENANCY]);
+    let mut operator = broker.connect();
+    // Enough connections that each shard has some.
+    let mut clients: Vec<_> = (0..8).map(|_| broker.connect()).collect();
+    let ephemeral = json!({ "queue": "q", "messages": [{ "payload": 1 }] }).to_string();
+    let durable = json!({ "items": [{ "queue": "q", "payload": 1 }] }).to_string();
+    let grant = format!("/api/v1/system/ephemeral/quota/{ONE}");
+    let (maintenance, on, off) = ("/api/v1/system/maintenance", r#"{"enabled":true}"#, r#"{"enabled":false}"#);
+    for round in 0..25 {
+        for (method, target, body, is_durable, status) in [
+            ("PUT", &*grant, r#"{"maxBytes":100000000}"#, false, 201),
+            ("POST", SWITCH, off, false, 503),
+            ("POST", SWITCH, on, false, 201),
+            ("DELETE", &grant, "", false, 403),
+            ("POST", maintenance, on, true, 503),
+            ("POST", maintenance, off, true, 201),
+        ] {
+            let (path, push) = if is_durable { ("push", &durable) } else { ("ephemeral/push", &ephemeral) };
+            let push = request("POST", &format!("/api/v1/{path}"), &[("x-queen-tenant", ONE)], push.as_bytes());
+            assert_eq!(operator.request(method, target, body.as_bytes()).status, 200);
+            clients.iter_mut().for_each(|client| client.send(&push));
+            for client in &mut clients {
+                let response = client.response();
+                assert_eq!(response.status, status, "round {round}, {method} {target} {body}: {}", response.text());
+            }
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! Handlers for the caller's identity (`/auth/me`) and for what operators control: switches and the tenants' grants.
 
-use std::rc::Rc;
+use std::{rc::Rc, sync::Arc};
 
 use queen_contracts::{
     control::{Control, ControlAsk, Grant, Switch},
@@ -102,15 +102,22 @@ impl Edge {
     }
 
     /// Asks the store to read or change the switches and grants. `render` makes the response from their new state and
-    /// from whether the call has changed it.
+    /// from whether the call has changed it. A change is answered once it is in force on every shard.
     pub(super) fn ask_control(
         self: &Rc<Self>,
         call: &Call<'_>,
         ask: ControlAsk,
         render: impl FnOnce(&Control, bool) -> Reply + 'static,
     ) -> Result<HandlerOutcome, ApiError> {
+        let (edge, is_change) = (Rc::clone(self), ask != ControlAsk::Load);
         let asked = self.store.ask(StoreAsk::Control(Box::new(ask)))?;
-        Ok(self.respond_with_control(call, asked, render))
+        Ok(call.respond_with(async move {
+            let (control, version, changed) = control_of(asked.await.answer)?;
+            if is_change {
+                edge.until_applied_everywhere(version).await?;
+            }
+            Ok(render(&control, changed))
+        }))
     }
 
     /// Waits for the store's answer to `asked`, and responds with what `render` makes of it.
@@ -121,14 +128,8 @@ impl Edge {
         render: impl FnOnce(&Control, bool) -> Reply + 'static,
     ) -> HandlerOutcome {
         call.respond_with(async move {
-            match asked.await.answer {
-                StoreAnswer::Control { control, changed, .. } => Ok(render(&control, changed)),
-                StoreAnswer::Unavailable(why) => {
-                    let message = format!("The store is unavailable, nothing was changed: {why}");
-                    Err(ApiError::new(Code::StoreUnavailable, message))
-                }
-                other => unreachable!("asked for switches and grants, got {other:?}"),
-            }
+            let (control, _, changed) = control_of(asked.await.answer)?;
+            Ok(render(&control, changed))
         })
     }
 
@@ -209,6 +210,17 @@ impl Edge {
     fn put_switch(&self, call: &Call<'_>, switch: Switch) -> Result<ControlAsk, ApiError> {
         let on = parse_switch(call.request.body, call).map_err(|error| ApiError::bad_request(&error))?;
         Ok(ControlAsk::Set(switch, on))
+    }
+}
+
+/// The switches and grants in an answer of the store, their version, and whether the request has changed them.
+fn control_of(answer: StoreAnswer) -> Result<(Arc<Control>, u64, bool), ApiError> {
+    match answer {
+        StoreAnswer::Control { control, version, changed } => Ok((control, version, changed)),
+        StoreAnswer::Unavailable(why) => {
+            Err(ApiError::new(Code::StoreUnavailable, format!("The store is unavailable, nothing was changed: {why}")))
+        }
+        other => unreachable!("asked for switches and grants, got {other:?}"),
     }
 }
 

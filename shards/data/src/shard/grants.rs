@@ -7,17 +7,18 @@
 //!
 //! A switch applies as soon as a shard receives it. A grant takes two steps. First each shard counts what the tenants
 //! with a new limit use there, and lets it grow no further. Once every shard has done that, the grant is in force, and
-//! shards can draw what is left of the limit. So no shard draws units that another one has still to count.
+//! shards can draw what is left of the limit. So no shard draws units that another one has still to count. An
+//! operator's change is answered after that, so it holds for the next request on any connection.
 
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
-    rc::Rc,
+    rc::{Rc, Weak},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use crossbeam_skiplist::SkipMap;
@@ -25,6 +26,7 @@ use queen_contracts::control::{Control, DurableLimits, Grant};
 use queen_ephemeral::{Engine, TenantLimit, TenantUsage};
 use queen_fabric::budget::Pool;
 use queen_ids::TenantId;
+use queen_runtime::{self as rt, Notify};
 
 use crate::{
     net::budget::BudgetShare,
@@ -38,6 +40,9 @@ use crate::{
 /// The maximum number of bytes and queues of a tenant's grant that a shard takes at a time.
 const BYTES_CHUNK_MAX: u64 = 256 * 1024;
 const QUEUES_CHUNK_MAX: u64 = 16;
+
+/// How long the answer to an operator's change waits for the slowest shard.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pools of all tenants with a limit. The shards of a node share them.
 #[derive(Debug, Default)]
@@ -139,6 +144,8 @@ pub(crate) struct Grants {
     in_force: RefCell<Option<Arc<Control>>>,
     /// For the tenants whose grants have a limit.
     credits: RefCell<HashMap<TenantId, Credit>>,
+    /// The tasks that wait until every shard has applied another version.
+    waiting: RefCell<Vec<Weak<Notify>>>,
 }
 
 impl Grants {
@@ -148,6 +155,7 @@ impl Grants {
             latest: RefCell::default(),
             in_force: RefCell::default(),
             credits: RefCell::default(),
+            waiting: RefCell::default(),
         }
     }
 
@@ -176,6 +184,12 @@ impl Grants {
         self.in_force.borrow().is_some()
     }
 
+    fn notify_of_next_version(&self, notify: &Rc<Notify>) {
+        let mut waiting = self.waiting.borrow_mut();
+        waiting.retain(|other| other.strong_count() > 0);
+        waiting.push(Rc::downgrade(notify));
+    }
+
     fn grant_of(&self, tenant: TenantId) -> Option<Grant> {
         self.in_force.borrow().as_ref()?.grants.get(&tenant).copied()
     }
@@ -200,7 +214,11 @@ impl Shard {
         if !self.grants.is_ephemeral_enabled() {
             return Err(ApiError::ephemeral_disabled());
         }
-        if is_operator { Ok(()) } else { self.check_grant(tenant) }
+        if is_operator || tenant == TenantId::DEFAULT {
+            return Ok(());
+        }
+        self.catch_up_with_grants();
+        self.check_grant(tenant)
     }
 
     /// Checks whether a tenant may use ephemeral queues. The settings decide about a tenant without a grant.
@@ -296,8 +314,8 @@ impl Shard {
     }
 
     /// Puts the latest grants in force if every shard has applied their version. A shard may receive requests from
-    /// others that know this already, before the store role tells it. So every operation that may need memory calls
-    /// this first.
+    /// others that know this already, before the store role tells it. So every check of a grant and every
+    /// operation that may need memory calls this first.
     pub(crate) fn catch_up_with_grants(&self) {
         let latest = self.grants.latest.borrow();
         let is_in_force = self.grants.in_force.borrow().as_ref().is_some_and(|known| Arc::ptr_eq(known, &latest));
@@ -363,7 +381,25 @@ impl Shard {
         if self.store.control_applied(version).await {
             self.node.tenants.applied_version.fetch_max(version, Ordering::Release);
             self.catch_up_with_grants();
+            self.grants.waiting.take().iter().filter_map(Weak::upgrade).for_each(|waiting| waiting.notify());
         }
+    }
+
+    /// Waits until this version of the switches and grants, or a newer one, is in force on every shard.
+    pub(crate) async fn until_applied_everywhere(&self, version: u64) -> Result<(), ApiError> {
+        let applied = async {
+            while self.node.tenants.applied_version.load(Ordering::Acquire) < version {
+                let notify = Rc::new(Notify::new());
+                self.grants.notify_of_next_version(&notify);
+                notify.wait().await;
+            }
+        };
+        rt::timeout(APPLY_TIMEOUT, applied).await.ok_or_else(|| {
+            ApiError::new(
+                Code::Overloaded,
+                "The change is stored, but not every shard has applied it yet; send it again",
+            )
+        })
     }
 
     /// Applies every change of the switches and grants, for as long as the shard runs.
