@@ -108,7 +108,7 @@ pub fn durable_bodies(data: &[u8]) {
             assert_eq!(ours.transaction_id.as_deref(), text(theirs, "transactionId"));
         }
     }
-    let seconds = parse_extend(data, DEPTH_MAX);
+    let seconds = parse_extend(data, DEPTH_MAX).unwrap_or(60);
     assert!((1..=i32::MAX as u64).contains(&seconds));
     if let Some(theirs) = value.as_ref().and_then(|value| value.get("seconds")).and_then(Value::as_u64)
         && queen_wire::json::validate(data, DEPTH_MAX).is_ok()
@@ -159,7 +159,8 @@ pub fn durable_query(data: &[u8]) {
         assert!(pop.batch > 0 && pop.partitions > 0 && pop.lease_s.is_none_or(|seconds| seconds > 0));
         assert!(pop.conflation != Some(true) || pop.group.is_some() && !pop.auto_ack);
     }
-    if let Some(us) = time::parse_us(query) {
+    assert!(time::parse_us(query).is_none_or(|us| time::parse_query_us(query) == Some(us)));
+    if let Some(us) = time::parse_query_us(query) {
         let mut written = Vec::new();
         time::append_us(&mut written, us);
         let written = String::from_utf8(written).expect("ASCII");

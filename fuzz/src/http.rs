@@ -43,6 +43,11 @@ fn read(bytes: &[u8], read_bytes: usize) -> (Vec<String>, Option<HttpError>) {
 }
 
 fn check(request: &Request<'_>) {
+    if let Some(read) = request.conditions.map(queen_wire::durable::Preconditions::parse) {
+        let tags: Vec<_> = read.if_match.iter().chain(&read.if_none_match).collect();
+        assert!(read.has_date || !tags.is_empty(), "a conditional header is lost");
+        assert!(!tags.iter().any(|tags| tags.matches(0)), "a key that does not exist matches");
+    }
     assert!(request.body.len() as u64 <= LIMITS.body_bytes_max, "the body is over its limit");
     assert!(request.path.starts_with('/') || request.path == "*", "not a path: {:?}", request.path);
     assert!(!request.path.contains(['?', '#', ' ', '\r', '\n', '\0']), "{:?}", request.path);

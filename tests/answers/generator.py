@@ -12,7 +12,7 @@ import urllib.parse
 WAIT_MS = 250
 
 PARTITIONS = ("Default", "a", "é/ü")
-STATUSES = ("completed", "completed", "completed", "failed", "retry", "dlq", "ok", "COMPLETED", None)
+STATUSES = ("completed", "completed", "completed", "failed", "retry", "dlq", "ok", "done", None)
 VALUES = (0, 1, -1, 1.5, "", "text", None, True, [], {}, [1], {"a": 1}, 10**20)
 WORDS = ("%20", "0", "-1", "1.5", "abc", "true", "False", "%00", "1&batch=2")
 

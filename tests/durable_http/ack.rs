@@ -30,7 +30,8 @@ fn every_ack_status_has_its_effect() {
         (json!("failed"), true, false),
         (json!("retry"), true, false),
         (json!(""), true, false),
-        (json!("COMPLETED"), true, false),
+        (json!("COMPLETED"), false, false),
+        (json!("Dlq"), false, true),
         (json!("whatever"), true, false),
     ] {
         let queue = format!("q{}", status.as_str().unwrap_or("null"));
@@ -197,10 +198,13 @@ fn an_ack_for_an_unknown_consumer_gets_an_error() {
     ack["partitionId"] = json!("018f3a5b-7c00-7abc-8def-0123456789ab");
     assert_rejected(&ack_one(&mut client, None, ack.clone()), "consumer not found");
     ack["partitionId"] = json!("no-uuid");
-    assert_rejected(&ack_one(&mut client, None, ack), "db error");
-    assert_rejected(&ack_one(&mut client, None, json!({ "transactionId": "t" })), "db error");
-    assert_rejected(&ack_one(&mut client, None, json!({ "partitionId": run[0]["partitionId"] })), "db error");
-    assert_rejected(&ack_all(&mut client, None, &[json!({})])[0], "db error");
+    assert_rejected(&ack_one(&mut client, None, ack), "`partitionId` is missing or not a UUID");
+    assert_rejected(&ack_one(&mut client, None, json!({ "transactionId": "t" })), "`partitionId` is missing");
+    assert_rejected(
+        &ack_one(&mut client, None, json!({ "partitionId": run[0]["partitionId"] })),
+        "`transactionId` is missing",
+    );
+    assert_rejected(&ack_all(&mut client, None, &[json!({})])[0], "`partitionId` is missing");
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod dead;
 mod fetch;
 mod keys;
 mod lease;
+mod mistakes;
 mod names;
 mod pop;
 mod push;

@@ -116,7 +116,6 @@ fn a_start_time_overrides_the_subscription_mode() {
     assert_eq!(received(&mut client, "q", &query), [2]);
     let query = "consumerGroup=h&subscriptionFrom=2020-01-01";
     assert_eq!(received(&mut client, "q", query), [1, 2]);
-    assert_eq!(received(&mut client, "q", "consumerGroup=i&subscriptionFrom=yesterday"), Vec::<Value>::new());
 }
 
 #[test]

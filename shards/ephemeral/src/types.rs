@@ -197,13 +197,12 @@ pub enum AckStatus {
 }
 
 impl AckStatus {
-    /// Parses an ack's status. `None`, `completed`, `success`, `acked` and `ok` complete the message; any other word
-    /// makes it available again.
+    /// Parses an ack's status. `None`, `completed`, `success`, `acked` and `ok` complete the message, in any letter
+    /// case; any other word makes it available again.
     pub fn from_word(word: Option<&str>) -> Self {
-        match word {
-            None | Some("completed" | "success" | "acked" | "ok") => Self::Completed,
-            Some(_) => Self::Retry,
-        }
+        let completes =
+            |word: &str| ["completed", "success", "acked", "ok"].iter().any(|it| it.eq_ignore_ascii_case(word));
+        if word.is_none_or(completes) { Self::Completed } else { Self::Retry }
     }
 }
 

@@ -88,6 +88,13 @@ pub enum Change {
         /// The version.
         expect: u64,
     },
+    /// As [`Change::Check`], with a choice of versions.
+    CheckAmong {
+        /// The versions. 0 stands for a key that does not exist.
+        versions: Vec<u64>,
+        /// Whether the key must have one of them. Otherwise it must have none of them.
+        is_among: bool,
+    },
 }
 
 /// When a key expires.

@@ -278,15 +278,26 @@ pub enum AckStatus {
 }
 
 impl AckStatus {
-    /// Parses a status. Every unknown word means failure.
+    const WORDS: [(&str, Self); 7] = [
+        ("completed", Self::Completed),
+        ("failed", Self::Failed),
+        ("retry", Self::Retry),
+        ("dlq", Self::Dead),
+        ("success", Self::Completed),
+        ("acked", Self::Completed),
+        ("ok", Self::Completed),
+    ];
+
+    /// Parses a status, in any letter case. Every unknown word means failure.
     #[must_use]
     pub fn from_word(word: Option<&str>) -> Self {
-        match word {
-            None | Some("completed" | "success" | "acked" | "ok") => Self::Completed,
-            Some("retry") => Self::Retry,
-            Some("dlq") => Self::Dead,
-            Some(_) => Self::Failed,
-        }
+        word.map_or(Some(Self::Completed), Self::known).unwrap_or(Self::Failed)
+    }
+
+    /// The status with this word, in any letter case.
+    #[must_use]
+    pub fn known(word: &str) -> Option<Self> {
+        Self::WORDS.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)).map(|(_, status)| *status)
     }
 }
 
@@ -339,9 +350,12 @@ pub struct AckSuccess {
 /// Why an ack was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AckRefusal {
-    /// The partition or the transaction id is missing, or the partition is not a UUID.
-    #[error("db error: `partitionId` or `transactionId` is missing or malformed: take both from the popped message")]
-    Malformed,
+    /// The partition is missing or not a UUID.
+    #[error("`partitionId` is missing or not a UUID: take it from the popped message")]
+    NoPartitionId,
+    /// The transaction id is missing.
+    #[error("`transactionId` is missing: take it from the popped message")]
+    NoTransactionId,
     /// The tenant has no such partition, or the group never popped it.
     #[error("consumer not found")]
     NoConsumer,

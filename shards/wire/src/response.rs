@@ -69,8 +69,10 @@ impl Head<'_> {
 const OK_JSON: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: ";
 const CREATED_JSON: &[u8] = b"HTTP/1.1 201 Created\r\ncontent-type: application/json\r\ncontent-length: ";
 
-/// The status of a response without a body. Its head has neither a content type nor a content length.
-const NO_CONTENT: u16 = 204;
+/// Whether a response has a body. If not, its head has neither a content type nor a content length.
+fn has_body(status: u16) -> bool {
+    !matches!(status, 204 | 304)
+}
 
 /// Appends a response.
 pub fn write(out: &mut Vec<u8>, head: &Head<'_>, body: &[u8]) {
@@ -89,10 +91,10 @@ pub fn write_head(out: &mut Vec<u8>, head: &Head<'_>, body_bytes: usize) {
         201 if *head == common => out.extend_from_slice(CREATED_JSON),
         _ => write_fields(out, head),
     }
-    if head.status == NO_CONTENT {
-        debug_assert_eq!(body_bytes, 0, "204 has no body");
-    } else {
+    if has_body(head.status) {
         append_u64(out, body_bytes as u64);
+    } else {
+        debug_assert_eq!(body_bytes, 0, "the status has no body");
     }
     out.extend_from_slice(b"\r\n\r\n");
 }
@@ -105,7 +107,7 @@ fn write_fields(out: &mut Vec<u8>, head: &Head<'_>) {
     append_u64(out, head.status.into());
     out.push(b' ');
     out.extend_from_slice(reason(head.status).as_bytes());
-    if head.status != NO_CONTENT {
+    if has_body(head.status) {
         field(out, "content-type", head.content_type.as_str());
     }
     if !head.keep_alive {
@@ -127,7 +129,7 @@ fn write_fields(out: &mut Vec<u8>, head: &Head<'_>) {
         field(out, "cache-control", "no-cache");
     }
     out.extend_from_slice(head.extra.as_bytes());
-    if head.status != NO_CONTENT {
+    if has_body(head.status) {
         field(out, "content-length", "");
     }
 }
@@ -146,6 +148,7 @@ fn reason(status: u16) -> &'static str {
         201 => "Created",
         202 => "Accepted",
         204 => "No Content",
+        304 => "Not Modified",
         400 => "Bad Request",
         401 => "Unauthorized",
         403 => "Forbidden",
@@ -153,6 +156,7 @@ fn reason(status: u16) -> &'static str {
         405 => "Method Not Allowed",
         408 => "Request Timeout",
         409 => "Conflict",
+        412 => "Precondition Failed",
         413 => "Content Too Large",
         417 => "Expectation Failed",
         426 => "Upgrade Required",

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::body::BodyError;
-use crate::name;
+use crate::{name, time};
 
 /// Why a path segment or a query parameter cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,6 +98,16 @@ impl<'a> Query<'a> {
             (Some(_), Some(_)) => Err(BodyError::Repeated { parameter: "group" }),
             (group, other) => Ok(group.or(other)),
         }
+    }
+
+    /// A parameter that is a time, in microseconds since 1970; `None` if it is not given, or empty.
+    ///
+    /// # Errors
+    /// As [`once`](Self::once), and [`BodyError::Wrong`] if it is no time.
+    pub fn time_us(&self, parameter: &'static str) -> Result<Option<i64>, BodyError> {
+        let Some(text) = self.once(parameter)?.filter(|text| !text.is_empty()) else { return Ok(None) };
+        let wrong = || invalid(parameter, "a time such as 2026-11-30T02:47:04.278Z");
+        time::parse_query_us(&text).map(Some).ok_or_else(wrong)
     }
 
     /// The value of a parameter that may be given only once; `None` if it is not given.

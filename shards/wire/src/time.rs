@@ -87,6 +87,18 @@ fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
 /// the time is in UTC, and a date alone means midnight. `None` for anything else.
 #[must_use]
 pub fn parse_us(text: &str) -> Option<i64> {
+    parse(text, b"Zz+-")
+}
+
+/// Parses a timestamp from a decoded query, as [`parse_us`] does. A plus sign that the client did not escape is a space
+/// there, so a space may begin a time zone.
+#[must_use]
+pub fn parse_query_us(text: &str) -> Option<i64> {
+    parse(text, b"Zz+- ")
+}
+
+/// `zone_signs` are the bytes with which a time zone can begin.
+fn parse(text: &str, zone_signs: &[u8]) -> Option<i64> {
     let mut reader = Reader(text.trim_ascii().as_bytes());
     let year = reader.number(4)?;
     reader.expect(b'-')?;
@@ -113,7 +125,7 @@ pub fn parse_us(text: &str) -> Option<i64> {
             fraction_us = reader.fraction_us()?;
         }
     }
-    let zone_s = reader.zone_s()?;
+    let zone_s = reader.zone_s(zone_signs)?;
     let of_day_s = hour * 3600 + minute * 60 + second - zone_s;
     reader.0.is_empty().then_some(midnight_us + of_day_s * US_PER_S + fraction_us)
 }
@@ -154,10 +166,10 @@ impl Reader<'_> {
     }
 
     /// Reads a time zone: the seconds by which it is ahead of UTC.
-    fn zone_s(&mut self) -> Option<i64> {
-        let ahead = match self.one_of(b"Zz+-") {
+    fn zone_s(&mut self, signs: &[u8]) -> Option<i64> {
+        let ahead = match self.one_of(signs) {
             None | Some(b'Z' | b'z') => return Some(0),
-            Some(b'+') => 1,
+            Some(b'+' | b' ') => 1,
             Some(_) => -1,
         };
         let hours = self.number(2).filter(|&hours| hours < 24)?;

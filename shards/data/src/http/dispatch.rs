@@ -18,7 +18,8 @@ use crate::{
         admission::{AdmissionError, Caller},
         audit::AuditEntry,
         connection::{Extra, Frame, Mark, PendingResponse, ResponseBuffer, WaitKind, Work},
-        ignored::{ignored_member, ignored_parameters},
+        ignored::{ignored_members, ignored_parameters, ignored_value},
+        preconditions,
         reference::OPENAPI,
         reply::{Patience, Reply, reply_channel},
         routes::{Route, RouteMatch, Surface, resolve},
@@ -66,14 +67,14 @@ pub(crate) struct Call<'r> {
     header_lines: &'r Cell<String>,
 }
 
-/// The parsers of bodies report a member that they ignore. If its name is misspelled, the response says so.
+/// The parsers of bodies report the members that they ignore, and the response names them.
 impl Context for &Call<'_> {
     fn depth_max(&self) -> u32 {
         self.json_depth_max
     }
 
-    fn member_ignored(&self, name: &str) {
-        self.add_header_lines(&ignored_member(name, self.frame.route.row().body));
+    fn members_ignored(&self, names: &[&str]) {
+        self.add_header_lines(&ignored_members(names, self.frame.route.row().body));
     }
 }
 
@@ -81,6 +82,11 @@ impl Call<'_> {
     /// Adds header lines to the response, each beginning with CRLF.
     pub(crate) fn add_header_lines(&self, lines: &str) {
         self.header_lines.set(self.header_lines.take() + lines);
+    }
+
+    /// Says in the response that a member or parameter has an unknown value, and what is done instead.
+    pub(crate) fn value_ignored(&self, name: &str, value: &str, instead: &str) {
+        self.add_header_lines(&ignored_value(name, value, instead));
     }
 
     /// A response that `work` produces. The work is completed even if the client disconnects.
@@ -115,7 +121,7 @@ impl Call<'_> {
 
 /// What the response needs that only few responses have.
 fn extra(route: Route, request: &Request<'_>, client: impl FnOnce() -> Option<SocketAddr>) -> Option<Rc<Extra>> {
-    let header_lines = request.query.map_or_else(String::new, |query| ignored_parameters(query, route.row().query));
+    let header_lines = request.query.map_or_else(String::new, |query| ignored_parameters(query, route.row()));
     let audit = AuditEntry::new(route, request, client).map(Rc::new);
     (!header_lines.is_empty() || audit.is_some()).then(|| Rc::new(Extra { header_lines, audit }))
 }
@@ -172,6 +178,7 @@ impl Edge {
             if route.surface() == Surface::Ephemeral {
                 self.check_ephemeral(tenant, caller.is_operator())?;
             }
+            preconditions::check_supported(route, request)?;
             let Caller { identity } = caller;
             let frame = frame.clone();
             let call = Call {

@@ -153,9 +153,10 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     field(
         "subscriptionMode",
         Kind::Text,
-        "Where a new group begins: `all` is the oldest message, `new` is what is pushed from then on.",
+        "Where a new group begins: `all` is the oldest message, `new` is what is pushed from then on. In a pop of one \
+         partition it holds for that partition only.",
     ),
-    field("subscriptionFrom", Kind::Text, "Where a new group begins: a time such as `2026-11-30T02:47:04Z`."),
+    field("subscriptionFrom", Kind::Text, "Where a new group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
     field("conflation", Kind::Boolean, "Whether to return only the newest message of each partition."),
     field("takeover", Kind::Boolean, "Whether to pop although the group has live Kafka members."),
     KAFKA,
@@ -181,9 +182,17 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[required(
 )];
 
 const ACK_MEMBERS: [Field; 5] = [
-    field("transactionId", Kind::Text, "The message's transaction id."),
+    field(
+        "transactionId",
+        Kind::Text,
+        "The message's transaction id. Completing a message also completes those before it in its partition.",
+    ),
     field("partitionId", Kind::Text, "The id of its partition."),
-    field("status", Kind::Text, "`completed`, `failed` or `retry`, which does not count as an attempt."),
+    field(
+        "status",
+        Kind::Text,
+        "`completed`, `failed` or `retry`, which does not count as an attempt. Letter case does not matter.",
+    ),
     field("leaseId", Kind::Text, "The lease that the pop returned."),
     field("error", Kind::Text, "Why it failed. A dead letter keeps it."),
 ];
@@ -286,8 +295,11 @@ pub(crate) const TRANSACTION: &[Field] = &[
 ];
 
 /// The body of a lease extension.
-pub(crate) const EXTEND: &[Field] =
-    &[field("seconds", Kind::Integer(1), "The new length of the lease; 60 by default.")];
+pub(crate) const EXTEND: &[Field] = &[field(
+    "seconds",
+    Kind::Integer(1),
+    "Seconds from now until the lease ends; 60 by default. It never shortens a lease.",
+)];
 
 /// The body of a durable configuration.
 pub(crate) const DURABLE_CONFIGURE: &[Field] = &[

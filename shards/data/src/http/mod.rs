@@ -14,6 +14,7 @@ pub(crate) mod fields;
 pub(crate) mod ignored;
 pub(crate) mod listener;
 pub(crate) mod observe;
+pub(crate) mod preconditions;
 pub(crate) mod reference;
 pub(crate) mod reply;
 pub(crate) mod routes;
@@ -25,14 +26,14 @@ use std::{
     rc::Rc,
 };
 
-use queen_auth::Authenticator;
+use queen_auth::{Authenticator, TOKEN_BYTES_MAX};
 use queen_wire::{body::Span, http::Limits};
 
 use self::connection::{Buffers, ResponseBuffer};
 use crate::{kafka::Kafka, peers::Peers, rembus::Rembus, shard::node::Auth};
 
-/// The largest head of an HTTP request. This and the next limit are at least the defaults of nginx and hyper.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
+/// The largest head of an HTTP request: the longest token, and 16 KiB for the rest.
+const HEAD_BYTES_MAX: usize = TOKEN_BYTES_MAX + 16 * 1024;
 
 /// The maximum number of headers in an HTTP request.
 const HEADERS_MAX: usize = 100;

@@ -193,10 +193,11 @@ routes! {
         204 "";
     /// See [`Route::WaitingPop`].
     DurableWaitingPop "durable_pop_wait" Get [] ReadWrite Durable => ;
-    /// Says what became of one message.
+    /// Says what became of one message. Completing it also completes the messages before it in its partition.
     DurableAck "durable_ack" Post ["/api/v1/ack"] ReadWrite Durable body DURABLE_ACK =>
         200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
-    /// Says what became of several messages.
+    /// Says what became of several messages. Completing one also completes those before it in its partition, unless one
+    /// of them fails in the same call: then that one and all after it come back.
     DurableAckBatch "durable_ack_batch" Post ["/api/v1/ack/batch"] ReadWrite Durable body DURABLE_ACKS =>
         200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
     /// Pushes messages, acknowledges others and changes keys, all or nothing.
@@ -205,16 +206,16 @@ routes! {
     /// Reads and changes keys, all or nothing.
     Keys "keys" Post ["/api/v1/kv"] ReadWrite Durable body KEYS =>
         200 r#"{"results":[{"index":0,"op":"incr","applied":true,"key":"visits","value":7,"version":1796017304750000}]}"#;
-    /// Reads a key. Its version is in the header `etag`, too.
+    /// Reads a key. Its version is in the header `etag`, too. 304 if `If-None-Match` has that tag.
     GetKey "key_get" Read ["/api/v1/kv/:namespace/*key"] Read Durable =>
         200 r#"{"index":0,"op":"get","found":true,"key":"order-8","value":{"step":2},"version":1796017304750000,"expiresAt":null,"updatedAt":"2026-11-30T05:41:44.750000+00:00"}"#;
-    /// Sets a key.
+    /// Sets a key. 412 if `If-Match` or `If-None-Match` does not hold.
     PutKey "key_put" Put ["/api/v1/kv/:namespace/*key"] ReadWrite Durable body PUT_KEY =>
         200 r#"{"index":0,"op":"put","applied":true,"key":"order-8","value":{"step":2},"version":1796017304750000}"#;
-    /// Deletes a key.
+    /// Deletes a key. 412 if `If-Match` or `If-None-Match` does not hold.
     DeleteKey "key_delete" Delete ["/api/v1/kv/:namespace/*key"] ReadWrite Durable body DELETE_KEY =>
         200 r#"{"index":0,"op":"delete","applied":true,"key":"order-8","value":{"step":2},"version":1796017304750000}"#;
-    /// Extends a lease.
+    /// Extends a lease. A lease that would end later anyway stays as it is.
     ExtendLease "lease_extend" Post ["/api/v1/lease/:lease/extend"] ReadWrite Durable body EXTEND =>
         200 r#"{"leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","success":true,"renewed":1,"newExpiresAt":"2026-11-30T05:42:44.750000Z"}"#;
     /// Creates a queue, or changes its options.

@@ -83,6 +83,8 @@ codes! {
     MessageNotFound 404 "message_not_found" None;
     /// Another request already waits at the inbox that the requester chose.
     InboxInUse 409 "inbox_in_use" None;
+    /// `If-Match` or another conditional header does not hold, or the route cannot check it. Nothing was changed.
+    PreconditionFailed 412 "precondition_failed" None;
     /// The message is larger than its queue may ever hold, or a key or its value is longer than allowed.
     PayloadTooLarge 413 "payload_too_large" None;
     /// The request asks for another version of WebSocket than 13.

@@ -76,7 +76,8 @@ impl AckOp {
         let mut places = hashbrown::HashMap::new();
         for (item, ack) in request.acks.iter().enumerate() {
             let (Some(partition), Some(_)) = (ack.partition, &ack.transaction_id) else {
-                results[item] = Some(refused(AckRefusal::Malformed));
+                let refusal = ack.partition.map_or(AckRefusal::NoPartitionId, |_| AckRefusal::NoTransactionId);
+                results[item] = Some(refused(refusal));
                 continue;
             };
             let place = *places.entry((partition, ack.lease)).or_insert_with(|| {

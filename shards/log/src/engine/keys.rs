@@ -185,6 +185,14 @@ impl<'a> KeyState<'a> {
                     Written { refusal: None, value: None, version: *expect }
                 }
             },
+            Change::CheckAmong { versions, is_among } => {
+                let version = self.row.as_ref().map_or(0, |row| row.version);
+                if versions.contains(&version) != *is_among {
+                    return self.refuse(if self.row.is_some() { KeyRefusal::Version } else { KeyRefusal::Absent });
+                }
+                self.change.get_or_insert(KeyChange::Keep);
+                Written { refusal: None, value: None, version }
+            }
         }
     }
 

@@ -26,7 +26,7 @@ pub struct Ack {
     pub status: Option<String>,
 }
 
-/// Reads the body of an ack. Its `error` is ignored, as any unknown member is.
+/// Reads the body of an ack. Its `error` is allowed, and not kept.
 ///
 /// # Errors
 /// [`BodyError`]. `depth_max` bounds the nesting of ignored members.
@@ -71,6 +71,8 @@ fn ack(scanner: &mut Scanner<'_>, index: usize, depth_max: u32) -> Result<Result
             id = fields::string(scanner, || path("id"), depth_max)?;
         } else if key.is("status") {
             status = fields::string(scanner, || path("status"), depth_max)?;
+        } else if key.is("error") {
+            scanner.value(depth_max)?;
         } else {
             return Ok(false);
         }

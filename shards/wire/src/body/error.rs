@@ -64,6 +64,16 @@ pub enum BodyError {
         /// The options that exist.
         known: &'static str,
     },
+    /// A member that looks like a condition, but is none. Ignoring it would allow what the client wants to prevent.
+    #[error(
+        "`{name}` is unknown, and nothing is written without a condition that it may stand for: did you mean `{meant}`?"
+    )]
+    UnknownCondition {
+        /// The member as it was sent.
+        name: String,
+        /// The member that has this condition.
+        meant: &'static str,
+    },
     /// A body with both names of the consumer group.
     #[error("`group` and `consumerGroup` mean the same: only one of them may be given")]
     TwoGroups,

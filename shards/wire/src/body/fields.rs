@@ -22,7 +22,7 @@ pub(crate) fn body<'a, T>(
     object: impl FnOnce(&mut Scanner<'a>, u32) -> Result<Result<T, BodyError>, JsonError>,
 ) -> Result<T, BodyError> {
     let depth_max = context.depth_max();
-    let mut scanner = Scanner::new(body)?;
+    let mut scanner = Scanner::of_body(body)?;
     let read = if scanner.peek() == Some(b'{') {
         object(&mut scanner, depth_max)?
     } else {
@@ -30,11 +30,17 @@ pub(crate) fn body<'a, T>(
         scanner.value(depth_max)?;
         Err(BodyError::NotAnObject)
     };
-    scanner.end()?;
-    if let Some(name) = scanner.ignored() {
-        context.member_ignored(name.as_sent());
-    }
+    end(&mut scanner, &context)?;
     read
+}
+
+/// Checks that a body ends here, and tells the caller which of its members were ignored.
+pub(crate) fn end(scanner: &mut Scanner<'_>, context: &impl Context) -> Result<(), JsonError> {
+    scanner.end()?;
+    if let Some(names) = scanner.take_ignored() {
+        context.members_ignored(&names);
+    }
+    Ok(())
 }
 
 /// Walks over the members of the object that begins here. `member` returns false for an unknown key, whose value is
@@ -219,20 +225,20 @@ mod tests {
             8
         }
 
-        fn member_ignored(&self, name: &str) {
-            self.0.borrow_mut().push(name.to_owned());
+        fn members_ignored(&self, names: &[&str]) {
+            self.0.borrow_mut().extend(names.iter().map(|name| (*name).to_owned()));
         }
     }
 
     #[test]
-    fn the_first_unknown_member_is_reported_wherever_it_is() {
+    fn every_unknown_member_is_reported_once_wherever_it_is() {
         type Parse = fn(&[u8], &Noted);
         let push: Parse = |body, noted| drop(body::parse_push(body, noted, &mut Vec::new()));
         let ack: Parse = |body, noted| drop(body::parse_ack(body, noted));
         let durable_push: Parse = |body, noted| drop(durable::parse_push(body, noted));
         let configure: Parse = |body, noted| drop(durable::parse_configure(body, noted));
         for (parse, body, expected) in [
-            (push, r#"{"queue":"q","partiton":"p","other":1,"messages":[]}"#, "partiton"),
+            (push, r#"{"queue":"q","partiton":"p","other":1,"messages":[],"partiton":2}"#, "partiton, other"),
             (push, r#"{"queue":"q","messages":[{"payload":1},{"payload":2,"Payload":3}]}"#, "Payload"),
             (push, r#"{"quue":"q","messages":[]}"#, "quue"),
             (push, r#"{"queue":"q","messages":[{"payload":{"partiton":1}}]}"#, ""),
@@ -240,6 +246,9 @@ mod tests {
             (durable_push, r#"{"items":[{"queue":"q","payload":{"x":1},"transaction_id":"t"}]}"#, "transaction_id"),
             (durable_push, r#"{"items":[{"queue":"q","payload":{"queu":[{}]},"transactionId":"t"}]}"#, ""),
             (configure, r#"{"queue":"q","options":{"leasetime":5}}"#, "leasetime"),
+            (configure, r#"{"queue":"q","leaseTime":5,"task":"t","options":{}}"#, "leaseTime"),
+            (configure, r#"{"queue":"q","leaseTime":5,"options":null}"#, ""),
+            (ack, r#"{"queue":"q","acks":[{"id":"a","status":"failed","error":"why"}]}"#, ""),
         ] {
             let noted = Noted::default();
             parse(body.as_bytes(), &noted);

@@ -3,7 +3,8 @@
 //!
 //! The same rules hold for all of them. Members may come in any order. If a member is given twice, the last one counts.
 //! Unknown members are ignored, except among the options of `configure` and in a grant, where they are errors. An
-//! optional member may be `null`. Invalid JSON is [`BodyError::Json`] wherever in the body the error is, even if a
+//! optional member may be `null`. A byte order mark is skipped.
+//! Invalid JSON is [`BodyError::Json`] wherever in the body the error is, even if a
 //! member before it is invalid too.
 //!
 //! simd-json is not used here. It refuses a lone surrogate or `1e999` even in a member that is ignored, and it
@@ -39,8 +40,8 @@ pub trait Context {
     /// The deepest nesting of a payload, and of a member that is ignored.
     fn depth_max(&self) -> u32;
 
-    /// An unknown member was ignored. This is its name, as it was sent. If there are several, it is the first.
-    fn member_ignored(&self, _name: &str) {}
+    /// Unknown members were ignored. These are their names as they were sent, each once, in the order of the body.
+    fn members_ignored(&self, _names: &[&str]) {}
 }
 
 impl Context for u32 {

@@ -134,6 +134,9 @@ const SWITCHES: [(&str, Switch); 5] = [
     ("retentionSinkHold", Switch::RetentionSinkHold),
 ];
 
+/// The most options beside an `options` object that are reported as ignored.
+const TOP_NAMES_MAX: usize = 32;
+
 /// Reads the body of `configure`.
 ///
 /// # Errors
@@ -141,7 +144,7 @@ const SWITCHES: [(&str, Switch); 5] = [
 pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut queue_name, mut replace, mut nested) = (Ok(None), Ok(false), Ok(None));
-        let mut top = Options::default();
+        let (mut top, mut top_names) = (Options::default(), Vec::<RawString<'_>>::new());
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("queue") {
                 queue_name = queue(scanner, depth_max)?;
@@ -154,10 +157,17 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                     Ok(Ok(options))
                 })?;
             } else {
-                return top.read(scanner, key, depth_max);
+                let is_option = top.read(scanner, key, depth_max)?;
+                if is_option && !key.is("namespace") && !key.is("task") && top_names.len() < TOP_NAMES_MAX {
+                    top_names.push(key);
+                }
+                return Ok(is_option);
             }
             Ok(true)
         })?;
+        if matches!(nested, Ok(Some(_))) {
+            top_names.into_iter().for_each(|name| scanner.note_ignored(name));
+        }
         Ok((|| {
             let queue = required(queue_name, "queue", "a string")?;
             let replace = replace?;

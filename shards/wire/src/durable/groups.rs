@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::free_text;
 use crate::body::fields::{self, Minimum, required};
 use crate::body::{BodyError, Context};
-use crate::time;
+use crate::{json, time};
 
 /// What a timestamp must be.
 const TIME: &str = "a time such as 2026-11-30T02:47:04.278123Z";
@@ -36,7 +36,7 @@ pub struct Timestamp<'a> {
 /// # Errors
 /// [`BodyError`] if the body does not have exactly one destination.
 pub fn parse_seek(body: &[u8], context: impl Context, in_one_partition: bool) -> Result<SeekTo<'_>, BodyError> {
-    if in_one_partition && body.trim_ascii().is_empty() {
+    if in_one_partition && json::is_blank(body) {
         return Ok(SeekTo::End);
     }
     fields::body(body, context, |scanner, depth_max| {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::{body::BodyError, target::Query, time};
+use crate::{body::BodyError, target::Query};
 
 /// The most rows of a page. A larger `limit` is clamped to this.
 pub const PAGE_ROWS_MAX: u32 = 1000;
@@ -69,13 +69,6 @@ impl<'a> MessageQuery<'a> {
     pub fn parse(query: Option<&'a str>) -> Result<Self, BodyError> {
         let query = Query::new(query);
         let given = |parameter| Ok::<_, BodyError>(query.once(parameter)?.filter(|value| !value.is_empty()));
-        let time = |parameter: &'static str| match given(parameter)? {
-            Some(text) => time::parse_us(&text).map(Some).ok_or(BodyError::Wrong {
-                field: parameter.into(),
-                expected: "a time such as 2026-11-30T02:47:04.278Z",
-            }),
-            None => Ok(None),
-        };
         let beyond =
             "at most 10000; for older messages, narrow the list with `to`, or read by offset with /api/v1/fetch";
         Ok(Self {
@@ -84,8 +77,8 @@ impl<'a> MessageQuery<'a> {
             namespace: given("namespace")?.or(given("ns")?),
             task: given("task")?,
             status: given("status")?,
-            from_us: time("from")?,
-            to_us: time("to")?,
+            from_us: query.time_us("from")?,
+            to_us: query.time_us("to")?,
             page: page(&query, MESSAGES_DEFAULT, beyond)?,
         })
     }

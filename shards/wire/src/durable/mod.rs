@@ -2,10 +2,11 @@
 //!
 //! The rules of [`crate::body`] hold here too: members may come in any order, the last duplicate counts, unknown
 //! members are ignored, and null means absent. The limits of names differ: a queue's name has up to 255 characters, and
-//! a partition's may be empty.
+//! a partition's may be empty. An unknown member that looks like a condition of a write is refused.
 
 mod ack;
 mod changed;
+mod conditions;
 mod configure;
 mod fetch;
 mod groups;
@@ -26,7 +27,8 @@ pub use configure::{Configure, Given, Number, Switch, parse_configure};
 pub use fetch::{FETCH_ENTRIES_MAX, Fetch, FetchEntry, parse_fetch};
 pub use groups::{SeekTo, Timestamp, parse_seek, parse_subscription};
 pub use keys::{
-    KEY_BYTES_MAX, KeyAction, KeyChange, KeyFault, KeyOp, KeyReason, KeyVerb, VALUE_BYTES_MAX, parse_key, parse_keys,
+    KEY_BYTES_MAX, KeyAction, KeyChange, KeyFault, KeyOp, KeyReason, KeyVerb, Preconditions, Tags, VALUE_BYTES_MAX,
+    parse_key, parse_keys,
 };
 pub use lease::{EXTEND_DEFAULT_S, parse_extend};
 pub use letters::{LETTER_IDS_MAX, LetterQuery, LetterSelection};

@@ -21,6 +21,9 @@ const PARTITIONS_AUTOPILOT: u32 = 8;
 /// The longest wait of a pop, in milliseconds: a day.
 const TIMEOUT_MAX_MS: u64 = 86_400_000;
 
+/// The modes in which a group starts with the next message.
+const NEW_MODES: [&str; 4] = ["new", "new-only", "new_only", "newonly"];
+
 /// What a pop asks for, apart from the queue and the partition. Defaults are filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PopQuery<'a> {
@@ -71,8 +74,8 @@ impl<'a> PopQuery<'a> {
     ///
     /// # Errors
     /// [`BodyError`] with the parameter's name: a parameter that is given twice or cannot be decoded, a boolean other
-    /// than `true` and `false`, an invalid number or one that is too large, a negative `timeout`, a name with a control
-    /// character, or conflation without a consumer group or with autoAck.
+    /// than `true` and `false`, an invalid number or one that is too large, a negative `timeout`, an invalid time, a name
+    /// with a control character, or conflation without a consumer group or with autoAck.
     pub fn parse(query: Option<&'a str>, pinned: bool) -> Result<Self, BodyError> {
         let (mut group, mut batch, mut partitions) = (None, None, None);
         let (mut wait, mut timeout_ms, mut auto_ack, mut lease_s) = (None, None, None, None);
@@ -107,7 +110,7 @@ impl<'a> PopQuery<'a> {
             let expected = "used with `consumerGroup` and without `autoAck`";
             return Err(BodyError::Wrong { field: "conflation".into(), expected });
         }
-        let start = start(mode.as_deref(), from.as_deref());
+        let start = start(mode.as_deref(), from.as_deref())?;
         Ok(Self {
             group,
             batch: batch.map_or(if autopilot { BATCH_AUTOPILOT } else { BATCH }, at_least_1),
@@ -122,7 +125,7 @@ impl<'a> PopQuery<'a> {
             auto_ack,
             lease_s: lease_s.filter(|&seconds| seconds > 0).map(|seconds| seconds.min(SECONDS_MAX)),
             start,
-            unknown_mode: mode.filter(|mode| start == Some(Start::All) && mode != "all"),
+            unknown_mode: mode.filter(|mode| start == Some(Start::All) && !mode.eq_ignore_ascii_case("all")),
             conflation,
             takeover: takeover.unwrap_or(false),
             autopilot,
@@ -132,15 +135,19 @@ impl<'a> PopQuery<'a> {
     }
 }
 
-/// `subscriptionFrom` takes precedence over `subscriptionMode`. A time that cannot be parsed means `new`, an unknown
-/// mode means `all`.
-fn start(mode: Option<&str>, from: Option<&str>) -> Option<Start> {
-    match (from, mode) {
-        (Some(from), _) => Some(time::parse_us(from).map_or(Start::New, Start::From)),
-        (None, Some("new" | "new-only" | "new_only" | "newonly")) => Some(Start::New),
-        (None, Some(_)) => Some(Start::All),
-        (None, None) => None,
-    }
+/// `subscriptionFrom` takes precedence over `subscriptionMode`. An unknown mode means `all`, which skips nothing.
+fn start(mode: Option<&str>, from: Option<&str>) -> Result<Option<Start>, BodyError> {
+    let is_new = |mode: &str| NEW_MODES.iter().any(|new| mode.eq_ignore_ascii_case(new));
+    let expected = "`now` or a time such as 2026-11-30T02:47:04Z";
+    Ok(Some(match (from, mode) {
+        (Some(from), _) if from.eq_ignore_ascii_case("now") => Start::New,
+        (Some(from), _) => Start::From(
+            time::parse_query_us(from).ok_or(BodyError::Wrong { field: "subscriptionFrom".into(), expected })?,
+        ),
+        (None, Some(mode)) if is_new(mode) => Start::New,
+        (None, Some(_)) => Start::All,
+        (None, None) => return Ok(None),
+    }))
 }
 
 /// A number that may be negative.
@@ -246,7 +253,9 @@ mod tests {
             ("subscriptionMode=all", Start::All),
             ("subscriptionMode=latest&subscriptionFrom=now", Start::New),
             ("subscriptionMode=new&subscriptionFrom=1970-01-01T00:00:01Z", Start::From(1_000_000)),
-            ("subscriptionFrom=yesterday", Start::New),
+            ("subscriptionFrom=1970-01-01T02:00:01+02:00", Start::From(1_000_000)),
+            ("subscriptionFrom=1970-01-01+02:00:01.5+0200", Start::From(1_500_000)),
+            ("subscriptionMode=NEW", Start::New),
         ] {
             assert_eq!((pop(query).start, pop(query).unknown_mode), (Some(start), None), "{query}");
         }

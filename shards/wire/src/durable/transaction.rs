@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::ack::{self, Ack, read_group};
+use super::conditions::{self, Comparisons, Misnamed};
 use super::keys::{KeyCall, KeyFault, KeyList, KeyOp};
 use super::push::DEFAULT_PARTITION;
 use super::{ITEMS_MAX, checked, free_text, queue, text};
@@ -71,6 +72,7 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
     let (mut transaction, keys) = fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut steps, mut required_leases) = (Ok(None), Vec::new(), Ok(None));
         let (mut keys, mut timers) = (Ok(None), Ok(()));
+        let (mut misnamed, mut comparisons) = (None, Comparisons::default());
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("operations") {
                 steps.clear();
@@ -85,6 +87,9 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
             } else if key.is("timers") {
                 timers = no_timers(scanner, depth_max)?;
             } else {
+                if misnamed.is_none() && comparisons.take() {
+                    misnamed = Misnamed::find(key, conditions::OF_TRANSACTION);
+                }
                 return Ok(false);
             }
             Ok(true)
@@ -92,6 +97,9 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
         Ok((|| {
             let (listed, keys) = (listed?, keys?.unwrap_or_default());
             timers?;
+            if let Some(misnamed) = misnamed {
+                return Err(misnamed.into());
+            }
             if listed.is_none() && keys.is_empty() {
                 return Err(BodyError::Missing { field: "operations".into(), expected: "an array of pushes and acks" });
             }

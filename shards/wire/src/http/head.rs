@@ -79,6 +79,7 @@ pub(super) struct Head {
     pub(super) websocket_key: Option<Piece>,
     pub(super) is_websocket_13: Option<bool>,
     pub(super) has_origin: bool,
+    pub(super) conditions: Option<Piece>,
     /// The offset at which the head ends and the body begins.
     pub(super) end: u32,
 }
@@ -233,6 +234,9 @@ impl Head {
             websocket_key: fields.websocket_key.map(|value| Piece::of(value, input)),
             is_websocket_13: fields.is_websocket_13,
             has_origin: fields.has_origin,
+            conditions: fields
+                .conditions
+                .map(|(first, last)| Piece { start: Piece::of(first, input).start, end: Piece::of(last, input).end }),
             end: offset(end),
         })
     }
@@ -261,6 +265,9 @@ fn split_target(target: &str) -> Result<(Option<&str>, Option<&str>), HttpError>
     Ok(((!path.is_empty()).then_some(path), query))
 }
 
+/// The headers that make a write conditional.
+const CONDITIONS: [&str; 3] = ["if-match", "if-none-match", "if-unmodified-since"];
+
 /// The headers that the broker uses.
 #[derive(Default)]
 struct Fields<'a> {
@@ -278,6 +285,8 @@ struct Fields<'a> {
     websocket_key: Option<&'a [u8]>,
     is_websocket_13: Option<bool>,
     has_origin: bool,
+    /// The name of the first conditional header, and the value of the last.
+    conditions: Option<(&'a [u8], &'a [u8])>,
 }
 
 impl<'a> Fields<'a> {
@@ -298,7 +307,7 @@ impl<'a> Fields<'a> {
         Ok(fields)
     }
 
-    fn take(&mut self, name: &str, value: &'a [u8]) -> Result<(), HttpError> {
+    fn take(&mut self, name: &'a str, value: &'a [u8]) -> Result<(), HttpError> {
         // The length rules out most other headers, so each of them costs one comparison.
         match name.len() {
             4 if name.eq_ignore_ascii_case("host") => once(&mut self.host, value, HttpError::HostRepeated),
@@ -315,6 +324,10 @@ impl<'a> Fields<'a> {
             }
             7 if name.eq_ignore_ascii_case("upgrade") => {
                 self.upgrade = Some(value);
+                Ok(())
+            }
+            8 | 13 | 19 if CONDITIONS.iter().any(|condition| name.eq_ignore_ascii_case(condition)) => {
+                self.conditions = Some((self.conditions.map_or(name.as_bytes(), |(first, _)| first), value));
                 Ok(())
             }
             10 if name.eq_ignore_ascii_case("connection") => {

@@ -102,6 +102,9 @@ pub struct Request<'a> {
     pub is_websocket_13: Option<bool>,
     /// Whether there is an `Origin`: then a web page has sent the request.
     pub has_origin: bool,
+    /// The header lines from the first to the last of `If-Match`, `If-None-Match` and `If-Unmodified-Since`, if there is
+    /// one. [`Preconditions`](crate::durable::Preconditions) reads them.
+    pub conditions: Option<&'a [u8]>,
     /// The body, without its framing.
     pub body: &'a [u8],
 }
@@ -357,6 +360,7 @@ impl Head {
             websocket_key: self.websocket_key.map(|value| value.bytes(whole)),
             is_websocket_13: self.is_websocket_13,
             has_origin: self.has_origin,
+            conditions: self.conditions.map(|lines| lines.bytes(whole)),
             body,
         }
     }

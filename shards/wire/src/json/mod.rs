@@ -10,6 +10,14 @@ pub mod write;
 
 pub(crate) use scanner::{RawString, Scanner};
 
+/// U+FEFF in UTF-8, with which some editors and libraries begin a text. RFC 8259 allows a reader to skip it.
+pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Whether a body has nothing but white space, after a byte order mark or without one.
+pub(crate) fn is_blank(body: &[u8]) -> bool {
+    body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body).trim_ascii().is_empty()
+}
+
 /// Why a text is not JSON, and where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} at byte {offset}")]
@@ -56,6 +64,12 @@ pub enum JsonErrorKind {
     /// Bytes that are not UTF-8.
     #[error("invalid UTF-8")]
     Utf8,
+    /// A body that begins with the byte order mark of UTF-16.
+    #[error("UTF-16 instead of UTF-8")]
+    Utf16,
+    /// A body that begins as gzip does.
+    #[error("gzip instead of uncompressed text")]
+    Gzip,
     /// More than 4 GiB, which spans cannot address.
     #[error("text longer than 4 GiB")]
     TooLong,

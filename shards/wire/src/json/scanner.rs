@@ -5,15 +5,18 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::nesting::{Container, Nesting};
-use super::{JsonError, JsonErrorKind};
+use super::{BYTE_ORDER_MARK, JsonError, JsonErrorKind};
 use crate::scan::plain_prefix_bytes;
+
+/// The most different names of ignored members that a scanner remembers.
+const IGNORED_MAX: usize = 256;
 
 /// A position in a JSON text.
 pub(crate) struct Scanner<'a> {
     text: &'a str,
     at: usize,
-    /// The name of the first member that was ignored.
-    ignored: Option<RawString<'a>>,
+    /// The names of the members that were ignored, as they were sent, sorted and without repetitions.
+    ignored: Vec<&'a str>,
 }
 
 impl<'a> Scanner<'a> {
@@ -23,9 +26,22 @@ impl<'a> Scanner<'a> {
             return Err(JsonError { offset: u32::MAX as usize, kind: JsonErrorKind::TooLong });
         }
         match std::str::from_utf8(text) {
-            Ok(text) => Ok(Self { text, at: 0, ignored: None }),
+            Ok(text) => Ok(Self { text, at: 0, ignored: Vec::new() }),
             Err(error) => Err(JsonError { offset: error.valid_up_to(), kind: JsonErrorKind::Utf8 }),
         }
+    }
+
+    /// A scanner for the body of a request, which may begin with a byte order mark. Offsets count the mark.
+    pub(crate) fn of_body(body: &'a [u8]) -> Result<Self, JsonError> {
+        let mut scanner = Self::new(body).map_err(|error| match body {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => JsonError { offset: 0, kind: JsonErrorKind::Utf16 },
+            [0x1f, 0x8b, ..] => JsonError { offset: 0, kind: JsonErrorKind::Gzip },
+            _ => error,
+        })?;
+        if body.starts_with(BYTE_ORDER_MARK) {
+            scanner.at = BYTE_ORDER_MARK.len();
+        }
+        Ok(scanner)
     }
 
     /// The text of a span that this scanner returned.
@@ -74,13 +90,26 @@ impl<'a> Scanner<'a> {
 
     /// Skips the value of a member that the caller does not know.
     pub(crate) fn ignore(&mut self, name: RawString<'a>, depth_max: u32) -> Result<(), JsonError> {
-        self.ignored.get_or_insert(name);
+        self.note_ignored(name);
         self.value(depth_max).map(drop)
     }
 
-    /// The name of the first member that was ignored.
-    pub(crate) fn ignored(&self) -> Option<RawString<'a>> {
-        self.ignored
+    /// Remembers the name of a member that has no effect.
+    pub(crate) fn note_ignored(&mut self, name: RawString<'a>) {
+        if self.ignored.len() < IGNORED_MAX
+            && let Err(at) = self.ignored.binary_search(&name.raw)
+        {
+            self.ignored.insert(at, name.raw);
+        }
+    }
+
+    /// The names of the members that were ignored, each once, in the order of the text. `None` if there are none.
+    pub(crate) fn take_ignored(&mut self) -> Option<Vec<&'a str>> {
+        if self.ignored.is_empty() {
+            return None;
+        }
+        self.ignored.sort_unstable_by_key(|name| name.as_ptr());
+        Some(std::mem::take(&mut self.ignored))
     }
 
     /// Reads a string. The caller has checked with `peek` that one comes next.

@@ -38,6 +38,7 @@ pub(super) struct UnverifiedRequest {
     http10: bool,
     tenant: Option<Vec<u8>>,
     authorization: Option<Vec<u8>>,
+    conditions: Option<Vec<u8>>,
     body: Vec<u8>,
     /// Bytes charged to the node's budget for unfinished requests.
     charged: u64,
@@ -50,7 +51,12 @@ impl UnverifiedRequest {
     ///
     /// When the node's budget for unfinished requests has no room for it.
     pub(super) fn new(edge: &Rc<Edge>, request: &Request<'_>, started: Instant, until: u64) -> Result<Self, ApiError> {
-        let pieces = [request.path.len(), request.query.map_or(0, str::len), request.body.len()];
+        let pieces = [
+            request.conditions.map_or(0, <[u8]>::len),
+            request.path.len(),
+            request.query.map_or(0, str::len),
+            request.body.len(),
+        ];
         let charged = (pieces.iter().sum::<usize>() + request.authorization.map_or(0, <[u8]>::len)) as u64;
         if !edge.buffered.try_take(&edge.node.buffered, charged) {
             return Err(ApiError::overloaded("Unfinished requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES"));
@@ -66,6 +72,7 @@ impl UnverifiedRequest {
             http10: request.http10,
             tenant: request.tenant.map(<[u8]>::to_owned),
             authorization: request.authorization.map(<[u8]>::to_owned),
+            conditions: request.conditions.map(<[u8]>::to_owned),
             body: request.body.to_owned(),
             charged,
         })
@@ -84,6 +91,7 @@ impl UnverifiedRequest {
             websocket_key: None,
             is_websocket_13: None,
             has_origin: false,
+            conditions: self.conditions.as_deref(),
             body: &self.body,
         }
     }

@@ -60,6 +60,7 @@ impl Edge {
     }
 
     fn send_acks(self: &Rc<Self>, call: &Call<'_>, acks: Acks<'_>, form: Form) -> Result<HandlerOutcome, ApiError> {
+        call.name_unknown_status(acks.acks.iter().filter_map(|ack| ack.status.as_deref()));
         let mut plan = AckPlan { form, ids: Vec::new(), ends: Vec::with_capacity(acks.acks.len()) };
         for ack in &acks.acks {
             append_string(&mut plan.ids, ack.transaction_id.as_deref().unwrap_or_default());
@@ -71,6 +72,15 @@ impl Edge {
             acks: acks.acks.into_iter().map(to_log_ack).collect(),
         };
         self.serve_from_store(call, Request::Ack(request), Plan::Ack(plan))
+    }
+}
+
+impl Call<'_> {
+    /// Names the first of the statuses of acks that is unknown.
+    pub(crate) fn name_unknown_status<'s>(&self, mut statuses: impl Iterator<Item = &'s str>) {
+        if let Some(status) = statuses.find(|status| AckStatus::known(status).is_none()) {
+            self.value_ignored("status", status, "it counts as failed; did you mean completed or retry?");
+        }
     }
 }
 

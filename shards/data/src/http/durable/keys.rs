@@ -11,7 +11,7 @@ use queen_log::{
     transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
 use queen_wire::{
-    durable::{self, KeyAction, KeyChange, KeyFault, KeyReason, KeyVerb, parse_key, parse_keys},
+    durable::{self, KeyAction, KeyChange, KeyFault, KeyReason, KeyVerb, Preconditions, parse_key, parse_keys},
     json::write::{Value, element, member},
     time,
 };
@@ -22,6 +22,7 @@ use crate::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
+        preconditions,
         reply::Reply,
         routes::Route,
     },
@@ -35,6 +36,10 @@ use crate::{
 pub(super) struct KeysPlan {
     form: Form,
     ops: PlannedOps,
+    /// The number of checks for conditional headers that come before the only operation.
+    checks: usize,
+    /// The conditional headers of a read.
+    of_read: Option<Box<Preconditions>>,
 }
 
 /// The form of the response.
@@ -63,7 +68,7 @@ struct PlannedOp {
 impl Edge {
     /// POST kv, and GET, PUT and DELETE of one key.
     pub(crate) fn keys(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
-        match self.plan_keys(call) {
+        match Self::plan_keys(call) {
             Ok((keys, plan)) if keys.is_empty() => plan.write_results(&[], &call.frame, out),
             Ok((keys, plan)) => {
                 let request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
@@ -74,15 +79,15 @@ impl Edge {
         Ok(HandlerOutcome::Done)
     }
 
-    fn plan_keys(&self, call: &Call<'_>) -> Result<(Vec<KeyOp>, KeysPlan), KeyFault> {
-        let (body, depth_max) = (call.request.body, self.node.config.json_depth_max);
+    fn plan_keys(call: &Call<'_>) -> Result<(Vec<KeyOp>, KeysPlan), KeyFault> {
+        let body = call.request.body;
         let verb = match call.frame.route {
             Route::GetKey => KeyVerb::Get,
             Route::PutKey => KeyVerb::Put,
             Route::DeleteKey => KeyVerb::Delete,
             _ => {
-                let (ops, planned) = PlannedOps::new(parse_keys(body, depth_max)?)?;
-                return Ok((ops, KeysPlan { form: Form::List, ops: planned }));
+                let (ops, planned) = PlannedOps::new(parse_keys(body, call)?)?;
+                return Ok((ops, KeysPlan { form: Form::List, ops: planned, checks: 0, of_read: None }));
             }
         };
         if call.request.query.is_some_and(|query| !query.is_empty()) {
@@ -91,9 +96,18 @@ impl Edge {
             return Err(KeyFault { reason: KeyReason::Query, detail });
         }
         let [Some(namespace), Some(key), _] = call.segments else { unreachable!("the route has both in its path") };
-        let op = parse_key(verb, namespace, key, body, depth_max)?;
-        let (ops, planned) = PlannedOps::new(vec![op])?;
-        Ok((ops, KeysPlan { form: Form::Single, ops: planned }))
+        let op = parse_key(verb, namespace, key, body, call)?;
+        let (mut ops, planned) = PlannedOps::new(vec![op])?;
+        let mut plan = KeysPlan { form: Form::Single, ops: planned, checks: 0, of_read: None };
+        match (call.request.conditions.map(Preconditions::parse), &ops[0]) {
+            (Some(read), KeyOp::Write { name, .. }) => {
+                let checks: Vec<_> = preconditions::checks(read, name).collect();
+                plan.checks = checks.len();
+                ops.splice(..0, checks);
+            }
+            (read, _) => plan.of_read = read.map(Box::new),
+        }
+        Ok((ops, plan))
     }
 }
 
@@ -101,6 +115,11 @@ impl Edge {
 fn refusal(fault: &KeyFault) -> Reply {
     let code = if fault.reason.is_too_large() { Code::PayloadTooLarge } else { Code::KvBadRequest };
     error_reply(code, fault.reason.as_str(), &fault.detail)
+}
+
+/// The response to a request whose conditional header does not hold for a key with this version.
+fn precondition_failed(version: u64) -> Reply {
+    error_reply(Code::PreconditionFailed, "kv_precondition", &preconditions::failure(version))
 }
 
 fn error_reply(code: Code, reason: &str, detail: &str) -> Reply {
@@ -119,17 +138,21 @@ impl KeysPlan {
     pub(super) fn write(&self, outcome: &TransactionOutcome, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         match outcome {
             TransactionOutcome::Committed(committed) => {
-                self.ops.count(&committed.keys, &edge.metrics.keys);
-                self.write_results(&committed.keys, frame, out);
+                let results = &committed.keys[self.checks..];
+                self.ops.count(results, &edge.metrics.keys);
+                self.write_results(results, frame, out);
             }
             TransactionOutcome::RolledBack(rollback) => {
                 self.ops.count_all(KeyOutcome::Rejected, &edge.metrics.keys);
                 match rollback {
+                    Rollback::Key { op, written } if *op < self.checks => {
+                        out.reply(frame, &precondition_failed(written.version));
+                    }
                     Rollback::Key { op, written } => out.with_body(frame, 200, |body| {
                         Value::new(body).object(|body| {
                             member(body, "ok").boolean(false);
                             member(body, "reason").plain("kv_precondition");
-                            append_lost(body, *op, written);
+                            append_lost(body, op - self.checks, written);
                         });
                     }),
                     Rollback::Placement { name } => {
@@ -165,7 +188,17 @@ impl KeysPlan {
             _ => None,
         };
         let tag = version.map_or_else(String::new, |version| format!("\r\netag: \"{version}\""));
-        out.with_body(&frame.with_header_lines(&tag), 200, |body| {
+        let frame = &frame.with_header_lines(&tag);
+        if let Some(read) = &self.of_read {
+            let version = version.unwrap_or(0);
+            if read.if_match.as_ref().is_some_and(|tags| !tags.matches(version)) {
+                return out.reply(frame, &precondition_failed(version));
+            }
+            if read.if_none_match.as_ref().is_some_and(|tags| tags.matches(version)) {
+                return out.with_body(frame, 304, |_| {});
+            }
+        }
+        out.with_body(frame, 200, |body| {
             Value::new(body).object(|body| append_result(body, 0, &self.ops.ops[0], &results[0]));
         });
     }

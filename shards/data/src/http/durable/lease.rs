@@ -7,7 +7,7 @@ use queen_log::{
     request::{ExtendRequest, Extended, Request},
 };
 use queen_wire::{
-    durable::parse_extend,
+    durable::{EXTEND_DEFAULT_S, parse_extend},
     json::write::{Value, member},
 };
 
@@ -17,6 +17,7 @@ use crate::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
+        ignored::ignored_body,
     },
     shard::error::ApiError,
 };
@@ -29,11 +30,12 @@ impl Edge {
         // Any text is accepted. One that is not a lease id is treated like an expired lease.
         let lease = call.path_segment(0, "leaseId", |_, _| Ok(())).map_err(|fault| ApiError::bad_request(&fault))?;
         let lease = lease.expect("the route has a lease in its path");
-        let request = ExtendRequest {
-            tenant: call.tenant,
-            lease: Uuid::parse(&lease),
-            seconds: parse_extend(call.request.body, call),
-        };
+        // A refusal would let the lease end, and its messages would be processed twice.
+        let seconds = parse_extend(call.request.body, call).unwrap_or_else(|fault| {
+            call.add_header_lines(&ignored_body(&fault, "the extension is 60 seconds"));
+            EXTEND_DEFAULT_S
+        });
+        let request = ExtendRequest { tenant: call.tenant, lease: Uuid::parse(&lease), seconds };
         self.serve_from_store(call, Request::Extend(request), Plan::Extend(ExtendPlan(lease)))
     }
 }

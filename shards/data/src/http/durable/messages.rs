@@ -44,7 +44,8 @@ impl Edge {
         let query = MessageQuery::parse(call.request.query).map_err(|fault| ApiError::bad_request(&fault))?;
         let status = query.status.as_deref().map(MessageStatus::from_word);
         if status == Some(None) {
-            // No message has an unknown status.
+            let instead = "no message has it; there are pending, processing, completed and dead_letter";
+            call.value_ignored("status", query.status.as_deref().unwrap_or_default(), instead);
             out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default(), None));
             return Ok(HandlerOutcome::Done);
         }

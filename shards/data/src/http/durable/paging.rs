@@ -14,6 +14,7 @@ use crate::shard::error::{ApiError, Code};
 const OFFSET_MAX: u64 = 10_000;
 
 /// A number in the query. Text that is not a number counts as absent, as the published clients expect of listings.
+/// The header `x-queen-ignored` names it.
 pub(super) fn number<N: FromStr>(query: &Query<'_>, parameter: &'static str) -> Result<Option<N>, ApiError> {
     let text = query.once(parameter).map_err(|fault| ApiError::bad_request(&fault))?;
     Ok(text.and_then(|text| text.parse().ok()))
@@ -21,7 +22,7 @@ pub(super) fn number<N: FromStr>(query: &Query<'_>, parameter: &'static str) -> 
 
 /// The `limit` in the query: `default` if there is none, and from 1 to `max`.
 pub(super) fn limit(query: &Query<'_>, default: u32, max: u32) -> Result<u32, ApiError> {
-    Ok(number(query, "limit")?.unwrap_or(default).clamp(1, max))
+    Ok(number(query, "limit")?.map_or(default, |limit: u64| limit.clamp(1, max.into()) as u32))
 }
 
 /// The page that `limit` and `offset` in the query name.

@@ -22,7 +22,6 @@ use crate::{
         Edge,
         connection::{Frame, PendingResponse, ResponseBuffer, WaitKind},
         dispatch::{Call, HandlerOutcome},
-        ignored::unknown_mode,
         reply::{POP_HINT, Reply},
         routes::Route,
     },
@@ -102,7 +101,7 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
         },
     };
     if let Some(mode) = &query.unknown_mode {
-        call.add_header_lines(&unknown_mode(mode));
+        call.value_ignored("subscriptionMode", mode, "it means all, as every mode but new does");
     }
     let group: Arc<str> = query.group.as_deref().unwrap_or(QUEUE_MODE).into();
     let plan = PopPlan {

@@ -85,7 +85,8 @@ impl Edge {
             _ => {
                 let queue = name("queue", query.once("queue"))?;
                 // As in other listings, an invalid limit means the default.
-                let limit = once("limit")?.and_then(|limit| limit.parse().ok()).unwrap_or(LAG_ROWS).min(LAG_ROWS_MAX);
+                let limit = once("limit")?.and_then(|limit| limit.parse::<u64>().ok());
+                let limit = limit.map_or(LAG_ROWS, |limit| limit.min(LAG_ROWS_MAX.into()) as u32);
                 (Read::Lags { tenant, queue, limit }, ReadPlan::Partitions)
             }
         };

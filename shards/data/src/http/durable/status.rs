@@ -11,7 +11,7 @@ use queen_log::{
     summary::{QueueSummary, SummaryPage},
     trace::Page,
 };
-use queen_wire::{json::write::member, target::Query, time};
+use queen_wire::{json::write::member, target::Query};
 
 use super::{
     Plan, paging,
@@ -64,7 +64,7 @@ impl Edge {
                 (Read::Summaries(summaries), StatusPlan::Queues(page))
             }
             _ => {
-                let us = |parameter| Ok::<_, ApiError>(once(parameter)?.and_then(|text| time::parse_us(&text)));
+                let us = |parameter| query.time_us(parameter).map_err(|fault| ApiError::bad_request(&fault));
                 let to_us = us("to")?.unwrap_or_else(now_us);
                 let from_us = us("from")?.unwrap_or(to_us - HOUR_US);
                 let page = Page { offset: 0, limit: QUEUES_MAX };

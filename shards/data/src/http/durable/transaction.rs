@@ -72,6 +72,10 @@ impl Edge {
             return Err(ApiError::bad_request(fault));
         }
         let planned = parsed.and_then(|transaction| {
+            call.name_unknown_status(transaction.steps.iter().filter_map(|step| match step {
+                Step::Ack(_, ack) => ack.status.as_deref(),
+                Step::Push(_) => None,
+            }));
             let receipt = is_sent_once(&transaction).then(|| receipt(call.tenant, call.request.body));
             Ok(plan(call.tenant, call.producer(), transaction, receipt)?)
         });
@@ -172,7 +176,7 @@ fn refusal(id: Uuid, fault: &TransactionFault) -> Reply {
         reason if reason.is_too_large() => {
             failure(id, Some(Code::PayloadTooLarge), "payload_too_large", &fault.detail, |_| {})
         }
-        KeyReason::PrefixInTransaction | KeyReason::TooManyOps | KeyReason::TooManyKeys => {
+        KeyReason::Condition | KeyReason::PrefixInTransaction | KeyReason::TooManyOps | KeyReason::TooManyKeys => {
             failure(id, Some(Code::BadRequest), "bad_request", &fault.detail, |_| {})
         }
         // Clients know all other mistakes in operations on keys as a transaction that was rolled back.
@@ -274,7 +278,8 @@ impl TransactionPlan {
             }
             Rollback::Ack { request, ack, refusal } => {
                 let reason = match refusal {
-                    AckRefusal::Malformed | AckRefusal::Unavailable => "db_error",
+                    // Clients know this word for a malformed ack too. The text names the member.
+                    AckRefusal::NoPartitionId | AckRefusal::NoTransactionId | AckRefusal::Unavailable => "db_error",
                     _ => "ack_rejected",
                 };
                 let is_of_request =

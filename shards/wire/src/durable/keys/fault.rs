@@ -49,6 +49,8 @@ reasons! {
     Body "kv_bad_body",
     /// A member is missing or has a wrong type.
     Request "kv_bad_request",
+    /// A write has a condition that would have no effect.
+    Condition "kv_bad_request",
     /// There is no operation of this name.
     UnknownOp "kv_unknown_op",
     /// The operation names a tenant. The tenant comes from the request itself.

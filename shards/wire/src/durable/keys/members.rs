@@ -5,8 +5,9 @@ use std::borrow::Cow;
 use super::{
     KEY_BYTES_MAX, KEYS_MAX, KeyAction, KeyCall, KeyChange, KeyFault, KeyOp, KeyReason, VALUE_BYTES_MAX, not_json,
 };
-use crate::body::fields;
+use crate::body::{BodyError, fields};
 use crate::durable::SECONDS_MAX;
+use crate::durable::conditions::{self, Comparisons, Misnamed};
 use crate::json::{JsonError, RawString, Scanner};
 
 /// The longest namespace, in characters.
@@ -62,6 +63,9 @@ pub(super) struct Members<'a> {
     min: Option<&'a str>,
     max: Option<&'a str>,
     tenant: Option<&'a str>,
+    /// The first unknown member that looks like a condition of any write, and like a bound of a counter.
+    misnamed: Option<Misnamed<'a>>,
+    misnamed_bound: Option<Misnamed<'a>>,
 }
 
 impl<'a> Members<'a> {
@@ -70,9 +74,16 @@ impl<'a> Members<'a> {
         if scanner.peek() != Some(b'{') {
             return scanner.value(depth_max).map(|_| None);
         }
-        let mut members = Self::default();
+        let (mut members, mut comparisons) = (Self::default(), Comparisons::default());
         fields::members(scanner, depth_max, |scanner, key| {
-            let Some(member) = members.member(key) else { return Ok(false) };
+            let Some(member) = members.member(key) else {
+                if comparisons.take() {
+                    members.misnamed = members.misnamed.or_else(|| Misnamed::find(key, conditions::OF_WRITE));
+                    members.misnamed_bound =
+                        members.misnamed_bound.or_else(|| Misnamed::find(key, conditions::OF_COUNTER));
+                }
+                return Ok(false);
+            };
             let span = scanner.value(depth_max)?;
             *member = Some(scanner.text(span));
             Ok(true)
@@ -131,11 +142,31 @@ impl<'a> Members<'a> {
             Verb::Increment => self.write(key()?, self.increment()?)?,
             Verb::Check => self.write(key()?, self.check()?)?,
         };
+        if !matches!(action, KeyAction::Write { .. }) && given(self.expect).is_some() {
+            let detail = format!("{word} takes no `expect`: the operation check compares a version");
+            return Err(KeyFault::new(KeyReason::Condition, detail));
+        }
         Ok(KeyOp { namespace, action })
     }
 
     pub(super) fn write(&self, key: Cow<'a, str>, change: KeyChange<'a>) -> Result<KeyAction<'a>, KeyFault> {
+        self.check_conditions(matches!(change, KeyChange::Increment { .. }))?;
         Ok(KeyAction::Write { key, change, required: boolean("required", self.required)? })
+    }
+
+    /// Refuses a write with a condition that would have no effect.
+    fn check_conditions(&self, is_counter: bool) -> Result<(), KeyFault> {
+        let detail = match self.misnamed.or(self.misnamed_bound.filter(|_| is_counter)) {
+            Some(misnamed) => BodyError::from(misnamed).to_string(),
+            None if is_counter && given(self.limit).is_some() => {
+                "incr takes no `limit`: did you mean `max`?".to_owned()
+            }
+            None if !is_counter && given(self.min).or(given(self.max)).is_some() => {
+                "only incr takes `min` and `max`".to_owned()
+            }
+            None => return Ok(()),
+        };
+        Err(KeyFault::new(KeyReason::Condition, detail))
     }
 
     pub(super) fn put(&self) -> Result<KeyChange<'a>, KeyFault> {
@@ -165,6 +196,7 @@ impl<'a> Members<'a> {
 
     fn check(&self) -> Result<KeyChange<'a>, KeyFault> {
         let needed = "check needs `expect`: the version that the key must have, or 0 if it must not exist";
+        self.check_conditions(false)?;
         let expect = self.expect()?.ok_or_else(|| KeyFault::new(KeyReason::Expect, needed))?;
         Ok(KeyChange::Check { expect })
     }

@@ -6,14 +6,17 @@
 mod fault;
 mod members;
 mod op;
+mod preconditions;
 
 use self::members::{Members, check_key, check_namespace, wrong};
 pub use self::{
     fault::{KeyFault, KeyReason},
     op::{KeyAction, KeyChange, KeyOp},
+    preconditions::{Preconditions, Tags},
 };
-use crate::body::fields;
-use crate::json::{JsonError, Scanner};
+use super::conditions::{self, Comparisons, Misnamed};
+use crate::body::{Context, fields};
+use crate::json::{self, JsonError, Scanner};
 use crate::target;
 
 /// The longest key or prefix, in bytes of UTF-8.
@@ -41,26 +44,35 @@ pub enum KeyVerb {
 ///
 /// # Errors
 /// The first [`KeyFault`]. A value may be nested `depth_max` deep.
-pub fn parse_keys(body: &[u8], depth_max: u32) -> Result<Vec<KeyOp<'_>>, KeyFault> {
-    let read = || {
-        let mut scanner = Scanner::new(body)?;
+pub fn parse_keys(body: &[u8], context: impl Context) -> Result<Vec<KeyOp<'_>>, KeyFault> {
+    let depth_max = context.depth_max();
+    let (mut misnamed, mut comparisons) = (None, Comparisons::default());
+    let mut read = || {
+        let mut scanner = Scanner::of_body(body)?;
         let mut list = None;
         if scanner.peek() == Some(b'{') {
             fields::members(&mut scanner, depth_max, |scanner, key| {
                 let is_list = key.is("operations");
                 if is_list {
                     list = KeyList::read(scanner, depth_max)?;
+                } else if misnamed.is_none() && comparisons.take() {
+                    misnamed = Misnamed::find(key, conditions::OF_WRITE).map(|_| key.as_sent());
                 }
                 Ok(is_list)
             })?;
         } else {
             list = KeyList::read(&mut scanner, depth_max)?;
         }
-        scanner.end()?;
+        fields::end(&mut scanner, &context)?;
         Ok(list)
     };
     let expected = "the body must be an array of operations, or {\"operations\":[…]}";
-    read().map_err(not_json)?.ok_or_else(|| KeyFault::new(KeyReason::Body, expected))?.ops(KeyCall::Alone)
+    let list = read().map_err(not_json)?.ok_or_else(|| KeyFault::new(KeyReason::Body, expected))?;
+    if let Some(name) = misnamed {
+        let detail = format!("`{name}` has no effect beside `operations`: a condition belongs into its operation");
+        return Err(KeyFault::new(KeyReason::Body, detail));
+    }
+    list.ops(KeyCall::Alone)
 }
 
 /// Reads a call on one key, whose namespace and key are in the path, still percent-encoded.
@@ -72,7 +84,7 @@ pub fn parse_key<'a>(
     namespace: &'a str,
     key: &'a str,
     body: &'a [u8],
-    depth_max: u32,
+    context: impl Context,
 ) -> Result<KeyOp<'a>, KeyFault> {
     let namespace = target::decode_segment(namespace)
         .map_err(|fault| KeyFault::new(KeyReason::Namespace, format!("the namespace in the path {fault}")))?;
@@ -82,12 +94,12 @@ pub fn parse_key<'a>(
     check_key("key", &key)?;
     let members = match verb {
         KeyVerb::Get => Members::default(),
-        KeyVerb::Delete if body.trim_ascii().is_empty() => Members::default(),
+        KeyVerb::Delete if json::is_blank(body) => Members::default(),
         KeyVerb::Put | KeyVerb::Delete => {
             let read = || {
-                let mut scanner = Scanner::new(body)?;
-                let members = Members::read(&mut scanner, depth_max)?;
-                scanner.end()?;
+                let mut scanner = Scanner::of_body(body)?;
+                let members = Members::read(&mut scanner, context.depth_max())?;
+                fields::end(&mut scanner, &context)?;
                 Ok(members)
             };
             let members = read().map_err(not_json)?;
