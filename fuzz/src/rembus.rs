@@ -52,6 +52,8 @@ pub fn rembus(data: &[u8]) {
         admins: BTreeSet::from(["a".into()]),
         names_max: 3,
         topics_max: 3,
+        tables_bytes_max: 4096,
+        held_bytes_max: 4096,
         calls_max: 3,
         unacked_max: 3,
         seed: 1,

@@ -1,7 +1,10 @@
 //! Rembus links byte by byte: the rules of WebSocket, what a link may cost, and what the log says about it.
 
+mod above;
 #[path = "../common/mod.rs"]
 mod common;
+mod frames;
 mod handshake;
 mod log;
+mod memory;
 mod socket;

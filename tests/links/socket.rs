@@ -8,8 +8,6 @@ use std::{
 
 use queen_wire::websocket::{self, Opcode};
 
-use crate::common::Broker;
-
 /// A valid request for a link, without its empty line.
 pub const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: queen\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                            Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -28,7 +26,7 @@ impl Socket {
     }
 
     /// An anonymous link.
-    pub fn open(broker: &Broker) -> Self {
+    pub fn open(broker: &queen_testing::Broker) -> Self {
         let mut socket = Self::new(TcpStream::connect(broker.address()).expect("a connection"));
         socket.write(format!("{UPGRADE}\r\n").as_bytes());
         let head = socket.head();
@@ -85,6 +83,29 @@ impl Socket {
         }
     }
 
+    /// The code and the reason with which the link is closed.
+    pub fn closing(&mut self) -> (u16, String) {
+        let payload = self.next(Opcode::Close);
+        (u16::from_be_bytes([payload[0], payload[1]]), String::from_utf8(payload[2..].to_vec()).expect("UTF-8"))
+    }
+
+    /// Whether the other side ends the connection without another byte, and without a reset.
+    pub fn ends(&mut self) -> bool {
+        self.0.read(&mut [0]).is_ok_and(|bytes| bytes == 0)
+    }
+
+    /// Waits until the broker has read all that was sent.
+    pub fn settle(&mut self) {
+        self.write(&masked(Opcode::Ping, b"settle"));
+        while self.next(Opcode::Pong) != b"settle" {}
+    }
+
+    /// Asks for the publications of a topic.
+    pub fn subscribe(&mut self, topic: &str) {
+        assert_eq!(self.ask(&command("subscribe", topic, &[])), 0);
+        assert_eq!(self.ask(&command("reactive", "__config__", &[("status", b"\xf5")])), 0);
+    }
+
     /// Sends a frame, and returns the status of the next response.
     pub fn ask(&mut self, frame: &[u8]) -> u8 {
         self.send(frame);
@@ -110,6 +131,18 @@ pub fn head(kind: u8, length: usize) -> Vec<u8> {
 
 pub fn text(text: &str) -> Vec<u8> {
     [head(0x60, text.len()), text.into()].concat()
+}
+
+pub fn bytes(length: usize) -> Vec<u8> {
+    [head(0x40, length), vec![7; length]].concat()
+}
+
+pub fn call(topic: &str, args: &[u8]) -> Vec<u8> {
+    [b"\x85\x02", ID, &text(topic), b"\xf6", args].concat()
+}
+
+pub fn publication(topic: &str, args: &[u8]) -> Vec<u8> {
+    [b"\x83\x01", &text(topic)[..], args].concat()
 }
 
 pub fn identity(name: &str) -> Vec<u8> {

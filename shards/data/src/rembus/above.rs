@@ -11,8 +11,8 @@ use queen_runtime as rt;
 use rustls::ClientConfig;
 
 use super::{
-    GOING_AWAY, Rembus, handshake,
-    link::{Outbox, Side},
+    Rembus, handshake,
+    link::{Close, Outbox, Side},
 };
 use crate::{
     net::{stream::Stream, upgrade::Address},
@@ -93,7 +93,7 @@ async fn watch(first: Address, outbox: Rc<Outbox>) {
     loop {
         rt::sleep(FIRST_CHECK_INTERVAL).await;
         if let Some(Ok(_)) = rt::timeout(DIAL_TIMEOUT, first.connect()).await {
-            return outbox.close(GOING_AWAY);
+            return outbox.close(Close::GOING_AWAY);
         }
     }
 }

@@ -9,22 +9,26 @@ mod credentials;
 pub(crate) mod handshake;
 mod keeper;
 mod link;
+mod log_limit;
+mod memory;
 mod queues;
 mod relay;
 
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
-    rc::Rc,
+    fmt,
+    rc::{Rc, Weak},
     task::{Context, Poll},
     time::Duration,
 };
 
+use bytes::Bytes;
 use queen_ids::{QueueKey, TenantId};
 use queen_rembus::{
     frame::Frame,
     json,
-    router::{Config, Grant, Host, LinkId, Output, Router},
+    router::{Config, Grant, Host, LinkId, NO_MEMORY, Output, Router},
 };
 use queen_runtime::{self as rt, Notify};
 use queen_wire::http::Request;
@@ -33,7 +37,8 @@ use self::{
     above::Above,
     credentials::Credentials,
     keeper::Keeper,
-    link::Outbox,
+    link::{Close, Outbox, Translation},
+    log_limit::LogLimit,
     queues::{Catalog, Queues},
     relay::Relay,
 };
@@ -69,12 +74,19 @@ const TOPICS_MAX: usize = 10_000;
 const CALLS_MAX: usize = 10_000;
 const UNACKED_MAX: usize = 10_000;
 
+/// The memory of its tables, and of what it keeps until peers answer, follows the budgets down to these sizes.
+const TABLES_BYTES_MIN: usize = 16 << 20;
+const HELD_BYTES_MIN: usize = 4 << 20;
+
 /// How long a starting shard waits at most until links can be accepted.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The longest frame that is logged, in characters.
 const LOGGED_CHARS_MAX: usize = 1000;
+
+/// Of a frame with more bytes than these, only the size is logged.
+const LOGGED_BYTES_MAX: usize = 64 << 10;
 
 /// A data shard's part in Rembus.
 pub(crate) struct Rembus {
@@ -87,10 +99,14 @@ pub(crate) struct Rembus {
     events: Rc<Relay<LinkEvent>>,
     /// Frames that were dropped, by [`DropReason`].
     dropped: [Cell<u64>; DropReason::ALL.len()],
+    log_limit: LogLimit,
+    /// The last large frame that was translated to JSON, while a link is writing it.
+    translation: RefCell<Weak<Translation>>,
 }
 
 /// What the router asks.
 struct RouterHost {
+    shard: Rc<Shard>,
     credentials: Credentials,
     catalog: Rc<Catalog>,
 }
@@ -122,6 +138,14 @@ impl Host for RouterHost {
 
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         self.credentials.sign(message)
+    }
+
+    fn charged(&self, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
+        memory::charged(&self.shard.node, bytes, make)
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        memory::is_short(&self.shard.node)
     }
 }
 
@@ -155,12 +179,18 @@ impl Hub {
             admins: settings.admins.iter().map(|name| name.as_str().into()).collect(),
             names_max: NAMES_MAX,
             topics_max: TOPICS_MAX,
+            tables_bytes_max: TABLES_BYTES_MIN.max(shard.node.config.max_buffered_bytes as usize),
+            held_bytes_max: HELD_BYTES_MIN.max(shard.node.config.max_unsent_bytes as usize / 4),
             calls_max: CALLS_MAX,
             unacked_max: UNACKED_MAX,
             seed: shard.node.boot_epoch,
         };
         let queues = Queues::new(shard);
-        let host = RouterHost { credentials: Credentials::new(&shard.node), catalog: Rc::clone(&queues.catalog) };
+        let host = RouterHost {
+            shard: Rc::clone(shard),
+            credentials: Credentials::new(&shard.node),
+            catalog: Rc::clone(&queues.catalog),
+        };
         Self {
             router: RefCell::new(Router::new(config, host, shard.now_ms())),
             queues,
@@ -179,6 +209,7 @@ impl Hub {
         }
         let text = match Frame::read(message) {
             Ok(Frame::Register { name, .. }) => format!("a registration of {name}"),
+            Ok(_) if message.len() > LOGGED_BYTES_MAX => format!("a frame of {} bytes", message.len()),
             _ => json::from_frame(message).unwrap_or_else(|_| format!("{} bytes that are no frame", message.len())),
         };
         let text: String = text.chars().take(LOGGED_CHARS_MAX).collect();
@@ -194,6 +225,8 @@ impl Rembus {
             last_link: Cell::new(0),
             events: Rc::default(),
             dropped: Default::default(),
+            log_limit: LogLimit::default(),
+            translation: RefCell::default(),
             shard,
         })
     }
@@ -217,7 +250,8 @@ impl Rembus {
         rt::spawn_local(async move {
             loop {
                 rt::sleep(CHECK_INTERVAL).await;
-                rembus.links.borrow().values().for_each(|outbox| outbox.check());
+                rembus.links.borrow().values().for_each(|outbox| outbox.check(&rembus.shard.node));
+                rembus.log_limit.renew();
             }
         })
         .detach();
@@ -296,7 +330,7 @@ impl Rembus {
                 if outbox.is_logging_in() && self.shard.now_ms() < until_ms {
                     is_done = false;
                 } else {
-                    outbox.close(GOING_AWAY);
+                    outbox.close(Close::GOING_AWAY);
                 }
             }
             if is_done {
@@ -321,6 +355,10 @@ impl Rembus {
     pub(crate) fn pushed<'p>(self: &Rc<Self>, tenant: TenantId, queue: &str, payloads: impl Iterator<Item = &'p [u8]>) {
         let wanted = &self.shard.node.rembus_topics;
         if !wanted.is_empty() && wanted.contains_key(&QueueKey { tenant, queue: queue.to_owned() }) {
+            // Links wait for room on the lane to the router. A push cannot.
+            if self.hub.is_none() && self.events.is_full() {
+                return self.count_drops(DropReason::Lane, payloads.count() as u64);
+            }
             let args = payloads.filter_map(|payload| json::from_payload(payload, false).ok()).collect();
             self.report(LinkEvent::Pushed { tenant, topic: queue.into(), args });
         }
@@ -329,6 +367,17 @@ impl Rembus {
     fn count_drops(&self, reason: DropReason, frames: u64) {
         let count = &self.dropped[reason as usize];
         count.set(count.get() + frames);
+    }
+
+    /// Logs something that a peer can cause as often as it likes.
+    fn warn(&self, what: fmt::Arguments<'_>) {
+        self.log_limit.warn(what);
+    }
+
+    /// Reports a frame for which there was no memory.
+    fn dropped_for_memory(&self) {
+        self.count_drops(DropReason::Memory, 1);
+        self.warn(format_args!("a frame was dropped: {NO_MEMORY}"));
     }
 
     pub(crate) fn observe(&self) -> RembusObservation {
@@ -392,7 +441,12 @@ impl Rembus {
                     }
                 }
                 Output::Prepare { subscriptions, link, response } => {
-                    rt::spawn_local(Rc::clone(self).prepare(subscriptions, link, response)).detach();
+                    let (rembus, count) = (Rc::clone(self), subscriptions.len());
+                    rt::spawn_local(async move {
+                        Rc::clone(&rembus).prepare(subscriptions, link, response).await;
+                        rembus.hub().router.borrow_mut().all_prepared(link, count);
+                    })
+                    .detach();
                 }
                 Output::Unsubscribed { tenant, topic, name } => {
                     if let Some(tenant) = hub.queues.catalog.tenant(&tenant) {
@@ -403,6 +457,8 @@ impl Rembus {
                 Output::Presence(name) => hub.queues.presence_changed(&name),
                 Output::Delivered { name, id } => hub.queues.delivered(&name, id),
                 Output::Joined { above, outcome } => self.log_join(above, outcome),
+                Output::Dropped => self.dropped_for_memory(),
+                Output::Warning(what) => self.warn(format_args!("{what}")),
                 Output::Debug(is_on) => hub.is_debugging.set(is_on),
                 Output::Audit { name, command, topic, is_allowed } => {
                     let name = name.as_deref().unwrap_or("an anonymous component");
@@ -444,7 +500,9 @@ impl Rembus {
     /// Does something on a link of any shard.
     fn do_anywhere(&self, output: Output) {
         let hub = self.hub();
-        let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link)) = output else {
+        let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link) | Output::Proved(link)) =
+            output
+        else {
             unreachable!("the router's shard does the others")
         };
         if let Output::Send { message, .. } = &output {
@@ -468,16 +526,16 @@ impl Rembus {
         let outbox = |link| links.get(&link);
         match output {
             Output::Send { link, message, is_droppable } => {
-                if outbox(link).is_some_and(|outbox| !outbox.send(message, is_droppable)) {
+                if outbox(link).is_some_and(|outbox| !outbox.send(&self.shard.node, message, is_droppable)) {
                     self.count_drops(DropReason::SlowLink, 1);
                 }
             }
-            Output::Close { link, code } => outbox(link).into_iter().for_each(|outbox| outbox.close(code)),
+            Output::Close { link, code, reason } => {
+                outbox(link).into_iter().for_each(|outbox| outbox.close(Close::new(code, reason)))
+            }
+            Output::Proved(link) => outbox(link).into_iter().for_each(|outbox| outbox.needs_proof.set(false)),
             Output::Ping(link) => outbox(link).into_iter().for_each(|outbox| outbox.ping()),
             _ => unreachable!("the router's shard does these"),
         }
     }
 }
-
-/// The code for links that this broker ends for reasons of its own.
-const GOING_AWAY: u16 = 1001;

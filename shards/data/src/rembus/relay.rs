@@ -11,6 +11,7 @@ use queen_fabric::ShardId;
 use queen_rembus::router::Output;
 use queen_runtime::{self as rt, Notify};
 
+use super::memory;
 use crate::shard::{
     Shard,
     protocol::{Ask, LinkEvent, RelayBatch},
@@ -28,7 +29,7 @@ pub(super) struct Relay<T> {
 
 /// Something that crosses a lane in batches.
 pub(super) trait Relayed: Sized {
-    /// The size of its message.
+    /// What it counts for, in bytes.
     fn bytes(&self) -> usize;
 
     fn batch(items: Vec<Self>) -> RelayBatch;
@@ -36,11 +37,12 @@ pub(super) trait Relayed: Sized {
 
 impl Relayed for LinkEvent {
     fn bytes(&self) -> usize {
-        match self {
+        let message_bytes = match self {
             Self::Message(_, message) => message.len(),
-            Self::Pushed { args, .. } => args.iter().map(Vec::len).sum(),
+            Self::Pushed { args, .. } => args.iter().map(|args| size_of_val(args) + args.len()).sum(),
             _ => 0,
-        }
+        };
+        size_of::<Self>() + message_bytes
     }
 
     fn batch(items: Vec<Self>) -> RelayBatch {
@@ -50,7 +52,8 @@ impl Relayed for LinkEvent {
 
 impl Relayed for Output {
     fn bytes(&self) -> usize {
-        if let Self::Send { message, .. } = self { message.len() } else { 0 }
+        // A large message may be there for many links.
+        memory::uncharged_bytes::<Self>(if let Self::Send { message, .. } = self { message } else { &[] })
     }
 
     fn batch(items: Vec<Self>) -> RelayBatch {

@@ -103,12 +103,19 @@ pub(crate) enum DropReason {
     Store,
     /// A value cannot be converted between JSON and CBOR.
     Value,
+    /// The node's budgets have no room for it.
+    Memory,
 }
 
 impl DropReason {
     /// All reasons, each with its word in the metrics.
-    pub(crate) const ALL: [(Self, &str); 4] =
-        [(Self::SlowLink, "slow_link"), (Self::Lane, "lane"), (Self::Store, "store"), (Self::Value, "value")];
+    pub(crate) const ALL: [(Self, &str); 5] = [
+        (Self::SlowLink, "slow_link"),
+        (Self::Lane, "lane"),
+        (Self::Store, "store"),
+        (Self::Value, "value"),
+        (Self::Memory, "memory"),
+    ];
 }
 
 /// A shard's share in what Kafka's clients do.

@@ -11,6 +11,10 @@ use crate::frame::{self, FrameId, Status};
 /// A topic's tenant and name.
 pub(super) type TopicKey = (Arc<str>, Arc<str>);
 
+/// The largest pin, which may be a token, and the largest key, in bytes.
+const PIN_BYTES_MAX: usize = 32 << 10;
+const KEY_BYTES_MAX: usize = 8 << 10;
+
 /// What a peer may do. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
@@ -136,6 +140,10 @@ impl<H: Host> Router<H> {
         let keys = &mut self.access.keys;
         if keys.contains_key(name) {
             return self.answer(link, id, Status::NAME_TAKEN, &[]);
+        }
+        if pin.len() > PIN_BYTES_MAX || key.len() > KEY_BYTES_MAX {
+            let why = format!("a pin may have {PIN_BYTES_MAX} bytes, and a key {KEY_BYTES_MAX}");
+            return self.answer_with_text(link, id, Status::REFUSED, &why);
         }
         let refusal = match self.host.grant(pin) {
             Err(refusal) => refusal,

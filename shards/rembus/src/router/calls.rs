@@ -4,25 +4,30 @@
 //! links. The id stays the same on the whole way, and two callers may use the same one: then the second call waits until
 //! the component has answered the first.
 
-use std::sync::Arc;
+use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, PeerKey, Policy, Router, tables::Topic};
+use super::{Host, LinkId, NO_MEMORY, PeerKey, Policy, Router, held::Held, tables::Topic};
 use crate::frame::{self, FrameId, Status};
 
 /// A call that somebody is to answer.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Call {
     caller: LinkId,
     id: FrameId,
     topic: Arc<str>,
-    message: Bytes,
+    /// The frame, until it is sent. After that it is kept only to ask another broker, and only if there is room.
+    message: Option<Bytes>,
+    held: Option<Held>,
     /// Whether the caller has named who is to answer.
     is_direct: bool,
     /// Brokers that could not reach anybody.
     tried: Vec<PeerKey>,
 }
+
+/// How often a peer that has too many calls is searched for those whose callers are gone.
+const SWEEP_INTERVAL_MS: u64 = 100;
 
 impl<H: Host> Router<H> {
     pub(super) fn call(
@@ -39,9 +44,13 @@ impl<H: Host> Router<H> {
             return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
         }
         let target = target.filter(|target| **target != *self.config.name);
-        let message = if target.is_some() { frame::call(id, topic, args).into() } else { message.clone() };
-        let call =
-            Call { caller: link, id, topic: topic.into(), message, is_direct: target.is_some(), tried: Vec::new() };
+        let is_direct = target.is_some();
+        let message =
+            if is_direct { self.make(message.len(), || frame::call(id, topic, args)) } else { Some(message.clone()) };
+        if message.is_none() {
+            return self.answer_with_text(link, id, Status::REFUSED, NO_MEMORY);
+        }
+        let call = Call { caller: link, id, topic: topic.into(), message, held: None, is_direct, tried: Vec::new() };
         if let Some(target) = target {
             return self.call_directly(call, target);
         }
@@ -116,11 +125,13 @@ impl<H: Host> Router<H> {
     /// Passes a call on to the component that the caller has named. A name stands for all that begin with it and an `@`.
     fn call_directly(&mut self, call: Call, target: &str) {
         let tenant = &self.peers[self.links[&call.caller].peer].tenant;
-        let is_meant =
-            |name: &str| name == target || name.strip_prefix(target).is_some_and(|rest| rest.starts_with('@'));
         let meant: Vec<PeerKey> = match self.names.get(target) {
             Some(peer) => vec![*peer],
-            None => self.names.iter().filter(|(name, _)| is_meant(name)).map(|(_, peer)| *peer).collect(),
+            None => {
+                let prefix = format!("{target}@");
+                let from_prefix = self.group_members.range::<str, _>((Bound::Included(&*prefix), Bound::Unbounded));
+                from_prefix.take_while(|name| name.starts_with(&prefix)).map(|name| self.names[name]).collect()
+            }
         };
         let meant: Vec<_> = meant.into_iter().filter(|peer| self.peers[*peer].tenant == *tenant).collect();
         let reachable = meant.iter().copied().filter(|peer| self.peers[*peer].link.is_some());
@@ -131,22 +142,46 @@ impl<H: Host> Router<H> {
     }
 
     /// Sends a call to a peer that can be reached.
-    fn hand_over(&mut self, peer: PeerKey, call: Call) {
-        let calls = &mut self.peers[peer].calls;
-        if calls.len() >= self.config.calls_max {
-            // Those whose callers are gone were perhaps never answered.
-            let links = &self.links;
-            calls.retain(|_, calls| calls.iter().any(|call| links.contains_key(&call.caller)));
-            if calls.len() >= self.config.calls_max {
+    fn hand_over(&mut self, key: PeerKey, mut call: Call) {
+        call.held = None;
+        let peer = &mut self.peers[key];
+        let link = peer.link.expect("it can be reached");
+        let waiting = peer.calls.get(&call.id).map_or(0, Vec::len);
+        if peer.calls.len() + waiting >= self.config.calls_max {
+            self.sweep(key);
+            if self.peers[key].calls.len() + waiting >= self.config.calls_max {
                 return self.fail(&call, Status::UNAVAILABLE);
             }
         }
-        let same = calls.entry(call.id).or_default();
-        same.push(call);
-        if same.len() == 1 {
-            let message = same[0].message.clone();
-            let link = self.peers[peer].link.expect("it can be reached");
+        let message = call.message.take().expect("a call that is routed has its frame");
+        let is_first = waiting == 0 || !self.peers[key].calls.contains_key(&call.id);
+        if !is_first || self.peers[key].is_broker && !call.is_direct {
+            call.held = self.hold(key, message.len());
+            call.message = call.held.is_some().then(|| message.clone());
+        }
+        if is_first && call.held.is_none() {
+            call.held = self.hold(key, call.topic.len());
+        }
+        if call.held.is_none() {
+            self.sweep(key);
+            if self.links.contains_key(&call.caller) {
+                self.answer_with_text(call.caller, call.id, Status::REFUSED, NO_MEMORY);
+            }
+            return;
+        }
+        // Nearly every id has one call.
+        self.peers[key].calls.entry(call.id).or_insert_with(|| Vec::with_capacity(1)).push(call);
+        if is_first {
             self.send(link, message);
+        }
+    }
+
+    /// Forgets the calls of a peer whose callers are gone. They were perhaps never answered.
+    fn sweep(&mut self, peer: PeerKey) {
+        let (peer, links) = (&mut self.peers[peer], &self.links);
+        if self.now_ms >= peer.sweep_due_ms {
+            peer.sweep_due_ms = self.now_ms + SWEEP_INTERVAL_MS;
+            peer.calls.retain(|_, calls| calls.iter().any(|call| links.contains_key(&call.caller)));
         }
     }
 
@@ -157,9 +192,11 @@ impl<H: Host> Router<H> {
         }
         let peer = self.links[&link].peer;
         // Neighbours answer commands too, for which nobody waits.
-        let Some(calls) = self.peers[peer].calls.get_mut(&id) else { return };
+        let Some(calls) = self.peers[peer].calls.get_mut(&id) else {
+            return self.change_answered(link, id, status, data);
+        };
         let mut call = calls.remove(0);
-        match calls.first().map(|next| next.message.clone()) {
+        match calls.first().map(|next| next.message.clone().expect("a call that waits has its frame")) {
             Some(next) => self.send(link, next),
             None => drop(self.peers[peer].calls.remove(&id)),
         }
@@ -167,7 +204,7 @@ impl<H: Host> Router<H> {
         if nobody_there && self.peers[peer].is_broker && !call.is_direct {
             // Nothing has run yet, so another one can be asked.
             call.tried.push(peer);
-            self.route(call);
+            if call.message.is_some() { self.route(call) } else { self.fail(&call, Status::UNAVAILABLE) }
         } else if self.links.contains_key(&call.caller) {
             self.send(call.caller, message.clone());
         }

@@ -6,14 +6,14 @@ use std::{
 };
 
 use super::{
-    Host, LinkId, Output, PeerKey, Router, Since,
+    Host, LinkId, NO_MEMORY, Output, PeerKey, Router, Since,
     access::AccessCommand,
     floods::{Change, texts},
     tables::{Role, append_topics},
 };
 use crate::{
     cbor::{Major, Reader, append_head, append_text},
-    frame::{self, FrameId, Members, Status},
+    frame::{self, FrameId, Members, NAME_BYTES_MAX, Status},
 };
 
 /// The commands of administrators.
@@ -34,18 +34,35 @@ const ADMINISTRATION: [&str; 11] = [
 /// Those that concern all tenants.
 const FOR_ALL_TENANTS: [&str; 3] = ["enable_debug", "disable_debug", "shutdown"];
 
+/// The largest change of the tables, in bytes. Each neighbour gets a copy of it.
+const CHANGE_BYTES_MAX: usize = 256 << 10;
+
+/// How many subscriptions of a link may wait to be prepared, beside two for each topic that it wants.
+const PREPARING_MAX: usize = 1000;
+
 impl<H: Host> Router<H> {
     pub(super) fn command(&mut self, link: LinkId, id: FrameId, topic: &str, members: Members<'_>) {
         let Some(command) = members.text("cmd") else {
             return self.answer_with_text(link, id, Status::REFUSED, "`cmd` must be the name of a command");
         };
+        let open = &self.links[&link];
+        if open.preparing > PREPARING_MAX + 2 * self.peers[open.peer].wants.len()
+            && ["setup", "reactive", "subscribe"].contains(&command)
+        {
+            return self.answer_with_text(link, id, Status::REFUSED, "too many subscriptions wait for their answers");
+        }
         match command {
             "setup" => self.set_up(link, id, members),
             "reactive" => self.set_reactive(link, id, members),
             _ if ADMINISTRATION.contains(&command) => self.administrate(link, id, command, topic, members),
             _ => match Change::from_word(command) {
                 Some(change) => self.change_tables(link, id, change, topic, members),
-                None => self.answer_with_text(link, id, Status::UNKNOWN_COMMAND, command),
+                None => self.answer_with_text(
+                    link,
+                    id,
+                    Status::UNKNOWN_COMMAND,
+                    &command[..command.floor_char_boundary(NAME_BYTES_MAX)],
+                ),
             },
         }
     }
@@ -55,6 +72,10 @@ impl<H: Host> Router<H> {
         let peer = self.links[&link].peer;
         if !self.may_use(link) || !self.is_allowed(peer, topic) {
             return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
+        }
+        if members.0.len() > CHANGE_BYTES_MAX {
+            let why = format!("this command may have {CHANGE_BYTES_MAX} bytes");
+            return self.answer_with_text(link, id, Status::REFUSED, &why);
         }
         let wrong = [("rmark", Major::Array), ("touch", Major::Array)].into_iter().find(|(name, major)| {
             members.get(name).is_some_and(|value| Reader::new(value).head().map(|head| head.major) != Ok(*major))
@@ -69,14 +90,15 @@ impl<H: Host> Router<H> {
             return self.answer(link, id, Status::OK, &[]);
         }
         let topic: Arc<str> = topic.into();
-        if change.is_entry {
-            if self.peers[peer].topics(change.role).len() >= self.config.topics_max {
-                return self.answer_with_text(link, id, Status::REFUSED, "too many topics");
+        let has_changed = if change.is_entry {
+            if let Err(why) = self.make_room_for(peer, change.role, &topic) {
+                self.warn_of_refusal(peer, &why);
+                return self.answer_with_text(link, id, Status::REFUSED, &why);
             }
-            self.enter(peer, change.role, &topic);
+            self.enter(peer, change.role, &topic)
         } else {
-            self.leave(peer, change.role, &topic);
-        }
+            self.leave(peer, change.role, &topic)
+        };
         let response = frame::response(id, Status::OK, &[]);
         match change {
             Change { role: Role::Wants, is_entry: true } => {
@@ -84,8 +106,11 @@ impl<H: Host> Router<H> {
             }
             _ => self.send(link, response),
         }
-        // Also if nothing has changed here: a neighbour may not know yet.
-        self.flood(peer, change, id, &topic, members);
+        // Also if nothing has changed here: a broker may not know yet.
+        self.tell_brokers(peer, change, id, &topic, members);
+        if has_changed {
+            self.tell_components(peer, change, id, &topic, members);
+        }
     }
 
     /// What a peer has, in one command after a reconnect. From a component it is everything, and from a broker only if it
@@ -94,18 +119,57 @@ impl<H: Host> Router<H> {
         let peer = self.links[&link].peer;
         self.note_store(peer, members);
         let is_complete = !self.peers[peer].is_broker || members.get("complete") == Some(&[0xf5]);
+        let may_use = self.may_use(link);
+        let is_allowed = |router: &Self, topic: &str| may_use && router.is_allowed(peer, topic);
+        let mut outcome = Ok(());
         for (role, name) in [(Role::Implements, "exposers"), (Role::Wants, "subscribers")] {
-            let topics = texts(members.get(name)).filter(|topic| self.may_use(link) && self.is_allowed(peer, topic));
-            let topics: Vec<Arc<str>> = topics.take(self.config.topics_max).map(Into::into).collect();
             if is_complete {
-                self.replace_topics(peer, role, &topics);
-            } else {
-                topics.iter().for_each(|topic| self.enter_and_flood(peer, role, topic));
+                self.withdraw_unlisted(peer, role, members.get(name), is_allowed);
             }
+            outcome = outcome.and(self.enter_listed(peer, role, members.get(name), is_allowed));
         }
         self.set_reactive_to(peer, true);
-        self.prepare_all(link, id, members);
+        let response = match outcome {
+            // A broker would end the link, with all the topics that have found room.
+            Err(why) if !self.peers[peer].is_broker => frame::text_response(id, Status::REFUSED, &why),
+            _ => frame::response(id, Status::OK, &[]),
+        };
+        self.prepare_all(link, response, members);
         self.report_presence(peer);
+    }
+
+    /// Withdraws the topics of a peer that are not in a list, or not allowed.
+    pub(super) fn withdraw_unlisted(
+        &mut self,
+        peer: PeerKey,
+        role: Role,
+        list: Option<&[u8]>,
+        is_allowed: impl Fn(&Self, &str) -> bool,
+    ) {
+        let mut gone = self.peers[peer].topics(role).clone();
+        for topic in texts(list) {
+            if gone.contains(topic) && is_allowed(self, topic) {
+                gone.remove(topic);
+            }
+        }
+        gone.iter().for_each(|topic| self.withdraw(peer, role, topic));
+    }
+
+    /// Enters a peer for the topics in a list that are allowed, up to the first that a limit refuses.
+    pub(super) fn enter_listed(
+        &mut self,
+        peer: PeerKey,
+        role: Role,
+        list: Option<&[u8]>,
+        is_allowed: impl Fn(&Self, &str) -> bool,
+    ) -> Result<(), String> {
+        for topic in texts(list) {
+            if is_allowed(self, topic) {
+                self.make_room_for(peer, role, topic).inspect_err(|why| self.warn_of_refusal(peer, why))?;
+                self.enter_and_flood(peer, role, topic);
+            }
+        }
+        Ok(())
     }
 
     fn set_reactive(&mut self, link: LinkId, id: FrameId, members: Members<'_>) {
@@ -118,7 +182,7 @@ impl<H: Host> Router<H> {
         self.set_reactive_to(peer, is_reactive);
         self.note_store(peer, members);
         if self.peers[peer].is_broker {
-            self.prepare_all(link, id, members);
+            self.prepare_all(link, frame::response(id, Status::OK, &[]), members);
         } else {
             self.answer(link, id, Status::OK, &[]);
         }
@@ -127,17 +191,21 @@ impl<H: Host> Router<H> {
 
     /// Answers a command once the queues among the topics that a peer wants are prepared. A broker lists those of which
     /// somebody behind it wants what was missed.
-    fn prepare_all(&mut self, link: LinkId, id: FrameId, members: Members<'_>) {
-        let missed: BTreeSet<&str> = texts(members.get("missed")).collect();
-        let since = |topic: &str| if missed.contains(topic) { Since::Missed(None) } else { Since::AsBefore };
+    fn prepare_all(&mut self, link: LinkId, response: Vec<u8>, members: Members<'_>) {
         let wants = &self.peers[self.links[&link].peer].wants;
+        // The list may be long. Collecting it would hold all of it before the repetitions go.
+        let mut missed = BTreeSet::new();
+        missed.extend(texts(members.get("missed")).filter(|topic| wants.contains(*topic)));
+        let since = |topic: &str| if missed.contains(topic) { Since::Missed(None) } else { Since::AsBefore };
         let wanted: Vec<_> = wants.iter().map(|topic| (Arc::clone(topic), since(topic))).collect();
-        self.prepare(link, &wanted, frame::response(id, Status::OK, &[]));
+        self.prepare(link, &wanted, response);
     }
 
     /// Notes which database a broker uses, if it says so.
     fn note_store(&mut self, peer: PeerKey, members: Members<'_>) {
-        if let Some(store) = members.text("store").filter(|_| self.peers[peer].is_broker) {
+        if let Some(store) =
+            members.text("store").filter(|store| self.peers[peer].is_broker && store.len() <= NAME_BYTES_MAX)
+        {
             self.peers[peer].store = Some(store.into());
         }
     }
@@ -150,7 +218,7 @@ impl<H: Host> Router<H> {
             return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
         }
         let tenant = Arc::clone(&self.peers[self.links[&link].peer].tenant);
-        let name = members.text("cid").filter(|name| !name.is_empty());
+        let name = members.text("cid").filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
         let data = match (command, name) {
             ("private_topic", _) => return self.change_access(link, id, topic, AccessCommand::MakePrivate),
             ("public_topic", _) => return self.change_access(link, id, topic, AccessCommand::MakePublic),
@@ -159,7 +227,9 @@ impl<H: Host> Router<H> {
                 return self.change_access(link, id, topic, AccessCommand::Unauthorize(name));
             }
             ("authorize" | "unauthorize", None) => {
-                return self.answer_with_text(link, id, Status::REFUSED, "`cid` must be the name of a component");
+                let is_long = members.text("cid").is_some_and(|name| !name.is_empty());
+                let why = if is_long { "`cid` may have 1024 bytes" } else { "`cid` must be the name of a component" };
+                return self.answer_with_text(link, id, Status::REFUSED, why);
             }
             ("save_config", _) => return self.save_config(link, id, &tenant),
             ("load_config", _) => return self.load_config(link, id, &tenant),
@@ -172,7 +242,9 @@ impl<H: Host> Router<H> {
             }
             _ => Vec::new(),
         };
-        self.answer(link, id, Status::OK, &data);
+        if !self.try_answer(link, id, &data) {
+            self.answer_with_text(link, id, Status::REFUSED, NO_MEMORY);
+        }
         match command {
             "enable_debug" | "disable_debug" => self.output.push(Output::Debug(command == "enable_debug")),
             "shutdown" => self.output.push(Output::Shutdown),

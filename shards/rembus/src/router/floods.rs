@@ -1,19 +1,34 @@
 //! Changes of the tables, which flood the mesh.
 //!
-//! Two lists travel in the command: `rmark` has the numbers of the brokers that have seen it, and `touch` the names of the
-//! neighbours that it was sent to. Beside them, a broker remembers whom it has told. So each neighbour gets a change once,
-//! also when it comes by several ways, and all of these ways are entered as spares.
+//! Two lists travel in the command: `rmark` has the numbers of the brokers that have seen it, and `touch` names of brokers
+//! that it was sent to. Beside them, a broker remembers which brokers it has told. So each of them gets a change once, also
+//! when it comes by several ways, and all of these ways are entered as spares.
+//!
+//! A component passes nothing on, and needs no spares. It is told only if a topic becomes reachable for it or ceases to be,
+//! and all components get the same small message.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Host, LinkId, PeerKey, Router, tables::Role};
+use bytes::Bytes;
+
+use super::{Host, LinkId, NO_MEMORY, Output, PeerKey, Router, close_code, tables::Role};
 use crate::{
     cbor::{Major, Reader, append_head, append_text},
-    frame::{self, FrameId, Members},
+    frame::{self, FrameId, Members, Status},
 };
 
-/// The links to which a change was sent.
+/// The links of brokers to which a change was sent, in order.
 pub(super) type Told = Vec<LinkId>;
+
+/// The most names of other brokers that one broker adds to `touch`. They only save messages where neighbours are linked
+/// with each other.
+const TOUCHED_MAX: usize = 16;
+
+/// While this many outputs wait to be taken, components are not told of changes. One `setup` may make thousands.
+const OUTPUTS_MAX: usize = 200_000;
+
+/// The longest part of a broker's refusal that is logged, in characters.
+const REFUSAL_CHARS_MAX: usize = 200;
 
 /// A change of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +57,7 @@ impl Change {
 
 impl<H: Host> Router<H> {
     /// Enters a peer for a topic, and tells the neighbours.
-    pub(super) fn enter_and_flood(&mut self, peer: PeerKey, role: Role, topic: &Arc<str>) {
+    pub(super) fn enter_and_flood(&mut self, peer: PeerKey, role: Role, topic: &str) {
         if self.enter(peer, role, topic) {
             self.flood_own(peer, Change { role, is_entry: true }, topic, FROM_NOW);
         }
@@ -57,54 +72,117 @@ impl<H: Host> Router<H> {
 
     /// Floods a change that began here. `msg_from` is from when on publications are wanted, if they are.
     pub(super) fn flood_own(&mut self, peer: PeerKey, change: Change, topic: &str, msg_from: &[u8]) {
-        let mut word = Vec::new();
-        append_text(change.word(), &mut word);
-        let mut members = vec![("cmd", &word[..])];
-        if change == (Change { role: Role::Wants, is_entry: true }) {
-            members.push(("msg_from", msg_from));
+        let (mut members, is_subscription) = (Vec::new(), change == Change { role: Role::Wants, is_entry: true });
+        append_head(Major::Map, 1 + u64::from(is_subscription), &mut members);
+        append_text("cmd", &mut members);
+        append_text(change.word(), &mut members);
+        if is_subscription {
+            append_text("msg_from", &mut members);
+            members.extend_from_slice(msg_from);
         }
         let id = self.new_id();
-        let command = frame::command(id, topic, &members);
-        let Ok(frame::Frame::Command { members, .. }) = frame::Frame::read(&command) else {
-            unreachable!("just written")
-        };
-        self.flood(peer, change, id, topic, members);
+        self.tell_brokers(peer, change, id, topic, Members(&members));
+        self.tell_components(peer, change, id, topic, Members(&members));
     }
 
-    /// Passes a change on to all named neighbours that have not had it, except for the one that it came from.
-    pub(super) fn flood(&mut self, from: PeerKey, change: Change, id: FrameId, topic: &str, members: Members<'_>) {
-        if !self.config.relays {
+    /// Passes a change on to all brokers that have not had it, except for the one that it came from.
+    pub(super) fn tell_brokers(
+        &mut self,
+        from: PeerKey,
+        change: Change,
+        id: FrameId,
+        topic: &str,
+        members: Members<'_>,
+    ) {
+        if !self.config.relays || self.brokers.is_empty() {
             return;
         }
-        let tenant = Arc::clone(&self.peers[from].tenant);
-        let mut touched: Vec<Arc<str>> = texts(members.get("touch")).map(Into::into).collect();
-        let neighbours: Vec<_> = self.peers.iter().filter(|(key, _)| *key != from).map(|(key, _)| key).collect();
-        for key in neighbours {
+        let known = texts(members.get("touch")).filter_map(|name| self.names.get(name).copied());
+        let had_it: BTreeSet<PeerKey> = known.chain([from]).collect();
+        let mut touched: Vec<Arc<str>> = Vec::new();
+        for key in self.brokers.difference(&had_it).copied().collect::<Vec<_>>() {
             let peer = &self.peers[key];
-            let Some(link) = peer.link.filter(|_| peer.tenant == tenant) else { continue };
-            // Towards a broker above, the name is our own: by that it knows where the command came from.
-            let name = match (&peer.name, peer.above) {
-                (Some(name), _) if touched.contains(name) => continue,
-                (Some(name), _) => Arc::clone(name),
-                (None, Some(_)) => Arc::clone(&self.config.name),
-                (None, None) => continue,
-            };
+            let Some(link) = peer.link.filter(|_| peer.tenant == self.peers[from].tenant) else { continue };
             if !change.is_entry && self.stands_behind_us(change.role, topic, key) {
                 continue;
             }
-            let is_told = match self.told.insert(self.now_ms, id, vec![link]) {
-                None => false,
-                Some(told) if told.contains(&link) => true,
-                Some(told) => {
-                    told.push(link);
-                    false
-                }
-            };
-            if !is_told {
-                touched.push(name);
-                let message = flooded(id, topic, members, self.number, &touched);
-                self.send(link, message);
+            if let Some(told) = self.told.insert(self.now_ms, id, vec![link]) {
+                let Err(at) = told.binary_search(&link) else { continue };
+                told.insert(at, link);
             }
+            touched.truncate(TOUCHED_MAX);
+            // Towards a broker above, the name is our own: by that it knows where the command came from.
+            touched.push(Arc::clone(peer.name.as_ref().unwrap_or(&self.config.name)));
+            let before = members.get("touch");
+            match self.flooded(id, topic, members, before, &touched) {
+                Some(message) => self.send(link, message),
+                // Its next link begins with the whole tables. This one is forgotten when its end is reported.
+                None => self.output.push(Output::Close { link, code: close_code::NO_MEMORY, reason: NO_MEMORY }),
+            }
+        }
+    }
+
+    /// Tells the named components for which an entry was the first one of its topic, or a withdrawal the last.
+    pub(super) fn tell_components(
+        &mut self,
+        from: PeerKey,
+        change: Change,
+        id: FrameId,
+        topic: &str,
+        members: Members<'_>,
+    ) {
+        if !self.config.relays {
+            return;
+        }
+        let tenant = &self.peers[from].tenant;
+        let concerned = match self.others(change.role, topic, from).take(2).collect::<Vec<_>>()[..] {
+            [] => 0..=PeerKey::MAX,
+            [only] => only..=only,
+            _ => return,
+        };
+        let present = (Arc::clone(tenant), *concerned.start())..=(Arc::clone(tenant), *concerned.end());
+        let others = self.present.range(present).filter(|(_, peer)| *peer != from);
+        let mut links = others.filter_map(|(_, peer)| self.peers[*peer].link).peekable();
+        if links.peek().is_none() {
+            return;
+        }
+        match (self.output.len() < OUTPUTS_MAX).then(|| self.flooded(id, topic, members, None, &[])).flatten() {
+            Some(message) => {
+                let send = |link| Output::Send { link, message: message.clone(), is_droppable: false };
+                self.output.extend(links.map(send));
+            }
+            None => self.output.push(Output::Dropped),
+        }
+    }
+
+    /// The same command with one more number in `rmark`, and in `touch` the list `before` and these names. All other
+    /// members stay as they came.
+    fn flooded(
+        &self,
+        id: FrameId,
+        topic: &str,
+        members: Members<'_>,
+        before: Option<&[u8]>,
+        touched: &[Arc<str>],
+    ) -> Option<Bytes> {
+        let mut marks = longer(members.get("rmark"), 1);
+        append_head(Major::Unsigned, self.number, &mut marks);
+        let mut names = longer(before, touched.len());
+        touched.iter().for_each(|name| append_text(name, &mut names));
+        let kept = members.iter().into_iter().flatten().filter(|(name, _)| !["rmark", "touch"].contains(name));
+        let all: Vec<_> = kept.chain([("rmark", &marks[..]), ("touch", &names[..])]).collect();
+        let command = frame::command(id, topic, &all);
+        self.make(command.len(), || command)
+    }
+
+    /// Takes a broker's response that nobody waits for. If it refuses a change, whoever has made that change has been
+    /// told yes already, so only the log is left.
+    pub(super) fn change_answered(&mut self, link: LinkId, id: FrameId, status: Status, data: Option<&[u8]>) {
+        if status != Status::OK && self.told.get(&id).is_some_and(|told| told.contains(&link)) {
+            let why = data.and_then(|data| Reader::new(data).text().ok()).unwrap_or("it does not say why");
+            let why: String = why.chars().take(REFUSAL_CHARS_MAX).collect();
+            let name = self.label(self.links[&link].peer);
+            self.output.push(Output::Warning(format!("the broker {name} has refused a topic: {why}").into()));
         }
     }
 
@@ -121,18 +199,12 @@ const FROM_NOW: &[u8] = &[0xfb, 0, 0, 0, 0, 0, 0, 0, 0];
 /// The time of subscriptions that want all that was missed: infinity.
 pub(super) const EVERYTHING: &[u8] = &[0xfb, 0x7f, 0xf0, 0, 0, 0, 0, 0, 0];
 
-/// The same command with one more number and these names. All other members stay as they came.
-fn flooded(id: FrameId, topic: &str, members: Members<'_>, number: u64, touched: &[Arc<str>]) -> Vec<u8> {
-    let mut marks = Vec::new();
-    let before: Vec<_> = items(members.get("rmark")).collect();
-    append_head(Major::Array, 1 + before.len() as u64, &mut marks);
-    before.iter().for_each(|mark| marks.extend_from_slice(mark));
-    append_head(Major::Unsigned, number, &mut marks);
-    let mut names = Vec::new();
-    super::tables::append_topics(touched, &mut names);
-    let kept = members.iter().into_iter().flatten().filter(|(name, _)| !["rmark", "touch"].contains(name));
-    let all: Vec<_> = kept.chain([("rmark", &marks[..]), ("touch", &names[..])]).collect();
-    frame::command(id, topic, &all)
+/// The elements of a list, in one that has this many more. Those follow.
+fn longer(list: Option<&[u8]>, more: usize) -> Vec<u8> {
+    let mut longer = Vec::new();
+    append_head(Major::Array, (items(list).count() + more) as u64, &mut longer);
+    items(list).for_each(|item| longer.extend_from_slice(item));
+    longer
 }
 
 /// The elements of a list, as they came. Without a list, there are none.

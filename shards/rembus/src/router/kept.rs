@@ -164,14 +164,10 @@ impl<H: Host> Router<H> {
         let saved: Vec<(TopicKey, BTreeSet<Arc<str>>)> = saved.collect();
         let private = &mut self.access.private;
         let gone: Vec<_> = private.keys().filter(|place| place.0 == *tenant).cloned().collect();
-        let mut kept: Vec<_> = gone.iter().map(|place| Kept::topic(place, None)).collect();
         gone.iter().for_each(|place| drop(private.remove(place)));
-        for (place, names) in saved {
-            let row = Kept::topic(&place, Some(&names));
-            kept.retain(|other| other.name != row.name);
-            kept.push(row);
-            private.insert(place, names);
-        }
+        let mut kept: Vec<_> = saved.iter().map(|(place, names)| Kept::topic(place, Some(names))).collect();
+        private.extend(saved);
+        kept.extend(gone.iter().filter(|place| !private.contains_key(*place)).map(|place| Kept::topic(place, None)));
         Some(kept)
     }
 }

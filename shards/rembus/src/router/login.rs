@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use super::{
-    Grant, Host, Link, LinkId, Output, PeerKey, Router, Timer, close_code,
-    floods::texts,
+    Grant, Host, Link, LinkId, NO_MEMORY, Output, PeerKey, Router, Timer, close_code,
     tables::{Role, append_topics},
     tenant_of,
 };
@@ -64,17 +63,7 @@ impl<H: Host> Router<H> {
         let peer = self.add_peer();
         self.peers[peer].link = Some(link);
         let needs_proof = self.config.needs_proof && grant.is_none();
-        self.links.insert(
-            link,
-            Link {
-                peer,
-                grant: Grant::default(),
-                is_exempt: !needs_proof,
-                login: Login::Done,
-                login_due_ms: 0,
-                rival: None,
-            },
-        );
+        self.links.insert(link, Link::new(peer, !needs_proof));
         if let Some(grant) = grant {
             self.set_grant(link, grant);
         }
@@ -107,9 +96,7 @@ impl<H: Host> Router<H> {
         self.brokers.insert(peer);
         self.peers[peer].tenant = tenant_of(&self.config.name);
         self.peers[peer].link = Some(link);
-        let grant = Grant::default();
-        self.links
-            .insert(link, Link { peer, grant, is_exempt: true, login: Login::Done, login_due_ms: 0, rival: None });
+        self.links.insert(link, Link::new(peer, true));
         if self.host.can_sign() {
             self.await_login(link, Login::Waiting, BEGIN_MS);
         } else {
@@ -144,7 +131,8 @@ impl<H: Host> Router<H> {
 
     pub(super) fn identify(&mut self, link: LinkId, id: FrameId, name: &str, is_broker: bool) {
         let name = name_of(name);
-        if name.is_empty() || *name == *self.config.name {
+        // A broker above is known by its place in the configuration.
+        if name.is_empty() || *name == *self.config.name || self.peers[self.links[&link].peer].above.is_some() {
             return self.answer_with_text(link, id, Status::REFUSED, "the name cannot be used");
         }
         let claim = Claim { id, name: name.into(), is_broker, proved: None };
@@ -173,7 +161,7 @@ impl<H: Host> Router<H> {
         }
         self.answer(link, id, Status::REFUSED, &[]);
         if is_required {
-            self.close(link, close_code::NORMAL);
+            self.close(link, close_code::NORMAL, "the name has no key, or the signature is wrong");
         } else {
             self.set_login(link, Login::Done);
         }
@@ -186,12 +174,15 @@ impl<H: Host> Router<H> {
         }
         if let Some(grant) = &claim.proved {
             self.set_grant(link, grant.clone());
+            if !self.links[&link].is_exempt {
+                self.output.push(Output::Proved(link));
+            }
         }
         let holder =
             self.names.get(&claim.name).and_then(|peer| self.peers[*peer].link).filter(|holder| *holder != link);
         let Some(holder) = holder else { return self.admit(link, claim) };
         if self.config.overwrites {
-            self.close(holder, close_code::REPLACED);
+            self.close(holder, close_code::REPLACED, "a newer link has its name");
             return self.admit(link, claim);
         }
         if self.links[&holder].rival.is_some_and(|rival| self.links.contains_key(&rival)) {
@@ -225,10 +216,9 @@ impl<H: Host> Router<H> {
             None if self.peers[before].name.is_none() => before,
             None => self.add_peer(),
         };
-        self.names.insert(Arc::clone(&claim.name), peer);
+        self.set_name(peer, &claim.name);
         let row = &mut self.peers[peer];
-        row.tenant = tenant_of(&claim.name);
-        row.name = Some(claim.name);
+        self.away.remove(&(row.left_ms, peer));
         row.link = Some(link);
         row.is_broker = claim.is_broker;
         row.is_proved = claim.proved.is_some();
@@ -236,14 +226,16 @@ impl<H: Host> Router<H> {
         row.is_reactive = claim.is_broker;
         if claim.is_broker {
             self.brokers.insert(peer);
+            self.present.remove(&(Arc::clone(&row.tenant), peer));
         } else {
             self.brokers.remove(&peer);
+            self.present.insert((Arc::clone(&row.tenant), peer));
         }
         let open = self.links.get_mut(&link).expect("it is open");
         open.peer = peer;
         open.login = Login::Done;
         if before != peer {
-            self.peers[before].link = None;
+            self.unlink(before);
             if self.peers[before].name.is_none() {
                 self.move_topics(before, peer);
             }
@@ -252,13 +244,24 @@ impl<H: Host> Router<H> {
             }
         }
         let tables = self.tables_for(peer);
-        self.answer(link, claim.id, Status::OK, &tables);
+        if !self.try_answer(link, claim.id, &tables) {
+            return self.close(link, close_code::NO_MEMORY, NO_MEMORY);
+        }
         self.report_presence(peer);
         if claim.is_broker {
             // Otherwise a Python broker keeps the publications of its components to itself.
             let (id, store, missed) = (self.new_id(), self.own_store(), self.missed_behind_us(peer));
             let members = [("cmd", &b"\x68reactive"[..]), ("status", &[0xf5]), ("store", &store), ("missed", &missed)];
-            self.send(link, frame::command(id, "__config__", &members));
+            self.send_command(link, id, &members);
+        }
+    }
+
+    /// Sends a command with lists of topics, or closes the link if there is no memory for it.
+    fn send_command(&mut self, link: LinkId, id: FrameId, members: &[(&str, &[u8])]) {
+        let bytes = members.iter().map(|(_, item)| item.len()).sum();
+        match self.make(bytes, || frame::command(id, "__config__", members)) {
+            Some(command) => self.send(link, command),
+            None => self.close(link, close_code::NO_MEMORY, NO_MEMORY),
         }
     }
 
@@ -289,13 +292,15 @@ impl<H: Host> Router<H> {
         match open.login {
             Login::Done | Login::Challenged { .. } => {}
             Login::Waiting => self.send_identity(link),
-            Login::Required { .. } => self.close(link, close_code::NORMAL),
+            Login::Required { .. } => self.close(link, close_code::NORMAL, "no name was proved within 3 seconds"),
             Login::Sent { .. } | Login::SettingUp { .. } => self.give_up(link, "it has not answered"),
             // The old link has not answered. Closing it gives its name to the new one.
             Login::Contested { ref claim } => {
                 let holder = self.names.get(&claim.name).and_then(|peer| self.peers[*peer].link);
                 match holder.filter(|holder| self.links[holder].rival == Some(link)) {
-                    Some(holder) => self.close(holder, close_code::NORMAL),
+                    Some(holder) => {
+                        self.close(holder, close_code::NORMAL, "it does not answer, and a newer link wants its name")
+                    }
                     // It has another name by now.
                     None => self.admit_rival(link),
                 }
@@ -334,7 +339,7 @@ impl<H: Host> Router<H> {
     /// Ends a link to a broker above that does not let us in.
     fn give_up(&mut self, link: LinkId, why: &'static str) {
         self.report_join(link, Err(why));
-        self.close(link, close_code::NORMAL);
+        self.close(link, close_code::NORMAL, "");
     }
 
     fn report_join(&mut self, link: LinkId, outcome: Result<(), &'static str>) {
@@ -360,8 +365,9 @@ impl<H: Host> Router<H> {
         let peer = self.links[&link].peer;
         let mut lists = super::floods::items(Some(tables));
         for role in [Role::Implements, Role::Wants] {
-            let topics: Vec<Arc<str>> = texts(lists.next()).map(Into::into).collect();
-            self.replace_topics(peer, role, &topics);
+            let list = lists.next();
+            self.withdraw_unlisted(peer, role, list, |_, _| true);
+            let _logged = self.enter_listed(peer, role, list, |_, _| true);
         }
         let mut lists = [Vec::new(), Vec::new()];
         for (role, list) in [Role::Implements, Role::Wants].into_iter().zip(&mut lists) {
@@ -377,9 +383,9 @@ impl<H: Host> Router<H> {
             ("store", &store),
             ("missed", &missed),
         ];
-        self.send(link, frame::command(id, "__config__", &members));
         self.set_reactive_to(peer, true);
         self.await_login(link, Login::SettingUp { id }, ANSWER_MS);
+        self.send_command(link, id, &members);
     }
 
     /// The name of this broker's database as an item, or null.
@@ -390,14 +396,6 @@ impl<H: Host> Router<H> {
             None => item.push(NULL),
         }
         item
-    }
-
-    /// Makes a peer's list of topics this one, and tells the neighbours what has changed.
-    pub(super) fn replace_topics(&mut self, peer: PeerKey, role: Role, topics: &[Arc<str>]) {
-        let gone: Vec<_> =
-            self.peers[peer].topics(role).iter().filter(|topic| !topics.contains(topic)).cloned().collect();
-        gone.iter().for_each(|topic| self.withdraw(peer, role, topic));
-        topics.iter().for_each(|topic| self.enter_and_flood(peer, role, topic));
     }
 }
 

@@ -8,6 +8,7 @@ mod access;
 mod calls;
 mod commands;
 mod floods;
+mod held;
 mod kept;
 mod login;
 mod publications;
@@ -16,16 +17,20 @@ mod tables;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::BuildHasher,
     sync::Arc,
 };
 
 use bytes::Bytes;
-use hashbrown::HashMap;
+use hashbrown::{DefaultHashBuilder, HashMap};
 use slab::Slab;
 
-use self::{access::Access, calls::Call, floods::Told, login::Login, publications::Unacked, tables::Topics};
+use self::{
+    access::Access, calls::Call, floods::Told, held::Tally, login::Login, publications::Unacked, tables::Topics,
+};
 pub use self::{
     access::{Grant, Level},
+    held::LARGE_BYTES,
     kept::Kept,
     queues::{Sent, Since, StoredPublication, Submission, Subscription},
 };
@@ -55,6 +60,15 @@ pub trait Host {
     fn can_sign(&self) -> bool;
     /// The broker's own signature of a message. `None` if it has no key.
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>>;
+    /// Makes a message of about this size, and charges it to a budget for as long as it exists. `None` if there is no
+    /// room for it.
+    fn charged(&self, _bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
+        Some(make().into())
+    }
+    /// Whether so little of that budget is left that large messages should not be kept without need.
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
 }
 
 /// Which of several components gets a call.
@@ -92,8 +106,12 @@ pub struct Config {
     pub admins: BTreeSet<Arc<str>>,
     /// The most names, keys, and private topics, of each.
     pub names_max: usize,
-    /// The most topics that a peer implements or wants.
+    /// The most topics that a component implements or wants. A broker speaks for many, and has no limit of its own.
     pub topics_max: usize,
+    /// The most memory of the two tables, in bytes.
+    pub tables_bytes_max: usize,
+    /// The most memory of unanswered calls and unacked publications, in bytes, without their large messages.
+    pub held_bytes_max: usize,
     /// The most calls that a peer has not answered.
     pub calls_max: usize,
     /// The most publications that a peer has not acked.
@@ -116,11 +134,19 @@ pub enum Output {
     },
     /// Close a link with a code of the WebSocket protocol.
     Close {
-        /// The link. It counts as closed already.
+        /// The link.
         link: LinkId,
         /// The code.
         code: u16,
+        /// Why, for the peer and for the log. Empty if the log is told in another way.
+        reason: &'static str,
     },
+    /// The peer has proved its name, as it had to before it is served.
+    Proved(LinkId),
+    /// A frame was not sent, because there is no memory for it.
+    Dropped,
+    /// Something has gone wrong that its peer cannot be told, and an operator should know.
+    Warning(Box<str>),
     /// Ping a link, and report the answer with [`Router::answered`].
     Ping(LinkId),
     /// Store something for good, then send the response.
@@ -135,7 +161,7 @@ pub enum Output {
     /// Store a publication if its topic is a queue, and report [`Router::stored`]. Otherwise report
     /// [`Router::publish`].
     Store(Submission),
-    /// Prepare for these subscriptions, then send the response.
+    /// Prepare for these subscriptions, then send the response and report [`Router::all_prepared`].
     Prepare {
         /// Subscriptions to topics that are queues, or may be.
         subscriptions: Vec<Subscription>,
@@ -201,11 +227,22 @@ pub struct Load {
 
 /// The codes with which links are closed.
 pub mod close_code {
-    /// The peer broke the protocol, or its login failed.
+    /// The peer's login failed, or it no longer answers.
     pub const NORMAL: u16 = 1000;
+    /// The peer has sent a message that is no frame.
+    pub const NO_FRAME: u16 = 1007;
+    /// The broker has no memory for what the peer has to be told.
+    pub const NO_MEMORY: u16 = 1013;
     /// A newer link has the peer's name. A component does not come back after this code.
     pub const REPLACED: u16 = 4000;
 }
+
+/// The reason that goes with [`close_code::NO_FRAME`].
+pub const NO_FRAME_REASON: &str =
+    "the message is no Rembus frame, is nested too deeply, or has a topic or a name of more than 1024 bytes";
+
+/// Why something is refused for which the host has no memory.
+pub const NO_MEMORY: &str = "messages that wait for their receivers have used up QUEEN_HTTP_MAX_UNSENT_BYTES";
 
 /// The broker's side of all links.
 pub struct Router<H> {
@@ -219,6 +256,12 @@ pub struct Router<H> {
     links: HashMap<LinkId, Link>,
     peers: Slab<Peer>,
     names: HashMap<Arc<str>, PeerKey>,
+    /// The names with an `@`, in order: a direct call may mean all that begin alike.
+    group_members: BTreeSet<Arc<str>>,
+    /// The components that have a name and a link, by tenant.
+    present: BTreeSet<(Arc<str>, PeerKey)>,
+    /// The names that have no link, by the time at which they left.
+    away: BTreeSet<(u64, PeerKey)>,
     /// The peers that are brokers.
     brokers: BTreeSet<PeerKey>,
     /// Those above this one, by their place in the configuration.
@@ -230,8 +273,11 @@ pub struct Router<H> {
     /// The tables that administrators have saved, by tenant.
     saved: HashMap<Arc<str>, Vec<u8>>,
     told: Recent<FrameId, Told>,
-    /// Publications that were here, by id and topic.
-    seen: Recent<(FrameId, Arc<str>), ()>,
+    /// Publications that were here, by id and the hash of their topic.
+    seen: Recent<(FrameId, u64), ()>,
+    hasher: DefaultHashBuilder,
+    /// What counts against [`Config::held_bytes_max`].
+    held: Tally,
     /// The links of publications that are being stored.
     publishers: Recent<FrameId, LinkId>,
     /// Number of messages that were received.
@@ -257,6 +303,22 @@ struct Link {
     login_due_ms: u64,
     /// A link that waits for the answer to a ping of this one, because it wants the same name.
     rival: Option<LinkId>,
+    /// Its subscriptions that are being prepared.
+    preparing: usize,
+}
+
+impl Link {
+    fn new(peer: PeerKey, is_exempt: bool) -> Self {
+        Self {
+            peer,
+            grant: Grant::default(),
+            is_exempt,
+            login: Login::Done,
+            login_due_ms: 0,
+            rival: None,
+            preparing: 0,
+        }
+    }
 }
 
 /// A component or another broker.
@@ -285,6 +347,10 @@ struct Peer {
     store: Option<Box<str>>,
     /// The calls that it has not answered. Those with the same id wait for each other.
     calls: HashMap<FrameId, Vec<Call>>,
+    /// When those whose callers are gone may be looked for again.
+    sweep_due_ms: u64,
+    /// The size of the calls and publications that are kept for it.
+    held: Tally,
     unacked: HashMap<FrameId, Unacked>,
     /// Those among them that it has not acked at all, by their number.
     waiting: BTreeMap<u64, FrameId>,
@@ -325,6 +391,9 @@ impl<H: Host> Router<H> {
             links: HashMap::new(),
             peers: Slab::new(),
             names: HashMap::new(),
+            group_members: BTreeSet::new(),
+            present: BTreeSet::new(),
+            away: BTreeSet::new(),
             brokers: BTreeSet::new(),
             above: BTreeMap::new(),
             topics: Topics::default(),
@@ -333,6 +402,8 @@ impl<H: Host> Router<H> {
             saved: HashMap::new(),
             told: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             seen: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
+            hasher: DefaultHashBuilder::default(),
+            held: Tally::default(),
             publishers: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             received: 0,
             tracked: 0,
@@ -352,9 +423,9 @@ impl<H: Host> Router<H> {
         if !self.links.contains_key(&link) {
             return;
         }
-        let Ok(frame) = Frame::read(message) else { return self.close(link, close_code::NORMAL) };
+        let Ok(frame) = Frame::read(message) else { return self.close(link, close_code::NO_FRAME, NO_FRAME_REASON) };
         if !self.is_welcome(link, &frame) {
-            return self.close(link, close_code::NORMAL);
+            return self.close(link, close_code::NORMAL, "nothing is served before the proof of a name");
         }
         match frame {
             Frame::Identity { id, name, is_broker } => self.identify(link, id, name, is_broker),
@@ -427,9 +498,25 @@ impl<H: Host> Router<H> {
         self.send(link, frame::text_response(id, status, text));
     }
 
+    /// Answers with data that may be large. Returns false if there is no memory for that, and nothing was sent.
+    fn try_answer(&mut self, link: LinkId, id: FrameId, data: &[u8]) -> bool {
+        let response = self.make(data.len(), || frame::response(id, Status::OK, data));
+        response.map(|response| self.send(link, response)).is_some()
+    }
+
+    /// What a log calls a peer.
+    fn label(&self, peer: PeerKey) -> &str {
+        self.place_name(peer).map_or("an anonymous component", |name| name)
+    }
+
+    /// Remembers a publication. Returns whether it has been here.
+    fn see(&mut self, id: FrameId, topic: &str) -> bool {
+        self.seen.insert(self.now_ms, (id, self.hasher.hash_one(topic)), ()).is_some()
+    }
+
     /// Closes a link and forgets it.
-    fn close(&mut self, link: LinkId, code: u16) {
-        self.output.push(Output::Close { link, code });
+    fn close(&mut self, link: LinkId, code: u16, reason: &'static str) {
+        self.output.push(Output::Close { link, code, reason });
         self.end_link(link);
     }
 
@@ -447,12 +534,11 @@ impl<H: Host> Router<H> {
 
     /// Notes that a peer has no link any more.
     fn part(&mut self, key: PeerKey) {
+        self.unlink(key);
         let peer = &mut self.peers[key];
-        peer.link = None;
         peer.is_reactive = false;
         peer.unacked.clear();
         peer.waiting.clear();
-        peer.left_ms = self.now_ms;
         peer.once = publications::once();
         self.report_presence(key);
         let peer = &mut self.peers[key];
@@ -465,7 +551,18 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Removes a peer from all tables.
+    /// Takes its link from a peer.
+    fn unlink(&mut self, key: PeerKey) {
+        let peer = &mut self.peers[key];
+        peer.link = None;
+        peer.left_ms = self.now_ms;
+        if peer.name.is_some() {
+            self.present.remove(&(Arc::clone(&peer.tenant), key));
+            self.away.insert((peer.left_ms, key));
+        }
+    }
+
+    /// Removes a peer without a link from all tables.
     fn forget(&mut self, key: PeerKey) {
         let (implements, wants) = (self.peers[key].implements.clone(), self.peers[key].wants.clone());
         for (role, topics) in [(tables::Role::Implements, implements), (tables::Role::Wants, wants)] {
@@ -477,6 +574,8 @@ impl<H: Host> Router<H> {
         let peer = self.peers.remove(key);
         if let Some(name) = peer.name {
             self.names.remove(&name);
+            self.group_members.remove(&name);
+            self.away.remove(&(peer.left_ms, key));
         }
     }
 
@@ -504,6 +603,8 @@ impl<H: Host> Router<H> {
             unprepared: BTreeSet::new(),
             store: None,
             calls: HashMap::new(),
+            sweep_due_ms: 0,
+            held: Tally::default(),
             unacked: HashMap::new(),
             waiting: BTreeMap::new(),
             last_ack_ms: 0,

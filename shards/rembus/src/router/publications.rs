@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer};
+use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer, held::Held};
 use crate::{
     frame::{self, Flags, FrameId, Publication},
     pattern,
@@ -17,7 +17,9 @@ use crate::{
 /// A publication that was sent and not acked.
 #[derive(Debug)]
 pub(super) struct Unacked {
-    message: Bytes,
+    /// The frame, if there is room to keep it. Otherwise it is not sent again: its link loses nothing while it lasts.
+    message: Option<Bytes>,
+    _held: Option<Held>,
     /// Publications are numbered in the order in which they are sent.
     number: u64,
     is_once: bool,
@@ -26,6 +28,8 @@ pub(super) struct Unacked {
     /// How often it was sent, and how often acked.
     times: u32,
     acks: u32,
+    /// How often it would have been sent again, if its frame had been kept.
+    waits: u32,
     /// Whether the peer's place has moved behind it.
     has_passed: bool,
 }
@@ -97,8 +101,7 @@ impl<H: Host> Router<H> {
             }
             let is_repeated =
                 publication.flags.is_once() && self.peers[publisher].once.insert(self.now_ms, id, ()).is_some();
-            let key = (id, Arc::from(publication.topic));
-            let was_here = is_unique(publication) && self.seen.insert(self.now_ms, key, ()).is_some();
+            let was_here = is_unique(publication) && self.see(id, publication.topic);
             if is_repeated || was_here && self.peers[publisher].is_broker {
                 return;
             }
@@ -126,8 +129,7 @@ impl<H: Host> Router<H> {
             }
         }
         if !pattern::is_pattern(topic) {
-            let matching = self.topics.patterns.iter().filter(|pattern| pattern::matches(pattern, topic));
-            for pattern in matching.cloned().collect::<Vec<_>>() {
+            for pattern in self.topics.patterns.matching(topic) {
                 let mut matched = None;
                 for peer in self.subscribers(origin, &pattern) {
                     if !self.is_allowed(peer, topic) {
@@ -139,10 +141,14 @@ impl<H: Host> Router<H> {
                         continue;
                     }
                     let message = matched.get_or_insert_with(|| {
-                        Bytes::from(frame::matched_publication(&pattern, topic, publication.args))
+                        self.make(pattern.len() + message.len(), || {
+                            frame::matched_publication(&pattern, topic, publication.args)
+                        })
                     });
-                    let message = message.clone();
-                    self.deliver_to(peer, None, Flags::default(), message);
+                    match message.clone() {
+                        Some(message) => self.deliver_to(peer, None, Flags::default(), message),
+                        None => self.output.push(Output::Dropped),
+                    }
                 }
             }
         }
@@ -155,11 +161,23 @@ impl<H: Host> Router<H> {
         let message = if publication.id == Some(id) && publication.flags == flags {
             message.clone()
         } else {
-            frame::publication(&Publication { id: Some(id), flags, ..*publication }).into()
+            let Some(message) = self.make_publication(&Publication { id: Some(id), flags, ..*publication }) else {
+                return;
+            };
+            message
         };
         for peer in brokers {
             self.deliver_to(peer, Some(id), flags, message.clone());
         }
+    }
+
+    /// Writes a publication. If there is no memory for it, it is dropped.
+    pub(super) fn make_publication(&mut self, publication: &Publication<'_>) -> Option<Bytes> {
+        let message = self.make(publication.topic.len() + publication.args.len(), || frame::publication(publication));
+        if message.is_none() {
+            self.output.push(Output::Dropped);
+        }
+        message
     }
 
     /// The peers that want a topic and can have a publication now.
@@ -186,7 +204,7 @@ impl<H: Host> Router<H> {
         if publication.id == Some(id) {
             return (id, flags);
         }
-        self.seen.insert(self.now_ms, (id, publication.topic.into()), ());
+        self.see(id, publication.topic);
         (id, Flags(flags.0 | Flags::WITH_ID))
     }
 
@@ -205,15 +223,29 @@ impl<H: Host> Router<H> {
     fn deliver_to(&mut self, peer: PeerKey, id: Option<FrameId>, flags: Flags, message: Bytes) {
         let tracked = id.filter(|_| flags.is_acked() && self.peers[peer].unacked.len() < self.config.unacked_max);
         if let Some(id) = tracked {
-            return self.send_tracked(peer, id, flags, message, false);
+            let held = self.hold(peer, message.len());
+            // Without its message, it is of use only for the ack2.
+            if held.is_some() || flags.is_once() && self.hold(peer, 0).is_some() {
+                return self.send_tracked(peer, id, flags, message, held, false);
+            }
         }
         let link = self.peers[peer].link.expect("it can be reached");
         self.output.push(Output::Send { link, message, is_droppable: !flags.is_acked() });
     }
 
-    /// Sends a publication, and repeats it until it is acked.
-    pub(super) fn send_tracked(&mut self, peer: PeerKey, id: FrameId, flags: Flags, message: Bytes, is_missed: bool) {
+    /// Sends a publication, and waits for its ack. One that is `held` is repeated until then.
+    pub(super) fn send_tracked(
+        &mut self,
+        peer: PeerKey,
+        id: FrameId,
+        flags: Flags,
+        message: Bytes,
+        held: Option<Held>,
+        is_missed: bool,
+    ) {
         self.tracked += 1;
+        let kept = held.is_some().then(|| message.clone());
+        let held = held.or_else(|| self.hold(peer, 0));
         let row = &mut self.peers[peer];
         let link = row.link.expect("it can be reached");
         let before = row.unacked.remove(&id);
@@ -223,12 +255,14 @@ impl<H: Host> Router<H> {
         let (times, acks) = before.map_or((1, 0), |before| (before.times + 1, before.acks));
         let is_once = flags.is_once();
         let unacked = Unacked {
-            message: message.clone(),
+            message: kept,
+            _held: held,
             number: self.tracked,
             is_once,
             is_missed,
             times,
             acks,
+            waits: 0,
             has_passed: false,
         };
         row.unacked.insert(id, unacked);
@@ -295,13 +329,22 @@ impl<H: Host> Router<H> {
             self.timers.insert((next_ms, Timer::Resend(link, id)));
             return;
         }
+        let Some(message) = unacked.message.clone() else {
+            unacked.waits += 1;
+            if unacked.waits < TIMES_MAX {
+                self.timers.insert((self.now_ms + ACK_MS, Timer::Resend(link, id)));
+            } else {
+                peer.waiting.remove(&unacked.number);
+                peer.unacked.remove(&id);
+            }
+            return;
+        };
         if unacked.times == TIMES_MAX {
             peer.waiting.remove(&unacked.number);
             peer.unacked.remove(&id);
             return;
         }
         unacked.times += 1;
-        let message = unacked.message.clone();
         self.timers.insert((self.now_ms + ACK_MS, Timer::Resend(link, id)));
         self.send(link, message);
     }

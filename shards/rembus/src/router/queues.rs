@@ -166,8 +166,9 @@ impl<H: Host> Router<H> {
         self.now_ms = now_ms;
         let origin = Origin { peer: None, publisher: None, tenant, is_stored: false, received: u64::MAX };
         let publication = Publication { id: None, flags: Flags::default(), topic, args };
-        let message = Bytes::from(frame::publication(&publication));
-        self.deliver(&origin, &publication, &message, None);
+        if let Some(message) = self.make_publication(&publication) {
+            self.deliver(&origin, &publication, &message, None);
+        }
     }
 
     /// Whether anybody wants a topic, other than those that have a place of their own in its queue.
@@ -177,7 +178,7 @@ impl<H: Host> Router<H> {
             let peers = self.topics.get(topic).map_or(&[][..], |row| &row.subscribers);
             peers.iter().any(|peer| *self.peers[*peer].tenant == *tenant && !self.has_own_place(*peer, topic))
         };
-        wants(topic) || self.topics.patterns.iter().any(|pattern| pattern::matches(pattern, topic) && wants(pattern))
+        wants(topic) || self.topics.patterns.matching(topic).iter().any(|pattern| wants(pattern))
     }
 
     /// Whether a peer gets a stored topic in another way than through [`deliver_stored`](Self::deliver_stored).
@@ -194,7 +195,7 @@ impl<H: Host> Router<H> {
         let peer = publisher.map(|link| link.peer);
         let origin = Origin { peer, publisher: stored.publisher, tenant, is_stored: true, received: u64::MAX };
         let publication = stored.original();
-        let message = Bytes::from(frame::publication(&publication));
+        let Some(message) = self.make_publication(&publication) else { return };
         let flags = Flags(stored.flags.0 | Flags::WITH_ID);
         self.deliver(&origin, &publication, &message, Some((stored.id, flags)));
     }
@@ -216,6 +217,13 @@ impl<H: Host> Router<H> {
     pub fn prepared(&mut self, subscription: &Subscription) {
         if let Some(peer) = subscription.name.as_ref().and_then(|name| self.peer_of_place(name)) {
             self.peers[peer].unprepared.remove(&subscription.topic);
+        }
+    }
+
+    /// Reports that an [`Output::Prepare`] with this many subscriptions is done.
+    pub fn all_prepared(&mut self, link: LinkId, subscriptions: usize) {
+        if let Some(open) = self.links.get_mut(&link) {
+            open.preparing -= subscriptions;
         }
     }
 
@@ -253,7 +261,7 @@ impl<H: Host> Router<H> {
         }
         let flags = Flags(stored.flags.0 | Flags::ACKED);
         let publication = Publication { id: Some(stored.id), flags, topic: stored.topic, args: stored.args };
-        self.send_tracked(peer, stored.id, flags, frame::publication(&publication).into(), true);
+        self.send_tracked(peer, stored.id, flags, frame::publication(&publication).into(), None, true);
         Sent::Yes
     }
 
@@ -271,8 +279,9 @@ impl<H: Host> Router<H> {
     pub(super) fn prepare(&mut self, link: LinkId, topics: &[(Arc<str>, Since)], response: Vec<u8>) {
         let key = self.links[&link].peer;
         if !self.peers[key].is_broker {
-            let is_from_now = |topic: &Arc<str>| topics.contains(&(Arc::clone(topic), Since::Now));
-            self.peers[key].missed.retain(|topic| !is_from_now(topic));
+            for (topic, _) in topics.iter().filter(|(_, since)| *since == Since::Now) {
+                self.peers[key].missed.remove(topic);
+            }
         }
         let peer = &self.peers[key];
         let (tenant, name) = (&peer.tenant, self.place_name(key));
@@ -302,6 +311,7 @@ impl<H: Host> Router<H> {
             let topics = subscriptions.iter().map(|subscription| Arc::clone(&subscription.topic));
             self.peers[key].unprepared.extend(topics);
         }
+        self.links.get_mut(&link).expect("it is open").preparing += subscriptions.len();
         self.output.push(Output::Prepare { subscriptions, link, response: response.into() });
     }
 

@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use hashbrown::HashMap;
 
-use super::{Host, PeerKey, Router, tenant_of};
+use super::{Host, Output, PeerKey, Router, tenant_of};
 use crate::{
     cbor::{Major, append_head, append_text},
-    pattern,
+    frame::NAME_BYTES_MAX,
+    pattern::{self, Patterns},
 };
 
 /// What a peer is to a topic.
@@ -49,7 +50,18 @@ impl Topic {
 pub(super) struct Topics {
     rows: HashMap<Arc<str>, Topic>,
     /// Those that are patterns and wanted.
-    pub(super) patterns: BTreeSet<Arc<str>>,
+    pub(super) patterns: Patterns,
+    /// About how much memory all of this takes, here and at the host.
+    bytes: usize,
+}
+
+/// About how much memory a peer's entry for a topic takes.
+const ENTRY_BYTES: usize = 64;
+
+/// The same for the topic itself, of which the host keeps copies.
+fn row_bytes(topic: &str) -> usize {
+    let per_byte = if pattern::is_pattern(topic) { 1 + pattern::NODE_BYTES } else { 4 };
+    384 + per_byte * topic.len()
 }
 
 impl Topics {
@@ -69,21 +81,29 @@ impl Topics {
         self.rows.get(topic).map_or(&[], |row| row.peers(role))
     }
 
-    fn add(&mut self, role: Role, topic: &Arc<str>, peer: PeerKey) {
-        self.rows.entry(Arc::clone(topic)).or_default().peers_mut(role).push(peer);
-        if role == Role::Wants && pattern::is_pattern(topic) {
-            self.patterns.insert(Arc::clone(topic));
+    /// Returns the name of the topic as the table has it, so that all its peers share one.
+    fn add(&mut self, role: Role, topic: &str, peer: PeerKey) -> Arc<str> {
+        let known = self.rows.get_key_value(topic).map(|(topic, _)| Arc::clone(topic));
+        self.bytes += ENTRY_BYTES + if known.is_none() { row_bytes(topic) } else { 0 };
+        let topic = known.unwrap_or_else(|| topic.into());
+        let peers = self.rows.entry(Arc::clone(&topic)).or_default().peers_mut(role);
+        peers.push(peer);
+        if role == Role::Wants && peers.len() == 1 && pattern::is_pattern(&topic) {
+            self.patterns.insert(&topic);
         }
+        topic
     }
 
     fn remove(&mut self, role: Role, topic: &str, peer: PeerKey) {
         let Some(row) = self.rows.get_mut(topic) else { return };
         row.peers_mut(role).retain(|other| *other != peer);
-        if role == Role::Wants && row.subscribers.is_empty() {
+        self.bytes -= ENTRY_BYTES;
+        if role == Role::Wants && row.subscribers.is_empty() && pattern::is_pattern(topic) {
             self.patterns.remove(topic);
         }
         if row.implementors.is_empty() && row.subscribers.is_empty() {
             self.rows.remove(topic);
+            self.bytes -= row_bytes(topic);
         }
     }
 
@@ -99,11 +119,23 @@ impl<H: Host> Router<H> {
         if self.names.len() < self.config.names_max {
             return true;
         }
-        let is_away = |peer: &super::Peer| peer.name.is_some() && peer.link.is_none() && peer.missed.is_empty();
-        let away = self.peers.iter().filter(|(_, peer)| is_away(peer));
-        let Some((oldest, _)) = away.min_by_key(|(_, peer)| peer.left_ms) else { return false };
-        self.forget(oldest);
-        true
+        self.forget_oldest()
+    }
+
+    /// Forgets the name that has been away for the longest time and misses nothing. Returns whether there was one.
+    fn forget_oldest(&mut self) -> bool {
+        let oldest = self.away.iter().map(|(_, peer)| *peer).find(|peer| self.peers[*peer].missed.is_empty());
+        oldest.map(|oldest| self.forget(oldest)).is_some()
+    }
+
+    /// Gives a peer its name, and the tenant in it.
+    pub(super) fn set_name(&mut self, peer: PeerKey, name: &Arc<str>) {
+        self.peers[peer].name = Some(Arc::clone(name));
+        self.peers[peer].tenant = tenant_of(name);
+        self.names.insert(Arc::clone(name), peer);
+        if name.contains('@') {
+            self.group_members.insert(Arc::clone(name));
+        }
     }
 
     /// The peer with a name, which may be away. `None` if there are too many names.
@@ -115,17 +147,43 @@ impl<H: Host> Router<H> {
             return None;
         }
         let peer = self.add_peer();
-        self.peers[peer].name = Some(Arc::clone(name));
-        self.peers[peer].tenant = tenant_of(name);
-        self.names.insert(Arc::clone(name), peer);
+        self.set_name(peer, name);
+        self.unlink(peer);
         Some(peer)
     }
 
+    /// Checks that the limits allow a peer one more topic, unless it has that one. If the tables are full, names that
+    /// are away make room.
+    pub(super) fn make_room_for(&mut self, peer: PeerKey, role: Role, topic: &str) -> Result<(), String> {
+        let (topics, topics_max) = (self.peers[peer].topics(role), self.config.topics_max);
+        if topics.contains(topic) {
+            return Ok(());
+        }
+        if topic.len() > NAME_BYTES_MAX {
+            return Err(format!("the name of a topic may have {NAME_BYTES_MAX} bytes"));
+        }
+        if topics.len() >= topics_max && !self.peers[peer].is_broker {
+            return Err(format!("too many topics: a component may have {topics_max}"));
+        }
+        while self.topics.bytes >= self.config.tables_bytes_max {
+            if !self.forget_oldest() {
+                return Err("too many topics: the tables take as much as QUEEN_HTTP_MAX_BUFFERED_BYTES".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the operator that a topic of a peer was refused.
+    pub(super) fn warn_of_refusal(&mut self, peer: PeerKey, why: &str) {
+        self.output.push(Output::Warning(format!("a topic of {} was refused: {why}", self.label(peer)).into()));
+    }
+
     /// Adds a peer to a topic. Returns whether that is new.
-    pub(super) fn enter(&mut self, peer: PeerKey, role: Role, topic: &Arc<str>) -> bool {
-        let is_new = self.peers[peer].topics_mut(role).insert(Arc::clone(topic));
+    pub(super) fn enter(&mut self, peer: PeerKey, role: Role, topic: &str) -> bool {
+        let is_new = !self.peers[peer].topics(role).contains(topic);
         if is_new {
-            self.topics.add(role, topic, peer);
+            let shared = self.topics.add(role, topic, peer);
+            self.peers[peer].topics_mut(role).insert(shared);
             if role == Role::Wants && !pattern::is_pattern(topic) {
                 self.host.note_wanted(&self.peers[peer].tenant, topic);
             }
@@ -147,8 +205,14 @@ impl<H: Host> Router<H> {
 
     /// Whether a topic is reachable through this broker, seen from a neighbour: by anybody else in the same tenant.
     pub(super) fn stands_behind_us(&self, role: Role, topic: &str, neighbour: PeerKey) -> bool {
-        let tenant = &self.peers[neighbour].tenant;
-        self.topics.peers(role, topic).iter().any(|peer| *peer != neighbour && self.peers[*peer].tenant == *tenant)
+        self.others(role, topic, neighbour).next().is_some()
+    }
+
+    /// The other peers of a topic in the same tenant as this one.
+    pub(super) fn others(&self, role: Role, topic: &str, one: PeerKey) -> impl Iterator<Item = PeerKey> {
+        let tenant = &self.peers[one].tenant;
+        let peers = self.topics.peers(role, topic).iter().copied();
+        peers.filter(move |peer| *peer != one && self.peers[*peer].tenant == *tenant)
     }
 
     /// All topics that are reachable through this broker, seen from a neighbour.

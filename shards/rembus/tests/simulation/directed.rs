@@ -146,7 +146,7 @@ impl<K: Host> Broker<K> {
     fn close_code(&mut self, link: LinkId) -> Option<u16> {
         self.collect();
         self.output.iter().find_map(|output| match output {
-            Output::Close { link: closed, code } if *closed == link => Some(*code),
+            Output::Close { link: closed, code, .. } if *closed == link => Some(*code),
             _ => None,
         })
     }
@@ -247,7 +247,7 @@ fn a_link_ends_at_the_first_message_that_is_no_frame() {
         let mut broker = broker();
         let (link, other) = (broker.link(), broker.link());
         broker.send(link, message.to_vec());
-        assert_eq!(broker.close_code(link), Some(close_code::NORMAL), "{message:x?}");
+        assert_eq!(broker.close_code(link), Some(close_code::NO_FRAME), "{message:x?}");
         assert_eq!(broker.close_code(other), None);
     }
 }

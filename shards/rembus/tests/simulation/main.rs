@@ -9,6 +9,7 @@
 
 mod component;
 mod directed;
+mod growth;
 mod world;
 
 use world::World;

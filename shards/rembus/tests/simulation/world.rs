@@ -54,6 +54,8 @@ pub fn config(name: &str, seed: u64) -> Config {
         admins: BTreeSet::from(["admin".into()]),
         names_max: 1000,
         topics_max: 1000,
+        tables_bytes_max: 1 << 20,
+        held_bytes_max: 1 << 20,
         calls_max: 1000,
         unacked_max: 1000,
         seed,
@@ -248,7 +250,7 @@ impl World {
                         link.ways[way].push_back(message);
                     }
                 }
-                Output::Close { link, code } => {
+                Output::Close { link, code, .. } => {
                     assert_eq!(code, close_code::NORMAL);
                     self.close(link, Some(End::Broker(at)));
                 }

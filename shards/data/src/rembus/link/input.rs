@@ -1,0 +1,97 @@
+//! The message that is arriving on a link, and its way to a frame in CBOR.
+
+use bytes::Bytes;
+use queen_rembus::{
+    json,
+    router::{LARGE_BYTES, close_code},
+};
+use queen_wire::websocket::{self, Fault};
+
+use super::{
+    super::memory::{self, Buffered, Room},
+    Close,
+};
+use crate::shard::node::Node;
+
+/// The largest message, in bytes. That of the other implementations is the same.
+pub(super) const MESSAGE_BYTES_MAX: usize = 60 << 20;
+
+/// The largest message of a peer that has yet to prove its name. A registration with a token and a key fits.
+pub(super) const LOGIN_BYTES_MAX: usize = 64 << 10;
+
+/// A link may buffer this much without a charge to the node's budget, as an HTTP connection may.
+pub(super) const UNCHARGED_BYTES: usize = 64 << 10;
+
+/// The bytes so far of a message that comes in parts.
+#[derive(Default)]
+pub(super) struct Input {
+    bytes: Vec<u8>,
+    charge: Option<Buffered>,
+}
+
+impl Input {
+    /// How much of the node's budget the bytes so far take.
+    pub(super) fn charged_bytes(&self) -> usize {
+        if self.charge.is_some() { self.bytes.len() } else { 0 }
+    }
+
+    /// Takes a [part](websocket::Part::Message) of a message. Returns the frame if that was the last one.
+    pub(super) fn take(
+        &mut self,
+        node: &Node,
+        is_text: bool,
+        part: &[u8],
+        missing: Option<usize>,
+    ) -> Result<Option<Bytes>, Close> {
+        if missing == Some(0) && self.bytes.is_empty() {
+            let copy = || memory::charged(node, part.len(), || part.to_vec()).ok_or_else(Close::no_memory);
+            return if is_text { translate(node, part) } else { copy() }.map(Some);
+        }
+        self.append(node, part, missing)?;
+        if missing != Some(0) {
+            return Ok(None);
+        }
+        let Self { bytes, charge } = std::mem::take(self);
+        if is_text {
+            return translate(node, &bytes).map(Some);
+        }
+        if bytes.len() < LARGE_BYTES {
+            return Ok(Some(Bytes::copy_from_slice(&bytes)));
+        }
+        let room = match charge {
+            Some(charge) => Room::unsent(node, bytes.capacity()).unwrap_or(Room::Buffered { _charge: charge }),
+            None => Room::take(node, bytes.capacity()).ok_or_else(Close::no_memory)?,
+        };
+        Ok(Some(room.holding(bytes)))
+    }
+
+    /// The buffer grows with what has arrived. What the peer has announced only keeps it from growing too far.
+    fn append(&mut self, node: &Node, part: &[u8], missing: Option<usize>) -> Result<(), Close> {
+        let needed = self.bytes.len() + part.len();
+        if needed > self.bytes.capacity() {
+            let whole = missing.map(|missing| needed + missing);
+            let capacity = needed.next_power_of_two().min(whole.unwrap_or(MESSAGE_BYTES_MAX));
+            if whole.unwrap_or(needed) > UNCHARGED_BYTES.max(node.buffered.total() as usize) {
+                let reason = "the message is larger than QUEEN_HTTP_MAX_BUFFERED_BYTES";
+                return Err(Close::new(Fault::TooLarge.close_code(), reason));
+            }
+            let is_charged =
+                capacity <= UNCHARGED_BYTES || self.charge.get_or_insert_with(|| Buffered::new(node)).grow_to(capacity);
+            if !is_charged || self.bytes.try_reserve_exact(capacity - self.bytes.len()).is_err() {
+                let reason = "unfinished messages and requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES";
+                return Err(Close::new(websocket::TRY_AGAIN_LATER, reason));
+            }
+        }
+        self.bytes.extend_from_slice(part);
+        Ok(())
+    }
+}
+
+/// The frame that a text message stands for.
+fn translate(node: &Node, text: &[u8]) -> Result<Bytes, Close> {
+    let text = websocket::text(text).map_err(|fault| Close::new(fault.close_code(), "a text message is not UTF-8"))?;
+    memory::translated(node, |has_room| json::to_frame_within(text, has_room)).map_err(|error| match error {
+        json::Error::NoRoom => Close::no_memory(),
+        error => Close::new(close_code::NO_FRAME, error.to_string()),
+    })
+}

@@ -1,0 +1,244 @@
+//! One link: reads messages from its WebSocket, writes what the router sends, and closes it as RFC 6455 says.
+
+mod input;
+mod outbox;
+mod output;
+
+use std::{
+    future::poll_fn,
+    io,
+    rc::Rc,
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
+
+use queen_rembus::router::{Grant, LinkId};
+use queen_runtime as rt;
+use queen_wire::websocket::{self, Fault, Part, Reader};
+
+use self::{
+    input::{Input, LOGIN_BYTES_MAX, MESSAGE_BYTES_MAX, UNCHARGED_BYTES},
+    output::Output,
+};
+pub(super) use self::{
+    outbox::{Close, Outbox},
+    output::Translation,
+};
+use super::Rembus;
+use crate::{net::stream::Stream, shard::protocol::LinkEvent};
+
+/// Reads that a link does in a row before other tasks get their turn.
+const READS_PER_TURN: usize = 8;
+
+/// A link that is being closed is cut off if its peer reads nothing for this long.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a peer may go on sending after the close frame, and how long it may pause.
+const LINGER: Duration = Duration::from_secs(10);
+const LINGER_IDLE: Duration = Duration::from_secs(1);
+
+/// The same pause while the broker stops.
+const STOPPING_LINGER_IDLE: Duration = Duration::from_millis(100);
+
+/// Who has dialled a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    /// A component, or a broker below.
+    Peer,
+    /// This broker. The other side is the broker above with this number.
+    Above(usize),
+}
+
+/// Serves a link that a component has opened, until either side ends it. `early` has arrived already.
+/// With a grant, the component is served without a proof of its name.
+pub(crate) async fn serve(rembus: &Rc<Rembus>, stream: &mut Stream, early: Vec<u8>, grant: Option<Grant>) {
+    let (id, outbox) = rembus.add_link();
+    outbox.needs_proof.set(grant.is_none());
+    rembus.report(LinkEvent::Accepted(id, grant));
+    run(rembus, id, outbox, Side::Peer, stream, early).await;
+}
+
+/// Serves a link of either side.
+pub(super) async fn run(
+    rembus: &Rc<Rembus>,
+    id: LinkId,
+    outbox: Rc<Outbox>,
+    side: Side,
+    stream: &mut Stream,
+    mut early: Vec<u8>,
+) {
+    let mut link = Link {
+        rembus,
+        id,
+        side,
+        outbox,
+        // What a client sends is masked.
+        reader: Reader::new(side == Side::Peer),
+        rest: Vec::new(),
+        input: Input::default(),
+        alive_at_bytes: 0,
+        output: Output::new(side != Side::Peer),
+        has_peer_closed: false,
+    };
+    link.read(&mut early);
+    drop(early);
+    let served = poll_fn(|cx| link.poll(cx, stream)).await;
+    // Whatever ends it, the router is told.
+    rembus.remove_link(id);
+    if served.is_ok() {
+        link.close(stream).await;
+    }
+}
+
+struct Link<'a> {
+    rembus: &'a Rc<Rembus>,
+    id: LinkId,
+    side: Side,
+    outbox: Rc<Outbox>,
+    reader: Reader,
+    /// The incomplete frame head at the end of what was read.
+    rest: Vec<u8>,
+    input: Input,
+    /// How much of a large message had arrived at the last sign of life.
+    alive_at_bytes: usize,
+    output: Output,
+    has_peer_closed: bool,
+}
+
+impl Link<'_> {
+    /// Ready once the link is to be closed, or with an error if its connection has ended.
+    fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<()>> {
+        while self.outbox.changed.poll_wait(cx).is_ready() {}
+        if self.outbox.is_dead() {
+            if self.input.charged_bytes() == 0 {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            self.outbox.give_up(Close::new(websocket::POLICY_VIOLATION, "a large message arrives too slowly"));
+        }
+        for _ in 0..READS_PER_TURN {
+            if self.outbox.close.get().is_some() {
+                return Poll::Ready(Ok(()));
+            }
+            let _is_written = self.output.poll_write(cx, stream, self.rembus, &self.outbox)?;
+            // Whoever does not read what it gets is not read from either.
+            if self.outbox.is_full() || self.rembus.poll_room(cx).is_pending() {
+                return Poll::Pending;
+            }
+            let shard = Rc::clone(&self.rembus.shard);
+            let mut scratch = shard.scratch.borrow_mut();
+            match stream.poll_read(cx, &mut scratch)? {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
+                Poll::Ready(n) if self.rest.is_empty() => self.read(&mut scratch[..n]),
+                Poll::Ready(n) => {
+                    let mut bytes = std::mem::take(&mut self.rest);
+                    bytes.extend_from_slice(&scratch[..n]);
+                    self.read(&mut bytes);
+                }
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Passes on the complete messages, and keeps the rest.
+    fn read(&mut self, bytes: &mut [u8]) {
+        self.outbox.has_received.set(true);
+        if let Err(close) = self.read_parts(bytes) {
+            self.outbox.close(close);
+        }
+        // While a message holds memory that others could use, only its progress is a sign of life.
+        let charged_bytes = self.input.charged_bytes();
+        if !(self.alive_at_bytes.max(1)..self.alive_at_bytes + UNCHARGED_BYTES).contains(&charged_bytes) {
+            self.alive_at_bytes = charged_bytes;
+            self.outbox.silent_checks.set(0);
+        }
+    }
+
+    fn read_parts(&mut self, mut bytes: &mut [u8]) -> Result<(), Close> {
+        let node = &self.rembus.shard.node;
+        while self.outbox.close.get().is_none() {
+            let needs_proof = self.outbox.needs_proof.get();
+            let bytes_max = if needs_proof { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX };
+            match self.reader.next(&mut bytes, bytes_max).map_err(|fault| close_for(fault, needs_proof))? {
+                None => {
+                    self.rest = bytes.to_vec();
+                    break;
+                }
+                Some(Part::Message { is_text, bytes, missing }) => {
+                    if let Some(frame) = self.input.take(node, is_text, bytes, missing)? {
+                        self.output.is_text = is_text;
+                        self.alive_at_bytes = 0;
+                        self.outbox.silent_checks.set(0);
+                        self.rembus.report(LinkEvent::Message(self.id, frame));
+                    }
+                }
+                Some(Part::Ping(payload)) => self.output.pong(payload),
+                Some(Part::Pong) => self.rembus.report(LinkEvent::Answered(self.id)),
+                Some(Part::Close(code, reason)) => {
+                    let code = code.unwrap_or(websocket::NORMAL);
+                    if self.side != Side::Peer && (code > websocket::GOING_AWAY || !reason.is_empty()) {
+                        self.rembus.warn(format_args!("the broker above has closed the link with {code}: {reason}"));
+                    }
+                    self.has_peer_closed = true;
+                    // It waits for nothing but the answer.
+                    self.outbox.give_up(Close::new(code, ""));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what is left, then the close frame, and ends the connection.
+    async fn close(mut self, stream: &mut Stream) {
+        self.input = Input::default();
+        if let Some(Close { code, reason }) = self.outbox.close.get().filter(|close| !close.reason.is_empty()) {
+            let peer =
+                stream.tcp().peer_addr().map_or_else(|_| "a peer that is gone".to_owned(), |peer| peer.to_string());
+            self.rembus.warn(format_args!("closing the link of {peer} with {code}: {reason}"));
+        }
+        loop {
+            let before = self.output.total_bytes;
+            let flush = poll_fn(|cx| self.output.poll_write(cx, stream, self.rembus, &self.outbox));
+            match rt::timeout(FLUSH_TIMEOUT, flush).await {
+                Some(Ok(())) => break,
+                None if self.output.total_bytes > before => {}
+                _ => return stream.abandon(),
+            }
+        }
+        // It is for the server to end the connection.
+        if self.side == Side::Peer {
+            stream.finish();
+        }
+        if self.side != Side::Peer || !self.has_peer_closed || stream.may_read_now() {
+            self.linger(stream).await;
+        }
+        if self.side != Side::Peer {
+            stream.finish();
+        }
+    }
+
+    /// Drops what arrives until the peer ends the connection. The kernel resets one that is closed with unread input, and
+    /// a peer that is still sending would then never see the close frame.
+    async fn linger(&self, stream: &mut Stream) {
+        let (shard, until) = (&self.rembus.shard, Instant::now() + LINGER);
+        while Instant::now() < until {
+            let idle = if shard.node.is_stopping() { STOPPING_LINGER_IDLE } else { LINGER_IDLE };
+            let read = poll_fn(|cx| stream.poll_read_raw(cx, &mut shard.scratch.borrow_mut()));
+            if !matches!(rt::timeout(idle, read).await, Some(Ok(1..))) {
+                return;
+            }
+            rt::yield_now().await;
+        }
+    }
+}
+
+fn close_for(fault: Fault, needs_proof: bool) -> Close {
+    let reason = match fault {
+        Fault::Protocol(rule) => rule.to_owned(),
+        Fault::Encoding => "the reason of a close frame is not UTF-8".to_owned(),
+        Fault::TooLarge if needs_proof => format!("a message may have {} KiB before the login", LOGIN_BYTES_MAX >> 10),
+        Fault::TooLarge => format!("a message may have {} MiB", MESSAGE_BYTES_MAX >> 20),
+    };
+    Close::new(fault.close_code(), reason)
+}

@@ -1,0 +1,181 @@
+//! What is to be sent on a link, and whether the link is to end. The router's side fills it, and the link empties it.
+
+use std::{
+    borrow::Cow,
+    cell::{Cell, OnceCell, RefCell},
+    collections::VecDeque,
+};
+
+use bytes::Bytes;
+use queen_rembus::router::NO_MEMORY;
+use queen_runtime::Notify;
+use queen_wire::websocket;
+
+use super::super::memory::{self, Room};
+use crate::shard::node::Node;
+
+/// Beyond this many unsent bytes, publications that need no ack are dropped. Beyond twice as many, the link is closed.
+const UNSENT_BYTES_MAX: usize = 64 << 20;
+
+/// With more unsent bytes than these, a link is behind. While memory is short, it is the first to go without.
+const BEHIND_BYTES: usize = 1 << 20;
+
+/// Small messages are charged to the node's budget in steps of this many bytes. The first step is free.
+const STEP_BYTES: usize = 64 << 10;
+
+/// The most entries for which an empty outbox keeps memory.
+const KEPT_ENTRIES_MAX: usize = 1024;
+
+/// After this many checks without a sign of life, a link is pinged, and after these it ends.
+const PING_AFTER_CHECKS: u32 = 3;
+const END_AFTER_CHECKS: u32 = 5;
+
+/// After this many checks without a write, a link that is behind is closed if memory is short.
+const STALLED_AFTER_CHECKS: u32 = 2;
+
+/// Why a link is closed. A reason is sent to the peer, and logged.
+#[derive(Debug)]
+pub(in crate::rembus) struct Close {
+    pub(super) code: u16,
+    pub(super) reason: Cow<'static, str>,
+}
+
+impl Close {
+    pub(in crate::rembus) const GOING_AWAY: Self = Self { code: websocket::GOING_AWAY, reason: Cow::Borrowed("") };
+
+    pub(in crate::rembus) fn new(code: u16, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self { code, reason: reason.into() }
+    }
+
+    pub(super) fn no_memory() -> Self {
+        Self::new(websocket::TRY_AGAIN_LATER, NO_MEMORY)
+    }
+}
+
+/// A frame in CBOR, and whether it may be dropped.
+type Entry = (Bytes, bool);
+
+#[derive(Default)]
+pub(in crate::rembus) struct Outbox {
+    messages: RefCell<VecDeque<Entry>>,
+    /// Their size, and the part of their memory that `steps` has to cover.
+    bytes: Cell<usize>,
+    uncharged_bytes: Cell<usize>,
+    steps: RefCell<Vec<Room>>,
+    /// Whether a ping is to be sent. One answers for any number.
+    pub(super) wants_ping: Cell<bool>,
+    pub(super) close: OnceCell<Close>,
+    /// Whether the peer has yet to prove its name.
+    pub(in crate::rembus) needs_proof: Cell<bool>,
+    /// How many [checks](Outbox::check) ago something has arrived.
+    pub(super) silent_checks: Cell<u32>,
+    /// While the socket takes nothing: for how many checks, and the size of the message that is being written.
+    pub(super) stall: Cell<Option<(u32, usize)>>,
+    /// Whether something has arrived, and whether something was sent.
+    pub(super) has_received: Cell<bool>,
+    has_sent: Cell<bool>,
+    pub(super) changed: Notify,
+}
+
+impl Outbox {
+    /// Has a message sent. Returns false if it is dropped, because the peer does not read fast enough.
+    pub(in crate::rembus) fn send(&self, node: &Node, message: Bytes, is_droppable: bool) -> bool {
+        if self.close.get().is_some() {
+            return true;
+        }
+        let bytes = self.bytes.get();
+        if is_droppable && (bytes > UNSENT_BYTES_MAX || bytes > BEHIND_BYTES && memory::is_short(node)) {
+            return false;
+        }
+        if bytes > 2 * UNSENT_BYTES_MAX {
+            let reason =
+                format!("it has not read {} MiB of messages, which is the limit", (2 * UNSENT_BYTES_MAX) >> 20);
+            self.give_up(Close::new(websocket::POLICY_VIOLATION, reason));
+            return false;
+        }
+        let uncharged_bytes = self.uncharged_bytes.get() + memory::uncharged_bytes::<Entry>(&message);
+        if uncharged_bytes / STEP_BYTES > self.steps.borrow().len() {
+            let step = if is_droppable { Room::unsent(node, STEP_BYTES) } else { Room::take(node, STEP_BYTES) };
+            let Some(step) = step else {
+                if !is_droppable {
+                    self.give_up(Close::no_memory());
+                }
+                return false;
+            };
+            self.steps.borrow_mut().push(step);
+        }
+        self.bytes.set(bytes + message.len());
+        self.uncharged_bytes.set(uncharged_bytes);
+        self.messages.borrow_mut().push_back((message, is_droppable));
+        self.has_sent.set(true);
+        self.changed.notify();
+        true
+    }
+
+    /// Takes the next message.
+    pub(super) fn take(&self) -> Option<Entry> {
+        let mut messages = self.messages.borrow_mut();
+        let Some(entry) = messages.pop_front() else {
+            if messages.capacity() > KEPT_ENTRIES_MAX {
+                *messages = VecDeque::new();
+            }
+            return None;
+        };
+        self.bytes.set(self.bytes.get() - entry.0.len());
+        self.uncharged_bytes.set(self.uncharged_bytes.get() - memory::uncharged_bytes::<Entry>(&entry.0));
+        self.steps.borrow_mut().truncate(self.uncharged_bytes.get() / STEP_BYTES);
+        Some(entry)
+    }
+
+    /// Whether the peer has so much to read that it is not read from.
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes.get() > UNSENT_BYTES_MAX
+    }
+
+    /// Whether the peer has given no sign of life for too long.
+    pub(super) fn is_dead(&self) -> bool {
+        self.silent_checks.get() >= END_AFTER_CHECKS
+    }
+
+    /// Whether the peer waits for the answer to its first message.
+    pub(in crate::rembus) fn is_logging_in(&self) -> bool {
+        self.has_received.get() && !self.has_sent.get()
+    }
+
+    pub(in crate::rembus) fn ping(&self) {
+        self.wants_ping.set(true);
+        self.changed.notify();
+    }
+
+    /// Called at regular intervals. If the link has been silent for long, it is pinged. If it stays silent, it ends. So
+    /// does one that reads nothing while others need the memory.
+    pub(in crate::rembus) fn check(&self, node: &Node) {
+        self.silent_checks.set(self.silent_checks.get() + 1);
+        match self.silent_checks.get() {
+            PING_AFTER_CHECKS => self.ping(),
+            END_AFTER_CHECKS.. => self.changed.notify(),
+            _ => {}
+        }
+        let Some((checks, writing_bytes)) = self.stall.get() else { return };
+        self.stall.set(Some((checks + 1, writing_bytes)));
+        if checks + 1 >= STALLED_AFTER_CHECKS
+            && self.bytes.get() + writing_bytes > BEHIND_BYTES
+            && memory::is_short(node)
+        {
+            let reason = "it reads nothing, and unread messages hold half of QUEEN_HTTP_MAX_UNSENT_BYTES";
+            self.give_up(Close::new(websocket::POLICY_VIOLATION, reason));
+        }
+    }
+
+    /// Closes the link once everything before is sent. The first call counts.
+    pub(in crate::rembus) fn close(&self, close: Close) {
+        let _first = self.close.set(close);
+        self.changed.notify();
+    }
+
+    /// Closes the link without sending what waits.
+    pub(super) fn give_up(&self, close: Close) {
+        while self.take().is_some() {}
+        self.close(close);
+    }
+}

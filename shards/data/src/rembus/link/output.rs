@@ -1,0 +1,208 @@
+//! Writes a link's messages to its socket, through a small buffer.
+
+use std::{
+    io,
+    rc::Rc,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use queen_rembus::{frame::Frame, json, router::LARGE_BYTES};
+use queen_wire::websocket::{self, Opcode};
+
+use super::{
+    super::{Rembus, handshake, memory},
+    Close, Outbox,
+};
+use crate::net::stream::Stream;
+
+/// Messages are written together up to this size, and larger ones in pieces of it.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// Beyond this many bytes of pongs that the socket does not take, only the latest ping is answered. RFC 6455 allows that.
+const PONG_BYTES_MAX: usize = 16 << 10;
+
+/// The masks that a client draws at once.
+const MASKS_AT_ONCE: usize = 256;
+
+/// A large frame with its text. Links that write it at the same time share one.
+pub(in crate::rembus) struct Translation {
+    frame: Bytes,
+    text: Bytes,
+}
+
+pub(super) struct Output {
+    /// Whether the peer's last message was a text. Then it gets texts, too.
+    pub(super) is_text: bool,
+    /// On the client's side, masks that were drawn and not used.
+    masks: Option<Vec<u8>>,
+    buffer: Vec<u8>,
+    written: usize,
+    /// How many bytes the socket has taken in all.
+    pub(super) total_bytes: u64,
+    /// The rest of the message whose beginning is in the buffer or was written.
+    rest: Option<Rest>,
+    /// Whole frames, and where the last of them begins.
+    pongs: Vec<u8>,
+    last_pong: usize,
+    /// The close frame is in the buffer, or was written.
+    has_closed: bool,
+}
+
+struct Rest {
+    payload: Bytes,
+    mask: Option<[u8; 4]>,
+    _translation: Option<Rc<Translation>>,
+}
+
+impl Output {
+    pub(super) fn new(is_client: bool) -> Self {
+        Self {
+            is_text: false,
+            masks: is_client.then(Vec::new),
+            buffer: Vec::new(),
+            written: 0,
+            total_bytes: 0,
+            rest: None,
+            pongs: Vec::new(),
+            last_pong: 0,
+            has_closed: false,
+        }
+    }
+
+    /// Answers a ping.
+    pub(super) fn pong(&mut self, payload: &[u8]) {
+        if self.written < self.buffer.len() && self.pongs.len() > PONG_BYTES_MAX {
+            self.pongs.truncate(self.last_pong);
+        }
+        self.last_pong = self.pongs.len();
+        let mask = self.next_mask();
+        websocket::append(&mut self.pongs, Opcode::Pong, payload, mask);
+    }
+
+    /// Writes what there is to write. Ready once everything is written.
+    pub(super) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut Stream,
+        rembus: &Rembus,
+        outbox: &Outbox,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            if self.written == self.buffer.len() {
+                self.written = 0;
+                self.buffer.clear();
+                self.fill(rembus, outbox);
+                if self.buffer.is_empty() {
+                    // An idle link keeps no memory.
+                    self.buffer = Vec::new();
+                    return Poll::Ready(Ok(()));
+                }
+            }
+            let Poll::Ready(bytes) = stream.poll_write(cx, &self.buffer[self.written..])? else {
+                let rest_bytes = self.rest.as_ref().map_or(0, |rest| rest.payload.len());
+                outbox.stall.set(outbox.stall.get().or(Some((0, rest_bytes))));
+                return Poll::Pending;
+            };
+            outbox.stall.set(None);
+            self.written += bytes;
+            self.total_bytes += bytes as u64;
+        }
+    }
+
+    /// Fills the buffer, which is empty. Control frames can only stand between messages.
+    fn fill(&mut self, rembus: &Rembus, outbox: &Outbox) {
+        if let Some(rest) = self.rest.take() {
+            self.append_piece(rest);
+        }
+        if self.rest.is_some() || self.has_closed {
+            return;
+        }
+        self.buffer.extend(std::mem::take(&mut self.pongs));
+        while self.buffer.len() < WRITE_BYTES
+            && let Some((frame, is_droppable)) = outbox.take()
+        {
+            let (opcode, payload, translation) = match self.is_text.then(|| rembus.text_of(&frame)) {
+                None => (Opcode::Binary, frame, None),
+                Some(Ok((text, translation))) => (Opcode::Text, text, translation),
+                Some(Err(json::Error::NoRoom)) if is_droppable => {
+                    rembus.dropped_for_memory();
+                    continue;
+                }
+                Some(Err(json::Error::NoRoom)) => {
+                    outbox.give_up(Close::no_memory());
+                    break;
+                }
+                Some(Err(error)) => {
+                    rembus.warn(format_args!(
+                        "{} goes as CBOR to a component that speaks JSON: {error}",
+                        kind_of(&frame)
+                    ));
+                    (Opcode::Binary, frame, None)
+                }
+            };
+            let mask = self.next_mask();
+            websocket::append_head(&mut self.buffer, opcode, payload.len(), mask);
+            self.append_piece(Rest { payload, mask, _translation: translation });
+        }
+        if self.rest.is_some() {
+            return;
+        }
+        if outbox.wants_ping.take() {
+            let mask = self.next_mask();
+            websocket::append(&mut self.buffer, Opcode::Ping, &[], mask);
+        }
+        if let Some(close) = outbox.close.get().filter(|_| self.buffer.len() < WRITE_BYTES) {
+            let mask = self.next_mask();
+            websocket::append_close(&mut self.buffer, close.code, &close.reason, mask);
+            self.has_closed = true;
+        }
+    }
+
+    /// Appends the next piece of a payload, and keeps the rest.
+    fn append_piece(&mut self, mut rest: Rest) {
+        let bytes = rest.payload.len().min(WRITE_BYTES);
+        websocket::append_payload(&mut self.buffer, &rest.payload[..bytes], rest.mask);
+        if bytes < rest.payload.len() {
+            rest.payload = rest.payload.slice(bytes..);
+            self.rest = Some(rest);
+        }
+    }
+
+    /// The next mask of a client; a server has none. Whoever chooses a payload must not be able to predict it.
+    fn next_mask(&mut self) -> Option<[u8; 4]> {
+        let masks = self.masks.as_mut()?;
+        if masks.is_empty() {
+            masks.extend(handshake::random::<{ 4 * MASKS_AT_ONCE }>());
+        }
+        Some(std::array::from_fn(|_| masks.pop().expect("four bytes for each mask")))
+    }
+}
+
+impl Rembus {
+    /// A frame as a text message. The translation of a large one is found again for as long as somebody keeps it.
+    fn text_of(&self, frame: &Bytes) -> Result<(Bytes, Option<Rc<Translation>>), json::Error> {
+        let is_same = |last: &Rc<Translation>| std::ptr::eq(&last.frame[..], &frame[..]);
+        if let Some(last) = self.translation.borrow().upgrade().filter(is_same) {
+            return Ok((last.text.clone(), Some(last)));
+        }
+        let translate =
+            |has_room: &mut dyn FnMut(usize) -> bool| json::from_frame_within(frame, has_room).map(String::into_bytes);
+        let text = memory::translated(&self.shard.node, translate)?;
+        let translation =
+            (frame.len() >= LARGE_BYTES).then(|| Rc::new(Translation { frame: frame.clone(), text: text.clone() }));
+        if let Some(translation) = &translation {
+            self.translation.replace(Rc::downgrade(translation));
+        }
+        Ok((text, translation))
+    }
+}
+
+/// What the log calls a frame.
+fn kind_of(frame: &[u8]) -> String {
+    match Frame::read(frame) {
+        Ok(Frame::Publication(publication)) => format!("a publication to {}", publication.topic),
+        Ok(Frame::Call { topic, .. }) => format!("a call of {topic}"),
+        _ => "a frame".to_owned(),
+    }
+}

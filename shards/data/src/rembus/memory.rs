@@ -1,0 +1,110 @@
+//! The memory of messages, which counts against the node's budgets.
+//!
+//! A message that is arriving counts against `QUEEN_HTTP_MAX_BUFFERED_BYTES`, like an unfinished request. From then on it
+//! waits for its receivers and counts against `QUEEN_HTTP_MAX_UNSENT_BYTES`, like a response, or against the first budget
+//! while that one is full. A [large](LARGE_BYTES) message owns its charge, so it counts once, wherever it waits.
+
+use bytes::Bytes;
+use queen_fabric::budget::Pool;
+use queen_rembus::router::LARGE_BYTES;
+
+use crate::{net::budget::Charge, shard::node::Node};
+
+/// Memory that is charged to one of the budgets until this is dropped.
+pub(super) enum Room {
+    Unsent { _charge: Charge },
+    Buffered { _charge: Buffered },
+}
+
+/// Bytes of the budget for unfinished requests.
+pub(super) struct Buffered {
+    pool: Pool,
+    bytes: u64,
+}
+
+impl Buffered {
+    pub(super) fn new(node: &Node) -> Self {
+        Self { pool: node.buffered.clone(), bytes: 0 }
+    }
+
+    /// Charges this many bytes in all. Returns false if the budget does not have them.
+    pub(super) fn grow_to(&mut self, bytes: usize) -> bool {
+        let missing = (bytes as u64).saturating_sub(self.bytes);
+        // Nothing is taken for a moment only, because that would refuse others.
+        let taken = if missing <= self.pool.free() { self.pool.take(missing) } else { 0 };
+        self.bytes += taken;
+        taken == missing
+    }
+}
+
+impl Drop for Buffered {
+    fn drop(&mut self) {
+        self.pool.give(self.bytes);
+    }
+}
+
+impl Room {
+    /// Room for something that waits to be sent, if either budget has it.
+    pub(super) fn take(node: &Node, bytes: usize) -> Option<Self> {
+        Self::unsent(node, bytes).or_else(|| {
+            let mut buffered = Buffered::new(node);
+            buffered.grow_to(bytes).then_some(Self::Buffered { _charge: buffered })
+        })
+    }
+
+    /// The same from the budget for unsent responses alone.
+    pub(super) fn unsent(node: &Node, bytes: usize) -> Option<Self> {
+        let fits = node.unsent.used() + bytes as u64 <= node.config.max_unsent_bytes;
+        fits.then(|| node.unsent.charge(bytes)).flatten().map(|charge| Self::Unsent { _charge: charge })
+    }
+
+    /// A message that has this room for as long as it exists.
+    pub(super) fn holding(self, bytes: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Charged { bytes, _room: self })
+    }
+}
+
+struct Charged {
+    bytes: Vec<u8>,
+    _room: Room,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Makes a message of about this size. `None` if it is large and there is no room for it.
+pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
+    if bytes < LARGE_BYTES { Some(make().into()) } else { Room::take(node, bytes).map(|room| room.holding(make())) }
+}
+
+/// Translates a message. `translate` says how large the result will be, and is told whether there is room for that.
+pub(super) fn translated<E>(
+    node: &Node,
+    translate: impl FnOnce(&mut dyn FnMut(usize) -> bool) -> Result<Vec<u8>, E>,
+) -> Result<Bytes, E> {
+    let mut room = None;
+    let bytes = translate(&mut |bytes| {
+        room = None;
+        if bytes >= LARGE_BYTES {
+            room = Room::take(node, bytes);
+        }
+        bytes < LARGE_BYTES || room.is_some()
+    })?;
+    Ok(match room {
+        Some(room) => room.holding(bytes),
+        None => bytes.into(),
+    })
+}
+
+/// What a message takes in a list, beside what it has charged itself.
+pub(super) fn uncharged_bytes<Entry>(message: &[u8]) -> usize {
+    size_of::<Entry>() + if message.len() < LARGE_BYTES { message.len() } else { 0 }
+}
+
+/// Whether half of the budget for unsent responses is used. The other half is not for those who are behind.
+pub(super) fn is_short(node: &Node) -> bool {
+    node.unsent.used() > node.config.max_unsent_bytes / 2
+}

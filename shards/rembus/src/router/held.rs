@@ -1,0 +1,57 @@
+//! The memory of messages that the router makes or keeps.
+//!
+//! A large message is charged to the host's budget once, however many links and tables refer to it, and the charge ends
+//! with the last of them. That would cost too much for each small one, so whoever keeps small ones counts them.
+
+use std::{cell::Cell, rc::Rc};
+
+use bytes::Bytes;
+
+use super::{Host, PeerKey, Router};
+
+/// The size from which a message is large, in bytes.
+pub const LARGE_BYTES: usize = 4096;
+
+/// What a peer may have the router keep in any case, and beyond what no large message is kept for it, in bytes.
+const PEER_BYTES_MIN: usize = 16 << 10;
+const PEER_BYTES_MAX: usize = 64 << 20;
+
+/// What the tables take for a call or a publication that they keep, beside its message, in bytes.
+const ENTRY_BYTES: usize = 256;
+
+/// A number of bytes that are kept.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tally(Rc<Cell<usize>>);
+
+/// What a call or a publication adds to the tallies of its peer and of the router, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Held([(Tally, usize); 2]);
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(Tally(tally), bytes)| tally.set(tally.get() - bytes));
+    }
+}
+
+impl<H: Host> Router<H> {
+    /// Counts a message of this size that is kept until a peer answers. `None` if there is no room for it.
+    pub(super) fn hold(&self, peer: PeerKey, message_bytes: usize) -> Option<Held> {
+        let (of_peer, is_large) = (&self.peers[peer].held, message_bytes >= LARGE_BYTES);
+        let bytes = ENTRY_BYTES + message_bytes;
+        let uncharged = if is_large { ENTRY_BYTES } else { bytes };
+        let has_room = || {
+            self.held.0.get() + uncharged <= self.config.held_bytes_max
+                && (!is_large || of_peer.0.get() < PEER_BYTES_MAX && !self.host.is_short_of_memory())
+        };
+        (of_peer.0.get() + bytes <= PEER_BYTES_MIN || has_room()).then(|| {
+            let held = Held([(of_peer.clone(), bytes), (self.held.clone(), uncharged)]);
+            held.0.iter().for_each(|(Tally(tally), bytes)| tally.set(tally.get() + bytes));
+            held
+        })
+    }
+
+    /// Makes a message of about this size. `None` if it is large and the host has no memory for it.
+    pub(super) fn make(&self, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
+        if bytes < LARGE_BYTES { Some(make().into()) } else { self.host.charged(bytes, make) }
+    }
+}
