@@ -303,7 +303,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn lock_cursor(&mut self, group: GroupSlot, partition: PartitionSlot) {
         let group = &mut self.groups[group];
         group.take(partition);
-        group.cursor(partition).busy = true;
+        group.cursor(partition).lock();
     }
 
     /// Commits the next batch, if it has any writes and a commit may start.

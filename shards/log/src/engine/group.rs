@@ -70,6 +70,8 @@ pub(super) struct Cursor {
     pub(super) busy: bool,
     /// The job that read or wrote it last.
     pub(super) confirmed_by: JobId,
+    /// The version that its last write replaces. A read that began during that write may still return it.
+    replaced: Option<i64>,
     list: CandidateList,
     /// Whether `ready` has an entry for the partition, which may be stale.
     enqueued: bool,
@@ -139,8 +141,20 @@ pub(super) enum Availability {
 }
 
 impl Cursor {
+    /// Marks it as being written.
+    pub(super) fn lock(&mut self) {
+        self.busy = true;
+        if let CursorState::Row(position) = &self.state {
+            self.replaced = Some(position.version);
+        }
+    }
+
     /// Updates the cursor from its row, which `job` has read when the store's time was `latest_us` at most.
     pub(super) fn read(&mut self, row: &CursorRow, latest_us: i64, job: JobId) {
+        let is_replaced = |known: &Position| known.version != row.version && self.replaced == Some(row.version);
+        if matches!(&self.state, CursorState::Row(known) if is_replaced(known)) {
+            return;
+        }
         let mut position = Position::from(row);
         position.lease = position.lease.map(|lease| lease.shortened(latest_us));
         if let (Some(lease), CursorState::Row(Position { version, lease: Some(known), .. })) =
@@ -316,5 +330,28 @@ impl Group {
         let cursors = &self.cursors;
         self.ready.retain(|ready| cursors.contains_key(ready));
         room::shrink_queue(&mut self.ready);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Uuid;
+
+    fn row(version: i64) -> CursorRow {
+        let (partition, failures) = (Uuid([1; 16]), Failures::default());
+        CursorRow { partition, group: "g".into(), version, next: 0, run_end: 0, lease: None, failures, consumed: 0 }
+    }
+
+    #[test]
+    fn a_read_that_began_during_a_write_does_not_undo_it() {
+        let mut cursor = Cursor::default();
+        cursor.read(&row(7), 0, 1);
+        cursor.lock();
+        cursor.state = CursorState::Row(Position::from(&row(8)));
+        for (found, known) in [(7, 8), (9, 9)] {
+            cursor.read(&row(found), 0, 3);
+            assert!(matches!(cursor.state, CursorState::Row(position) if position.version == known), "{cursor:?}");
+        }
     }
 }
