@@ -3,6 +3,7 @@
 //! The binaries in `fuzz_targets/` call them from libFuzzer. `tests/bounded.rs` calls them with seeded mutations, so
 //! that every `cargo test` runs them for a few seconds.
 
+mod connection_string;
 mod durable;
 mod exchange;
 mod http;
@@ -16,6 +17,7 @@ mod rembus;
 mod token;
 mod transaction;
 
+pub use connection_string::connection_string;
 pub use durable::{durable_bodies, durable_push_body, durable_query};
 pub use exchange::exchange_body;
 pub use http::http;

@@ -163,6 +163,15 @@ fn an_accepted_exchange_is_what_serde_json_reads() {
 }
 
 #[test]
+fn a_password_changes_nothing_else_of_a_connection_string() {
+    run(
+        queen_fuzz::connection_string,
+        &[b"postgres://u:p@a:1,[::1]/d?sslmode=require&options=-c%20a%3Db", b"host=h port = 1 password='a \\' b'"],
+        &[b"@", b":", b"/", b"?", b"&", b"=", b",", b"[", b"]", b"%", b"'", b"\\", b" ", b"host=", b"\xc3\xa9", b"\0"],
+    );
+}
+
+#[test]
 fn an_id_is_rendered_as_it_was_read() {
     run(
         queen_fuzz::message_id,

@@ -24,7 +24,7 @@ use super::{
     mesh,
     redact::{redacted, redacted_url},
     rembus::POLICIES,
-    storage::{self, Secret, SubscriptionMode},
+    storage::{Secret, SubscriptionMode},
 };
 
 /// A field of [`Settings`], to read and to write.
@@ -141,7 +141,7 @@ impl Kind {
             Self::PostgresUrl(_) => {
                 "a PostgreSQL URL such as postgres://user:password@host:5432/database?sslmode=verify-full".into()
             }
-            Self::Encryption(_) => "one of disable, prefer, require, verify-ca, verify-full".into(),
+            Self::Encryption(_) => "one of disable, allow, prefer, require, verify-ca, verify-full".into(),
             Self::Subscription(_) => "one of new, all".into(),
             Self::Policy(_) => "one of first_up, round_robin, less_busy".into(),
             Self::WebUrl(_) => {
@@ -231,8 +231,8 @@ impl Kind {
                 *(field.get_mut)(settings) = Some(Secret::new(text));
             }
             Self::PostgresUrl(field) => {
-                storage::check_url(utf8(text)?)?;
-                *(field.get_mut)(settings) = Some(Secret::new(text));
+                // `Storage::error` reads it, together with the settings that it depends on.
+                *(field.get_mut)(settings) = Some(Secret::new(utf8(text)?));
             }
             Self::Encryption(field) => *(field.get_mut)(settings) = text.parse().ok()?,
             Self::Subscription(field) => {

@@ -381,6 +381,7 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         ("QUEEN_TLS_KEY", &settings.listen.tls_key),
     ));
     let storage = &settings.storage;
+    found.extend(storage.error().map(|error| Contradiction { error, others: vec!["PG_SSLMODE", "PG_PORT"] }));
     if let (Some(url), Some(_)) = (&storage.url, &storage.host) {
         let expected = "unset where PG_HOST is set: both select the PostgreSQL to use".to_owned();
         let error = SettingError { name: "DATABASE_URL", value: url.to_string(), expected };
@@ -390,7 +391,7 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         // Someone who sets these wants to use PostgreSQL. If messages were stored in a file instead, that would be
         // noticed too late.
         let parts = [
-            ("PG_USER", storage.user.clone()),
+            ("PG_USER", storage.user.as_ref().map(|user| user.split(':').next().unwrap_or_default().to_owned())),
             ("PG_PASSWORD", storage.password.as_ref().map(ToString::to_string)),
             ("PG_DATABASE", storage.database.clone()),
         ];

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use queen_store::{DatabaseConfig, PostgresConfig, PostgresOptions, PostgresServer, SslMode};
+use queen_store::{DatabaseConfig, PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode};
+
+use super::{SettingError, env_file::oddity};
 
 /// Where durable queues and declarations are stored.
 #[derive(Clone, Debug, Default)]
@@ -70,9 +72,36 @@ impl Storage {
     /// The configured database, or else the file in the data directory.
     ///
     /// # Panics
-    /// Never for settings that were read, because their URL was checked.
+    /// Never for settings that were read, because they were checked.
     #[must_use]
     pub fn config(&self) -> DatabaseConfig {
+        match self.postgres() {
+            Some(config) => DatabaseConfig::Postgres(Box::new(config.expect("checked when it was read"))),
+            None => DatabaseConfig::Sqlite,
+        }
+    }
+
+    /// What is wrong with the URL, or with the settings in its place. The value is never shown: a wrong one may hold a
+    /// password.
+    pub(super) fn error(&self) -> Option<SettingError> {
+        let (name, expected) = match (self.postgres()?.err()?, &self.url) {
+            (PostgresConfigError::Invalid { name: "host", expected }, None) => ("PG_HOST", expected),
+            (PostgresConfigError::Invalid { name: "port", expected }, None) => ("PG_PORT", expected),
+            (PostgresConfigError::Invalid { name: "user", expected }, None) => ("PG_USER", expected),
+            (PostgresConfigError::Invalid { name: "dbname", expected }, None) => ("PG_DATABASE", expected),
+            (error, _) => ("DATABASE_URL", error.to_string()),
+        };
+        let oddity = self
+            .url
+            .as_ref()
+            .map(Secret::reveal)
+            .or(self.host.as_deref().filter(|_| name == "PG_HOST"))
+            .and_then(oddity);
+        let expected = expected + &oddity.map(|oddity| format!("; the value {oddity}")).unwrap_or_default();
+        Some(SettingError { name, value: Secret::HIDDEN.to_owned(), expected })
+    }
+
+    fn postgres(&self) -> Option<Result<PostgresConfig, PostgresConfigError>> {
         let options = PostgresOptions {
             ssl_mode: self.ssl_mode,
             ssl_root_cert: self.ssl_root_cert.as_ref().map(PathBuf::from),
@@ -80,8 +109,8 @@ impl Storage {
             named_statements: self.named_statements,
             apply_schema: self.apply_schema,
         };
-        let config = match (&self.url, &self.host) {
-            (Some(url), _) => PostgresConfig::from_url(url.reveal(), options).expect("checked when it was read"),
+        match (&self.url, &self.host) {
+            (Some(url), _) => Some(PostgresConfig::from_url(url.reveal(), options)),
             (None, Some(host)) => {
                 let server = PostgresServer {
                     host: host.clone(),
@@ -90,24 +119,11 @@ impl Storage {
                     password: self.password.as_ref().map(|secret| secret.reveal().to_owned()).unwrap_or_default(),
                     database: self.database.clone().unwrap_or_default(),
                 };
-                PostgresConfig::from_server(&server, options)
+                Some(PostgresConfig::from_server(&server, options))
             }
-            (None, None) => return DatabaseConfig::Sqlite,
-        };
-        DatabaseConfig::Postgres(Box::new(config))
+            (None, None) => None,
+        }
     }
-}
-
-/// Checks whether a text is the URL of a PostgreSQL.
-pub(super) fn check_url(url: &str) -> Option<()> {
-    let options = PostgresOptions {
-        ssl_mode: SslMode::default(),
-        ssl_root_cert: None,
-        pool_size: 1,
-        named_statements: None,
-        apply_schema: true,
-    };
-    PostgresConfig::from_url(url, options).ok().map(drop)
 }
 
 /// Text that is never shown.

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::{
-    common::{Broker, Database, eventually},
+    common::{Broker, Certificates, Database, eventually},
     connections::CONNECTIONS,
     push,
 };
@@ -37,7 +37,9 @@ fn fault_21_any_server_certificate_is_accepted_without_a_root_certificate_in_the
             assert_ne!(encrypted, "0", "{mode}");
         }
     }
-    // With a root certificate in the settings the server's certificate is verified, which requires version 3.
+    // With a root certificate in the settings the server's certificate is verified.
+    let other = Certificates::new();
+    let certificate = other.authority_file().display().to_string();
     for mode in ["require", "verify-ca"] {
         let settings = [("DATABASE_URL", &*database.url), ("PG_SSLMODE", mode), ("PG_SSLROOTCERT", &certificate)];
         let broker = Broker::start_unhealthy(&settings);

@@ -15,15 +15,15 @@ use super::{
 };
 
 /// A pooler with fewer connections to the server than it has clients.
-struct Pooler {
+pub struct Pooler {
     /// The database as reached through the pooler.
-    database: Database,
+    pub database: Database,
     process: Child,
     _dir: TempDir,
 }
 
 impl Pooler {
-    fn start(database: &Database, settings: &str) -> Self {
+    pub fn start(database: &Database, settings: &str) -> Self {
         let dir = TempDir::with_prefix("queen-pooler-").expect("a directory");
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let port = port.expect("a port").port();

@@ -55,6 +55,8 @@ pub struct Committed {
     pub acks: Vec<Vec<Acked>>,
     /// For each key operation.
     pub keys: Vec<KeyResult>,
+    /// Whether it asked for writes and needed none. Its results then rest on what others have written.
+    pub wrote_nothing: bool,
 }
 
 /// Why nothing was written.

@@ -96,6 +96,8 @@ pub enum JobOutput {
     Usage(Vec<(TenantId, DurableUsage)>),
     /// The findings of a survey.
     Surveyed(Box<SurveyFindings>),
+    /// The result of [`Database::await_standby`].
+    Replicated,
 }
 
 /// The number of a job and its result.
@@ -208,6 +210,23 @@ impl Database {
             (Job::Log(Work::Convert(conversion)), _) => self.convert(job, conversion),
             (work, Kind::Sqlite(threads)) => threads.start_job(job, work),
             (work, Kind::Postgres(postgres)) => postgres.start_job(job, work),
+        }
+    }
+
+    /// Starts a job that ends when the synchronous standby, if there is one, has all commits that can be read now.
+    pub fn await_standby(&self, job: u64) {
+        match &self.0 {
+            Kind::Sqlite(threads) => threads.outcomes().deliver([(job, Ok(JobOutput::Replicated))]),
+            Kind::Postgres(postgres) => postgres.await_standby(job),
+        }
+    }
+
+    /// How often another server has taken over since the start. It may lack commits that were read from the one before.
+    #[must_use]
+    pub fn failovers(&self) -> u64 {
+        match &self.0 {
+            Kind::Sqlite(_) => 0,
+            Kind::Postgres(postgres) => postgres.failovers(),
         }
     }
 

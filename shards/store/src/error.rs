@@ -8,7 +8,10 @@ use std::{
 use queen_runtime::ExecutorError;
 use rusqlite::ErrorCode;
 
-use crate::{migration::SchemaVersion, postgres::TlsError};
+use crate::{
+    migration::SchemaVersion,
+    postgres::{ENCODING_REMEDY, TlsError},
+};
 
 /// Why the store could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +68,14 @@ pub enum StoreError {
     /// TLS to PostgreSQL could not be configured.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The database in PostgreSQL cannot hold all names, and has no schema yet.
+    #[error("the database {server} has the encoding {encoding}, which cannot hold all names: {ENCODING_REMEDY}")]
+    Encoding {
+        /// The address of the server.
+        server: String,
+        /// The encoding.
+        encoding: String,
+    },
     /// A newer broker migrated the schema in PostgreSQL.
     #[error(
         "the schema queen at {server} has version {version}, this broker supports up to {known}: \
@@ -101,6 +112,7 @@ impl StoreError {
             Self::Foreign { .. }
             | Self::Newer { .. }
             | Self::Tls(_)
+            | Self::Encoding { .. }
             | Self::NewerSchema { .. }
             | Self::OlderSchema { .. } => true,
             Self::Unusable { .. } | Self::Damaged { .. } | Self::Thread(_) | Self::Executor(_) => false,

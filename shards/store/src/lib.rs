@@ -25,7 +25,8 @@ pub use database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutpu
 pub use error::StoreError;
 pub use migration::SchemaVersion;
 pub use postgres::{
-    PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, TlsError, UnknownSslMode,
+    PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, SyntaxError, TlsError,
+    UnknownSslMode,
 };
 pub use queen_log::request::Start;
 pub use role::{OnEvent, Store, StoreConfig, run};

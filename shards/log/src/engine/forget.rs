@@ -82,6 +82,17 @@ impl<T: Copy> Log<T> {
         }
     }
 
+    /// Tells the log that a standby has taken over. Every partition is read again before it is used, so that no cursor
+    /// moves past messages that are only in the cache. So is every cursor, which may be further back there.
+    pub fn store_was_replaced(&mut self) {
+        for (_, partition) in self.cache.partitions.iter_mut() {
+            partition.stale = true;
+        }
+        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+            self.forget_cursors(group);
+        }
+    }
+
     /// Whether the store has lost messages that it had committed. It reports that the log of a partition ends at
     /// `next`; `is_same` tells whether the segment there is the known one. Only an answer to a request that was sent
     /// after everything known about the partition can tell.

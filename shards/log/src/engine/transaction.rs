@@ -388,6 +388,8 @@ impl<T: Copy> Log<T> {
         let writes_nothing =
             partitions.is_empty() && acks.is_empty() && tx.keys.writes.is_empty() && letters.is_empty();
         if writes_nothing {
+            let asks_to_write = tx.request.keys.iter().any(|op| matches!(op, KeyOp::Write { .. }));
+            tx.results.wrote_nothing = is_repeated || asks_to_write || !tx.acks.is_empty();
             tx.stage = Stage::Reading;
             let (tenant, locks) = (tx.tenant(), mem::take(&mut tx.locks));
             self.unlock_keys(tenant, locks);

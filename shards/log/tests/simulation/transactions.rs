@@ -119,7 +119,7 @@ impl World {
     pub fn check_transaction(&mut self, mut sent: SentTransaction, answer: Answer) {
         match answer {
             Answer::Transaction(TransactionOutcome::Committed(committed)) => {
-                let Committed { pushes, acks, keys } = committed;
+                let Committed { pushes, acks, keys, .. } = committed;
                 assert_eq!((pushes.len(), acks.len()), (sent.partitions.len(), usize::from(sent.moved.is_some())));
                 assert_eq!(keys.len(), sent.counters.len());
                 self.ledger.committed.insert(sent.number);

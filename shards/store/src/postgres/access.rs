@@ -1,43 +1,28 @@
-//! Opens connections: dials, authenticates, and finds out whether there is a pooler in between.
+//! Opens connections to the primary, and finds out whether there is a pooler in between.
 //!
 //! Behind a pooler in transaction mode, a connection keeps no state: settings are lost, and the name of a prepared
 //! statement may belong to another broker. To detect a pooler, the broker sends its settings as startup options. One of
 //! them has a value that is unique to this connection, and the broker reads it back. A pooler refuses the options or
 //! ignores them, so the value is missing.
 
-use std::{future::poll_fn, io, rc::Rc, sync::Arc, time::Duration};
+use std::{cell::Cell, rc::Rc, sync::Arc};
 
-use queen_runtime::{self as rt, TcpStream, UnixStream, timeout};
-use tokio_postgres::{
-    AsyncMessage, Client,
-    config::{Host, SslMode as LibrarySslMode},
-    error::SqlState,
-};
+use queen_runtime::timeout;
+use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
-    config::{PostgresConfig, SslMode, port},
+    config::PostgresConfig,
+    dial::{Address, ConnectError, Dialled, Login},
     faults::Faults,
-    session::{Session, error_text},
-    socket::Socket,
-    tls::Connector,
+    primary::{Identity, Primary},
+    search::{self, Wanted},
+    session::Session,
+    settings::{self, FoundSettings, MARK, RESTORED, STARTED_US},
 };
 use crate::random;
 
-/// Covers dialling, TLS and authentication.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a connection is idle before TCP sends keepalive probes.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
-
-/// The name of a unix-domain socket, up to the port.
-const SOCKET_NAME: &str = ".s.PGSQL.";
-
-/// The setting whose value is unique to each connection.
-const MARK: &str = "queen.connection";
-const READ_MARK: &str = "SELECT current_setting('queen.connection', true)";
-
-/// What a connection is used for. This determines its name in `pg_stat_activity` and its settings.
+/// What a connection is used for. This determines its name in `pg_stat_activity`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Commits batches.
@@ -48,6 +33,8 @@ pub(super) enum Purpose {
     Load,
     /// Reads lists and counts.
     Read,
+    /// Checks the server, or waits for its standby.
+    Watch,
 }
 
 impl Purpose {
@@ -57,161 +44,135 @@ impl Purpose {
             Self::Change => "queen change",
             Self::Load => "queen load",
             Self::Read => "queen read",
+            Self::Watch => "queen watch",
         }
-    }
-
-    /// The server's settings for the connection. All statements except those that count find their rows by key. The
-    /// server plans each statement only once, so the plan must still be good when tables have grown. Rows are sorted in
-    /// memory. [`crate::retention`] relies on the statement timeout.
-    fn settings(self) -> &'static [&'static str] {
-        const ALL: &[&str] = &[
-            "statement_timeout=30000",
-            "jit=off",
-            "plan_cache_mode=force_generic_plan",
-            "work_mem=65536",
-            "enable_seqscan=off",
-            "enable_hashjoin=off",
-            "enable_mergejoin=off",
-            "enable_sort=off",
-        ];
-        match self {
-            Self::Commit | Self::Change | Self::Load | Self::Read => ALL,
-        }
-    }
-
-    /// The settings as startup options.
-    fn options(self, mark: &str) -> String {
-        let settings: String = self.settings().iter().map(|setting| format!("-c {setting} ")).collect();
-        format!("{settings}-c {MARK}={mark}")
-    }
-
-    /// The settings as statements that begin a transaction.
-    fn begin(self) -> String {
-        let settings: String = self.settings().iter().map(|setting| format!("; SET LOCAL {setting}")).collect();
-        format!("BEGIN{settings}")
     }
 }
 
 /// Opens connections to the database.
 pub(super) struct Access {
     pub(super) config: PostgresConfig,
-    pub(super) tls: Arc<ClientConfig>,
     pub(super) faults: Rc<Faults>,
+    pub(super) primary: Primary,
+    tls: Arc<ClientConfig>,
+    /// Whether the last attempt failed for a reason that passes by itself.
+    awaits_server: Cell<bool>,
 }
 
-/// Why a connection could not be opened.
-#[derive(Debug)]
-pub(super) struct ConnectError {
-    /// The error text.
-    pub(super) reason: Box<str>,
-    /// The server's SQLSTATE, if it answered.
-    pub(super) code: Option<SqlState>,
+/// A connection to a server that can write. It may not be the primary.
+pub(super) struct Candidate {
+    pub(super) session: Rc<Session>,
+    pub(super) address: Address,
+    pub(super) identity: Identity,
 }
 
-impl ConnectError {
-    /// Whether a connection limit was reached, or another limit of the server (class 53).
-    pub(super) fn is_connection_limit(&self) -> bool {
-        self.code.as_ref().is_some_and(|code| code.code().starts_with("53"))
-    }
-
-    /// Whether the startup options may be the cause. PgBouncer answers with the first code, cloud proxies with the
-    /// second.
-    fn may_be_about_options(&self) -> bool {
-        let codes = [SqlState::PROTOCOL_VIOLATION, SqlState::FEATURE_NOT_SUPPORTED];
-        self.code.as_ref().is_some_and(|code| codes.contains(code))
-    }
-}
-
-impl From<io::Error> for ConnectError {
-    fn from(error: io::Error) -> Self {
-        Self { reason: error.to_string().into(), code: None }
-    }
-}
-
-impl From<tokio_postgres::Error> for ConnectError {
-    fn from(error: tokio_postgres::Error) -> Self {
-        Self { reason: error_text(&error), code: error.code().cloned() }
-    }
+/// What a new connection reads first.
+struct Greeting {
+    mark: Option<String>,
+    is_standby: bool,
+    is_read_only: bool,
+    settings: FoundSettings,
 }
 
 impl Access {
-    /// Connects to the first host that accepts the connection.
+    pub(super) fn new(config: PostgresConfig, tls: Arc<ClientConfig>, faults: Rc<Faults>, primary: Primary) -> Self {
+        Self { config, faults, primary, tls, awaits_server: Cell::new(false) }
+    }
+
+    /// Connects to the primary, wherever it is now.
     ///
     /// # Errors
     /// The errors of all hosts, with the first SQLSTATE.
     pub(super) async fn connect(&self, purpose: Purpose) -> Result<Rc<Session>, ConnectError> {
-        let (mut reasons, mut code) = (Vec::new(), None);
-        for at in 0..self.config.server.get_hosts().len() {
-            match timeout(CONNECT_TIMEOUT, self.connect_to(at, purpose)).await {
-                Some(Ok(session)) => return Ok(Rc::new(session)),
-                Some(Err(error)) => {
-                    reasons.push(error.reason);
-                    code = code.or(error.code);
-                }
-                None => reasons.push(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()).into()),
-            }
-        }
-        self.faults.connection(code.as_ref());
-        Err(ConnectError { reason: reasons.join("; ").into(), code })
+        let found = search::find(self, purpose, Wanted::Primary).await;
+        self.awaits_server.set(found.as_ref().is_err_and(|error| !error.is_about_login()));
+        found.inspect_err(|error| self.faults.connection(error.code.as_ref()))
     }
 
-    async fn connect_to(&self, at: usize, purpose: Purpose) -> Result<Session, ConnectError> {
-        let prepares = self.config.named_statements;
+    /// Whether no host was the primary at the last attempt, and one may be at any moment.
+    pub(super) fn awaits_server(&self) -> bool {
+        self.awaits_server.get()
+    }
+
+    /// Opens a connection at one address.
+    ///
+    /// # Errors
+    /// If that fails or takes too long, or the server cannot write.
+    pub(super) async fn open(&self, address: Address, purpose: Purpose) -> Result<Candidate, ConnectError> {
+        let limit = self.config.connect_timeout;
+        let opened = timeout(limit, self.open_without_timeout(address, purpose)).await;
+        opened.unwrap_or_else(|| Err(ConnectError::new(format!("no answer within {} s", limit.as_secs()))))
+    }
+
+    async fn open_without_timeout(&self, address: Address, purpose: Purpose) -> Result<Candidate, ConnectError> {
         let mark = random::number().to_string();
-        // If the configuration disables named statements, there is a pooler, which may refuse startup options.
-        let options = (prepares != Some(false)).then(|| purpose.options(&mark));
-        let client = match self.dial(at, purpose, options.as_deref()).await {
-            Err(error) if error.may_be_about_options() && options.is_some() => self.dial(at, purpose, None).await?,
-            dialled => dialled?,
-        };
-        let rows = client.query_typed(READ_MARK, &[]).await?;
-        let is_own = rows.first().is_some_and(|row| row.try_get(0).is_ok_and(|found| Some(&*mark) == found));
-        let begin = (!is_own).then(|| purpose.begin());
-        Ok(Session::new(client, Rc::clone(&self.faults), prepares.unwrap_or(is_own), begin))
+        let Dialled { client, task, cut } = self.dial(address, purpose, &mark).await?;
+        let greeting = Greeting::read(&client).await?;
+        if greeting.is_standby || greeting.is_read_only {
+            // The task says goodbye to the server.
+            task.detach();
+            self.primary.cannot_write(address);
+            return Err(ConnectError::new(match greeting.is_standby {
+                true => "the server is a standby",
+                false => "the server is read-only (default_transaction_read_only)",
+            }));
+        }
+        let (found, options) = (&greeting.settings, &self.config.options);
+        let is_own = greeting.mark == Some(mark);
+        if is_own {
+            client.batch_execute(&found.for_session(options)).await?;
+        }
+        let begin = (!is_own).then(|| found.for_transactions(options));
+        let prepares = self.config.named_statements.unwrap_or(is_own);
+        let session = Rc::new(Session::new(client, cut, Rc::clone(&self.faults), prepares, begin));
+        let identity = self.primary.identify(&session, found.started_us).await?;
+        task.detach();
+        Ok(Candidate { session, address, identity })
     }
 
-    async fn dial(&self, at: usize, purpose: Purpose, options: Option<&str>) -> Result<Client, ConnectError> {
+    /// Logs in with as many startup options as the other side takes.
+    async fn dial(&self, address: Address, purpose: Purpose, mark: &str) -> Result<Dialled, ConnectError> {
         let Self { config, tls, .. } = self;
-        let port = port(&config.server, at);
-        let mut server = config.server.clone();
-        server.application_name(purpose.application_name());
-        if let Some(options) = options {
-            server.options(options);
+        let own = purpose.application_name();
+        let name = config.application_name.as_ref().map_or_else(|| own.to_owned(), |name| format!("{own} ({name})"));
+        let login = Login { config, tls, address, application_name: &name };
+        let all = config.options.with_required(mark);
+        let mut choices = vec![&*all, config.options.text(), ""];
+        choices.dedup();
+        // If the configuration disables named statements, there is a pooler, which has no use for the broker's options.
+        let mut at = usize::from(config.named_statements == Some(false));
+        loop {
+            match login.dial(choices[at]).await {
+                Err(error) if error.may_be_about_options() && at + 1 < choices.len() => at += 1,
+                dialled => return dialled,
+            }
         }
-        server.ssl_mode(match config.ssl_mode {
-            SslMode::Disable => LibrarySslMode::Disable,
-            SslMode::Prefer => LibrarySslMode::Prefer,
-            SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => LibrarySslMode::Require,
+    }
+}
+
+impl Greeting {
+    async fn read(client: &Client) -> Result<Self, ConnectError> {
+        let setting = |name: &str| format!("pg_catalog.current_setting('{name}', true)");
+        let mut columns = vec!["pg_catalog.pg_is_in_recovery()".to_owned(), STARTED_US.to_owned()];
+        columns.extend([MARK, "transaction_read_only", "search_path"].map(setting));
+        columns.extend(RESTORED.iter().map(|(name, _)| setting(name)));
+        let sql = format!("{}; SELECT {}; COMMIT", settings::begin_with_timeout(), columns.join(", "));
+        let row = client.simple_query(&sql).await?.into_iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) if row.len() == columns.len() => Some(row),
+            _ => None,
         });
-        let (socket, host) = match &config.server.get_hosts()[at] {
-            Host::Unix(directory) => {
-                server.ssl_mode(LibrarySslMode::Disable);
-                let path = directory.join(format!("{SOCKET_NAME}{port}"));
-                (Socket::Unix(UnixStream::connect(&path)?), String::new())
-            }
-            Host::Tcp(host) => {
-                let stream = TcpStream::connect_to(host, port).await?;
-                stream.set_keepalive(KEEPALIVE_IDLE)?;
-                (Socket::Tcp(stream), host.clone())
-            }
-        };
-        let connector = Connector { config: Arc::clone(tls), host };
-        let (client, mut connection) = server.connect_raw(socket, connector).await?;
-        // This task moves the bytes until the client is dropped. If it fails, so do the client's requests.
-        rt::spawn_local(async move {
-            while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
-                match message {
-                    // The server logs notices too, and operators of the broker do not need them.
-                    Ok(AsyncMessage::Notice(notice)) => tracing::debug!("notice from PostgreSQL: {notice}"),
-                    Ok(_) => {}
-                    Err(error) => {
-                        tracing::debug!("connection to PostgreSQL closed: {}", error_text(&error));
-                        break;
-                    }
-                }
-            }
+        let unreadable = || ConnectError::new("the server does not tell its settings");
+        let row = row.ok_or_else(unreadable)?;
+        let text = |at: usize| row.get(at).map(str::to_owned);
+        Ok(Self {
+            is_standby: row.get(0) != Some("f"),
+            mark: text(2),
+            is_read_only: row.get(3) != Some("off"),
+            settings: FoundSettings {
+                started_us: row.get(1).and_then(|text| text.parse().ok()).ok_or_else(unreadable)?,
+                search_path: text(4).unwrap_or_default(),
+                restored: (5..row.len()).map(text).collect(),
+            },
         })
-        .detach();
-        Ok(client)
     }
 }

@@ -22,9 +22,9 @@ macro_rules! safe_time {
     () => {
         "SELECT (extract(epoch FROM least(now(), min(coalesce(a.xact_start, now() - interval '31 s')))) * 1000000)::int8
         FROM pg_stat_activity a
-        WHERE a.datname = current_database() AND a.usename = current_user AND a.pid <> pg_backend_pid()
+        WHERE a.datname = current_database() AND a.usename IN (session_user, current_user) AND a.pid <> pg_backend_pid()
         AND (a.backend_xid IS NOT NULL OR a.backend_xmin IS NOT NULL)
-        AND a.application_name NOT IN ('queen load', 'queen read')"
+        AND left(a.application_name, 10) NOT IN ('queen load', 'queen read')"
     };
 }
 const SAFE: Sql = Sql { text: safe_time!(), types: &[] };

@@ -1,17 +1,27 @@
 //! The configuration of the connection to PostgreSQL.
 
-use std::{fmt, path::PathBuf, str::FromStr};
+use std::{fmt, net::IpAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, time::Duration};
 
-use tokio_postgres::{Config, config::Host};
+use tokio_postgres::config::ChannelBinding;
 
-use super::schema::Apply;
+use super::{
+    conninfo::{self, Parameter, SyntaxError},
+    parameters,
+    schema::Apply,
+    settings::UserOptions,
+};
+
+/// In place of a file of trusted certificates: those of the system.
+pub(super) const SYSTEM_ROOTS: &str = "system";
 
 /// How a connection is encrypted, and how the server's certificate is checked. Unix-domain sockets are never encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum SslMode {
     /// Not encrypted.
     Disable,
-    /// Encrypted if the server supports it. Its certificate is not checked.
+    /// Encrypted only if the server demands it. Its certificate is not checked.
+    Allow,
+    /// Encrypted if the server takes that. Its certificate is not checked.
     #[default]
     Prefer,
     /// Always encrypted. The certificate is checked only if there is a file of trusted ones, as libpq does.
@@ -24,8 +34,9 @@ pub enum SslMode {
 
 impl SslMode {
     /// Every mode with its name in settings and URLs.
-    pub const WORDS: [(&'static str, Self); 5] = [
+    pub const WORDS: [(&'static str, Self); 6] = [
         ("disable", Self::Disable),
+        ("allow", Self::Allow),
         ("prefer", Self::Prefer),
         ("require", Self::Require),
         ("verify-ca", Self::VerifyCa),
@@ -50,34 +61,96 @@ impl fmt::Display for SslMode {
 
 /// The name of no [`SslMode`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("must be one of disable, prefer, require, verify-ca, verify-full")]
+#[error("must be one of disable, allow, prefer, require, verify-ca, verify-full")]
 pub struct UnknownSslMode;
 
-/// Why a URL was rejected.
-#[derive(Debug, thiserror::Error)]
+/// Why a connection string was rejected. Each message follows "must be", and quotes no value.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PostgresConfigError {
-    /// It cannot be parsed.
-    #[error("a PostgreSQL URL such as postgres://user:password@host:5432/database: {0}")]
-    Unreadable(#[source] tokio_postgres::Error),
-    /// Its `sslmode` is unknown.
-    #[error("a PostgreSQL URL whose sslmode is one of disable, prefer, require, verify-ca, verify-full")]
-    SslMode(#[from] UnknownSslMode),
-    /// It names no host.
-    #[error("a PostgreSQL URL that names a host")]
-    NoHost,
+    /// It cannot be split into parameters.
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
+    /// A parameter has a wrong value, or one that the broker does not support.
+    #[error("a connection string whose {name} is {expected}")]
+    Invalid {
+        /// The parameter.
+        name: &'static str,
+        /// What it has to be.
+        expected: String,
+    },
+    /// The broker does not support a parameter.
+    #[error("a connection string without {name}, which is not supported: {instead}")]
+    Unsupported {
+        /// The parameter.
+        name: &'static str,
+        /// What to do instead.
+        instead: &'static str,
+    },
 }
 
 /// How to connect to PostgreSQL. Displayed without the password.
 #[derive(Clone)]
 pub struct PostgresConfig {
-    /// Hosts, ports, user, password and database.
-    pub(super) server: Config,
-    pub(super) ssl_mode: SslMode,
-    /// A file of trusted certificates; the system's certificates if `None`.
-    pub(super) ssl_root_cert: Option<PathBuf>,
+    /// At least one.
+    pub(super) hosts: Vec<Host>,
+    pub(super) user: String,
+    pub(super) password: Option<Vec<u8>>,
+    pub(super) database: String,
+    pub(super) options: UserOptions,
+    /// Added to the broker's own name of each connection.
+    pub(super) application_name: Option<String>,
+    /// Covers dialling, TLS and authentication at one address.
+    pub(super) connect_timeout: Duration,
+    pub(super) tcp: TcpConfig,
+    pub(super) tls: TlsConfig,
     pub(super) pool_size: usize,
     pub(super) named_statements: Option<bool>,
     pub(super) apply_schema: bool,
+}
+
+/// A server that may be the primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Host {
+    /// A host name, an IP address, or the directory of a unix-domain socket.
+    pub(super) name: String,
+    /// Where to connect instead of resolving the name.
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: u16,
+}
+
+/// When TCP gives up a silent connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TcpConfig {
+    pub(super) keepalives: bool,
+    /// The silence before the first keepalive probe.
+    pub(super) idle_s: u32,
+    pub(super) interval_s: u32,
+    pub(super) count: u32,
+    /// How long sent bytes may stay unacknowledged; as long as all probes take if `None`.
+    pub(super) user_timeout_ms: Option<u32>,
+}
+
+/// How connections are encrypted.
+#[derive(Clone, Debug)]
+pub(super) struct TlsConfig {
+    pub(super) mode: SslMode,
+    /// A file of trusted certificates; the system's certificates if `None`.
+    pub(super) root_cert: Option<PathBuf>,
+    /// The files of the broker's certificate and of its key.
+    pub(super) client: Option<(PathBuf, PathBuf)>,
+    /// Whether the handshake begins without asking the server first.
+    pub(super) is_direct: bool,
+    /// Whether the handshake names the host (SNI).
+    pub(super) sends_name: bool,
+    pub(super) versions: RangeInclusive<TlsVersion>,
+    pub(super) channel_binding: ChannelBinding,
+}
+
+/// A version of TLS that the broker speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TlsVersion {
+    V12,
+    V13,
 }
 
 /// Options with settings of their own, outside the URL.
@@ -113,38 +186,22 @@ pub struct PostgresServer {
 
 impl PostgresConfig {
     /// From the parts of an address.
-    #[must_use]
-    pub fn from_server(server: &PostgresServer, options: PostgresOptions) -> Self {
-        let mut config = Config::new();
-        let user = if server.user.is_empty() { "postgres" } else { &server.user };
-        config.host(&server.host).port(server.port).user(user);
-        if !server.password.is_empty() {
-            config.password(&server.password);
-        }
-        config.dbname(if server.database.is_empty() { user } else { &server.database });
-        Self::new(config, options)
+    ///
+    /// # Errors
+    /// [`PostgresConfigError::Invalid`], for `host`, `port`, `user` or `dbname`.
+    pub fn from_server(server: &PostgresServer, options: PostgresOptions) -> Result<Self, PostgresConfigError> {
+        let PostgresServer { host, port, user, password, database } = server;
+        let port = port.to_string();
+        let parts = [("host", host), ("port", &port), ("user", user), ("password", password), ("dbname", database)];
+        Self::new(parts.map(|(name, value)| (name, value.clone().into_bytes())).into(), options)
     }
 
     /// From a URL, or from `key=value` pairs.
     ///
     /// # Errors
-    /// See [`PostgresConfigError`]. Each message completes a sentence that ends in "must be".
-    pub fn from_url(url: &str, mut options: PostgresOptions) -> Result<Self, PostgresConfigError> {
-        let (url, removed) = without_tls_parameters(url);
-        for (name, value) in removed {
-            match name {
-                "sslmode" => options.ssl_mode = value.parse()?,
-                _ => options.ssl_root_cert = Some(PathBuf::from(percent_decoded(&value))),
-            }
-        }
-        let mut config: Config = url.parse().map_err(PostgresConfigError::Unreadable)?;
-        if config.get_hosts().is_empty() {
-            return Err(PostgresConfigError::NoHost);
-        }
-        if config.get_user().is_none() {
-            config.user("postgres");
-        }
-        Ok(Self::new(config, options))
+    /// See [`PostgresConfigError`].
+    pub fn from_url(url: &str, options: PostgresOptions) -> Result<Self, PostgresConfigError> {
+        Self::new(conninfo::parse(url)?, options)
     }
 
     /// What this broker may do to the schema. `had_schema` tells whether it has seen the schema since its start.
@@ -156,9 +213,33 @@ impl PostgresConfig {
         }
     }
 
-    fn new(server: Config, options: PostgresOptions) -> Self {
+    fn new(parameters: Vec<Parameter>, options: PostgresOptions) -> Result<Self, PostgresConfigError> {
         let PostgresOptions { ssl_mode, ssl_root_cert, pool_size, named_statements, apply_schema } = options;
-        Self { server, ssl_mode, ssl_root_cert, pool_size: pool_size.max(1), named_statements, apply_schema }
+        let mut config = Self {
+            hosts: Vec::new(),
+            user: String::new(),
+            password: None,
+            database: String::new(),
+            options: UserOptions::default(),
+            application_name: None,
+            connect_timeout: Duration::from_secs(5),
+            tcp: TcpConfig { keepalives: true, idle_s: 5, interval_s: 5, count: 3, user_timeout_ms: None },
+            tls: TlsConfig {
+                mode: ssl_mode,
+                root_cert: ssl_root_cert,
+                client: None,
+                is_direct: false,
+                sends_name: true,
+                versions: TlsVersion::V12..=TlsVersion::V13,
+                // It fails behind a proxy that ends TLS, and protects only where it is required.
+                channel_binding: ChannelBinding::Disable,
+            },
+            pool_size: pool_size.max(1),
+            named_statements,
+            apply_schema,
+        };
+        parameters::apply(&mut config, parameters)?;
+        Ok(config)
     }
 }
 
@@ -166,7 +247,7 @@ impl fmt::Debug for PostgresConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PostgresConfig")
             .field("server", &self.to_string())
-            .field("ssl_mode", &self.ssl_mode)
+            .field("ssl_mode", &self.tls.mode)
             .field("pool_size", &self.pool_size)
             .finish_non_exhaustive()
     }
@@ -175,73 +256,22 @@ impl fmt::Debug for PostgresConfig {
 impl fmt::Display for PostgresConfig {
     /// Hosts, database and user.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, host) in self.server.get_hosts().iter().enumerate() {
-            let comma = if at == 0 { "" } else { "," };
-            match host {
-                Host::Tcp(name) => write!(f, "{comma}{name}:{}", port(&self.server, at))?,
-                Host::Unix(path) => write!(f, "{comma}{}", path.display())?,
-            }
-        }
-        let user = self.server.get_user().unwrap_or_default();
-        write!(f, "/{} as {user}", self.server.get_dbname().unwrap_or(user))
+        let hosts: Vec<_> = self.hosts.iter().map(Host::to_string).collect();
+        write!(f, "{}/{} as {}", hosts.join(","), self.database.escape_debug(), self.user.escape_debug())
     }
 }
 
-/// The port of the host at an index of the list.
-pub(super) fn port(server: &Config, at: usize) -> u16 {
-    match server.get_ports() {
-        [] => 5432,
-        [only] => *only,
-        ports => ports.get(at).copied().unwrap_or(5432),
+impl Host {
+    /// Whether it is reached over a unix-domain socket.
+    pub(super) fn is_local(&self) -> bool {
+        self.name.starts_with('/') && self.address.is_none()
     }
 }
 
-/// Splits the TLS parameters off a URL, since its parser does not know all modes. Returns the URL without them, and
-/// their names and values.
-fn without_tls_parameters(url: &str) -> (String, Vec<(&str, String)>) {
-    const OURS: [&str; 2] = ["sslmode", "sslrootcert"];
-    let split = |text: &str, separator: char| {
-        let mut remaining: Vec<String> = Vec::new();
-        let mut removed = Vec::new();
-        for pair in text.split(separator) {
-            match pair.split_once('=') {
-                Some((name, value)) if OURS.contains(&name) => {
-                    let name = OURS[usize::from(name == OURS[1])];
-                    removed.push((name, value.to_owned()));
-                }
-                _ => remaining.push(pair.to_owned()),
-            }
-        }
-        (remaining.join(&separator.to_string()), removed)
-    };
-    if !url.contains("://") {
-        return split(url, ' ');
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_local() { f.write_str(&self.name) } else { write!(f, "{}:{}", self.name, self.port) }
     }
-    let Some((base, query)) = url.split_once('?') else { return (url.to_owned(), Vec::new()) };
-    let (query, removed) = split(query, '&');
-    let url = if query.is_empty() { base.to_owned() } else { format!("{base}?{query}") };
-    (url, removed)
-}
-
-/// Decodes a value of a URL's query.
-fn percent_decoded(value: &str) -> String {
-    let bytes = value.as_bytes();
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let hex = (bytes[at] == b'%').then(|| value.get(at + 1..at + 3)).flatten();
-        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => {
-                decoded.push(byte);
-                at += 3;
-            }
-            None => {
-                decoded.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
 }
 
 #[cfg(test)]
@@ -262,9 +292,9 @@ mod tests {
     fn a_url_sets_everything_and_is_displayed_without_its_password() {
         let url = "postgres://ann:s%23cret@db.example:6000/queues?sslmode=verify-full&sslrootcert=%2Fetc%2Fca.pem&connect_timeout=3";
         let config = PostgresConfig::from_url(url, options()).expect("a URL");
-        assert_eq!(config.ssl_mode, SslMode::VerifyFull);
-        assert_eq!(config.ssl_root_cert, Some(PathBuf::from("/etc/ca.pem")));
-        assert_eq!(config.server.get_password(), Some(&b"s#cret"[..]));
+        assert_eq!(config.tls.mode, SslMode::VerifyFull);
+        assert_eq!(config.tls.root_cert, Some(PathBuf::from("/etc/ca.pem")));
+        assert_eq!(config.password.as_deref(), Some(&b"s#cret"[..]));
         assert_eq!(config.to_string(), "db.example:6000/queues as ann");
         assert!(!format!("{config:?}").contains("cret"));
     }
@@ -280,14 +310,127 @@ mod tests {
             password: String::new(),
             database: String::new(),
         };
-        assert_eq!(PostgresConfig::from_server(&server, options()).to_string(), "/run/pg/postgres as postgres");
+        assert_eq!(
+            PostgresConfig::from_server(&server, options()).expect("a host").to_string(),
+            "/run/pg/postgres as postgres"
+        );
+    }
+
+    fn config(url: &str) -> PostgresConfig {
+        PostgresConfig::from_url(url, options()).unwrap_or_else(|error| panic!("{url}: {error}"))
+    }
+
+    fn refusal(url: &str) -> String {
+        PostgresConfig::from_url(url, options()).expect_err(url).to_string()
     }
 
     #[test]
-    fn an_invalid_url_is_rejected() {
-        let refused = |url| PostgresConfig::from_url(url, options()).expect_err("no database").to_string();
-        assert!(refused("postgres://h/d?sslmode=maybe").contains("verify-full"));
-        assert!(refused("postgres:///d").contains("host"));
-        assert!(refused("postgres://h:port/d").contains("PostgreSQL URL"));
+    fn hosts_and_ports_pair_up_as_in_libpq() {
+        for (url, shown) in [
+            ("postgres://h/d?port=6000", "h:6000/d as postgres"),
+            ("postgres://a:1,b/d", "a:1,b:5432/d as postgres"),
+            ("postgres://a,b/d?port=1&user=u", "a:1,b:1/d as u"),
+            ("postgres://u@/?host=a&port=1&host=b&port=2", "a:1,b:2/u as u"),
+            ("postgres://u@h/d?host=/run/pg", "/run/pg/d as u"),
+            ("host=a,b port=1,2 dbname=d user=''", "a:1,b:2/d as postgres"),
+            ("hostaddr=10.0.0.1 user=u", "10.0.0.1:5432/u as u"),
+        ] {
+            assert_eq!(config(url).to_string(), shown);
+        }
+        let host = Host { name: "db".into(), address: Some([10, 0, 0, 1].into()), port: 5432 };
+        assert_eq!(config("host=db hostaddr=10.0.0.1").hosts, [host]);
+    }
+
+    #[test]
+    fn parameters_of_tls_and_tcp_take_effect() {
+        let with = |query: &str| config(&format!("postgres://h/d?{query}"));
+        let system = with("sslrootcert=system").tls;
+        assert_eq!((system.mode, system.root_cert), (SslMode::VerifyFull, None));
+        assert_eq!([with("ssl=true").tls.mode, with("requiressl=1").tls.mode], [SslMode::Require; 2]);
+        assert_eq!(with("ssl_min_protocol_version=TLSv1.3").tls.versions, TlsVersion::V13..=TlsVersion::V13);
+        assert_eq!(with("sslcert=a&sslkey=b&sslcertmode=disable").tls.client, None);
+        let tcp =
+            with("keepalives=0&keepalives_idle=1&keepalives_interval=2&keepalives_count=4&tcp_user_timeout=9").tcp;
+        assert_eq!(tcp, TcpConfig { keepalives: false, idle_s: 1, interval_s: 2, count: 4, user_timeout_ms: Some(9) });
+        assert_eq!(with("connect_timeout=2").connect_timeout, Duration::from_secs(2));
+        with("gssencmode=disable&client_encoding=utf8&krbsrvname=x&replication=off&max_protocol_version=latest");
+    }
+
+    #[test]
+    fn a_refusal_names_the_parameter() {
+        for pair in [
+            "sslmode=maybe",
+            "port=x",
+            "port=1,2",
+            "host=",
+            "host=@abstract",
+            "hostaddr=db",
+            "connect_timeout=soon",
+            "keepalives_count=128",
+            "target_session_attrs=standby",
+            "target_session_attrs=read-only",
+            "client_encoding=LATIN1",
+            "replication=database",
+            "gssencmode=require",
+            "min_protocol_version=3.2",
+            "ssl_max_protocol_version=TLSv1.1",
+            "sslcertmode=require",
+            "sslcert=a",
+            "sslkey=a",
+            "sslnegotiation=direct",
+            "sslrootcert=system&sslmode=require",
+            "channel_binding=require&sslmode=disable",
+            "passfile=a",
+            "service=a",
+            "require_auth=md5",
+            "requirepeer=a",
+            "sslpassword=a",
+            "sslcrl=a",
+            "sslkeylogfile=a",
+            "oauth_issuer=a",
+            "scram_client_key=a",
+            "pgbouncer=true",
+        ] {
+            let (name, _) = pair.split_once('=').expect("a pair");
+            let refusal = refusal(&format!("postgres://h/d?{pair}"));
+            assert!(refusal.contains(&format!(" {name}")), "{pair}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_password_is_shown_whatever_is_wrong() {
+        for url in [
+            "postgres://app:p@SECRET@h/d",
+            "postgres://app:SECRET/d",
+            "postgres://app:SECRET",
+            "postgres://app:a@SECRET/SECRET@h",
+            "postgres://app:a@SECRET?SECRET=SECRET@h/d?port=x",
+            "postgres://app:1?SECRET=a&port=SECRET@h/d",
+            "postgres://app%3ASECRET@h/d",
+            "postgres://app:SECRET%40h/d",
+            "postgres://h/d&password=SECRET",
+            "postgres://h/d?sslmode=require?password=SECRET",
+            "postgres://h:1/d?pasword=a@SECRET",
+            "postgres://h/d?password=a&SECRET=b",
+            "postgres://h/postgres://app:SECRET@h/d",
+            "postgres://h/app:SECRET@h",
+            "postgres:/app:SECRET@h/d?port=1",
+            "\"postgres://app:SECRET@h/d\"",
+            "jdbc:postgresql://h/d?password=SECRET",
+            "app:SECRET@h/d",
+            "SECRET==",
+            "host=h;password=SECRET",
+            "host=app:SECRET@h",
+            "host=h user= password=SECRET",
+            "host=h password=a SECRET",
+            "host=h password='a'SECRET'",
+            "host=h sslcert=a sslkey='-----BEGIN PRIVATE KEY----- SECRET'",
+        ] {
+            let shown = match PostgresConfig::from_url(url, options()) {
+                Ok(config) => format!("{config} {config:?}"),
+                Err(error) => format!("{error} {error:?}"),
+            };
+            assert!(!shown.contains("SECRET"), "{url}: {shown}");
+        }
     }
 }

@@ -5,6 +5,9 @@
 //! which can write nothing from then on. The number in the row then tells whether the batch was committed. A batch of
 //! segments alone needs no row, as it can be [sent again](append). A batch has no outcome until its fate is known.
 //!
+//! A batch that was in doubt counts as committed only when the [standby] has it too. Closing the row is a commit that
+//! waits for that.
+//!
 //! A batch that must follow another one, which is still in commit, is sent behind it on the same connection without
 //! waiting.
 
@@ -30,6 +33,7 @@ use super::{
     commit::{self, Outcome},
     pool::PooledSession,
     session::{QueryError, Session, Sql},
+    standby,
     values::Id,
 };
 use crate::{database::JobOutput, random, retention::REMOVAL_DELAY_US};
@@ -79,6 +83,8 @@ pub(super) enum LaneWork {
 struct PendingBatch {
     job: JobId,
     work: LaneWork,
+    /// The number of failovers when it was planned.
+    failovers: u64,
     /// Set if it was sent already, behind another batch.
     pipelined: Option<PipelinedAppend>,
 }
@@ -108,7 +114,7 @@ struct Lane {
 
 /// Commits a batch on an idle lane, or queues it. A batch that must follow another one goes to the lane of that one.
 pub(super) fn start(server: &Rc<Server>, job: JobId, work: LaneWork) {
-    let pending = PendingBatch { job, work, pipelined: None };
+    let pending = PendingBatch { job, work, failovers: server.access.primary.failovers(), pipelined: None };
     let mut lanes = server.lanes.borrow_mut();
     lanes.active.insert(job, ActiveBatch::default());
     let Some(pending) = lanes.queue_behind(pending) else { return };
@@ -167,7 +173,7 @@ impl Lanes {
 impl Lane {
     /// Commits a batch or bundles. Returns only once it is known whether they were committed.
     async fn commit(&mut self, server: &Rc<Server>, pending: &mut PendingBatch) -> Result<Done, StoreFailure> {
-        let job = pending.job;
+        let (job, failovers) = (pending.job, pending.failovers);
         match &pending.work {
             LaneWork::Batch(batch) if batch.cursors.is_empty() => {
                 let (batch, pipelined) = (Rc::clone(batch), pending.pipelined.take());
@@ -180,13 +186,13 @@ impl Lane {
                     let rows = session.query(statement, &columns.after(&[&id, &number])).await?;
                     rows.first().map(Outcome::of).transpose()
                 };
-                let outcome = self.commit_with_row(server, job, bytes, send).await?;
+                let outcome = self.commit_with_row(server, job, failovers, bytes, send).await?;
                 Ok(Done::Committed(outcome.committed(batch)))
             }
             LaneWork::Bundles(bundles) => {
                 let parts = Parts::of(bundles);
                 let send = async |session: &Session, id: Id, number: i64| parts.commit(session, id, number).await;
-                let outcome = self.commit_with_row(server, job, parts.bytes(), send).await?;
+                let outcome = self.commit_with_row(server, job, failovers, parts.bytes(), send).await?;
                 Ok(Done::Bundled(parts.bundled(&outcome)))
             }
         }
@@ -224,12 +230,16 @@ impl Lane {
                     }
                 };
                 server.lanes.borrow_mut().note_session(job, &session);
-                if tries < TRIES_MAX {
+                let appended = if tries < TRIES_MAX {
                     append::append(&session, batch, in_doubt).await
                 } else {
                     // No statement runs for this long, see `retention`. What is not there afterwards never will be.
                     rt::sleep(Duration::from_micros(REMOVAL_DELAY_US.unsigned_abs())).await;
                     append::find_committed(&session, batch).await
+                };
+                match appended {
+                    Ok(committed) if in_doubt => standby::catch_up(&session).await.map(|()| committed),
+                    appended => appended,
                 }
             };
             let error = match appended {
@@ -265,6 +275,7 @@ impl Lane {
         &mut self,
         server: &Rc<Server>,
         job: JobId,
+        failovers: u64,
         bytes: usize,
         send: impl AsyncFn(&Session, Id, i64) -> Result<Option<Outcome>, QueryError>,
     ) -> Result<Outcome, StoreFailure> {
@@ -278,6 +289,11 @@ impl Lane {
                     continue;
                 }
             };
+            if server.access.primary.failovers() != failovers {
+                // It may move a cursor past messages that only the former primary had. Unlike a segment, a cursor does
+                // not name what it follows.
+                return Err(StoreFailure::Unavailable("another server has become the primary".into()));
+            }
             let number = last + 1;
             server.lanes.borrow_mut().note_session(job, &session);
             let error = match send(&session, Id(id), number).await {

@@ -2,8 +2,12 @@
 //! runs on the executor of the store role.
 //!
 //! ```text
-//! config    address and options                access    opens connections
-//! tls       encryption                         session   one connection and its statements
+//! config    address and options                conninfo, parameters   the connection string
+//! access    opens connections                  dial      one socket and its login
+//! search    finds the primary                  primary   which server that is
+//! watch     checks it all the time             standby   waits for its standby
+//! settings  what sessions set                  encoding  which names the database can hold
+//! tls       encryption, with certificate       session   one connection and its statements
 //! socket    the executor's streams             pool      sharing at the connection limit
 //! schema    migrations                         rights    what the database role may do
 //! faults    errors, counted and logged         lane      connections that commit
@@ -15,8 +19,9 @@
 //! A lost connection is replaced at once. If that fails, the server counts as unreachable, and jobs fail immediately.
 //! Batches are the exception: they wait for 5 s, or, if they may have been committed, until that is known.
 //!
-//! Meanwhile one task tries to reach the server, with a backoff from 50 ms to 2 s. It creates or checks the schema and
-//! writes as many bytes as the server last failed to take. Only then does it report the server as connected.
+//! Meanwhile one task tries to reach the server, with a backoff from 50 ms to 2 s, or to 400 ms while no host is the
+//! primary. It creates or checks the schema and writes as many bytes as the server last failed to take. Only then does
+//! it report the server as connected.
 //!
 //! A server that answers but takes no batches, for example because its disk is full, still gets all jobs: stored
 //! messages can be consumed, and queues can be deleted.
@@ -25,13 +30,17 @@ mod access;
 mod admin;
 mod append;
 mod bundles;
+mod certificate;
 mod changes;
 mod columns;
 mod commit;
 mod config;
+mod conninfo;
 mod control;
 mod create;
 mod declarations;
+mod dial;
+mod encoding;
 mod faults;
 mod groups;
 mod housekeeping;
@@ -43,14 +52,19 @@ mod load;
 mod locks;
 mod lookup;
 mod messages;
+mod parameters;
 mod pool;
+mod primary;
 mod read;
 mod registry;
 mod retain;
 mod rights;
 mod schema;
+mod search;
 mod session;
+mod settings;
 mod socket;
+mod standby;
 mod summary;
 mod survey;
 mod tls;
@@ -59,6 +73,7 @@ mod traces;
 mod trial;
 mod usage;
 mod values;
+mod watch;
 
 use std::{
     cell::{Cell, RefCell},
@@ -77,16 +92,20 @@ use queen_log::{
 use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
 
+pub(crate) use self::encoding::REMEDY as ENCODING_REMEDY;
 use self::{
-    access::{Access, ConnectError, Purpose},
+    access::{Access, Purpose},
+    dial::ConnectError,
     faults::Faults,
     lane::{LaneWork, Lanes},
     pool::{Pool, PooledSession},
+    primary::{Location, Primary},
     schema::{Apply, SchemaError},
     session::{QueryError, Session},
 };
 pub use self::{
     config::{PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, UnknownSslMode},
+    conninfo::SyntaxError,
     tls::TlsError,
 };
 use crate::{
@@ -101,6 +120,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause before a retry.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The same while no host is the primary, which one may be at any moment.
+const SEARCH_BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// Connections for loads: two, so that one long load does not hold up all others.
 const LOADERS: usize = 2;
 /// How long to retry at the server's connection limit while no open connection can be shared.
@@ -121,6 +142,8 @@ pub(crate) struct PostgresInit {
     local_declarations: Vec<Declaration>,
     /// Why the server was unavailable at boot; `None` if it was available.
     unavailable: Option<Box<str>>,
+    /// The primary at boot.
+    location: Option<Location>,
 }
 
 impl fmt::Debug for PostgresInit {
@@ -142,22 +165,30 @@ impl PostgresInit {
         config: &PostgresConfig,
         local_declarations: Vec<Declaration>,
     ) -> Result<(Self, Option<BootData>), StoreError> {
-        let tls = tls::client_config(config.ssl_mode, config.ssl_root_cert.as_deref())?;
-        let init = Self { config: config.clone(), tls, local_declarations, unavailable: None };
+        let tls = tls::client_config(&config.tls)?;
+        if config.options.allow_lost_commits() {
+            tracing::warn!(
+                "DATABASE_URL turns synchronous_commit off: a crash of PostgreSQL loses acknowledged writes"
+            );
+        }
+        let init = Self { config: config.clone(), tls, local_declarations, unavailable: None, location: None };
         let (at_boot, at_boot_tls, local_declarations) =
             (config.clone(), Arc::clone(&init.tls), init.local_declarations.clone());
         let executor = Executor::spawn("queen-store-boot", ExecutorOptions::default(), move || async move {
             let faults = Rc::new(Faults::new(Arc::new(Outcomes::new(Health::Connected))));
-            let access = Access { config: at_boot, tls: at_boot_tls, faults };
+            let access = Access::new(at_boot, at_boot_tls, faults, Primary::default());
             let booted = timeout(BOOT_TIMEOUT, boot(&access, &local_declarations)).await;
-            booted.unwrap_or_else(|| {
+            let booted = booted.unwrap_or_else(|| {
                 let reason = format!("not ready within {} s", BOOT_TIMEOUT.as_secs());
                 Err(QueryError::Unavailable(reason.into()).into())
-            })
+            });
+            (booted, access.primary.location())
         });
-        let booted = executor?.join()?;
+        let (booted, location) = executor?.join()?;
+        let init = Self { location, ..init };
         match booted {
             Ok(data) => {
+                let data = data?;
                 tracing::info!("connected to PostgreSQL at {config}");
                 Ok((init, Some(data)))
             }
@@ -176,14 +207,21 @@ impl PostgresInit {
     }
 }
 
-async fn boot(access: &Access, local_declarations: &[Declaration]) -> Result<BootData, SchemaError> {
+/// The inner error is about the database as a whole.
+async fn boot(
+    access: &Access,
+    local_declarations: &[Declaration],
+) -> Result<Result<BootData, StoreError>, SchemaError> {
     let session = access.connect(Purpose::Change).await.map_err(|error| QueryError::Unavailable(error.reason))?;
     if session.is_pooled() {
         tracing::info!("connected through a connection pooler; prepared statements are off");
     }
+    if let Some(encoding) = encoding::refused(&session).await? {
+        return Ok(Err(StoreError::Encoding { server: access.config.to_string(), encoding }));
+    }
     schema::prepare(&session, access.config.apply(false)).await?;
     declarations::import(&session, local_declarations).await?;
-    Ok((declarations::load(&session).await?, control::load(&session).await?))
+    Ok(Ok((declarations::load(&session).await?, control::load(&session).await?)))
 }
 
 /// The running database on this executor.
@@ -202,6 +240,8 @@ struct Server {
     registry: SharedConnection,
     loaders: [SharedConnection; LOADERS],
     reader: SharedConnection,
+    /// For waits for the standby, behind which no other job may queue.
+    standby: SharedConnection,
     /// The index of the connection for the next load.
     next_loader: Cell<usize>,
     /// Whether the schema has been usable since the start of this broker.
@@ -222,12 +262,12 @@ struct Server {
 
 impl Postgres {
     pub(crate) fn start(init: PostgresInit) -> Self {
-        let PostgresInit { config, tls, local_declarations, unavailable } = init;
+        let PostgresInit { config, tls, local_declarations, unavailable, location } = init;
         let was_unavailable = unavailable.is_some();
         let outcomes = Arc::new(Outcomes::new(unavailable.map_or(Health::Connected, Health::Disconnected)));
         let faults = Rc::new(Faults::new(Arc::clone(&outcomes)));
         let server = Rc::new(Server {
-            access: Access { config, tls, faults },
+            access: Access::new(config, tls, faults, Primary::at(location)),
             pool: Pool::default(),
             local_declarations,
             outcomes,
@@ -237,6 +277,7 @@ impl Postgres {
             registry: SharedConnection::new(Purpose::Change),
             loaders: std::array::from_fn(|_| SharedConnection::new(Purpose::Load)),
             reader: SharedConnection::new(Purpose::Read),
+            standby: SharedConnection::new(Purpose::Watch),
             next_loader: Cell::new(0),
             had_schema: Cell::new(!was_unavailable),
             schema_is_unusable: Cell::new(false),
@@ -247,6 +288,7 @@ impl Postgres {
             waiting: RefCell::default(),
         });
         rt::spawn_local(sweep_periodically(Rc::downgrade(&server))).detach();
+        rt::spawn_local(watch::run(Rc::downgrade(&server))).detach();
         if was_unavailable {
             server.start_recovery();
         }
@@ -259,6 +301,20 @@ impl Postgres {
 
     pub(crate) fn outcomes(&self) -> &Arc<Outcomes> {
         &self.0.outcomes
+    }
+
+    pub(crate) fn failovers(&self) -> u64 {
+        self.0.access.primary.failovers()
+    }
+
+    pub(crate) fn await_standby(&self, number: u64) {
+        let server = Rc::clone(&self.0);
+        rt::spawn_local(async move {
+            let waited =
+                server.with_retries(&server.standby, true, async |session| standby::catch_up(session).await).await;
+            server.outcomes.deliver([(number, waited.map(|()| JobOutput::Replicated))]);
+        })
+        .detach();
     }
 
     pub(crate) fn start_job(&self, number: u64, job: Job) {
@@ -295,20 +351,38 @@ impl Server {
             },
             _ => &self.changer,
         };
+        let mut may_be_done = matches!(job, Job::Remove(_));
+        let attempt = async |session: &Rc<Session>| {
+            // What an earlier attempt has written is not written again, and the standby may lack it.
+            let awaits_standby = std::mem::replace(&mut may_be_done, true) && connection.purpose == Purpose::Change;
+            let done = execute(session, &job).await?;
+            if awaits_standby {
+                standby::catch_up(session).await?;
+            }
+            if let Job::Log(Work::Admin(Admin::Delete { .. })) = &job {
+                rt::spawn_local(housekeeping::sweep(Rc::clone(self), Rc::clone(session))).detach();
+            }
+            Ok(done)
+        };
+        self.with_retries(connection, !matches!(job, Job::AddUsage(_)), attempt).await
+    }
+
+    /// Repeats an attempt after a conflict, and after a lost connection if it is idempotent.
+    async fn with_retries<T>(
+        self: &Rc<Self>,
+        connection: &SharedConnection,
+        is_idempotent: bool,
+        mut attempt: impl AsyncFnMut(&Rc<Session>) -> Result<T, QueryError>,
+    ) -> Result<T, StoreFailure> {
         let mut tries = 0;
         loop {
             let session = connection.session(self).await.map_err(StoreFailure::Unavailable)?;
             tries += 1;
-            match execute(&session, &job).await {
-                Ok(done) => {
-                    if let Job::Log(Work::Admin(Admin::Delete { .. })) = &job {
-                        rt::spawn_local(housekeeping::sweep(Rc::clone(self), session)).detach();
-                    }
-                    return Ok(done);
-                }
+            match attempt(&session).await {
+                Ok(done) => return Ok(done),
                 Err(QueryError::Rejected(reason)) => return Err(StoreFailure::Refused(reason)),
                 Err(QueryError::Conflict(_)) if tries < TRIES_MAX => {}
-                Err(QueryError::ConnectionLost(_)) if tries < TRIES_MAX && !matches!(job, Job::AddUsage(_)) => {}
+                Err(QueryError::ConnectionLost(_)) if tries < TRIES_MAX && is_idempotent => {}
                 Err(error) => {
                     self.start_recovery();
                     return Err(self.final_failure(&error));
@@ -396,6 +470,11 @@ impl Server {
     async fn probe(&self) -> Result<Result<(), QueryError>, Box<str>> {
         let pooled = self.acquire(Purpose::Change).await.map_err(|error| error.reason)?;
         let session = pooled.session().ok_or("the connection was lost")?;
+        if !self.had_schema.get()
+            && let Some(name) = encoding::refused(&session).await.map_err(|error| error.to_string())?
+        {
+            return Err(format!("the database has the encoding {name}: {ENCODING_REMEDY}").into());
+        }
         // A migration's transaction needs a connection of its own.
         let apply = if pooled.is_shared() { Apply::Nothing } else { self.access.config.apply(self.had_schema.get()) };
         let prepared = schema::prepare(&session, apply).await;
@@ -471,9 +550,10 @@ async fn recover(server: Weak<Server>) {
             Ok(Err(error)) => server.outcomes.set_health(Health::Disconnected(error.to_string().into())),
             Err(reason) => server.mark_unreachable(reason),
         }
+        pause = pause.min(if server.access.awaits_server() { SEARCH_BACKOFF_MAX } else { BACKOFF_MAX });
         drop(server);
         rt::sleep(pause).await;
-        pause = (pause * 2).min(BACKOFF_MAX);
+        pause *= 2;
     }
 }
 

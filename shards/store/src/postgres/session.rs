@@ -11,13 +11,17 @@ use std::{
 };
 
 use hashbrown::HashMap;
+use queen_runtime::Notify;
 use tokio_postgres::{
     Client, Row, Statement,
-    error::{Severity, SqlState},
+    error::{DbError, Severity, SqlState},
     types::{ToSql, Type},
 };
 
-use super::faults::{Faults, is_about_rows};
+use super::{
+    faults::{Faults, is_about_rows},
+    settings::{BEGIN, SERVER_CHANGED},
+};
 
 /// A statement, with the types of its parameters.
 #[derive(Debug)]
@@ -29,9 +33,9 @@ pub(super) struct Sql {
 /// Why a statement failed.
 #[derive(Debug)]
 pub(super) enum QueryError {
-    /// It conflicted with another statement, or its prepared form is stale. Nothing was done; retry it at once.
+    /// It conflicted with another statement, or the connection is of no use any more. Nothing was done; retry it at once.
     Conflict(Box<str>),
-    /// The connection was lost. The statement may have been executed.
+    /// The connection was lost. The statement may have been executed, and the standby may lack it all the same.
     ConnectionLost(Box<str>),
     /// The server cannot execute it, whatever the rows. Nothing was done.
     Unavailable(Box<str>),
@@ -82,6 +86,13 @@ const STALE_STATEMENT: [SqlState; 4] = [
     SqlState::FEATURE_NOT_SUPPORTED,
 ];
 
+/// Whether a statement has come to a server that is not the primary, or not any more.
+fn is_from_wrong_server(error: &DbError) -> bool {
+    let code = error.code();
+    *code == SqlState::READ_ONLY_SQL_TRANSACTION
+        || *code == SqlState::UNDEFINED_OBJECT && error.message().contains(SERVER_CHANGED)
+}
+
 /// The text of an error with its causes.
 pub(super) fn error_text(error: &tokio_postgres::Error) -> Box<str> {
     if let Some(db_error) = error.as_db_error() {
@@ -102,6 +113,8 @@ pub(super) fn error_text(error: &tokio_postgres::Error) -> Box<str> {
 /// A connection. Concurrent statements are pipelined: each is sent without waiting for the results of those before it.
 pub(super) struct Session {
     client: Client,
+    /// Closes the socket.
+    cut: Rc<Notify>,
     faults: Rc<Faults>,
     /// Prepared statements by their text; `None` if statements must not be prepared.
     statements: Option<RefCell<HashMap<&'static str, Statement>>>,
@@ -109,16 +122,22 @@ pub(super) struct Session {
     begin: Option<String>,
     /// Whether [`begin`](Self::begin) has opened a transaction.
     in_transaction: Cell<bool>,
-    /// Whether a prepared statement was gone or replaced. Then another client uses the connection too, and this one
-    /// must stop using it.
+    /// Whether it must not be used any more: it was cut, or it leads to the wrong server, or a prepared statement was
+    /// gone or replaced. In the last case another client uses the connection too.
     is_stale: Cell<bool>,
 }
 
 impl Session {
     /// A new connection. Behind a pooler, `begin` is what begins a transaction with the connection's settings.
-    pub(super) fn new(client: Client, faults: Rc<Faults>, prepares: bool, begin: Option<String>) -> Self {
+    pub(super) fn new(
+        client: Client,
+        cut: Rc<Notify>,
+        faults: Rc<Faults>,
+        prepares: bool,
+        begin: Option<String>,
+    ) -> Self {
         let statements = prepares.then(RefCell::default);
-        Self { client, faults, statements, begin, in_transaction: Cell::new(false), is_stale: Cell::new(false) }
+        Self { client, cut, faults, statements, begin, in_transaction: Cell::new(false), is_stale: Cell::new(false) }
     }
 
     /// Whether it goes through a pooler, which keeps no settings.
@@ -129,6 +148,23 @@ impl Session {
     /// Whether it must not be used any more.
     pub(super) fn is_closed(&self) -> bool {
         self.is_stale.get() || self.client.is_closed()
+    }
+
+    /// Closes it at once. Statements under way fail with [`QueryError::ConnectionLost`].
+    pub(super) fn cut(&self) {
+        self.is_stale.set(true);
+        self.cut.notify();
+    }
+
+    /// Runs a statement that some servers refuse. Its error is neither logged nor counted.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(super) async fn query_quietly(&self, sql: &Sql) -> Result<Vec<Row>, QueryError> {
+        self.try_query(sql, &[]).await.map_err(|error| match error.as_db_error() {
+            Some(db_error) if is_from_wrong_server(db_error) => QueryError::ConnectionLost(error_text(&error)),
+            _ => QueryError::of(&error),
+        })
     }
 
     /// Runs a statement in a transaction of its own, and returns its rows once that has committed.
@@ -218,7 +254,7 @@ impl Session {
         for (sql, _) in steps {
             self.prepared(sql).await.map_err(|error| self.query_error(&error))?;
         }
-        let begin = self.begin.as_deref().unwrap_or("BEGIN");
+        let begin = self.begin.as_deref().unwrap_or(BEGIN);
         let mut begin = pin!(self.batch(begin));
         let mut queries: Vec<_> =
             steps.iter().map(|(sql, parameters)| (Box::pin(self.query(sql, parameters)), None)).collect();
@@ -247,7 +283,7 @@ impl Session {
     /// # Errors
     /// See [`QueryError`].
     pub(super) async fn begin(&self) -> Result<(), QueryError> {
-        self.batch(self.begin.as_deref().unwrap_or("BEGIN")).await?;
+        self.batch(self.begin.as_deref().unwrap_or(BEGIN)).await?;
         self.in_transaction.set(true);
         Ok(())
     }
@@ -273,7 +309,8 @@ impl Session {
         let failure = QueryError::of(error);
         match (failure, error.as_db_error()) {
             (QueryError::Unavailable(reason) | QueryError::Rejected(reason), Some(db_error))
-                if self.statements.is_some() && STALE_STATEMENT.contains(db_error.code()) =>
+                if is_from_wrong_server(db_error)
+                    || self.statements.is_some() && STALE_STATEMENT.contains(db_error.code()) =>
             {
                 self.faults.statement(db_error);
                 self.is_stale.set(true);

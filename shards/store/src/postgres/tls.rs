@@ -1,40 +1,49 @@
 //! TLS to the server, by rustls.
 
 use std::{
-    fmt, io,
-    path::{Path, PathBuf},
+    cell::Cell,
+    fmt, fs, io,
+    path::Path,
     pin::Pin,
+    rc::Rc,
     sync::Arc,
     task::{Context, Poll},
 };
 
+use queen_wire::pem;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream as RustlsStream,
     rustls::{
-        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-        client::{
-            WebPkiServerVerifier,
-            danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        },
-        crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key},
-        pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime, pem::PemObject},
+        ClientConfig, Error,
+        crypto::{CryptoProvider, ring},
+        pki_types::{CertificateDer, ServerName},
+        sign::{CertifiedKey, SingleCertAndKey},
+        version::{TLS12, TLS13},
     },
 };
-use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
-use super::{config::SslMode, socket::Socket};
+use super::{
+    certificate::{self, Trust, Verifier},
+    config::{SslMode, TlsConfig, TlsVersion},
+    socket::Socket,
+};
+
+/// What a handshake has to ask for if it begins without PostgreSQL's own request (ALPN).
+const PROTOCOL: &[u8] = b"postgresql";
 
 /// Why TLS could not be configured.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The file of trusted certificates is unusable.
-    #[error("PG_SSLROOTCERT={path:?} cannot be used: {reason}; name a file of PEM certificates")]
-    RootCert {
-        /// The file.
-        path: PathBuf,
+    /// A file of certificates or with a key is unusable.
+    #[error("{setting} cannot be used: the file {path:?} {reason}")]
+    File {
+        /// The setting or parameter that names it.
+        setting: &'static str,
+        /// The file, unless the text may be a key in place of its path.
+        path: String,
         /// What is wrong with it.
         reason: String,
     },
@@ -46,151 +55,74 @@ pub enum TlsError {
     Rustls(#[from] Error),
 }
 
-/// The rustls configuration for a mode. Blocks on the disk.
-pub(super) fn client_config(mode: SslMode, root_cert: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
+/// The configuration of rustls. Blocks on the disk.
+pub(super) fn client_config(tls: &TlsConfig) -> Result<Arc<ClientConfig>, TlsError> {
     let provider = Arc::new(ring::default_provider());
     // As in libpq, "require" checks the server's certificate if there is a file of trusted ones.
-    let check = match (mode, root_cert) {
-        (SslMode::VerifyFull, _) => Check::Name,
-        (SslMode::VerifyCa, _) | (SslMode::Require, Some(_)) => Check::Issuer,
-        _ => Check::Nothing,
-    };
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
-    let verifier: Arc<dyn ServerCertVerifier> = match check {
-        Check::Nothing => Arc::new(AnyCertificate(provider)),
-        Check::Name | Check::Issuer => {
-            let issuers = WebPkiServerVerifier::builder_with_provider(roots(root_cert)?.into(), Arc::clone(&provider))
-                .build()
-                .map_err(|error| Error::General(error.to_string()))?;
-            if check == Check::Name { issuers } else { Arc::new(AnyName(issuers)) }
+    let trust = match (tls.mode, tls.root_cert.as_deref()) {
+        (SslMode::VerifyFull | SslMode::VerifyCa, file) | (SslMode::Require, file @ Some(_)) => {
+            Some(trust(file, tls.mode == SslMode::VerifyFull)?)
         }
+        _ => None,
     };
-    Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
-}
-
-/// What is checked of the server's certificate.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Check {
-    Nothing,
-    Issuer,
-    Name,
-}
-
-fn roots(file: Option<&Path>) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    let Some(path) = file else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return if roots.is_empty() { Err(TlsError::NoRoots) } else { Ok(roots) };
+    let versions = [(TlsVersion::V12, &TLS12), (TlsVersion::V13, &TLS13)].into_iter();
+    let versions: Vec<_> = versions.filter(|(name, _)| tls.versions.contains(name)).map(|(_, it)| it).collect();
+    let verifier = Verifier { trust, algorithms: provider.signature_verification_algorithms };
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions)?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match tls.client.as_ref().filter(|_| tls.mode != SslMode::Disable) {
+        Some((chain, key)) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own_key(chain, key, &provider)?)))
+        }
+        None => builder.with_no_client_auth(),
     };
-    let failed = |reason: String| TlsError::RootCert { path: path.to_owned(), reason };
-    let certificates: Result<Vec<_>, _> =
-        CertificateDer::pem_file_iter(path).map_err(|error| failed(error.to_string()))?.collect();
-    for certificate in certificates.map_err(|error| failed(error.to_string()))? {
-        roots.add(certificate)?;
-    }
-    if roots.is_empty() { Err(failed("it contains no certificate".into())) } else { Ok(roots) }
+    config.enable_sni = tls.sends_name;
+    config.alpn_protocols.extend(tls.is_direct.then(|| PROTOCOL.to_vec()));
+    Ok(Arc::new(config))
 }
 
-/// Accepts any certificate, as libpq does, even X.509 version 1, which rustls cannot read and `openssl x509 -req`
-/// creates. It only checks that the server has the key.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-        let key = &certificate.public_key().subject_public_key.data;
-        // In TLS 1.2 a scheme stands for several algorithms, and a key fits one of them.
-        let schemes = self.0.signature_verification_algorithms.mapping.iter();
-        let mut algorithms = schemes.filter(|(scheme, _)| *scheme == signature.scheme).flat_map(|(_, of)| *of);
-        if algorithms.any(|algorithm| algorithm.verify_signature(key, message, signature.signature()).is_ok()) {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-        let key = SubjectPublicKeyInfoDer::from(certificate.public_key().raw);
-        verify_tls13_signature_with_raw_key(message, &key, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+/// Trust in the certificates of a file, or else of the system.
+fn trust(file: Option<&Path>, checks_name: bool) -> Result<Trust, TlsError> {
+    const SETTING: &str = "PG_SSLROOTCERT or sslrootcert";
+    match file {
+        Some(path) => Trust::new(certificates(SETTING, path)?, checks_name)
+            .ok_or_else(|| unusable(SETTING, path, "contains no certificate that can be read")),
+        None => Trust::new(rustls_native_certs::load_native_certs().certs, checks_name).ok_or(TlsError::NoRoots),
     }
 }
 
-/// Accepts certificates of these issuers, for any name.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // The verifier checks the name last, so everything else is right.
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verified => verified,
-        }
+/// The broker's own certificate with its key. The check of rustls that they belong together would refuse X.509 version 1.
+fn own_key(chain: &Path, key_file: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+    let chain = certificates("sslcert", chain)?;
+    let failed = |reason: &dyn fmt::Display| unusable("sslkey", key_file, reason);
+    let key = pem::private_key(&read("sslkey", key_file)?).map_err(|error| failed(&error))?;
+    let key = provider.key_provider.load_private_key(key);
+    let key =
+        key.map_err(|_| failed(&"holds no key of the kinds RSA with 2048 bits or more, P-256, P-384 or Ed25519"))?;
+    if key.public_key().is_some_and(|public| !certificate::has_key(&chain[0], &public)) {
+        return Err(failed(&"does not hold the key of the first certificate in sslcert"));
     }
+    Ok(CertifiedKey::new(chain, key))
+}
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
+fn certificates(setting: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pem::certificates(&read(setting, path)?).map_err(|error| unusable(setting, path, error))
+}
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
+fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|error| unusable(setting, path, format!("cannot be read: {error}")))
+}
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+fn unusable(setting: &'static str, path: &Path, reason: impl fmt::Display) -> TlsError {
+    TlsError::File { setting, path: pem::shown_path(path), reason: reason.to_string() }
 }
 
 /// Does the TLS handshake of a connection.
 pub(super) struct Connector {
     pub(super) config: Arc<ClientConfig>,
     pub(super) host: String,
+    /// Set once the server has agreed to a handshake.
+    pub(super) has_begun: Rc<Cell<bool>>,
 }
 
 impl TlsConnect<Socket> for Connector {
@@ -199,11 +131,20 @@ impl TlsConnect<Socket> for Connector {
     type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted>>>>;
 
     fn connect(self, socket: Socket) -> Self::Future {
+        self.has_begun.set(true);
         Box::pin(async move {
             let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            let stream = TlsConnector::from(self.config).connect(name, socket).await?;
+            let stream = TlsConnector::from(self.config).connect(name, socket).await.map_err(explain)?;
             Ok(Encrypted(Box::new(stream)))
         })
+    }
+}
+
+/// Adds the remedy to the error of a handshake in which the server's certificate was refused.
+fn explain(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(fault)) => io::Error::other(format!("{error}; {}", certificate::remedy(fault))),
+        _ => error,
     }
 }
 
@@ -218,7 +159,10 @@ impl fmt::Debug for Encrypted {
 
 impl TlsStream for Encrypted {
     fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
+        let certificate = self.0.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        certificate
+            .and_then(certificate::end_point)
+            .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 

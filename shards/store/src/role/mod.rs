@@ -8,6 +8,7 @@
 mod control;
 mod peers;
 mod survey;
+mod unconfirmed;
 mod usage;
 
 use std::{
@@ -44,6 +45,7 @@ use self::{
     control::ControlState,
     peers::Peers,
     survey::SurveyState,
+    unconfirmed::UnconfirmedAnswers,
     usage::{UsageState, durable_limits},
 };
 use crate::{
@@ -144,6 +146,9 @@ struct Role {
     deadline: Deadline,
     /// The log's operations for unanswered durable requests, so that they can be cancelled.
     operations: HashMap<Ticket, OpKey>,
+    unconfirmed: UnconfirmedAnswers,
+    /// How many failovers of the database the log knows of.
+    failovers: u64,
     declarations: DeclarationRequests,
     control: ControlState,
     usage: UsageState,
@@ -202,6 +207,8 @@ impl Role {
             started: Instant::now(),
             deadline: Deadline::new(),
             operations: HashMap::new(),
+            unconfirmed: UnconfirmedAnswers::default(),
+            failovers: 0,
             declarations: DeclarationRequests::default(),
             control,
             usage: UsageState::default(),
@@ -219,6 +226,7 @@ impl Role {
     fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // Polls every source before it returns `Pending`, so that each has the waker.
         let mut more = false;
+        self.check_failover();
         if let Poll::Ready(outcomes) = self.database.poll_done(cx) {
             more = true;
             for (job, outcome) in outcomes {
@@ -241,8 +249,9 @@ impl Role {
         }
         for (ticket, answer) in self.log.take_answers() {
             self.operations.remove(&ticket);
-            self.port.answer(ticket, StoreAnswer::Log(Box::new(answer)));
+            self.unconfirmed.send(ticket, answer, &self.database, &self.port);
         }
+        let standby = self.unconfirmed.turn(self.timeout, &self.database, &self.port);
         for (partition, error) in self.log.take_corrupt_segments() {
             tracing::error!(%partition, %error, "skipping the messages of a damaged segment");
         }
@@ -270,7 +279,7 @@ impl Role {
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
-        let due = [log_time, self.control.due(), surveys, hints, timeout];
+        let due = [log_time, self.control.due(), surveys, hints, timeout, standby];
         self.deadline.set(due.into_iter().flatten().min());
         more |= self.deadline.poll(cx).is_ready();
         if more {
@@ -419,6 +428,7 @@ impl Role {
             control::JOB => return self.control.done(outcome, &self.database, &self.port),
             usage::JOB => return self.usage.written(outcome, durable_limits(&self.control), &self.on_event),
             survey::JOB => return self.survey.read(outcome, &mut self.usage, &self.on_event, &self.database),
+            unconfirmed::JOB => return self.unconfirmed.done(outcome.map(drop), &self.port),
             _ => {}
         }
         match outcome {
@@ -437,7 +447,10 @@ impl Role {
                 self.answer_job(job, StoreAnswer::Usage(rows));
             }
             Ok(JobOutput::Usage(_)) => {}
-            Ok(other @ (JobOutput::Log(_) | JobOutput::Control { .. } | JobOutput::Surveyed(_))) => {
+            Ok(
+                other
+                @ (JobOutput::Log(_) | JobOutput::Control { .. } | JobOutput::Surveyed(_) | JobOutput::Replicated),
+            ) => {
                 panic!("a job about declarations was answered with {other:?}")
             }
             Err(failure) if self.declarations.jobs.contains_key(&job) => {
@@ -485,6 +498,14 @@ impl Role {
             };
             let declarations = all.iter().filter(owned).cloned().collect();
             self.port.answer(ticket, StoreAnswer::Declarations(declarations));
+        }
+    }
+
+    fn check_failover(&mut self) {
+        let failovers = self.database.failovers();
+        if std::mem::replace(&mut self.failovers, failovers) != failovers {
+            self.log.store_was_replaced();
+            self.unconfirmed.failed_over(self.operations.keys().copied(), &self.port);
         }
     }
 

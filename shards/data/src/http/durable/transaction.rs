@@ -371,6 +371,7 @@ mod tests {
             ],
             acks: vec![acked(true), acked(false)],
             keys: vec![KeyResult::Written(Written { refusal: None, value: Some(b"1"[..].into()), version: 3 })],
+            wrote_nothing: false,
         };
         let mut body = Vec::new();
         plan.render(&committed, &mut body);

@@ -1,0 +1,182 @@
+//! Checks the primary twice a second on a connection of its own, so that the broker learns without a request that it
+//! has ended, hangs, has become read-only, or has lost its synchronous standby.
+//!
+//! A primary that hangs or waits for its standby closes no connection, although it may have been replaced. So the other
+//! hosts are searched for as long as it does.
+
+use std::{
+    pin::pin,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use futures_util::future::{Either, select};
+use queen_runtime::{self as rt, timeout};
+
+use super::{
+    Server,
+    access::Purpose,
+    dial::ConnectError,
+    pool::PooledSession,
+    search::{self, Wanted},
+    session::{QueryError, Session, Sql},
+    settings::KEEP_COMMITS_DURABLE,
+    standby,
+    values::get,
+};
+use crate::database::Health;
+
+/// The pause between two checks, and between two searches.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How long a check may take before the search begins.
+const SLOW: Duration = Duration::from_millis(500);
+/// How long the search may take before the database counts as unavailable.
+const STALLED: Duration = Duration::from_millis(2500);
+
+const STATUS: Sql = Sql {
+    text: "SELECT current_setting('transaction_read_only') = 'off', current_setting('synchronous_standby_names') <> '',
+        (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8",
+    types: &[],
+};
+
+struct Status {
+    can_write: bool,
+    has_standby: bool,
+    /// When the server has read its configuration.
+    configured_us: i64,
+}
+
+/// Checks the primary until the database is dropped.
+pub(super) async fn run(server: Weak<Server>) {
+    let mut watch = Watch::default();
+    loop {
+        rt::sleep(INTERVAL).await;
+        let Some(server) = server.upgrade() else { return };
+        // Without any connection nothing can hang, and the recovery is searching.
+        if server.is_reachable.get() || !server.access.primary.sessions().is_empty() {
+            watch.check(&server).await;
+            if server.outcomes.health() != Health::Connected {
+                server.start_recovery();
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Watch {
+    pooled: Option<PooledSession>,
+    configured_us: Option<i64>,
+}
+
+impl Watch {
+    async fn check(&mut self, server: &Rc<Server>) {
+        let Some(session) = self.session(server).await else { return };
+        let status = match unless_slow(status(&session), reconnect(server)).await {
+            Either::Left(Ok(status)) => status,
+            Either::Left(Err(_)) => return server.start_recovery(),
+            Either::Right(()) => {
+                self.pooled = None;
+                return;
+            }
+        };
+        if !status.can_write {
+            return give_up(server, "the server has become read-only".into());
+        }
+        let was_reloaded =
+            self.configured_us.replace(status.configured_us).is_some_and(|us| us != status.configured_us);
+        if was_reloaded && !server.access.config.options.allow_lost_commits() {
+            for session in server.access.primary.sessions().into_iter().filter(|session| !session.is_pooled()) {
+                // If this fails, the connection keeps a value that is not `off` either.
+                rt::spawn_local(async move { session.batch(KEEP_COMMITS_DURABLE).await }).detach();
+            }
+        }
+        if status.has_standby && server.had_schema.get() && server.check_schema().is_ok() {
+            let waited = unless_slow(standby::catch_up(&session), find_successor(server)).await;
+            if !matches!(waited, Either::Left(Ok(()))) {
+                server.start_recovery();
+            }
+        }
+    }
+
+    async fn session(&mut self, server: &Rc<Server>) -> Option<Rc<Session>> {
+        if let Some(session) = self.pooled.as_ref().and_then(PooledSession::session) {
+            return Some(session);
+        }
+        match connect(server, server.acquire(Purpose::Watch)).await {
+            Ok(pooled) => {
+                server.pool.add(&pooled);
+                self.pooled.insert(pooled).session()
+            }
+            Err(_) => None,
+        }
+    }
+}
+
+async fn status(session: &Session) -> Result<Status, QueryError> {
+    let rows = session.query(&STATUS, &[]).await?;
+    let row = rows.first().ok_or_else(|| QueryError::Unavailable("the server does not tell its state".into()))?;
+    Ok(Status { can_write: get(row, 0)?, has_standby: get(row, 1)?, configured_us: get(row, 2)? })
+}
+
+/// Waits for `check`. If that is slow, `remedy` runs beside it, and the first to end counts.
+async fn unless_slow<T>(check: impl Future<Output = T>, remedy: impl Future<Output = ()>) -> Either<T, ()> {
+    let remedy = async {
+        rt::sleep(SLOW).await;
+        remedy.await;
+    };
+    match select(pin!(check), pin!(remedy)).await {
+        Either::Left((checked, _)) => Either::Left(checked),
+        Either::Right(((), _)) => Either::Right(()),
+    }
+}
+
+/// Waits for `search`. If that takes long, the database is unavailable for this reason until the recovery finds
+/// otherwise. Jobs still go to it.
+async fn report_if_stalled<T>(server: &Rc<Server>, reason: &str, search: impl Future<Output = T>) -> T {
+    let mut search = pin!(search);
+    if let Some(found) = timeout(STALLED, &mut search).await {
+        return found;
+    }
+    server.outcomes.set_health(Health::Disconnected(reason.into()));
+    search.await
+}
+
+/// Waits for a connection. If there is none, the server is unreachable, unless it is only full.
+async fn connect<T>(
+    server: &Rc<Server>,
+    connecting: impl Future<Output = Result<T, ConnectError>>,
+) -> Result<T, ConnectError> {
+    report_if_stalled(server, "the server does not answer", connecting).await.inspect_err(|error| match error.code {
+        None => give_up(server, error.reason.clone()),
+        Some(_) if error.is_connection_limit() => {}
+        Some(_) => server.start_recovery(),
+    })
+}
+
+/// Opens a new connection, because an open one is silent. If another address leads to the primary now, the connections
+/// through the old one are given up.
+async fn reconnect(server: &Rc<Server>) {
+    let primary = &server.access.primary;
+    let address = || primary.location().map(|(address, _)| address);
+    let before = address();
+    if connect(server, server.access.connect(Purpose::Watch)).await.is_ok() && address() != before {
+        primary.cut(|address| Some(address) == before);
+    }
+}
+
+/// Ends when another server has replaced the primary.
+async fn find_successor(server: &Rc<Server>) {
+    let search = async {
+        while search::find(&server.access, Purpose::Watch, Wanted::Successor).await.is_err() {
+            rt::sleep(INTERVAL).await;
+        }
+    };
+    report_if_stalled(server, "commits are waiting for a synchronous standby", search).await;
+}
+
+/// Closes all connections and starts the recovery.
+fn give_up(server: &Rc<Server>, reason: Box<str>) {
+    server.access.primary.cut(|_| true);
+    server.mark_unreachable(reason);
+    server.start_recovery();
+}

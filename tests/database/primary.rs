@@ -1,0 +1,79 @@
+//! The broker uses only a server that can write, and `/readyz?for=durable` says whether it has one.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    assert_unavailable,
+    common::{Broker, Database, eventually},
+    connections::CONNECTIONS,
+    pooler::Pooler,
+    port_of, push,
+    relay::Relay,
+    start, until_readiness,
+};
+
+#[test]
+fn a_database_that_is_read_only_for_a_while_is_used_again_afterwards() {
+    let database = Database::new();
+    let broker = start(&database);
+    let mut client = broker.connect();
+    assert_eq!(push(&mut client, "q").status, 201);
+    let name = &database.name;
+    database.sql(&format!(
+        "ALTER DATABASE {name} SET default_transaction_read_only = on;
+         SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}' AND pid <> pg_backend_pid()"
+    ));
+    until_readiness(&broker, 503);
+    assert_unavailable(&push(&mut client, "new"));
+    assert_eq!(client.get("/readyz?for=durable").status, 503);
+    assert!(broker.log().contains("read-only"), "{}", broker.log());
+    database.sql(&format!("BEGIN READ WRITE; ALTER DATABASE {name} RESET default_transaction_read_only; COMMIT"));
+    until_readiness(&broker, 200);
+    assert_eq!(push(&mut client, "q").status, 201);
+}
+
+#[test]
+fn a_server_that_becomes_read_only_behind_a_pooler_is_noticed_without_a_request() {
+    let database = Database::new();
+    let pooler = Pooler::start(&database, "server_lifetime = 0");
+    let broker = start(&pooler.database);
+    assert_eq!(push(&mut broker.connect(), "q").status, 201);
+    let name = &database.name;
+    database.sql(&format!("ALTER DATABASE {name} SET default_transaction_read_only = on"));
+    until_readiness(&broker, 503);
+    database.sql(&format!("BEGIN READ WRITE; ALTER DATABASE {name} RESET default_transaction_read_only; COMMIT"));
+    until_readiness(&broker, 200);
+    assert_eq!(push(&mut broker.connect(), "q").status, 201);
+}
+
+/// The broker would wait a minute for the first host, and no request waits that long.
+#[test]
+fn a_silent_first_host_does_not_delay_the_second() {
+    let database = Database::new();
+    let silent = Relay::silent();
+    let url = database.url.replace('@', &format!("@127.0.0.1:{},", silent.port)) + "?connect_timeout=60";
+    let broker = Broker::start(&[("DATABASE_URL", &url)]);
+    assert_eq!(push(&mut broker.connect(), "q").status, 201);
+}
+
+#[test]
+fn connections_that_fall_silent_are_replaced_by_ones_through_another_host() {
+    let database = Database::new();
+    let relay = Relay::to(port_of(&database));
+    let other = Relay::silent();
+    let hosts = format!("127.0.0.1:{},127.0.0.1:{}", relay.port, other.port);
+    let url = database.url.replace(database.address(), &hosts) + "?connect_timeout=60";
+    let broker = Broker::start(&[("DATABASE_URL", &url)]);
+    let mut client = broker.connect();
+    assert_eq!(push(&mut client, "q").status, 201);
+    eventually("the check", || {
+        (database.sql(&format!("{CONNECTIONS} AND application_name = 'queen watch'")) != "0").then_some(())
+    });
+    relay.redirect(0);
+    until_readiness(&broker, 503);
+    other.redirect(port_of(&database));
+    let since = Instant::now();
+    until_readiness(&broker, 200);
+    assert_eq!(push(&mut client, "q").status, 201);
+    assert!(since.elapsed() < Duration::from_secs(30), "no attempt was left to run into its timeout");
+}
