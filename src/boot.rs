@@ -27,6 +27,7 @@ use crate::{
     data_dir::{DataDir, DataDirError},
     identity::{self, IdentityError},
     log,
+    memory::fit_to_process,
     settings::{self, SettingError, Settings},
     signals::{self, Stop},
 };
@@ -115,7 +116,10 @@ pub fn run(serve: impl FnOnce(Ready) -> Exit) -> Exit {
     match cli::parse(env::args_os().skip(1)) {
         Ok(cli::Command::Serve) => boot_and_serve(serve),
         Ok(cli::Command::CheckConfig) => match read_settings() {
-            Ok(settings) => {
+            Ok(mut settings) => {
+                if let Some(warning) = fit_to_process(&mut settings).warning() {
+                    print_error(&format!("warning: {warning}"));
+                }
                 env_file_warnings().iter().for_each(|warning| print_error(&format!("warning: {warning}")));
                 match check_machine(&settings) {
                     Exit::Clean => print(&settings::effective(&settings)),
@@ -170,8 +174,13 @@ fn env_file_warnings() -> Vec<String> {
     settings::env_file_warnings(env::vars_os().map(|(name, value)| (text(name), text(value))))
 }
 
-fn prepare(settings: Settings) -> Result<Ready, BootError> {
+fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     tracing::info!(version = env!("CARGO_PKG_VERSION"), pid = std::process::id(), "queen starts");
+    let budgets = fit_to_process(&mut settings);
+    tracing::info!("{budgets}");
+    if let Some(warning) = budgets.warning() {
+        tracing::warn!("{warning}");
+    }
     for (name, value) in settings::non_default(&settings) {
         tracing::info!("setting {name}={value}");
     }

@@ -1,6 +1,7 @@
 //! The broker: one binary, one pinned executor per core.
 //!
-//! `boot` reads the settings and checks the machine. `log` and `audit` write what happens. `serve` puts the roles on their cores. `auth` sets up the
+//! `boot` reads the settings and checks the machine, and `memory` fits the budgets to it.
+//! `log` and `audit` write what happens. `serve` puts the roles on their cores. `auth` sets up the
 //! verification of tokens, and `jwks` fetches keys for it.
 
 mod audit;
@@ -12,6 +13,7 @@ mod data_dir;
 mod identity;
 mod jwks;
 mod log;
+mod memory;
 mod serve;
 mod settings;
 mod signals;

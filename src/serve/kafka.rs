@@ -6,7 +6,10 @@ use queen_data::{KafkaConfig, Tls};
 use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing};
 use queen_store::DatabaseConfig;
 
-use crate::settings::{Settings, kafka::mechanism_names};
+use crate::{
+    memory::Limit,
+    settings::{Settings, kafka::mechanism_names},
+};
 
 pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tls>>) -> Arc<KafkaConfig> {
     let kafka = &settings.kafka;
@@ -28,6 +31,8 @@ pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tl
         default_partitions: kafka.default_partitions as u32,
         max_connections: kafka.max_connections,
         max_buffered_bytes: kafka.max_buffered_bytes,
+        max_request_bytes: kafka.max_request_bytes,
+        memory_limit_bytes: Limit::of_this_process().map(|limit| limit.bytes),
         sasl: kafka.sasl.clone(),
         tls,
     };

@@ -24,6 +24,8 @@ pub struct Kafka {
     pub max_connections: u64,
     /// `QUEEN_KAFKA_MAX_BUFFERED_BYTES`
     pub max_buffered_bytes: u64,
+    /// `QUEEN_KAFKA_MAX_REQUEST_BYTES`
+    pub max_request_bytes: u64,
     /// `QUEEN_KAFKA_TLS_CERT`
     pub tls_certificate: Option<String>,
     /// `QUEEN_KAFKA_TLS_KEY`

@@ -130,7 +130,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=1_073_741_824,
         http.max_body_bytes,
-        "The largest request body; a larger one gets 413 `payload_too_large`."
+        "The largest request body; a larger one gets 413 `payload_too_large`. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MAX_BUFFERED_BYTES",
@@ -138,7 +138,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=17_592_186_044_416,
         http.max_buffered_bytes,
-        "Memory for unfinished request bodies of all connections; beyond that, 503 `overloaded`."
+        "Memory for unanswered requests of all connections and protocols; beyond that, HTTP gets 503 `overloaded`. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MAX_UNSENT_BYTES",
@@ -146,7 +146,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=17_592_186_044_416,
         http.max_unsent_bytes,
-        "Memory for answers that clients have not read yet; beyond that, 503 `overloaded`, and messages return to their queues."
+        "Memory for answers that clients have not read yet; beyond that, 503 `overloaded`, and messages return to their queues. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MAX_ANSWER_BYTES",
@@ -154,7 +154,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=1_073_741_824,
         http.max_answer_bytes,
-        "The most payload bytes that one pop or fetch returns; the first message is always returned."
+        "The most payload bytes that one pop or fetch returns; the first message is always returned. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MIN_READ_RATE",
@@ -386,7 +386,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_048_576..=17_592_186_044_416,
         storage.cache_bytes,
-        "Memory for the newest durable messages, which are then popped without reading the database. Older ones that groups read take up half of it at most."
+        "Memory for the newest durable messages, which are then popped without reading the database. Older ones that groups read take up half of it at most. The default shrinks under a memory limit."
     ),
     integer!(
         "RETENTION_INTERVAL_MS",
@@ -418,7 +418,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         65_536..=17_592_186_044_416,
         ephemeral.max_bytes,
-        "Memory of this node for ephemeral messages, payloads and records, approximately; beyond that, 503 `ephemeral_unavailable`."
+        "Memory of this node for ephemeral messages, payloads and records, approximately; beyond that, 503 `ephemeral_unavailable`. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_EPHEMERAL_QUEUE_MAX_BYTES",
@@ -762,7 +762,15 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_048_576..=1_099_511_627_776,
         kafka.max_buffered_bytes,
-        "Memory for unanswered Kafka requests; beyond that, large requests are read one at a time."
+        "The part of `QUEEN_HTTP_MAX_BUFFERED_BYTES` that Kafka requests may take; beyond that, large ones are read one at a time. The default shrinks under a memory limit."
+    ),
+    integer!(
+        "QUEEN_KAFKA_MAX_REQUEST_BYTES",
+        "104857600",
+        "bytes",
+        65_536..=1_073_741_824,
+        kafka.max_request_bytes,
+        "The largest Kafka request; a larger one closes its connection. The default shrinks under a memory limit."
     ),
     Setting {
         name: "QUEEN_KAFKA_TLS_CERT",

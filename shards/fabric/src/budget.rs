@@ -61,6 +61,12 @@ impl Pool {
         self.total().saturating_sub(self.shared.taken.load(Ordering::Relaxed))
     }
 
+    /// The number of units that are taken beyond the total.
+    #[must_use]
+    pub fn overdrawn(&self) -> u64 {
+        self.shared.taken.load(Ordering::Relaxed).saturating_sub(self.total())
+    }
+
     /// Takes up to `wanted` units and returns how many it took: fewer than `wanted`, or none, when the pool runs out.
     #[must_use = "the units that were taken have to be returned"]
     pub fn take(&self, wanted: u64) -> u64 {
@@ -125,6 +131,7 @@ mod tests {
     fn charged_units_count_even_beyond_the_total() {
         let pool = Pool::new(10);
         pool.charge(12);
+        assert_eq!(pool.overdrawn(), 2);
         assert_eq!((pool.free(), pool.take(1)), (0, 0));
         pool.give(3);
         assert_eq!((pool.free(), pool.take(2)), (1, 1));

@@ -15,6 +15,8 @@ use crate::{KafkaError, config::BatchRules};
 
 const RECORDS_MAX: u32 = 1_000_000;
 
+pub use queen_log::kafka::compression::fit_memory_limit;
+
 /// The size of a record without key, value and headers.
 const RECORD_BYTES_MIN: usize = 7;
 

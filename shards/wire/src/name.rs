@@ -106,6 +106,12 @@ fn check_no_control(field: &'static str, text: &str) -> Result<(), BodyError> {
     Ok(())
 }
 
+/// The beginning of a name that a client has made up, for an error message.
+pub(crate) fn excerpt(name: &str) -> String {
+    let end = name.floor_char_boundary(NAME_BYTES_MAX);
+    if end < name.len() { format!("{}…", &name[..end]) } else { name.to_owned() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{NAME_BYTES_MAX, NameError, check, check_partition, check_queue, check_transaction_id};

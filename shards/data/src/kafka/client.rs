@@ -19,8 +19,9 @@ use super::{
     handlers::{IdleFetch, ProducerState, SaslState},
 };
 
-/// The maximum number of partitions in the fetch sessions of a shard.
+/// The maximum number of partitions in the fetch sessions of a shard, and the memory of each.
 const SESSION_PARTITIONS_MAX: usize = 1_000_000;
+const SESSION_PARTITION_BYTES: usize = 64;
 
 /// The client of a connection.
 pub(super) struct Client<'k> {
@@ -76,7 +77,9 @@ impl<'k> Client<'k> {
     pub(super) fn with_sessions<T>(&self, change: impl FnOnce(&mut Sessions, usize) -> T) -> T {
         let (mut sessions, total) = (self.sessions.borrow_mut(), &self.kafka.session_partitions);
         let others = total.get() - sessions.size();
-        let result = change(&mut sessions, SESSION_PARTITIONS_MAX - total.get());
+        let shard_bytes = SESSION_PARTITION_BYTES * self.kafka.shard.lanes.shards();
+        let partitions_max = self.kafka.config.within_limit(SESSION_PARTITIONS_MAX * shard_bytes) / shard_bytes;
+        let result = change(&mut sessions, partitions_max - total.get());
         total.set(others + sessions.size());
         result
     }

@@ -84,7 +84,11 @@ impl Kafka {
             shard: Rc::clone(shard),
             topics: Topics::new(Rc::clone(shard), config.default_partitions),
             authenticator: shard.node.auth.as_ref().map(Auth::authenticator).map(RefCell::new),
-            memory: RequestMemory::new(config.max_buffered_bytes as usize / shard.lanes.shards()),
+            memory: RequestMemory::new(
+                config.max_buffered_bytes as usize / shard.lanes.shards(),
+                Rc::clone(&shard.requests),
+                shard.node.kafka.as_ref()?.reading_turns.clone(),
+            ),
             groups: Groups::default(),
             closing: Notify::new(),
             session_partitions: Cell::new(0),

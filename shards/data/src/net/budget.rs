@@ -10,6 +10,9 @@ use std::{
 
 use queen_fabric::budget::Pool;
 
+/// The budget for unsent responses may be overdrawn by half its size, or by this much if that is more.
+const OVERDRAFT_MIN_BYTES: u64 = 4 * 1024 * 1024;
+
 /// The units of one pool that this shard holds. The caller keeps track of how many of them are in use.
 #[derive(Debug, Default)]
 pub(crate) struct BudgetShare {
@@ -37,8 +40,10 @@ impl BudgetShare {
     /// Holds at least what is `used` already, even if the pool has less than that.
     pub(crate) fn charge(&self, pool: &Pool, used: u64) {
         let missing = used.saturating_sub(self.held.get());
-        pool.charge(missing);
-        self.held.set(self.held.get() + missing);
+        if missing > 0 {
+            pool.charge(missing);
+            self.held.set(self.held.get() + missing);
+        }
     }
 
     /// Draws units until `needed` are held or the pool has none left, and returns how many are held.
@@ -86,8 +91,23 @@ impl ResourceCounter {
         let enough = self.share.cover(pool, needed) >= needed;
         if enough {
             self.used.set(needed);
+        } else {
+            // What was drawn in vain may be enough for another shard.
+            self.share.trim(pool, self.used.get());
         }
         enough
+    }
+
+    /// Takes `n` units that are in use already, even if the node does not have that many left.
+    pub(crate) fn charge(&self, pool: &Pool, n: u64) {
+        self.used.update(|used| used + n);
+        self.share.cover(pool, self.used.get());
+        self.share.charge(pool, self.used.get());
+    }
+
+    /// Whether another unit could be taken.
+    pub(crate) fn has_room(&self, pool: &Pool) -> bool {
+        self.share.cover(pool, self.used.get() + 1) > self.used.get()
     }
 
     pub(crate) fn give(&self, pool: &Pool, n: u64) {
@@ -125,7 +145,7 @@ impl UnsentBudget {
     /// Charges a response to the budget, or returns `None` if there is no room for it. A response that is larger than
     /// the whole budget fits when no other is charged.
     pub(crate) fn charge(&self, answer_bytes: usize) -> Option<Charge> {
-        let charge = self.charge_anyway(answer_bytes);
+        let charge = Charge { pool: self.pool.clone(), taken: self.pool.take(answer_bytes as u64), answer_bytes };
         if charge.taken < (answer_bytes as u64).min(self.pool.total()) {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return None;
@@ -133,9 +153,16 @@ impl UnsentBudget {
         Some(charge)
     }
 
-    /// Charges a response that has to be sent in any case, as far as there is room.
+    /// Charges a response that has to be sent in any case, even if that overdraws the budget.
     pub(crate) fn charge_anyway(&self, answer_bytes: usize) -> Charge {
-        Charge { pool: self.pool.clone(), taken: self.pool.take(answer_bytes as u64), answer_bytes }
+        let taken = (answer_bytes as u64).min(self.pool.total());
+        self.pool.charge(taken);
+        Charge { pool: self.pool.clone(), taken, answer_bytes }
+    }
+
+    /// Whether so many responses had to be charged anyway that requests which may cause more of them should not start.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.pool.overdrawn() > (self.pool.total() / 2).max(OVERDRAFT_MIN_BYTES)
     }
 
     /// Whether there is any room left. Callers check this before they do something that cannot be undone.
@@ -198,6 +225,16 @@ mod tests {
         assert_eq!(unsent.charge_anyway(5).answer_bytes(), 5);
         drop(all);
         assert_eq!(unsent.used(), 0);
+    }
+
+    #[test]
+    fn responses_that_had_to_be_sent_stay_charged_when_others_are_read() {
+        let unsent = UnsentBudget::new(100 << 20);
+        let first = unsent.charge(100 << 20).expect("room");
+        let _second = unsent.charge_anyway(60 << 20);
+        assert!(unsent.is_overdrawn());
+        drop(first);
+        assert!(!unsent.is_overdrawn() && unsent.used() == 60 << 20);
     }
 
     #[test]

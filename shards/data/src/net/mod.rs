@@ -1,9 +1,10 @@
-//! What a connection needs in any protocol: the socket, TLS, and the budget for responses that are not sent yet.
+//! What a connection needs in any protocol: the socket, TLS, and the budgets for requests and for unsent responses.
 //!
 //! This is the lowest layer of the crate. All others use it.
 
 pub(crate) mod budget;
 pub(crate) mod listener;
+pub(crate) mod requests;
 pub(crate) mod stream;
 pub(crate) mod tls;
 pub(crate) mod upgrade;

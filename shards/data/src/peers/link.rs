@@ -304,7 +304,7 @@ async fn run(peers: &Rc<Peers>, link: &Rc<Link>) -> io::Result<()> {
     link.generation.set(link.generation.get() + 1);
     link.connection.replace(Some(connection));
     let _guard = DisconnectGuard(Rc::clone(link));
-    let mut driver = LinkDriver { peers, link, pipe: Pipe::new(&mut stream, early, SILENCE_TIMEOUT)? };
+    let mut driver = LinkDriver { peers, link, pipe: Pipe::new(peers, &mut stream, early, SILENCE_TIMEOUT)? };
     let handshake = timeout(CONNECT_TIMEOUT, poll_fn(|cx| driver.poll(cx, true))).await;
     handshake.ok_or_else(timed_out)??;
     link.connecting_until.set(None);
@@ -357,8 +357,9 @@ impl LinkDriver<'_> {
             if is_credited && until_credited {
                 return Poll::Ready(Ok(()));
             }
+            let parts_bytes = self.link.connection.borrow().as_ref().map_or(0, Dialing::unfinished_bytes);
             let mut scratch = self.peers.scratch.borrow_mut();
-            match self.pipe.poll_read(cx, &mut scratch) {
+            match self.pipe.poll_read(cx, &mut scratch, parts_bytes) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(read) => {
                     if !read? {

@@ -21,6 +21,7 @@ mod everybody;
 mod handover;
 mod hold;
 mod inbox;
+mod intake;
 mod line;
 mod link;
 mod links;

@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use crate::net::stream::Stream;
+use super::intake::Intake;
+use crate::{net::stream::Stream, shard::Shard};
 
 /// How many bytes of frames are buffered at a time to be written.
 const OUTPUT_BYTES: usize = 256 << 10;
@@ -26,15 +27,22 @@ pub(super) struct Pipe<'s> {
     out: Vec<u8>,
     /// How much of `out` the socket has taken.
     written: usize,
+    intake: Intake,
 }
 
 impl<'s> Pipe<'s> {
     /// Takes over a connection. `early` has the bytes that were already read from it. The kernel closes the connection
     /// if the peer does not acknowledge sent data for `unacknowledged_max`.
-    pub(super) fn new(stream: &'s mut Stream, early: Vec<u8>, unacknowledged_max: Duration) -> io::Result<Self> {
+    pub(super) fn new(
+        shard: &Shard,
+        stream: &'s mut Stream,
+        early: Vec<u8>,
+        unacknowledged_max: Duration,
+    ) -> io::Result<Self> {
         stream.tcp().set_keepalive(KEEPALIVE_IDLE)?;
         stream.tcp().set_unacknowledged_max(unacknowledged_max)?;
-        Ok(Self { stream, input: early, out: Vec::new(), written: 0 })
+        let intake = Intake::new(shard.requests.reservation(), shard.node.link_turns.clone());
+        Ok(Self { stream, input: early, out: Vec::new(), written: 0, intake })
     }
 
     /// Writes to the socket until `output` appends nothing more. `output` gets the buffer and how many bytes to append,
@@ -59,7 +67,15 @@ impl<'s> Pipe<'s> {
     }
 
     /// Reads once from the socket and appends to `input`. Returns false if the peer has closed its side.
-    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, scratch: &mut [u8]) -> Poll<io::Result<bool>> {
+    ///
+    /// `parts_bytes` is what the link holds of an unfinished message.
+    pub(super) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut [u8],
+        parts_bytes: usize,
+    ) -> Poll<io::Result<bool>> {
+        ready!(self.intake.poll_room(cx, parts_bytes, self.input.capacity()));
         let read = ready!(self.stream.poll_read(cx, scratch))?;
         self.input.extend_from_slice(&scratch[..read]);
         Poll::Ready(Ok(read > 0))

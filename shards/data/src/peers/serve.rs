@@ -74,7 +74,7 @@ async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
         pieces: RefCell::default(),
         wake: Notify::new(),
     });
-    let mut pipe = match Pipe::new(stream, early, SILENCE_TIMEOUT) {
+    let mut pipe = match Pipe::new(peers, stream, early, SILENCE_TIMEOUT) {
         Ok(pipe) => pipe,
         Err(error) => return tracing::debug!(shard = peers.id(), "cannot set up a peer link: {error}"),
     };
@@ -125,8 +125,9 @@ impl AcceptedLink {
             if is_output_full(&self.connection) {
                 return Poll::Pending;
             }
+            let parts_bytes = self.connection.borrow().unfinished_bytes();
             let mut scratch = self.peers.scratch.borrow_mut();
-            match pipe.poll_read(cx, &mut scratch) {
+            match pipe.poll_read(cx, &mut scratch, parts_bytes) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(read) => {
                     if !read? {

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing, sasl::Mechanism};
 use queen_rembus::router::Policy;
+use queen_wire::kafka::REQUEST_ELEMENTS_MAX;
 use ring::digest::{SHA256, digest};
 use rustls::{ClientConfig, sign::SigningKey};
 
@@ -16,7 +17,7 @@ pub struct DataConfig {
     pub listen: SocketAddr,
     /// The largest body of a request. Larger ones are refused with 413 (`QUEEN_MAX_BODY_BYTES`).
     pub max_body_bytes: u64,
-    /// Bytes of incomplete requests that the node may hold (`QUEEN_HTTP_MAX_BUFFERED_BYTES`).
+    /// Bytes of unanswered requests that the node may hold, of all protocols (`QUEEN_HTTP_MAX_BUFFERED_BYTES`).
     pub max_buffered_bytes: u64,
     /// Bytes of responses that the node may hold until clients read them (`QUEEN_HTTP_MAX_UNSENT_BYTES`).
     pub max_unsent_bytes: u64,
@@ -52,6 +53,14 @@ pub struct DataConfig {
     pub kafka: Option<Arc<KafkaConfig>>,
 }
 
+impl DataConfig {
+    /// The size at which a response stops growing if the client can ask for the rest: a quarter of the budget for
+    /// unsent responses. It matters when a response has many small items, each of which gets its names and numbers.
+    pub(crate) fn rendered_bytes_max(&self) -> usize {
+        (self.max_unsent_bytes / 4).max(8 << 20) as usize
+    }
+}
+
 /// The settings of the Kafka listener.
 #[derive(Debug)]
 pub struct KafkaConfig {
@@ -75,10 +84,29 @@ pub struct KafkaConfig {
     pub max_connections: u64,
     /// Memory for the requests of all connections (`QUEEN_KAFKA_MAX_BUFFERED_BYTES`).
     pub max_buffered_bytes: u64,
+    /// The largest request (`QUEEN_KAFKA_MAX_REQUEST_BYTES`).
+    pub max_request_bytes: u64,
+    /// The memory that the process may use, if it has a limit.
+    pub memory_limit_bytes: Option<u64>,
     /// The mechanisms with which clients authenticate (`QUEEN_KAFKA_SASL`). There are some exactly if the node verifies tokens.
     pub sasl: Vec<Mechanism>,
     /// The port's certificate, if it speaks TLS.
     pub tls: Option<Arc<Tls>>,
+}
+
+/// The memory that an array element of a Kafka request takes while the request is served.
+pub(crate) const KAFKA_ELEMENT_BYTES: usize = 400;
+
+impl KafkaConfig {
+    /// The size of something that has no setting: `bytes`, or a sixteenth of the memory limit if that is less.
+    pub(crate) fn within_limit(&self, bytes: usize) -> usize {
+        self.memory_limit_bytes.map_or(bytes, |limit_bytes| (limit_bytes / 16).min(bytes as u64) as usize)
+    }
+
+    /// The maximum number of array elements in a request.
+    pub(crate) fn elements_max(&self) -> usize {
+        self.within_limit(REQUEST_ELEMENTS_MAX * KAFKA_ELEMENT_BYTES) / KAFKA_ELEMENT_BYTES
+    }
 }
 
 /// The settings of Rembus.

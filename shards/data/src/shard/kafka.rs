@@ -13,6 +13,7 @@ use queen_log::kafka::groups::{GroupId, OffsetWrite};
 use queen_wire::kafka::{ErrorCode, describe_groups};
 
 use super::config::KafkaConfig;
+use crate::net::requests::Turns;
 
 /// The maximum number of groups that a node coordinates at a time.
 pub(crate) const GROUPS_MAX: u64 = 10_000;
@@ -22,6 +23,9 @@ pub(crate) const GROUPS_MAX: u64 = 10_000;
 pub(crate) struct KafkaShared {
     pub(crate) connections: Pool,
     pub(crate) groups: Pool,
+    /// Who may complete a frame, and who may serve a request, when memory is short.
+    pub(crate) reading_turns: Turns,
+    pub(crate) serving_turns: Turns,
     /// The first shard replaces it after every heartbeat.
     pub(crate) view: ArcSwap<View>,
     /// The highest fence that has stopped a write. The next heartbeat gets a higher one, whatever the clock says.
@@ -35,6 +39,8 @@ impl KafkaShared {
         Self {
             connections: Pool::new(config.max_connections),
             groups: Pool::new(GROUPS_MAX),
+            reading_turns: Turns::default(),
+            serving_turns: Turns::default(),
             view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),
             fence_seen: AtomicI64::new(0),
             duplicate: OnceLock::new(),

@@ -43,7 +43,10 @@ use queen_fabric::{
 };
 
 use crate::{
-    net::budget::{BudgetShare, ResourceCounter},
+    net::{
+        budget::{BudgetShare, ResourceCounter},
+        requests::RequestBudget,
+    },
     shard::{
         changes::Changes, clock::Clock, grants::Grants, mesh::MeshLane, metrics::Metrics, node::Node,
         outlet::ResponseSink, protocol::DataProtocol, store::StoreLane,
@@ -59,9 +62,6 @@ const SCRATCH_BYTES: usize = 64 * 1024;
 
 /// The maximum number of bytes of the node's memory budget for messages that a shard draws at a time.
 const MEMORY_CHUNK_MAX_BYTES: u64 = 4 * 1024 * 1024;
-
-/// The maximum number of bytes of the node's budget for incomplete requests that a shard draws at a time.
-const BUFFERED_CHUNK_MAX_BYTES: u64 = 1024 * 1024;
 
 /// The maximum number of queues, waiting pops or connections that a shard draws from the node's budgets at a time.
 const COUNT_CHUNK_MAX: u64 = 256;
@@ -100,7 +100,7 @@ pub(crate) struct Shard {
     pub(crate) queues: BudgetShare,
     pub(crate) parked: ResourceCounter,
     pub(crate) connections: ResourceCounter,
-    pub(crate) buffered: ResourceCounter,
+    pub(crate) requests: Rc<RequestBudget>,
     pub(crate) timers: timers::Timers,
     /// The buffer into which all connections read. A connection that waits holds none of it.
     pub(crate) scratch: RefCell<Box<[u8]>>,
@@ -124,7 +124,7 @@ impl Shard {
             queues: BudgetShare::new(config.ephemeral_max_queues, shards, COUNT_CHUNK_MAX),
             parked: ResourceCounter::new(config.ephemeral_max_parked, shards, COUNT_CHUNK_MAX),
             connections: ResourceCounter::new(config.max_connections, shards, COUNT_CHUNK_MAX),
-            buffered: ResourceCounter::new(config.max_buffered_bytes, shards, BUFFERED_CHUNK_MAX_BYTES),
+            requests: RequestBudget::new(&node.buffered, shards),
             timers: timers::Timers::new(),
             scratch: RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice()),
             lanes,

@@ -21,7 +21,7 @@ use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
 use crate::{
-    net::{budget::UnsentBudget, tls::Tls},
+    net::{budget::UnsentBudget, requests::Turns, tls::Tls},
     shard::{
         config::DataConfig,
         grants::TenantPools,
@@ -141,6 +141,8 @@ pub struct Node {
     pub(crate) connections: Pool,
     pub(crate) kafka: Option<KafkaShared>,
     pub(crate) buffered: Pool,
+    /// Which link of another broker may complete a large message when `buffered` is used up.
+    pub(crate) link_turns: Turns,
     pub(crate) unsent: UnsentBudget,
     pub(crate) rates: Rates,
     pub(crate) tenants: TenantPools,
@@ -181,6 +183,7 @@ impl Node {
             connections: Pool::new(config.max_connections),
             kafka: config.kafka.as_deref().map(KafkaShared::new),
             buffered: Pool::new(config.max_buffered_bytes),
+            link_turns: Turns::default(),
             unsent: UnsentBudget::new(config.max_unsent_bytes),
             rates: Rates::default(),
             tenants: TenantPools::default(),

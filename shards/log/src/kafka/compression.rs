@@ -1,12 +1,15 @@
 //! The codecs of record batches. The broker only decompresses, and stops at a limit.
 
-use std::{borrow::Cow, io::Read};
+use std::{borrow::Cow, io::Read, sync::OnceLock};
 
 /// The records of a batch may be this many times as large as their compressed form, within the next two limits.
 const RATIO_MAX: usize = 1000;
 /// What any batch may hold. A full batch of identical records compresses better than [`RATIO_MAX`] allows.
 const PLAIN_BYTES_MIN: usize = 1024 * 1024;
 const PLAIN_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// What replaces [`PLAIN_BYTES_MAX`] in a process with little memory.
+static LOWER_PLAIN_BYTES_MAX: OnceLock<usize> = OnceLock::new();
 
 /// zstd may ask for a window of 8 MiB, which is enough for all levels up to 19.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
@@ -48,12 +51,24 @@ pub enum DecodeError {
     Count,
 }
 
+/// Lowers the size up to which batches are opened, for a process that may use `limit_bytes` of memory. On its way to an
+/// HTTP consumer a batch is held several times over. Only the first call counts.
+pub fn fit_memory_limit(limit_bytes: u64) {
+    LOWER_PLAIN_BYTES_MAX
+        .get_or_init(|| (limit_bytes / 32).clamp(PLAIN_BYTES_MIN as u64, PLAIN_BYTES_MAX as u64) as usize);
+}
+
+/// The most that the records of a batch may decompress to.
+pub(super) fn plain_bytes_max() -> usize {
+    LOWER_PLAIN_BYTES_MAX.get().copied().unwrap_or(PLAIN_BYTES_MAX)
+}
+
 impl Codec {
     /// All codecs, by their number in a batch's attributes.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
     pub(super) fn decompress(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
-        let limit = (bytes.len() * RATIO_MAX).clamp(PLAIN_BYTES_MIN, PLAIN_BYTES_MAX);
+        let limit = (bytes.len() * RATIO_MAX).clamp(PLAIN_BYTES_MIN, plain_bytes_max());
         let plain = match self {
             Self::None => return Ok(bytes.into()),
             Self::Gzip => read_up_to(flate2::bufread::MultiGzDecoder::new(bytes), limit),

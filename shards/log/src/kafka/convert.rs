@@ -17,7 +17,9 @@ use crate::{
 const OUTPUT_BYTES: usize = 1024 * 1024;
 
 /// The maximum size of the envelopes of one batch: enough for the largest batch in base64, but not for millions of headers.
-const ENVELOPES_BYTES_MAX: usize = 96 * 1024 * 1024;
+fn envelopes_bytes_max() -> usize {
+    super::compression::plain_bytes_max() / 2 * 3
+}
 
 /// Up to this size, uncompressed input is converted in less than 200 µs.
 const QUICK_BYTES: usize = 16 * 1024;
@@ -64,10 +66,10 @@ impl Conversion {
 /// The records of a batch as messages in envelopes, or a hole if they cannot be read.
 pub(crate) fn decode(batch: RecordBatch<'_>, stamp_us: i64) -> Segment {
     let (mut records, mut payload) = (Records::default(), Vec::new());
-    let mut bytes = 0;
+    let (mut bytes, bytes_max) = (0, envelopes_bytes_max());
     let decoded = batch.for_each_record(|_, record| {
         bytes += envelope::bytes_max(&record);
-        if bytes > ENVELOPES_BYTES_MAX {
+        if bytes > bytes_max {
             return;
         }
         payload.clear();
@@ -76,7 +78,7 @@ pub(crate) fn decode(batch: RecordBatch<'_>, stamp_us: i64) -> Segment {
     });
     let hole = |reason| Segment::of_hole(batch.base()..batch.base() + batch.offsets(), stamp_us, reason);
     match decoded {
-        Ok(()) if bytes > ENVELOPES_BYTES_MAX => hole(DecodeError::TooLarge(ENVELOPES_BYTES_MAX)),
+        Ok(()) if bytes > bytes_max => hole(DecodeError::TooLarge(bytes_max)),
         Ok(()) => Segment::of_records(batch.base(), stamp_us, records.bytes, records.ends),
         Err(error) => hole(error),
     }

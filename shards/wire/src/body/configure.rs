@@ -188,7 +188,7 @@ fn invalid(field: &'static str, expected: &'static str) -> BodyError {
 }
 
 fn unknown_option(key: RawString<'_>, known: &'static str) -> BodyError {
-    BodyError::UnknownOption { name: key.as_sent().to_owned(), known }
+    BodyError::UnknownOption { name: crate::name::excerpt(key.as_sent()), known }
 }
 
 #[cfg(test)]

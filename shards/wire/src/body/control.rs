@@ -72,7 +72,8 @@ pub fn parse_grant(body: &[u8], context: impl Context) -> Result<GrantBody, Body
             } else if key.is("maxMsgsPerSec") || key.is("max_msgs_per_sec") {
                 max_msgs_per_sec = read("maxMsgsPerSec")?;
             } else {
-                unknown = Err(BodyError::UnknownOption { name: key.as_sent().to_owned(), known: GRANT_MEMBERS });
+                unknown =
+                    Err(BodyError::UnknownOption { name: crate::name::excerpt(key.as_sent()), known: GRANT_MEMBERS });
                 scanner.value(depth_max)?;
             }
             Ok(())
@@ -105,7 +106,7 @@ pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<Durabl
             } else if key.is("maxStoredBytes") || key.is("max_stored_bytes") {
                 max_stored_bytes = read("maxStoredBytes")?;
             } else {
-                let name = key.as_sent().to_owned();
+                let name = crate::name::excerpt(key.as_sent());
                 unknown = Err(BodyError::UnknownOption { name, known: DURABLE_LIMITS_MEMBERS });
                 scanner.value(depth_max)?;
             }

@@ -133,7 +133,7 @@ impl<'a> LetterSelection<'a> {
                 } else if key.is("limit") {
                     limit = fields::integer(scanner, "limit", depth_max, Minimum::One)?;
                 } else {
-                    unknown = Err(BodyError::UnknownOption { name: key.as_sent().to_owned(), known: KNOWN });
+                    unknown = Err(BodyError::UnknownOption { name: name::excerpt(key.as_sent()), known: KNOWN });
                     return Ok(false);
                 }
                 Ok(true)
@@ -164,7 +164,11 @@ fn read_ids<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Vec<
     let (mut ids, mut are_strings) = (Vec::new(), true);
     scanner.elements(|scanner| {
         if scanner.peek() == Some(b'"') {
-            ids.push(scanner.string()?.decode_lossy());
+            let id = scanner.string()?;
+            // One more than allowed is enough to refuse the call.
+            if ids.len() <= LETTER_IDS_MAX {
+                ids.push(id.decode_lossy());
+            }
         } else {
             scanner.value(depth_max)?;
             are_strings = false;

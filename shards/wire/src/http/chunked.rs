@@ -9,6 +9,11 @@ use super::{HttpError, Limits};
 /// The maximum number of hexadecimal digits in a chunk size, which has 64 bits.
 const SIZE_DIGITS_MAX: u8 = 16;
 
+/// The memory for a body of which `bytes` have arrived. It doubles, but not beyond the largest body.
+pub(super) fn capacity_for(bytes: usize, limits: &Limits) -> usize {
+    (bytes.next_power_of_two() as u64).min(limits.body_bytes_max) as usize
+}
+
 /// The position in the grammar of RFC 9112, section 7.1, before the next byte.
 #[derive(Clone, Copy, Debug)]
 enum Position {
@@ -61,6 +66,9 @@ impl ChunkDecoder {
             if let Position::Data { left_bytes } = self.at {
                 let rest = &input[read..];
                 let taken = usize::try_from(left_bytes).map_or(rest.len(), |n| n.min(rest.len()));
+                if body.len() + taken > body.capacity() {
+                    body.reserve_exact(capacity_for(body.len() + taken, limits) - body.len());
+                }
                 body.extend_from_slice(&rest[..taken]);
                 read += taken;
                 let left_bytes = left_bytes - taken as u64;

@@ -241,6 +241,40 @@ impl Decoder {
         }
     }
 
+    /// The memory that the decoder has, or will have after a read of up to 64 KiB that adds no more than it has already.
+    pub fn memory_bytes(&self, limits: &Limits) -> usize {
+        let State::Chunked(assembly) = &self.state else { return 0 };
+        let body_bytes = assembly.body.len();
+        assembly.head_bytes.len() + chunked::capacity_for(body_bytes + body_bytes.min(64 * 1024), limits)
+    }
+
+    /// Frees the chunked request that was returned last. The next [`Decoder::decode`] does that too.
+    pub fn forget_request(&mut self) {
+        if matches!(&self.state, State::Chunked(assembly) if assembly.chunks.is_ended()) {
+            self.state = State::Head(Scan::default());
+        }
+    }
+
+    /// The size of the incomplete request with its head, if that is complete and declares a length.
+    pub fn declared_bytes(&self) -> Option<usize> {
+        match &self.state {
+            State::Body { head: Head { framing: Framing::Length(length), end, .. }, .. } => {
+                Some(*end as usize + length)
+            }
+            _ => None,
+        }
+    }
+
+    /// The incomplete request without its body, if its head is complete. `input` holds the bytes that the last
+    /// [`Decoder::decode`] did not consume.
+    pub fn head<'a>(&'a self, input: &'a [u8]) -> Option<Request<'a>> {
+        match &self.state {
+            State::Body { head, .. } => Some(head.request(input, &[])),
+            State::Chunked(assembly) => Some(assembly.head.request(&assembly.head_bytes, &[])),
+            State::Head(_) | State::Failed(_) => None,
+        }
+    }
+
     /// What the connection is in the middle of, as of the last [`Decoder::decode`].
     pub fn phase(&self) -> Phase {
         match &self.state {
@@ -253,13 +287,10 @@ impl Decoder {
     }
 
     fn advance(&mut self, input: &[u8], limits: &Limits) -> Result<Progress, HttpError> {
-        match &self.state {
-            State::Failed(error) => return Err(*error),
-            State::Chunked(assembly) if assembly.chunks.is_ended() => {
-                self.state = State::Head(Scan::default());
-            }
-            State::Head(_) | State::Body { .. } | State::Chunked(_) => {}
+        if let State::Failed(error) = self.state {
+            return Err(error);
         }
+        self.forget_request();
         if let State::Head(_) = self.state {
             let start = self.skip_blank_lines(input)?;
             if matches!(&input[start..], b"" | b"\r") {

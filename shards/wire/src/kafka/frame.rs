@@ -55,6 +55,20 @@ pub fn decode_request<'a, R: RequestBody<'a>>(body: &'a [u8], version: i16) -> R
     R::read(&mut Reader::for_request(body, R::API.format(version)))
 }
 
+/// As [`decode_request`], for a request of at most `elements_max` array elements. Also returns how many it has.
+///
+/// # Errors
+/// [`DecodeError`] if the body is malformed or has more elements.
+pub fn decode_request_within<'a, R: RequestBody<'a>>(
+    body: &'a [u8],
+    version: i16,
+    elements_max: usize,
+) -> Result<(R, usize), DecodeError> {
+    let mut reader = Reader::for_request(body, R::API.format(version));
+    reader.elements_max = elements_max;
+    Ok((R::read(&mut reader)?, reader.elements))
+}
+
 /// Decodes a frame from [`next_frame`] into a correlation id and a response. `version` is that of the request.
 pub fn decode_response<'a, R: ResponseBody<'a>>(frame: &'a [u8], version: i16) -> Result<(i32, R), DecodeError> {
     let reader = &mut Reader::for_response(frame, R::API.format(version));

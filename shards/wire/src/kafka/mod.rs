@@ -74,6 +74,6 @@ pub use error_code::{ErrorCode, error_message};
 pub use field::{Records, Uuid};
 pub use frame::{
     LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, decode_request,
-    decode_response, next_frame,
+    decode_request_within, decode_response, next_frame,
 };
 pub use reader::{DecodeError, REQUEST_ELEMENTS_MAX};

@@ -45,8 +45,8 @@ pub enum DecodeError {
     #[error("a string is not valid UTF-8")]
     InvalidUtf8,
     /// The request exceeds [`REQUEST_ELEMENTS_MAX`].
-    #[error("the request has more than {REQUEST_ELEMENTS_MAX} array elements")]
-    TooManyElements,
+    #[error("the request has more than {0} array elements")]
+    TooManyElements(usize),
     /// A struct declares an implausible number of tagged fields.
     #[error("a struct has more than {TAGGED_FIELDS_MAX} tagged fields")]
     TooManyTaggedFields,
@@ -58,16 +58,18 @@ pub struct Reader<'a> {
     pub unread: &'a [u8],
     /// True in responses, where brokers send null and empty arrays interchangeably.
     pub reads_null_array_as_empty: bool,
-    elements_left: usize,
+    /// The number of array elements so far, and its limit.
+    pub elements: usize,
+    pub elements_max: usize,
 }
 
 impl<'a> Reader<'a> {
     pub fn for_request(unread: &'a [u8], format: Format) -> Self {
-        Self { format, unread, reads_null_array_as_empty: false, elements_left: REQUEST_ELEMENTS_MAX }
+        Self { format, unread, reads_null_array_as_empty: false, elements: 0, elements_max: REQUEST_ELEMENTS_MAX }
     }
 
     pub fn for_response(unread: &'a [u8], format: Format) -> Self {
-        Self { format, unread, reads_null_array_as_empty: true, elements_left: usize::MAX }
+        Self { format, unread, reads_null_array_as_empty: true, elements: 0, elements_max: usize::MAX }
     }
 
     #[inline]
@@ -102,7 +104,10 @@ impl<'a> Reader<'a> {
         if len.saturating_mul(element_bytes_min) > self.unread.len() {
             return Err(DecodeError::Truncated);
         }
-        self.elements_left = self.elements_left.checked_sub(len).ok_or(DecodeError::TooManyElements)?;
+        self.elements += len;
+        if self.elements > self.elements_max {
+            return Err(DecodeError::TooManyElements(self.elements_max));
+        }
         Ok(Some(len))
     }
 

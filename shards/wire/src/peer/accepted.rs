@@ -284,6 +284,12 @@ impl<C> Accepted<C> {
         self.link.waiting_bytes()
     }
 
+    /// The memory of a large message of which only some parts have arrived, in bytes.
+    #[must_use]
+    pub fn unfinished_bytes(&self) -> usize {
+        self.link.unfinished_bytes()
+    }
+
     /// Appends frames to send until there are at least `bytes_max` bytes of them. Frames are not split.
     pub fn output(&mut self, out: &mut Vec<u8>, bytes_max: usize) {
         self.link.output(out, bytes_max);

@@ -224,6 +224,10 @@ impl Link {
         self.handshake.len() + self.waiting_bytes
     }
 
+    pub(super) fn unfinished_bytes(&self) -> usize {
+        self.parts.capacity()
+    }
+
     /// Whether the send queue is full, so that nothing large may be added.
     pub(super) fn is_full(&self) -> bool {
         self.waiting_bytes >= self.limits.waiting_bytes_max

@@ -7,7 +7,7 @@ use std::{
 
 use queen_ephemeral::Millis;
 use queen_runtime as rt;
-use queen_wire::http::{Decoder, Phase};
+use queen_wire::http::Phase;
 
 use super::Connection;
 
@@ -35,12 +35,11 @@ impl Connection {
     pub(super) async fn end(&mut self) {
         self.timer.disarm();
         self.stream.finish();
-        let is_between_requests = self.input.decoder.phase() == Phase::Idle;
+        let is_between_requests = self.input.decoder.phase() == Phase::Idle && !self.input.is_cut_off;
         if self.input.has_ended || is_between_requests && !self.stream.may_read_now() {
             return;
         }
-        self.input.decoder = Decoder::new();
-        self.input.discard(&self.edge, self.input.bytes.len());
+        drop(self.input.take_rest());
         let until = Instant::now() + LINGER;
         while Instant::now() < until && self.drop_input().await {
             rt::yield_now().await;

@@ -55,6 +55,11 @@ impl Exchange {
         Self { edge: Rc::clone(edge), acks, pushes, pop }
     }
 
+    /// The number of its pushes.
+    pub(super) fn items(&self) -> usize {
+        self.pushes.as_ref().map_or(0, Vec::len)
+    }
+
     /// Ready once every part is done. Polls all the others each time, so that each of them can wake the task.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ExchangeResult> {
         let parts = self.acks.iter_mut().chain(self.pushes.iter_mut().flatten()).chain(&mut self.pop);

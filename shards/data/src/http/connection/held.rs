@@ -13,21 +13,21 @@ use std::{
 use queen_runtime as rt;
 use queen_wire::http::{Method, Request};
 
-use super::{Abort, Connection, Next, out::Frame};
+use super::{Abort, Connection, Next, no_room, out::Frame};
 use crate::{
     http::{Edge, dispatch::HandlerOutcome},
+    net::requests::Reservation,
     shard::error::{ApiError, Code},
 };
 
 /// How long a request waits for its key. This is shorter than the timeouts of clients.
-const KEY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often to check whether the key fetch has ended. Such a wait is rare: keys change a few times a year.
-const KEY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const KEY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A copy of a request whose token cannot be verified yet.
 pub(super) struct UnverifiedRequest {
-    edge: Rc<Edge>,
     started: Instant,
     /// The request can be handled once this many key fetches have ended.
     until: u64,
@@ -40,8 +40,7 @@ pub(super) struct UnverifiedRequest {
     authorization: Option<Vec<u8>>,
     conditions: Option<Vec<u8>>,
     body: Vec<u8>,
-    /// Bytes charged to the node's budget for unfinished requests.
-    charged: u64,
+    _memory: Reservation,
 }
 
 impl UnverifiedRequest {
@@ -49,7 +48,7 @@ impl UnverifiedRequest {
     ///
     /// # Errors
     ///
-    /// When the node's budget for unfinished requests has no room for it.
+    /// When the node's budget for requests has no room for it.
     pub(super) fn new(edge: &Rc<Edge>, request: &Request<'_>, started: Instant, until: u64) -> Result<Self, ApiError> {
         let pieces = [
             request.conditions.map_or(0, <[u8]>::len),
@@ -57,12 +56,11 @@ impl UnverifiedRequest {
             request.query.map_or(0, str::len),
             request.body.len(),
         ];
-        let charged = (pieces.iter().sum::<usize>() + request.authorization.map_or(0, <[u8]>::len)) as u64;
-        if !edge.buffered.try_take(&edge.node.buffered, charged) {
-            return Err(ApiError::overloaded("Unfinished requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES"));
+        let mut memory = edge.requests.reservation();
+        if !memory.try_resize(pieces.iter().sum::<usize>() + request.authorization.map_or(0, <[u8]>::len)) {
+            return Err(no_room());
         }
         Ok(Self {
-            edge: Rc::clone(edge),
             started,
             until,
             method: request.method,
@@ -74,7 +72,7 @@ impl UnverifiedRequest {
             authorization: request.authorization.map(<[u8]>::to_owned),
             conditions: request.conditions.map(<[u8]>::to_owned),
             body: request.body.to_owned(),
-            charged,
+            _memory: memory,
         })
     }
 
@@ -95,18 +93,17 @@ impl UnverifiedRequest {
             body: &self.body,
         }
     }
-
-    /// Whether the fetch that the request waits for has ended.
-    fn is_fetch_done(&self) -> bool {
-        let keys = self.edge.node.auth.as_ref().and_then(|auth| auth.keys.as_ref());
-        keys.is_none_or(|keys| keys.fetches_done() >= self.until)
-    }
 }
 
-impl Drop for UnverifiedRequest {
-    fn drop(&mut self) {
-        self.edge.buffered.give(&self.edge.node.buffered, self.charged);
-    }
+/// Whether `until` key fetches have ended.
+pub(super) fn is_fetch_done(edge: &Edge, until: u64) -> bool {
+    let keys = edge.node.auth.as_ref().and_then(|auth| auth.keys.as_ref());
+    keys.is_none_or(|keys| keys.fetches_done() >= until)
+}
+
+/// The error for a request that has waited for its key in vain.
+pub(super) fn key_is_missing() -> ApiError {
+    ApiError::new(Code::AuthUnavailable, "The token's signing key is still being fetched; try again")
 }
 
 impl Connection {
@@ -115,12 +112,16 @@ impl Connection {
         self.timer.disarm();
         let deadline = unverified.started + KEY_TIMEOUT;
         loop {
-            while !unverified.is_fetch_done() && Instant::now() < deadline && !self.edge.node.is_stopping() {
+            while !is_fetch_done(&self.edge, unverified.until)
+                && Instant::now() < deadline
+                && !self.edge.node.is_stopping()
+            {
                 rt::sleep(KEY_POLL_INTERVAL).await;
             }
             match poll_fn(|cx| Poll::Ready(self.handle_again(cx, &unverified))).await? {
                 HandlerOutcome::Done => return Ok(()),
                 HandlerOutcome::Later(pending) => {
+                    self.copies.resize(pending.memory_bytes(unverified.body.len()));
                     self.next = Next::AwaitResponse(Box::new(pending));
                     return Ok(());
                 }
@@ -140,8 +141,7 @@ impl Connection {
         let mut keep_alive = unverified.keep_alive;
         let is_last_try = now >= unverified.started + KEY_TIMEOUT || edge.node.is_stopping();
         if is_last_try && matches!(handled, HandlerOutcome::KeyPending { .. }) {
-            let message = "The token's signing key is still being fetched; try again";
-            out.reply(&Frame::last(now), &ApiError::new(Code::AuthUnavailable, message).into());
+            out.reply(&Frame::last(now), &key_is_missing().into());
             keep_alive = false;
             handled = HandlerOutcome::Done;
         }

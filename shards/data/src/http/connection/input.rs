@@ -1,25 +1,40 @@
 //! The input of a connection: the request that is being received, and those that the client has pipelined.
 
-use queen_wire::http::{Decoder, Phase};
+use queen_wire::http::{Decoder, Limits, Phase};
 
-use crate::http::Edge;
+use super::head::HeadCheck;
+use crate::{http::Edge, net::requests::Reservation};
 
-/// A connection may buffer this much more than it has charged to the node's budget.
-const UNCHARGED_BYTES: usize = 64 * 1024;
+/// A connection may hold this much without charging it to the node's budget.
+const UNCHARGED_BYTES: usize = 4 * 1024;
+
+/// A buffer with this much unused capacity, beyond what doubling leaves, gives it back.
+const SPARE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct Input {
     pub(super) decoder: Decoder,
     /// Bytes that were read, but not served yet.
     pub(super) bytes: Vec<u8>,
-    /// Bytes charged to the node's budget for unfinished requests.
-    charged: usize,
+    /// The memory of `bytes` and of the decoder.
+    reservation: Reservation,
+    pub(super) head_check: HeadCheck,
+    /// A request was refused before its end, so the client may still be sending.
+    pub(super) is_cut_off: bool,
     /// The client has sent its last byte.
     pub(super) has_ended: bool,
 }
 
 impl Input {
-    pub(super) fn new() -> Self {
-        Self { decoder: Decoder::new(), bytes: Vec::new(), charged: 0, has_ended: false }
+    pub(super) fn new(edge: &Edge) -> Self {
+        let (reservation, head_check) = (edge.requests.reservation(), HeadCheck::Due);
+        Self {
+            decoder: Decoder::new(),
+            bytes: Vec::new(),
+            reservation,
+            head_check,
+            is_cut_off: false,
+            has_ended: false,
+        }
     }
 
     /// Whether nothing of the next request has arrived.
@@ -27,40 +42,54 @@ impl Input {
         self.decoder.phase() == Phase::Idle && self.bytes.is_empty()
     }
 
-    /// Appends bytes that were read. Returns false if the node's budget for unfinished requests has no room for them.
-    pub(super) fn keep(&mut self, edge: &Edge, bytes: &[u8]) -> bool {
-        if bytes.is_empty() {
-            return true;
+    /// Whether the node's budget has made room for the requests in it.
+    pub(super) fn is_charged(&self) -> bool {
+        !self.reservation.is_empty()
+    }
+
+    /// Appends bytes that were read. Returns false if the node's budget has no room for them, or for the next piece of
+    /// a chunked body.
+    pub(super) fn keep(&mut self, bytes: &[u8], limits: &Limits) -> bool {
+        self.decoder.forget_request();
+        let (needed, mut capacity) = (self.bytes.len() + bytes.len(), self.bytes.capacity());
+        if needed > capacity {
+            // The buffer grows with what arrives, never by the length that the client declares. That only stops it.
+            let declared = self.decoder.declared_bytes().filter(|declared| *declared >= needed);
+            capacity = (2 * capacity).min(declared.unwrap_or(needed + SPARE_BYTES_MAX)).max(needed);
         }
-        let needed = self.bytes.len() + bytes.len() + self.decoder.buffered_bytes();
-        if needed > self.charged + UNCHARGED_BYTES {
-            // The charge doubles, as the vector does, so a large body is charged only a few times.
-            let step = needed.next_power_of_two() - self.charged;
-            if !edge.buffered.try_take(&edge.node.buffered, step as u64) {
-                return false;
-            }
-            self.charged += step;
+        if !self.reservation.try_resize(self.charge(capacity, limits)) {
+            return false;
         }
+        self.bytes.reserve_exact(capacity - self.bytes.len());
         self.bytes.extend_from_slice(bytes);
         true
     }
 
-    /// Removes the first bytes. Once there are none left, their memory is freed.
-    pub(super) fn discard(&mut self, edge: &Edge, consumed: usize) {
-        if consumed < self.bytes.len() {
-            self.bytes.drain(..consumed);
-            return;
-        }
-        self.bytes = Vec::new();
-        if self.decoder.buffered_bytes() == 0 {
-            self.uncharge(edge);
-        }
+    /// Appends bytes behind a request that has started, whether the budget has room or not.
+    pub(super) fn keep_ahead(&mut self, bytes: &[u8], limits: &Limits) {
+        self.decoder.forget_request();
+        self.bytes.extend_from_slice(bytes);
+        self.reservation.resize(self.charge(self.bytes.capacity(), limits));
     }
 
-    pub(super) fn uncharge(&mut self, edge: &Edge) {
-        if self.charged > 0 {
-            edge.buffered.give(&edge.node.buffered, self.charged as u64);
-            self.charged = 0;
+    /// Removes the first bytes, and frees the memory that is no longer needed. Returns false as [`Input::keep`] does.
+    pub(super) fn discard(&mut self, consumed: usize, limits: &Limits) -> bool {
+        self.bytes.drain(..consumed);
+        if self.bytes.is_empty() || self.bytes.capacity() > 2 * self.bytes.len() + SPARE_BYTES_MAX {
+            self.bytes = self.bytes.to_vec();
         }
+        self.keep(&[], limits)
+    }
+
+    /// Frees all memory, because no more requests are served. Returns the bytes that were not served.
+    pub(super) fn take_rest(&mut self) -> Vec<u8> {
+        self.decoder = Decoder::new();
+        self.reservation.resize(0);
+        std::mem::take(&mut self.bytes)
+    }
+
+    fn charge(&self, capacity: usize, limits: &Limits) -> usize {
+        let bytes = capacity + self.decoder.memory_bytes(limits);
+        if bytes > UNCHARGED_BYTES { bytes } else { 0 }
     }
 }

@@ -26,6 +26,12 @@ use crate::{
     },
 };
 
+/// What an item of a request takes besides its bytes: its place in the work, its result, and that as JSON.
+const ITEM_BYTES: usize = 256;
+
+/// Work of at most this size is not charged to the node's budget.
+const UNCHARGED_BYTES: usize = 4 * 1024;
+
 /// A response that the connection waits for.
 pub(crate) struct PendingResponse {
     pub(crate) work: Work,
@@ -51,6 +57,20 @@ pub(crate) enum WaitKind {
 }
 
 impl PendingResponse {
+    /// What the work holds until the response is written, if it was made from a body of this size. Little counts as
+    /// nothing.
+    pub(super) fn memory_bytes(&self, body_bytes: usize) -> usize {
+        let items = match &self.work {
+            // The payload is in its queue by now, and counts there.
+            Work::Operation(Operation::Waiting(_)) => return 0,
+            Work::Operation(_) | Work::Task(_) => 0,
+            Work::Stored(stored) => stored.items(),
+            Work::Exchange(exchange) => exchange.items(),
+        };
+        let bytes = body_bytes + items * ITEM_BYTES;
+        if bytes > UNCHARGED_BYTES { bytes } else { 0 }
+    }
+
     /// Ends the wait, because the client has sent its last byte or the node is stopping. A pop gets nothing, and a
     /// request gets no reply. An exchange goes on with its other parts. A fetch returns what is there without waiting.
     fn end_wait(&mut self) {
@@ -143,6 +163,7 @@ impl Connection {
         self.timer.disarm();
         let result = poll_fn(|cx| self.poll_response(cx, &mut pending)).await;
         self.timer.activity = Activity::Serving;
+        self.copies.resize(0);
         result
     }
 

@@ -8,6 +8,7 @@
 mod ahead;
 mod end;
 mod exchange;
+mod head;
 mod held;
 mod input;
 mod later;
@@ -31,6 +32,7 @@ pub(crate) use self::{
     out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
 };
 use self::{
+    head::HeadCheck,
     held::UnverifiedRequest,
     input::Input,
     timeout::{Activity, Timer},
@@ -38,7 +40,7 @@ use self::{
 };
 use crate::{
     http::{Edge, dispatch::HandlerOutcome, listener::LateConnection, observe::is_probe},
-    net::stream::Stream,
+    net::{requests::Reservation, stream::Stream},
     peers,
     rembus::{self, handshake},
     shard::error::ApiError,
@@ -53,6 +55,9 @@ const READS_PER_TURN: usize = 8;
 /// Once this many response bytes are waiting, they are written before the next pipelined request is served.
 const FLUSH_BYTES: usize = 256 * 1024;
 
+/// A request with a body of at most this size is served whatever the budgets say.
+const UNCHARGED_BODY_BYTES: usize = 1024;
+
 /// Serves a connection until either side closes it. `late` is present if the node was shutting down when it accepted
 /// the connection. Such a connection can become a peer link; all other requests on it are refused.
 pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConnection>) {
@@ -63,14 +68,18 @@ pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConne
             Next::Read | Next::Serve => Ok(()),
             Next::AwaitResponse(pending) => connection.await_response(pending).await,
             Next::AwaitKey(request) => connection.await_key(request).await,
+            Next::AwaitKeyOfHead(until) => {
+                connection.await_key_of_head(until).await;
+                Ok(())
+            }
             Next::Upgrade => {
-                let early = std::mem::take(&mut connection.input.bytes);
+                let early = connection.input.take_rest();
                 connection.timer.disarm();
                 drop(connection.late.take());
                 return peers::serve(&edge, &mut connection.stream, early).await;
             }
             Next::Link(grant) => {
-                let early = std::mem::take(&mut connection.input.bytes);
+                let early = connection.input.take_rest();
                 connection.timer.disarm();
                 return rembus::serve(&edge.rembus, &mut connection.stream, early, grant.map(|grant| *grant)).await;
             }
@@ -92,6 +101,8 @@ enum Next {
     AwaitResponse(Box<PendingResponse>),
     /// Wait for the signing key of a request's token. No other request is served until then.
     AwaitKey(Box<UnverifiedRequest>),
+    /// Wait until this many key fetches have ended, before the body of a request is read.
+    AwaitKeyOfHead(u64),
     /// Become a peer link.
     Upgrade,
     /// Become a link of a Rembus component, which may do this. Without a grant, it has to prove its name.
@@ -110,6 +121,8 @@ struct Connection {
     /// Present if the connection was accepted during shutdown.
     late: Option<LateConnection>,
     input: Input,
+    /// The memory of what was made from the request whose response is pending.
+    copies: Reservation,
     unsent: Unsent,
     next: Next,
     timer: Timer,
@@ -120,7 +133,8 @@ impl Connection {
         Self {
             stream,
             late,
-            input: Input::new(),
+            input: Input::new(edge),
+            copies: edge.requests.reservation(),
             unsent: Unsent::default(),
             next: Next::Read,
             timer: Timer::new(edge),
@@ -143,7 +157,12 @@ impl Connection {
                     }
                 }
                 Next::Serve => self.serve_input(cx)?,
-                Next::AwaitResponse(_) | Next::AwaitKey(_) | Next::Upgrade | Next::Link(_) | Next::Close => {
+                Next::AwaitResponse(_)
+                | Next::AwaitKey(_)
+                | Next::AwaitKeyOfHead(_)
+                | Next::Upgrade
+                | Next::Link(_)
+                | Next::Close => {
                     return Poll::Ready(Ok(()));
                 }
             }
@@ -173,7 +192,7 @@ impl Connection {
             }
             Ok(n) if self.input.bytes.is_empty() => self.serve_bytes(cx, &scratch[..n]),
             Ok(n) => {
-                if self.input.keep(&edge, &scratch[..n]) {
+                if self.input.keep(&scratch[..n], &edge.limits) {
                     self.serve_input(cx)
                 } else {
                     self.refuse(cx)
@@ -187,7 +206,9 @@ impl Connection {
         let bytes = std::mem::take(&mut self.input.bytes);
         let (consumed, next) = self.serve_requests(cx, &bytes)?;
         self.input.bytes = bytes;
-        self.input.discard(&self.edge, consumed);
+        if !self.input.discard(consumed, &self.edge.limits) && !matches!(next, Next::Close) {
+            return self.refuse(cx);
+        }
         self.next = next;
         Ok(())
     }
@@ -195,8 +216,17 @@ impl Connection {
     /// Serves the complete requests in the shard's buffer, and keeps the rest of the bytes.
     fn serve_bytes(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Result<(), Abort> {
         let (consumed, next) = self.serve_requests(cx, bytes)?;
-        if !matches!(next, Next::Close) && !self.input.keep(&self.edge, &bytes[consumed..]) {
-            return self.refuse(cx);
+        match next {
+            Next::Close => {}
+            Next::Read | Next::Serve | Next::AwaitKeyOfHead(_) => {
+                if !self.input.keep(&bytes[consumed..], &self.edge.limits) {
+                    return self.refuse(cx);
+                }
+            }
+            // An error would be taken for the response to the request that has started.
+            Next::AwaitResponse(_) | Next::AwaitKey(_) | Next::Upgrade | Next::Link(_) => {
+                self.input.keep_ahead(&bytes[consumed..], &self.edge.limits);
+            }
         }
         self.next = next;
         Ok(())
@@ -209,6 +239,7 @@ impl Connection {
         let mut out = edge.out.borrow_mut();
         let mut consumed = 0;
         let mut started = Instant::now();
+        let is_charged = self.input.is_charged();
         let next = loop {
             match self.input.decoder.decode(&bytes[consumed..], &edge.limits) {
                 Decoded::NeedMore { consumed: taken } => {
@@ -218,15 +249,18 @@ impl Connection {
                         out.reply(&Frame::last(started), &ApiError::stopping().into());
                         break Next::Close;
                     }
-                    break Next::Read;
+                    break self.check_head(&bytes[consumed..], &mut out);
                 }
                 Decoded::ExpectContinue if self.late.is_some() => {
                     out.reply(&Frame::last(started), &ApiError::stopping().into());
                     break Next::Close;
                 }
                 Decoded::ExpectContinue => {
-                    out.append_raw(CONTINUE);
-                    break Next::Read;
+                    let next = self.check_head(&bytes[consumed..], &mut out);
+                    if !matches!(next, Next::Close) {
+                        out.append_raw(CONTINUE);
+                    }
+                    break next;
                 }
                 Decoded::Failed(error) => {
                     edge.metrics.malformed();
@@ -259,7 +293,23 @@ impl Connection {
                         }
                     }
                 }
+                Decoded::Request { request, .. }
+                    if request.body.len() > UNCHARGED_BODY_BYTES
+                        && !is_charged
+                        && !edge.requests.has_room_for_small() =>
+                {
+                    out.reply(&Frame::last(started), &no_room().into());
+                    break Next::Close;
+                }
+                Decoded::Request { request, .. }
+                    if request.body.len() > UNCHARGED_BODY_BYTES && edge.node.unsent.is_overdrawn() =>
+                {
+                    // Its response could be large too, and could not be refused once the work is done.
+                    out.reply(&Frame::last(started), &ApiError::unsent().into());
+                    break Next::Close;
+                }
                 Decoded::Request { request, consumed: taken } => {
+                    self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
                     let (route, handled) =
                         edge.handle(&request, started, || self.stream.tcp().peer_addr().ok(), &mut out);
@@ -269,7 +319,10 @@ impl Connection {
                     let ended = Instant::now();
                     edge.metrics.observe_turn(route.name(), ended - started);
                     match handled {
-                        HandlerOutcome::Later(pending) => break Next::AwaitResponse(Box::new(pending)),
+                        HandlerOutcome::Later(pending) => {
+                            self.copies.resize(pending.memory_bytes(request.body.len()));
+                            break Next::AwaitResponse(Box::new(pending));
+                        }
                         HandlerOutcome::KeyPending { until } => {
                             match UnverifiedRequest::new(&edge, &request, started, until) {
                                 Ok(request) => break Next::AwaitKey(Box::new(request)),
@@ -308,19 +361,23 @@ impl Connection {
 
     /// Refuses a request because the node has no memory for the rest of it.
     fn refuse(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
-        let error = ApiError::overloaded("Unfinished requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES");
+        drop(self.input.take_rest());
+        self.input.is_cut_off = true;
         let edge = Rc::clone(&self.edge);
         let mut out = edge.out.borrow_mut();
-        out.reply(&Frame::last(Instant::now()), &error.into());
+        out.reply(&Frame::last(Instant::now()), &no_room().into());
         self.next = Next::Close;
         self.send(cx, &mut out)
     }
 }
 
+fn no_room() -> ApiError {
+    ApiError::overloaded("Unanswered requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES")
+}
+
 impl Drop for Connection {
     fn drop(&mut self) {
         self.unsent.finish_deliveries(&self.edge);
-        self.input.uncharge(&self.edge);
         self.timer.remove(&self.edge);
         if self.stream.is_handshaking() {
             self.edge.metrics.handshake_failed();

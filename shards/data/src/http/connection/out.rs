@@ -174,6 +174,7 @@ impl ResponseBuffer {
         let status_line =
             self.bytes[mark.bytes..].iter().position(|byte| *byte == b'\r').expect("a response has a head");
         let at = mark.bytes + status_line;
+        self.bytes.reserve_exact(lines.len());
         self.bytes.splice(at..at, lines.bytes());
         for delivery in &mut self.deliveries[mark.deliveries..] {
             delivery.end += lines.len();

@@ -23,6 +23,9 @@ use crate::{
     shard::error::ApiError,
 };
 
+/// The size of a row in the response, with the longest name.
+const ROW_BYTES_MAX: usize = 160 + queen_wire::name::PARTITION_BYTES_MAX;
+
 /// What the response needs from the request.
 pub(super) struct ChangedPlan {
     tenant: TenantId,
@@ -43,7 +46,10 @@ impl Edge {
         let entries = entries.map_err(|fault| ApiError::bad_request(&fault))?;
         let tenant = call.tenant;
         let (mut planned, mut asked) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
-        for entry in entries {
+        // The entries share one response. Those that get less than their limit have a `next`.
+        let rows_max = (self.node.config.rendered_bytes_max() / ROW_BYTES_MAX / entries.len().max(1)).max(1);
+        for mut entry in entries {
+            entry.limit = (entry.limit as usize).min(rows_max) as u32;
             let queue: Arc<str> = (&*entry.queue).into();
             let after = entry.after.as_deref().map_or(Some(0), |cursor| parse_cursor(cursor, tenant, &queue));
             planned.push(Entry { queue: Arc::clone(&queue), limit: entry.limit, bad_cursor: after.is_none() });

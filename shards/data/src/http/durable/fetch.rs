@@ -30,6 +30,8 @@ pub(super) struct FetchPlan {
     positions: Vec<Position>,
     plain_payloads: Option<bool>,
     max_bytes: u64,
+    /// The response takes no more messages once it has this size.
+    rendered_bytes_max: usize,
 }
 
 /// An offset to read from, and how much.
@@ -50,11 +52,13 @@ impl Edge {
             offset: entry.offset,
             max_bytes: entry.max_bytes,
         });
+        let rendered_bytes_max = self.node.config.rendered_bytes_max();
         let plan = FetchPlan {
             tenant: call.tenant,
             positions: positions.collect(),
             plain_payloads: call.plain_payloads()?,
-            max_bytes: fetch.max_bytes,
+            max_bytes: fetch.max_bytes.min(rendered_bytes_max as u64),
+            rendered_bytes_max,
         };
         if fetch.max_wait_ms == 0 || fetch.min_bytes == 0 || self.node.is_stopping() {
             return Ok(call.later(self.fetch_now(plan)?));
@@ -95,7 +99,7 @@ impl FetchPlan {
             Value::new(body).object(|body| {
                 member(body, "entries").array(self.positions.iter().zip(entries), |(position, fetched), value| {
                     let payloads = Payloads::new(self.plain_payloads.unwrap_or(fetched.plain_payloads));
-                    value.object(|body| position.append(body, fetched, payloads));
+                    value.object(|body| position.append(body, fetched, payloads, self.rendered_bytes_max));
                 });
             });
         });
@@ -103,10 +107,11 @@ impl FetchPlan {
 }
 
 impl Position {
-    fn append(&self, body: &mut Vec<u8>, fetched: &Fetched, payloads: Payloads) {
+    fn append(&self, body: &mut Vec<u8>, fetched: &Fetched, payloads: Payloads, bytes_max: usize) {
         member(body, "queue").text(&self.queue);
         member(body, "partition").text(&self.partition);
-        member(body, "records").elements(|body| append_records(body, fetched.number, &fetched.slices, payloads));
+        member(body, "records")
+            .elements(|body| append_records(body, fetched.number, &fetched.slices, payloads, bytes_max));
         member(body, "highWatermark").number(fetched.high_watermark);
         member(body, "logStartOffset").number(fetched.log_start);
         match fetched.error {

@@ -41,7 +41,7 @@ use queen_fabric::port::Asked;
 use queen_log::{
     browse::MessageAddress,
     id::Uuid,
-    request::{Answer, Failure, Request},
+    request::{Answer, Failure, PushPart, Request},
 };
 use queen_wire::{body::BodyError, name, target, target::Query};
 
@@ -101,9 +101,15 @@ pub(crate) struct Stored {
     plan: Option<Plan>,
     /// The permit of a request that may wait for a long time.
     parked: Option<ParkedPermit>,
+    items: usize,
 }
 
 impl Stored {
+    /// How many items the request lists.
+    pub(crate) fn items(&self) -> usize {
+        self.items
+    }
+
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Answered> {
         let reply = ready!(Pin::new(&mut self.asked).poll(cx));
         let answer = match reply.answer {
@@ -258,6 +264,21 @@ impl Call<'_> {
     }
 }
 
+/// How many items a request lists. A partition of a push weighs as much as several messages.
+fn items_of(request: &Request) -> usize {
+    const PART_ITEMS: usize = 4;
+    let pushed = |parts: &[PushPart]| parts.iter().map(|part| PART_ITEMS + part.records.len()).sum::<usize>();
+    match request {
+        Request::Push(push) => pushed(&push.parts),
+        Request::Ack(ack) => ack.acks.len(),
+        Request::Transaction(transaction) => {
+            pushed(&transaction.pushes) + transaction.acks.iter().map(|acks| acks.acks.len()).sum::<usize>()
+        }
+        Request::Fetch(fetch) => fetch.entries.len(),
+        _ => 0,
+    }
+}
+
 /// An id for a response that must have one, although nothing is stored under it.
 fn new_id() -> Uuid {
     let ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
@@ -268,20 +289,28 @@ fn new_id() -> Uuid {
 impl Edge {
     /// Sends a request to the store role. The connection waits for the answer even if the client disconnects.
     fn ask_store(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Work, ApiError> {
+        let items = items_of(&request);
         let asked = self.store.ask(StoreAsk::Log(Box::new(request)))?;
-        Ok(self.store_work(asked, plan, None))
+        Ok(self.store_work(asked, items, plan, None))
     }
 
     /// Sends a request that may wait at the store role for a long time, which takes a permit.
     fn ask_store_parked(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Work, ApiError> {
         let permit = self.park_permit()?;
         self.metrics.durable_parks();
+        let items = items_of(&request);
         let asked = self.store.ask_parked(request);
-        Ok(self.store_work(asked, plan, Some(permit)))
+        Ok(self.store_work(asked, items, plan, Some(permit)))
     }
 
-    fn store_work(self: &Rc<Self>, asked: Asked<StoreProtocol>, plan: Plan, parked: Option<ParkedPermit>) -> Work {
-        Work::Stored(Box::new(Stored { edge: Rc::clone(self), asked, plan: Some(plan), parked }))
+    fn store_work(
+        self: &Rc<Self>,
+        asked: Asked<StoreProtocol>,
+        items: usize,
+        plan: Plan,
+        parked: Option<ParkedPermit>,
+    ) -> Work {
+        Work::Stored(Box::new(Stored { edge: Rc::clone(self), asked, plan: Some(plan), parked, items }))
     }
 
     /// Sends a request for a task of this shard, and waits for the answer.

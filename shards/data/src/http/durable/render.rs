@@ -138,9 +138,19 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
 }
 
 /// Appends the records of a fetched entry to an array.
-pub(super) fn append_records(out: &mut Vec<u8>, number: u64, slices: &[Slice], mut payloads: Payloads) {
+/// Those that would begin beyond `bytes_max` of `out` are left out.
+pub(super) fn append_records(
+    out: &mut Vec<u8>,
+    number: u64,
+    slices: &[Slice],
+    mut payloads: Payloads,
+    bytes_max: usize,
+) {
     out.reserve(encoded_bytes(slices));
     for_each_message(slices, |offset, stamp_us, timestamp, record| {
+        if out.len() >= bytes_max {
+            return;
+        }
         element(out).object(|out| {
             member(out, "offset").number(offset);
             append_transaction_id(member(out, "transactionId"), &record, message_id(number, offset, stamp_us));
@@ -213,7 +223,7 @@ pub(super) mod tests {
         let tombstone = Record { content: Content::Null, key: Some(b"k"), ..Record::default() };
         let control = Record { control: true, payload: b"x", ..Record::default() };
         let mut out = b"[".to_vec();
-        append_records(&mut out, 3, &[slice(0, 0, &[bytes, control, tombstone])], Payloads::new(false));
+        append_records(&mut out, 3, &[slice(0, 0, &[bytes, control, tombstone])], Payloads::new(false), usize::MAX);
         let ids = [message_id(3, 0, 0), message_id(3, 2, 0)];
         assert_eq!(
             String::from_utf8(out).expect("text"),

@@ -30,8 +30,7 @@ impl Edge {
         let mut spans = self.spans.take();
         let body = parse_exchange(call.request.body, call, &mut spans);
         let handled = body.map(|body| self.start_exchange(call, body, &spans));
-        spans.clear();
-        self.spans.set(spans);
+        self.keep_spans(spans);
         Ok(handled?)
     }
 

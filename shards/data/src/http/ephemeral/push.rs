@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use queen_ids::QueueKey;
 use queen_wire::{
-    body::{PushBody, Span, parse_push},
+    body::{ITEMS_MAX, PushBody, Span, parse_push},
     json::write::{Value, member},
 };
 
@@ -23,9 +23,16 @@ impl Edge {
     pub(crate) fn push(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
         let mut spans = self.spans.take();
         let handled = self.push_spans(call, &mut spans, out);
-        spans.clear();
-        self.spans.set(spans);
+        self.keep_spans(spans);
         handled
+    }
+
+    /// Keeps the memory of a request's spans for the next one, unless it is more than a single push can need.
+    pub(super) fn keep_spans(&self, mut spans: Vec<Span>) {
+        if spans.capacity() <= 2 * ITEMS_MAX {
+            spans.clear();
+            self.spans.set(spans);
+        }
     }
 
     fn push_spans(

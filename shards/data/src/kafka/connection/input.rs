@@ -5,6 +5,8 @@ use std::{cell::Cell, collections::VecDeque, mem, rc::Rc};
 use bytes::Bytes;
 use queen_wire::kafka::{DecodeError, LENGTH_BYTES, next_frame};
 
+use crate::net::requests::{RequestBudget, Reservation, Turn, Turns};
+
 /// A connection is not read while it has this many frames waiting, or this many bytes of requests.
 pub(super) const REQUESTS_MAX: usize = 16;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -12,32 +14,37 @@ const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// What a connection may hold whatever the others do. Heartbeats and fetches go on while large requests have to wait.
 const RESERVED_BYTES: usize = 16 * 1024;
 
-/// The memory of the requests of all Kafka connections of a shard.
+/// The memory of the requests of all Kafka connections of a shard. It has a limit of its own within the node's budget.
 pub(in crate::kafka) struct RequestMemory {
     limit: usize,
     used: Cell<usize>,
-    /// Whether a connection exceeds the limit to complete a frame. If none could, halves of frames might fill all memory.
-    is_overdrawn: Cell<bool>,
+    budget: Rc<RequestBudget>,
+    turns: Turns,
 }
 
 impl RequestMemory {
-    pub(in crate::kafka) fn new(limit: usize) -> Rc<Self> {
-        Rc::new(Self { limit, used: Cell::new(0), is_overdrawn: Cell::new(false) })
+    pub(in crate::kafka) fn new(limit: usize, budget: Rc<RequestBudget>, turns: Turns) -> Rc<Self> {
+        Rc::new(Self { limit, used: Cell::new(0), budget, turns })
     }
 
     pub(in crate::kafka) fn used(&self) -> usize {
         self.used.get()
+    }
+
+    fn is_short(&self) -> bool {
+        self.used.get() >= self.limit || !self.budget.has_room()
     }
 }
 
 /// Whether a connection may be read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
-    Available,
+    /// For this many bytes.
+    Available(usize),
     /// Not until one of its own requests is answered.
     ConnectionIsFull,
     /// Not until other connections release memory.
-    ShardIsFull,
+    NodeIsFull,
 }
 
 /// What has arrived on a connection.
@@ -49,12 +56,15 @@ pub(super) struct Input {
     partial: Vec<u8>,
     /// The size of all that, and of the frames that are being served.
     held: usize,
-    overdraws: bool,
+    reservation: Reservation,
+    /// Present while it exceeds the limit to complete a frame.
+    turn: Option<Turn>,
 }
 
 impl Input {
     pub(super) fn new(memory: Rc<RequestMemory>) -> Self {
-        Self { memory, frames: VecDeque::new(), partial: Vec::new(), held: 0, overdraws: false }
+        let reservation = memory.budget.reservation();
+        Self { memory, frames: VecDeque::new(), partial: Vec::new(), held: 0, reservation, turn: None }
     }
 
     pub(super) fn has_partial_frame(&self) -> bool {
@@ -68,20 +78,26 @@ impl Input {
     /// Whether more may be read.
     pub(super) fn reserve(&mut self) -> Room {
         let has_requests = self.held > self.partial.len();
-        let is_short = self.memory.used.get() >= self.memory.limit && self.held >= RESERVED_BYTES;
+        let is_short = self.memory.is_short();
+        if is_short && self.held < RESERVED_BYTES && self.frames.len() < REQUESTS_MAX {
+            return Room::Available(RESERVED_BYTES - self.held);
+        }
         if has_requests && (is_short || self.frames.len() >= REQUESTS_MAX || self.held >= BYTES_MAX) {
             return Room::ConnectionIsFull;
         }
-        if is_short && !self.overdraws && self.memory.is_overdrawn.replace(true) {
-            return Room::ShardIsFull;
+        if is_short && self.turn.is_none() {
+            self.turn = self.memory.turns.take();
+            if self.turn.is_none() {
+                return Room::NodeIsFull;
+            }
         }
-        self.overdraws |= is_short;
-        Room::Available
+        Room::Available(usize::MAX)
     }
 
     /// Adds bytes that have arrived.
     pub(super) fn push(&mut self, mut bytes: &[u8], frame_bytes_max: usize) -> Result<(), DecodeError> {
         self.held += bytes.len();
+        self.reservation.resize(self.held);
         self.memory.used.update(|used| used + bytes.len());
         while !bytes.is_empty() {
             // Until the length has arrived and was checked, only the length is taken.
@@ -105,9 +121,8 @@ impl Input {
     pub(super) fn release(&mut self, bytes: usize) {
         self.held -= bytes;
         self.memory.used.update(|used| used - bytes);
-        if mem::take(&mut self.overdraws) {
-            self.memory.is_overdrawn.set(false);
-        }
+        self.reservation.resize(self.held);
+        self.turn = None;
     }
 }
 
@@ -119,12 +134,18 @@ impl Drop for Input {
 
 #[cfg(test)]
 mod tests {
+    use queen_fabric::budget::Pool;
+
     use super::*;
+
+    fn memory(kafka_bytes: usize, node_bytes: u64) -> Rc<RequestMemory> {
+        RequestMemory::new(kafka_bytes, RequestBudget::new(&Pool::new(node_bytes), 1), Turns::default())
+    }
 
     #[test]
     fn frames_are_found_however_the_bytes_are_split() {
         for step in 1..13 {
-            let mut input = Input::new(RequestMemory::new(100));
+            let mut input = Input::new(memory(100, 100));
             b"\0\0\0\x03abc\0\0\0\x01d".chunks(step).for_each(|chunk| input.push(chunk, 3).unwrap());
             assert_eq!(input.frames, [&b"abc"[..], b"d"]);
         }
@@ -132,16 +153,18 @@ mod tests {
 
     #[test]
     fn when_memory_is_short_one_connection_at_a_time_completes_its_frame() {
-        let memory = RequestMemory::new(RESERVED_BYTES);
-        let [mut first, mut second, mut quiet] = [(); 3].map(|()| Input::new(Rc::clone(&memory)));
-        for input in [&mut first, &mut second] {
-            input.push(&[1; RESERVED_BYTES], usize::MAX).unwrap();
+        // Kafka's own limit, and the node's.
+        for memory in [memory(RESERVED_BYTES, 1 << 30), memory(1 << 30, RESERVED_BYTES as u64)] {
+            let [mut first, mut second, mut quiet] = [(); 3].map(|()| Input::new(Rc::clone(&memory)));
+            for input in [&mut first, &mut second] {
+                input.push(&[1; RESERVED_BYTES], usize::MAX).unwrap();
+            }
+            assert!(
+                [first.reserve(), second.reserve(), quiet.reserve()]
+                    == [Room::Available(usize::MAX), Room::NodeIsFull, Room::Available(RESERVED_BYTES)]
+            );
+            drop(first);
+            assert!(second.reserve() == Room::Available(usize::MAX) && memory.used() == RESERVED_BYTES);
         }
-        assert!(
-            [first.reserve(), second.reserve(), quiet.reserve()]
-                == [Room::Available, Room::ShardIsFull, Room::Available]
-        );
-        drop(first);
-        assert!(second.reserve() == Room::Available && memory.used() == RESERVED_BYTES);
     }
 }

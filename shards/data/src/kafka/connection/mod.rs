@@ -33,8 +33,7 @@ use super::{
 };
 use crate::{net::stream::Stream, shard::timers::Slot};
 
-/// The maximum size of a request, and of one from a client that has not authenticated.
-const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
+/// The maximum size of a request from a client that has not authenticated.
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 64 * 1024;
 
 /// The maximum size of the requests behind one that is parked.
@@ -179,10 +178,10 @@ impl<'c> Connection<'c> {
             self.hang_up(Hangup::Routine("it has sent too much behind a request that waits for its group"));
             return Ok(true);
         }
-        match self.input.reserve() {
-            Room::Available => {}
+        let room_bytes = match self.input.reserve() {
+            Room::Available(bytes) => bytes,
             Room::ConnectionIsFull => return Ok(false),
-            Room::ShardIsFull => {
+            Room::NodeIsFull => {
                 if self.stream.may_read_now() {
                     // The delay is not the client's fault.
                     self.active_ms = Some(now_ms);
@@ -190,17 +189,21 @@ impl<'c> Connection<'c> {
                 self.pause_until(now_ms + MEMORY_CHECK_MS);
                 return Ok(false);
             }
-        }
+        };
         let mut scratch = client.kafka.shard.scratch.borrow_mut();
-        let Poll::Ready(read) = self.stream.poll_read(cx, &mut scratch)? else { return Ok(false) };
+        let room_bytes = room_bytes.min(scratch.len());
+        let Poll::Ready(read) = self.stream.poll_read(cx, &mut scratch[..room_bytes])? else { return Ok(false) };
         if !self.input.has_partial_frame() {
             self.partial_since_ms = now_ms;
         }
-        let bytes_max = if client.principal.get().is_some() { FRAME_BYTES_MAX } else { ANONYMOUS_FRAME_BYTES_MAX };
+        let (bytes_max, limit) = match client.principal.get() {
+            Some(_) => (client.kafka.config.max_request_bytes as usize, "QUEEN_KAFKA_MAX_REQUEST_BYTES"),
+            None => (ANONYMOUS_FRAME_BYTES_MAX, "before authentication"),
+        };
         let pushed = self.input.push(&scratch[..read], bytes_max);
         client.is_leaving.set(read == 0 || pushed.is_err());
         if let Err(DecodeError::FrameLength(length)) = pushed {
-            self.report(bad_length(length, bytes_max));
+            self.report(bad_length(length, bytes_max, limit));
         }
         Ok(true)
     }
@@ -301,7 +304,7 @@ impl<'c> Connection<'c> {
 }
 
 /// The likely mistake behind the length of a frame that is out of range.
-fn bad_length(length: i32, bytes_max: usize) -> Hangup {
+fn bad_length(length: i32, bytes_max: usize, limit: &str) -> Hangup {
     match length.to_be_bytes() {
         [0x16, 0x03, ..] => Hangup::fault(
             "TLS on the plain Kafka port",
@@ -314,6 +317,9 @@ fn bad_length(length: i32, bytes_max: usize) -> Hangup {
         [b'A'..=b'Z', b'A'..=b'Z', b'A'..=b'Z', _] => {
             Hangup::fault("HTTP on the Kafka port", "the HTTP API is on PORT")
         }
-        _ => Hangup::fault("invalid Kafka frame", format_args!("its length is {length}, but must be 1 to {bytes_max}")),
+        _ => Hangup::fault(
+            "invalid Kafka frame",
+            format_args!("its length is {length}, but must be 1 to {bytes_max} ({limit})"),
+        ),
     }
 }

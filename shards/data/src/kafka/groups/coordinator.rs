@@ -161,7 +161,7 @@ impl Coordinator<'_> {
         }
         let group = &mut self.group;
         match request {
-            GroupRequest::Join(_) if !self.kafka.has_group_memory(self.id.tenant) => {
+            _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant) => {
                 self.kafka.warn(
                     None,
                     "refused a member of a Kafka group",
@@ -315,5 +315,15 @@ impl Coordinator<'_> {
             (&mut *self.kafka.counters.borrow_mut(), mem::replace(&mut self.counted_members, members));
         counters.members = counters.members - before + members;
         counters.groups = counters.groups - before.min(1) + members.min(1);
+    }
+}
+
+/// Whether a request is refused when the groups have used up their memory. A rebalance of the usual size may still end.
+fn needs_memory(request: &GroupRequest) -> bool {
+    const USUAL_BYTES: usize = 64 * 1024;
+    match request {
+        GroupRequest::Join(_) => true,
+        GroupRequest::Sync(sync) => sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > USUAL_BYTES,
+        _ => false,
     }
 }

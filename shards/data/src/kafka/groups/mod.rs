@@ -33,7 +33,7 @@ use crate::shard::{
 pub(super) const UNAVAILABLE: ErrorCode = ErrorCode::COORDINATOR_NOT_AVAILABLE;
 
 /// Memory for the members of all groups of a node.
-const MEMORY_BYTES_MAX: u64 = 512 * 1024 * 1024;
+const MEMORY_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// Where there are tenants, each may use this part of the limits.
 const TENANT_SHARE: u64 = 10;
@@ -147,8 +147,9 @@ impl Kafka {
 
     /// Whether a tenant's groups may grow.
     fn has_group_memory(&self, tenant: TenantId) -> bool {
-        self.groups.memory_bytes.get() * (self.shard.lanes.shards() as u64) < MEMORY_BYTES_MAX
-            && self.is_within_share(tenant, |usage| usage.memory_bytes, MEMORY_BYTES_MAX)
+        let bytes_max = self.config.within_limit(MEMORY_BYTES_MAX) as u64;
+        self.groups.memory_bytes.get() * (self.shard.lanes.shards() as u64) < bytes_max
+            && self.is_within_share(tenant, |usage| usage.memory_bytes, bytes_max)
     }
 
     fn count_group_memory(&self, tenant: TenantId, before_bytes: u64, now_bytes: u64) {

@@ -16,7 +16,7 @@ use queen_wire::kafka::{
     metadata::{Broker, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{CHANGES_MAX, Call, Hangup, create_topics, for_each, remove_repeats};
+use super::{CHANGES_MAX, Call, Hangup, PARTITION_BYTES, create_topics, for_each, remove_repeats};
 use crate::kafka::topics::Freshness;
 
 /// The maximum number of partitions in a list of all topics, and in a response about named ones.
@@ -79,6 +79,12 @@ fn describe(call: Call<'_>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<
     }
 }
 
+/// The room of a response, in partitions: `partitions_max`, or less under a memory limit. The widest topic always fits.
+fn room_for(call: Call<'_>, partitions_max: u32) -> Cell<u32> {
+    let partitions = call.kafka.config.within_limit(partitions_max as usize * PARTITION_BYTES) / PARTITION_BYTES;
+    Cell::new((partitions as u32).max(queen_log::kafka::request::PARTITIONS_MAX))
+}
+
 /// Takes a topic's partitions from the room that a response has left. Returns `false` if they do not fit.
 fn take_room(call: Call<'_>, room: &Cell<u32>, row: &TopicRow) -> bool {
     let left = room.get().checked_sub(width(row, call.kafka.config.default_partitions));
@@ -119,7 +125,7 @@ pub(super) async fn all_topics(call: Call<'_>) -> Result<Vec<TopicRow>, Failure>
             format_args!("{hidden} have names that Kafka does not allow"),
         );
     }
-    let room = Cell::new(LISTED_PARTITIONS_MAX);
+    let room = room_for(call, LISTED_PARTITIONS_MAX);
     rows.retain(|row| take_room(call, &room, row));
     Ok(rows)
 }
@@ -135,7 +141,7 @@ async fn named_topics<'a>(
     };
     remove_repeats(&mut topics, reference);
     let creations_left = (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(CHANGES_MAX));
-    let room = Cell::new(NAMED_PARTITIONS_MAX);
+    let room = room_for(call, NAMED_PARTITIONS_MAX);
     for_each(topics, async |topic| {
         let error_code = match find_or_create(call, &reference(&topic), creations_left.as_ref()).await {
             Ok(row) if take_room(call, &room, &row) => return Ok(row),

@@ -19,6 +19,7 @@ mod leadership;
 mod list_groups;
 mod list_offsets;
 mod membership;
+mod memory;
 mod metadata;
 mod offset_commit;
 mod offset_delete;
@@ -40,7 +41,7 @@ use queen_log::{
     row::QUEUE_MODE,
 };
 use queen_runtime as rt;
-use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response, decode_request};
+use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response};
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
@@ -118,6 +119,7 @@ impl From<DecodeError> for Hangup {
     fn from(error: DecodeError) -> Self {
         match error {
             DecodeError::Unsupported { .. } => Self::fault("unsupported Kafka request", error),
+            DecodeError::TooManyElements(_) => Self::fault("refused a large Kafka request", error),
             _ => Self::fault("malformed Kafka request", error),
         }
     }
@@ -137,6 +139,21 @@ struct Call<'c> {
 
 /// Serves a frame.
 pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<Reply<'c>, Hangup> {
+    let mut memory = None;
+    Ok(match (dispatch(client, frame, &mut memory).await?, memory) {
+        (Reply::AfterCommit(rest), Some(memory)) => Reply::AfterCommit(Box::pin(async move {
+            let _memory = memory;
+            rest.await
+        })),
+        (reply, _) => reply,
+    })
+}
+
+async fn dispatch<'c>(
+    client: &'c Client<'c>,
+    frame: Bytes,
+    memory: &mut Option<Box<memory::ElementMemory>>,
+) -> Result<Reply<'c>, Hangup> {
     if client.sasl.borrow().expects_bare_message() {
         return sasl::serve_bare(client, &frame).await;
     }
@@ -152,19 +169,19 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
     macro_rules! serve {
         ($handler:path) => {
-            call.frame(&Box::pin($handler(call, decode_request(body, version)?)).await)
+            call.frame(&Box::pin($handler(call, call.decode(body, memory).await?)).await)
         };
     }
     Ok(Reply::Now(match api {
-        Api::Produce => return Ok(produce::serve(call, decode_request(body, version)?, &frame).await),
-        Api::Fetch => Box::pin(fetch::serve(call, decode_request(body, version)?)).await,
-        Api::JoinGroup => return Ok(membership::serve_join(call, &decode_request(body, version)?, client_id)),
-        Api::SyncGroup => return Ok(membership::serve_sync(call, &decode_request(body, version)?)),
-        Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &decode_request(body, version)?)),
-        Api::SaslAuthenticate => return sasl::serve_authenticate(call, decode_request(body, version)?).await,
-        Api::Metadata => call.frame(&Box::pin(metadata::serve(call, decode_request(body, version)?)).await?),
+        Api::Produce => return Ok(produce::serve(call, call.decode(body, memory).await?, &frame).await),
+        Api::Fetch => Box::pin(fetch::serve(call, call.decode(body, memory).await?)).await,
+        Api::JoinGroup => return Ok(membership::serve_join(call, &call.decode(body, memory).await?, client_id)),
+        Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
+        Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &call.decode(body, memory).await?)),
+        Api::SaslAuthenticate => return sasl::serve_authenticate(call, call.decode(body, memory).await?).await,
+        Api::Metadata => call.frame(&Box::pin(metadata::serve(call, call.decode(body, memory).await?)).await?),
         Api::DescribeTopicPartitions => {
-            call.frame(&Box::pin(describe_topic_partitions::serve(call, decode_request(body, version)?)).await?)
+            call.frame(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
         }
         Api::AlterConfigs => serve!(alter_configs::serve),
         Api::ApiVersions => serve!(api_versions::serve),

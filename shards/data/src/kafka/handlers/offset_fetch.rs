@@ -31,7 +31,7 @@ const RESPONSE_BYTES_MAX: usize = 100 * 1024 * 1024;
 type Offsets = BTreeMap<String, BTreeMap<u32, CommittedOffset>>;
 
 pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
-    let mut room_bytes = RESPONSE_BYTES_MAX;
+    let mut room_bytes = call.kafka.config.within_limit(RESPONSE_BYTES_MAX);
     if call.version < BATCHED_VERSION {
         let ResponseGroup { topics, error_code, .. } =
             serve_group(call, request.group_id, request.topics, &mut room_bytes).await;

@@ -68,7 +68,7 @@ fn all_arrays_of_a_request_share_one_budget() {
         decode_request::<fetch::Request>(body, 12).map(drop)
     };
     assert_eq!(decode_two_topics(REQUEST_ELEMENTS_MAX / 2 - 1), Ok(()));
-    assert_eq!(decode_two_topics(REQUEST_ELEMENTS_MAX / 2), Err(DecodeError::TooManyElements));
+    assert_eq!(decode_two_topics(REQUEST_ELEMENTS_MAX / 2), Err(DecodeError::TooManyElements(REQUEST_ELEMENTS_MAX)));
 }
 
 #[test]

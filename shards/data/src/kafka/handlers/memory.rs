@@ -1,0 +1,66 @@
+//! The memory that a request takes besides its frame. A byte or two on the wire make an array element, and each of
+//! these becomes structs, an entry in the response, and perhaps an error message. So a request with many elements
+//! starts only when the node's budget has room for them.
+
+use queen_runtime as rt;
+use queen_wire::kafka::{Api, RequestBody, decode_request_within};
+
+use super::{BUDGET_PAUSE, Call, Hangup, UNCHARGED_BYTES};
+use crate::{
+    net::requests::{Reservation, Turn},
+    shard::config::KAFKA_ELEMENT_BYTES,
+};
+
+/// What the description of a topic's configs takes.
+const DESCRIPTION_BYTES: usize = 8 * 1024;
+
+/// What the elements of a request hold of the budget, until it is answered.
+pub(super) struct ElementMemory {
+    _reservation: Reservation,
+    _turn: Option<Turn>,
+}
+
+impl Call<'_> {
+    /// Decodes a request once there is memory to serve it. If that is much, `memory` holds it.
+    pub(super) async fn decode<'a, R: RequestBody<'a>>(
+        self,
+        body: &'a [u8],
+        memory: &mut Option<Box<ElementMemory>>,
+    ) -> Result<R, Hangup> {
+        let decode = || decode_request_within::<R>(body, self.version, self.kafka.config.elements_max());
+        let (request, elements) = decode()?;
+        let bytes = elements * if R::API == Api::DescribeConfigs { DESCRIPTION_BYTES } else { KAFKA_ELEMENT_BYTES };
+        // These have small responses, or shorten them when memory is short.
+        let is_routine = matches!(R::API, Api::Produce | Api::Fetch | Api::Heartbeat) && body.len() <= UNCHARGED_BYTES;
+        if is_routine && bytes <= UNCHARGED_BYTES || self.admit(bytes, memory) {
+            return Ok(request);
+        }
+        drop(request);
+        while !self.admit(bytes, memory) {
+            Box::pin(rt::sleep(BUDGET_PAUSE)).await;
+        }
+        Ok(decode()?.0)
+    }
+
+    /// Whether a request may start whose elements take `bytes`.
+    fn admit(self, bytes: usize, memory: &mut Option<Box<ElementMemory>>) -> bool {
+        let shard = &self.kafka.shard;
+        // Its response cannot be refused, so it is not made while too many others are unread.
+        if shard.node.unsent.is_overdrawn() {
+            return false;
+        }
+        if bytes <= UNCHARGED_BYTES {
+            return true;
+        }
+        let (mut reservation, mut turn) = (shard.requests.reservation(), None);
+        if !reservation.try_resize(bytes) {
+            turn = self.kafka.shared().serving_turns.take();
+            if turn.is_none() {
+                return false;
+            }
+            reservation.resize(bytes);
+        }
+        *memory = Some(Box::new(ElementMemory { _reservation: reservation, _turn: turn }));
+        true
+    }
+}
