@@ -183,3 +183,29 @@ fn fault_03_two_messages_that_always_fail_become_dead_letters_independently() {
     }
     assert_eq!((pop(&mut client, "q", LONG), dead_letters(&mut client, "q")), (None, 2));
 }
+
+#[test]
+fn a_message_whose_consumer_dies_each_time_becomes_a_dead_letter_at_the_delivery_limit() {
+    let mut broker = Broker::start(&[]);
+    let mut client = broker.connect();
+    assert_eq!(configure(&mut client, "q", &json!({ "deliveryLimit": 3 }))["options"]["deliveryLimit"], 3);
+    assert_eq!(read(&mut client, "/api/v1/status/queues/q")["queue"]["config"]["deliveryLimit"], 3);
+    push(&mut client, "q", &[json!("fatal"), json!("harmless")]);
+    let expected: [&[(&str, u64)]; 4] =
+        [&[("fatal", 1), ("harmless", 1)], &[("fatal", 2), ("harmless", 2)], &[("fatal", 3)], &[("harmless", 3)]];
+    for expected in expected {
+        broker.kill9();
+        broker.start_again();
+        let run = messages(&pop(&mut broker.connect(), "q", &format!("leaseSeconds=1&{WAIT}")));
+        let attempts: Vec<_> = run.iter().map(|message| [&message["data"], &message["deliveryAttempt"]]).collect();
+        assert_eq!(json!(attempts), json!(expected));
+    }
+    let mut client = broker.connect();
+    let letters = read(&mut client, "/api/v1/dlq?queue=q");
+    let letter = &letters["messages"][0];
+    assert_eq!((&letters["total"], &letter["data"], &letter["retryCount"]), (&json!(1), &json!("fatal"), &json!(2)));
+    assert_eq!(letter["errorMessage"], "Delivery limit reached: not completed in 3 deliveries");
+    assert_eq!(configure(&mut client, "q", &json!({ "deliveryLimit": null }))["options"].get("deliveryLimit"), None);
+    let negative = json!({ "queue": "q", "options": { "deliveryLimit": -1 } });
+    assert_error(&client.post("/api/v1/configure", negative.to_string()), 400, "bad_request");
+}

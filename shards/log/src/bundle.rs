@@ -4,7 +4,8 @@
 //! a whole then, and the outcome names the first part that did not fit. Transactions are bundles, and so is a single
 //! write of a key. Several bundles share a commit, and each has an outcome of its own.
 //!
-//! The bundles of one commit have no partition, cursor, key or dead letter in common. The log ensures that.
+//! The bundles of one commit have no partition, cursor, key, dead letter or receipt in common, and no bundle names one
+//! twice. The log ensures that.
 //!
 //! A store that several brokers share takes its locks in one order: keys, partitions, cursors, each sorted. Then two
 //! bundles never wait for each other.

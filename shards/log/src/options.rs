@@ -16,6 +16,8 @@ pub struct QueueOptions {
     pub lease_s: i64,
     /// How often a failed message is delivered again.
     pub retry_limit: i64,
+    /// A message is given up when this many deliveries have ended with its failure or an expired lease. 0 is no limit.
+    pub delivery_limit: i64,
     /// Keep messages that exceed the retry limit as dead letters. Enabled if this or the next option is set.
     pub dead_letter_queue: bool,
     /// See `dead_letter_queue`.
@@ -117,6 +119,7 @@ impl Default for QueueOptions {
         Self {
             lease_s: LEASE_CONFIGURED_S,
             retry_limit: 3,
+            delivery_limit: 0,
             dead_letter_queue: true,
             dlq_after_max_retries: true,
             delayed_s: 0,
@@ -188,6 +191,8 @@ pub struct OptionsPatch {
     pub lease_s: Change<i64>,
     /// `retryLimit`
     pub retry_limit: Change<i64>,
+    /// `deliveryLimit`
+    pub delivery_limit: Change<i64>,
     /// `deadLetterQueue`
     pub dead_letter_queue: Change<bool>,
     /// `dlqAfterMaxRetries`
@@ -242,6 +247,7 @@ impl OptionsPatch {
         self.task.apply(&mut task, String::new());
         self.lease_s.apply(&mut options.lease_s, default.lease_s);
         self.retry_limit.apply(&mut options.retry_limit, default.retry_limit);
+        self.delivery_limit.apply(&mut options.delivery_limit, default.delivery_limit);
         self.dead_letter_queue.apply(&mut options.dead_letter_queue, default.dead_letter_queue);
         self.dlq_after_max_retries.apply(&mut options.dlq_after_max_retries, default.dlq_after_max_retries);
         self.delayed_s.apply(&mut options.delayed_s, default.delayed_s);

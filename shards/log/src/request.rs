@@ -100,6 +100,17 @@ pub enum Request {
         /// The partitions that it covers.
         partitions: Vec<PartitionId>,
     },
+    /// The same for messages that have reached a consumer, which then went away. It counts like an expired lease.
+    Abandon {
+        /// The tenant.
+        tenant: TenantId,
+        /// The group that popped them.
+        group: Arc<str>,
+        /// The lease.
+        lease: LeaseId,
+        /// The partitions that it covers.
+        partitions: Vec<PartitionId>,
+    },
 }
 
 /// A push, with its messages grouped by partition.
@@ -246,10 +257,11 @@ pub struct Run {
 }
 
 impl Run {
-    /// The number of this delivery: 1 for the first. Later it is one more than the message's failures, but at least 2.
+    /// The number of this delivery: 1 for the first. Later it is one more than the message's failures and expired leases,
+    /// but at least 2.
     #[must_use]
     pub fn attempt(&self, offset: u64) -> u64 {
-        1 + self.failures.of(offset).max(i64::from(offset < self.redelivered_below)).unsigned_abs()
+        1 + self.failures.attempts(offset).max(i64::from(offset < self.redelivered_below)).unsigned_abs()
     }
 }
 

@@ -23,7 +23,7 @@ pub struct TransactionRequest {
     pub leases: Vec<Option<LeaseId>>,
     /// The key operations. Each key is written at most once.
     pub keys: Vec<KeyOp>,
-    /// Dead letters that the transaction removes.
+    /// Dead letters that the transaction removes, each named once.
     pub letters: Vec<Uuid>,
     /// Identifies the request, so that a client may send it again if the answer was lost. `None` if two equal requests
     /// may be meant as two.

@@ -37,6 +37,7 @@ macro_rules! options {
 options! {
     lease_s: as_i64,
     retry_limit: as_i64,
+    delivery_limit: as_i64,
     dead_letter_queue: as_bool,
     dlq_after_max_retries: as_bool,
     delayed_s: as_i64,

@@ -312,6 +312,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
         Kind::Object(&[
             field("leaseTime", Kind::Integer(1), "Seconds that a message waits for its ack; 300 by default."),
             field("retryLimit", Kind::Integer(0), "How often a message is tried again before it is a dead letter."),
+            field(
+                "deliveryLimit",
+                Kind::Integer(0),
+                "After this many failures and expired leases together, a message is a dead letter. 0, the default, is no limit.",
+            ),
             field("retryDelay", Kind::Integer(0), "Milliseconds until a failed message comes back."),
             field("delayedProcessing", Kind::Integer(0), "Seconds until a pushed message can be popped."),
             field("windowBuffer", Kind::Integer(0), "Seconds that messages are gathered before they can be popped."),

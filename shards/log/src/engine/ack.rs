@@ -13,12 +13,12 @@ use super::{
     batch::WritePurpose,
     group::{CursorState, Position},
     ids::Lookup,
-    op::{AckGroup, AckOp, AckState, OpKey, Wait},
+    op::{AckGroup, AckOp, AckState, OpKey, RequeueOp, Wait},
     settle::{CursorUpdate, apply_acks},
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
-    id::{LeaseId, PartitionId, hash_of_id},
+    id::{PartitionId, hash_of_id},
     record::encode,
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
@@ -180,7 +180,7 @@ impl<T: Copy> Log<T> {
             return AckDecision::Unchanged(results.collect());
         }
         let queue = &self.cache.queues[self.cache.partitions[partition].queue].row.options;
-        let update = apply_acks(&position, queue.retry_limit, &acks);
+        let update = apply_acks(&position, position.retry_limit(queue, &acks), &acks);
         // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
         let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
         let keeps_dead = queue.keeps_dead_letters();
@@ -280,9 +280,6 @@ impl<T: Copy> Log<T> {
                         let ids = items.iter().filter_map(|&item| ack.request.acks[item].transaction_id.as_deref());
                         let hashes = ids.map(|id| hash_of_id(id.as_bytes())).collect();
                         self.start_probe(key, partition, hashes);
-                    } else if self.is_absent(key, &load) {
-                        found.push((item, AckTarget::NotFound));
-                        continue;
                     }
                     self.need(key, load);
                     waits = true;
@@ -330,33 +327,32 @@ impl<T: Copy> Log<T> {
         offset: u64,
     ) -> Option<DeadLetter> {
         let row = &self.cache.partitions[cursor.partition];
-        let Some(cached) = row.segment(offset) else {
+        if row.segment(offset).is_none() {
             let load = Load::Segments { partition: row.id, from: offset, max_bytes: 1 };
             self.need(key, load);
             return None;
-        };
-        let (id, stamp_us) = (row.id, cached.segment.stamp_us);
-        let stored = cached.segment.record(offset);
-        let mut record = Vec::with_capacity(stored.payload.len() + 64);
-        encode(&mut record, &stored);
-        let transaction_id = match stored.id {
-            Some(own) => String::from_utf8_lossy(own).into_owned(),
-            None => crate::id::message_id(row.number, offset, stamp_us).to_string(),
-        };
+        }
         let error = |ack: &Ack| ack.error.as_deref().filter(|error| !error.is_empty()).map(str::to_owned);
         let own = found.iter().filter(|(_, found)| *found == AckTarget::InRun(offset));
         let own = own.map(|(item, _)| &ack.request.acks[*item]).find_map(error);
         let error = own.or_else(|| found.iter().map(|(item, _)| &ack.request.acks[*item]).find_map(error));
-        Some(DeadLetter {
-            id: self.new_id(),
-            partition: id,
-            offset,
-            group: Arc::clone(&self.groups[cursor.group].name),
-            transaction_id,
-            error: error.unwrap_or_else(|| "Retries exhausted".to_owned()),
-            retries: cursor.position.failures.of(offset),
-            record,
-        })
+        Some(self.letter_of(cursor, offset, error.unwrap_or_else(|| "Retries exhausted".to_owned())))
+    }
+
+    /// The dead letter of a cached message.
+    pub(super) fn letter_of(&mut self, cursor: CursorRef, offset: u64, error: String) -> DeadLetter {
+        let id = self.new_id();
+        let row = &self.cache.partitions[cursor.partition];
+        let segment = &row.segment(offset).expect("the caller has checked").segment;
+        let stored = segment.record(offset);
+        let mut record = Vec::with_capacity(stored.payload.len() + 64);
+        encode(&mut record, &stored);
+        let transaction_id = match stored.id {
+            Some(own) => String::from_utf8_lossy(own).into_owned(),
+            None => crate::id::message_id(row.number, offset, segment.stamp_us).to_string(),
+        };
+        let (group, retries) = (Arc::clone(&self.groups[cursor.group].name), cursor.position.failures.of(offset));
+        DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record }
     }
 
     fn ack_results(
@@ -387,15 +383,9 @@ impl<T: Copy> Log<T> {
         results.collect()
     }
 
-    /// Ends the lease on messages that did not reach the client, if it still exists.
-    pub(super) fn step_requeue(
-        &mut self,
-        key: OpKey,
-        tenant: TenantId,
-        group: &Arc<str>,
-        lease: LeaseId,
-        partitions: &mut Vec<PartitionId>,
-    ) -> StepResult {
+    /// Ends a lease without an ack, if it still exists.
+    pub(super) fn step_requeue(&mut self, key: OpKey, op: &mut RequeueOp) -> StepResult {
+        let &mut RequeueOp { tenant, ref group, lease, ref mut partitions, was_delivered } = op;
         let mut remaining = Vec::new();
         for id in std::mem::take(partitions) {
             match self.cursor_of(key, tenant, group, id) {
@@ -404,7 +394,8 @@ impl<T: Copy> Log<T> {
                 Ok(Some(cursor)) if cursor.position.lease.map(|lease| lease.id) != Some(lease) => {}
                 Ok(Some(_)) if !self.can_plan_writes() => remaining.push(id),
                 Ok(Some(CursorRef { group, partition, position })) => {
-                    let after = Position { version: self.new_version(), lease: None, ..position };
+                    let ended = if was_delivered { position.expired() } else { position };
+                    let after = Position { version: self.new_version(), lease: None, ..ended };
                     self.plan_cursor(
                         group,
                         partition,

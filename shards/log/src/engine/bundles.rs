@@ -12,6 +12,7 @@ use queen_ids::TenantId;
 use super::{
     Job, JobId, Log,
     batch::{AppendPlan, CursorPlan},
+    locks::Lock,
     op::{Kind, OpKey},
     table::PartitionSlot,
     transaction::Stage,
@@ -19,7 +20,6 @@ use super::{
 use crate::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyWrite},
     id::Uuid,
-    key::KeyName,
     store::{CursorWrite, StoreFailure, Work},
     transaction::Receipt,
 };
@@ -86,8 +86,7 @@ pub(super) struct Member {
     pub(super) tenant: TenantId,
     pub(super) cursors: Vec<CursorPlan>,
     pub(super) keys: Vec<KeyWrite>,
-    /// The keys that it has locked here.
-    pub(super) locks: Vec<KeyName>,
+    pub(super) locks: Vec<Lock>,
     pub(super) letters: Vec<Uuid>,
     pub(super) receipt: Option<Receipt>,
 }
@@ -247,7 +246,8 @@ impl<T: Copy> Log<T> {
             }
             let (own, rest) = versions.split_at(member.keys.len());
             versions = rest;
-            self.unlock_keys(member.tenant, member.locks);
+            self.letters_removed(&member.letters);
+            self.unlock(member.locks);
             if let Some(Kind::Transaction(tx)) = self.op_mut(member.op).map(|op| &mut op.kind) {
                 tx.committed(now_us, own);
                 self.make_ready(member.op);
@@ -265,12 +265,17 @@ impl<T: Copy> Log<T> {
             for cursor in member.cursors {
                 self.cursor_written(cursor, None);
             }
+            if let Some((_, BundlePart::Letter(letter))) = culprit.filter(|(owner, _)| *owner == index) {
+                self.letters_removed(&member.letters[letter..=letter]);
+            }
             let Some(Kind::Transaction(tx)) = self.op_mut(member.op).map(|op| &mut op.kind) else {
-                self.unlock_keys(member.tenant, member.locks);
+                self.unlock(member.locks);
                 continue;
             };
             tx.stage = Stage::Preparing;
             tx.rows = None;
+            // Another broker may have committed the same request since its receipt was read.
+            tx.repeats = None;
             tx.was_rejected = true;
             tx.locks = member.locks;
             match culprit.filter(|(owner, _)| *owner == index) {

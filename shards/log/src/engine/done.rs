@@ -1,11 +1,12 @@
 //! Outcomes from the store: they update the cache, and operations are answered or continue.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use super::{
     Job, JobId, Log, RunningJob, STORE_RETRY_US,
     batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose},
     cache::Arrival,
+    damage::DamagedSegment,
     dedup,
     first_read::FirstRead,
     group::{CursorState, Scan},
@@ -19,7 +20,7 @@ use crate::{
     read::ReadAnswer,
     request::{Answer, Failure, Popped, PushPartResult, Pushed, Run, Slice},
     row::{GroupRow, Lease, PartitionRow, QueueRow, SegmentRow},
-    segment::{Format, Segment},
+    segment::{Format, Segment, SegmentError},
     store::{Committed, Created, Done, Load, Loaded, StoreFailure},
 };
 
@@ -243,20 +244,35 @@ impl<T: Copy> Log<T> {
             if behind_first > self.config.answer_bytes_max {
                 break;
             }
-            match self.packer.unpack(&row.data, row.base, row.next, row.stamp_us) {
+            match self.unpack(&row) {
                 Ok(segment) => {
                     self.counters.segments_loaded += 1;
                     behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
                     read.push((segment, dedup::unpack(&row.hashes).into()));
                 }
                 Err(error) => {
-                    self.damaged.push((id, error));
+                    self.report_damage(key, row.base..row.next, error);
                     readable &= row.base > from;
                 }
             }
         }
         self.cache.put_read(key, read);
         readable
+    }
+
+    fn unpack(&mut self, row: &SegmentRow) -> Result<Segment, SegmentError> {
+        let segment = self.packer.unpack(&row.data, row.base, row.next, row.stamp_us)?;
+        if !row.hashes.is_empty() && row.hashes.len() as u64 != 8 * (row.next - row.base) {
+            return Err(SegmentError::Damaged { base: row.base, what: "its index differs from its record count" });
+        }
+        Ok(segment)
+    }
+
+    fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
+        let row = &self.cache.partitions[key];
+        let QueueRow { tenant, name, .. } = &self.cache.queues[row.queue].row;
+        let (tenant, queue, partition) = (*tenant, Arc::clone(name), Arc::clone(&row.name));
+        self.damaged.add(row.id, DamagedSegment { tenant, queue, partition, offsets, error }, self.mono_us);
     }
 
     /// Caches a queue's row and its groups. If the queue was deleted and created again under this name, the old one is

@@ -89,7 +89,7 @@ impl<T: Copy> Log<T> {
             next,
             run_end: next,
             lease: None,
-            failures: Failures::default(),
+            failures: before.map_or(Failures::default(), |position| position.failures_at(next)),
             consumed: before.map_or(0, |position| position.consumed) + next - base,
         };
         let expect = before.map(|position| position.version);

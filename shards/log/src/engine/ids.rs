@@ -39,9 +39,11 @@ pub(super) fn time_of_id(id: &[u8]) -> Option<i64> {
 }
 
 impl<T: Copy> Log<T> {
-    /// Looks for a stored message of a partition by its id, among those with a timestamp of `since_us` or later.
+    /// Looks for a stored message of a partition by its id, among those with a timestamp of `since_us` or later. One
+    /// whose segment cannot be decoded is not found.
     pub(super) fn find_id(&self, op: OpKey, key: PartitionSlot, id: &[u8], since_us: i64) -> Lookup {
         let partition = &self.cache.partitions[key];
+        let segment_at = |from| Load::Segments { partition: partition.id, from, max_bytes: 1 };
         if let Some(offset) = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, partition.number))
             && (partition.log_start..partition.next).contains(&offset)
         {
@@ -51,7 +53,8 @@ impl<T: Copy> Log<T> {
                     return at_if_within(offset, cached.segment.stamp_us, since_us);
                 }
                 Some(_) => {}
-                None => return Lookup::Need(Load::Segments { partition: partition.id, from: offset, max_bytes: 1 }),
+                None if self.is_absent(op, &segment_at(offset)) => {}
+                None => return Lookup::Need(segment_at(offset)),
             }
         }
         let hash = hash_of_id(id);
@@ -72,7 +75,8 @@ impl<T: Copy> Log<T> {
                     }
                 }
                 Some(_) => {}
-                None => return Lookup::Need(Load::Segments { partition: partition.id, from: offset, max_bytes: 1 }),
+                None if self.is_absent(op, &segment_at(offset)) => {}
+                None => return Lookup::Need(segment_at(offset)),
             }
         }
         let covered =

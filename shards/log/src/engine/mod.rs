@@ -17,12 +17,14 @@
 
 mod ack;
 mod admin;
+mod attempts;
 mod batch;
 mod bundles;
 mod cache;
 mod changes;
 mod clock;
 mod consume;
+mod damage;
 mod dedup;
 mod done;
 mod fetch;
@@ -32,6 +34,7 @@ mod formats;
 mod group;
 mod ids;
 mod keys;
+mod locks;
 mod members;
 mod op;
 mod others;
@@ -56,7 +59,7 @@ use std::{
     sync::Arc,
 };
 
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use queen_ids::TenantId;
 use slab::Slab;
 
@@ -67,7 +70,7 @@ use self::{
     changes::ChangeOp,
     clock::StoreClock,
     group::Group,
-    op::{AckOp, FetchOp, Kind, Op, PartState, PopOp, PushOp, Wait},
+    op::{AckOp, FetchOp, Kind, Op, PartState, PopOp, PushOp, RequeueOp, Wait},
     positions::GroupsOp,
     produce::{Lines, ProduceOp},
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
@@ -76,6 +79,7 @@ use self::{
     transaction::TransactionOp,
 };
 pub use self::{
+    damage::DamagedSegment,
     op::OpKey,
     others::{Heard, News},
 };
@@ -88,7 +92,7 @@ use crate::{
     read::Read,
     request::{Answer, Failure, Request, Skipped, Start},
     row::QueueRow,
-    segment::{Format, Packer, SegmentError},
+    segment::{Format, Packer},
     store::{Admin, Create, JobId, Load, Work},
     trace::NewTrace,
 };
@@ -148,8 +152,7 @@ pub struct Log<T> {
     /// Reads of keys that have not started, and the number of those in flight.
     key_reads: VecDeque<(OpKey, Vec<KeyName>)>,
     key_jobs: usize,
-    /// Keys that transactions here are writing.
-    locked_keys: HashSet<(TenantId, KeyName)>,
+    locks: locks::Locks,
     creates: Vec<(Wait, Create)>,
     jobs: HashMap<JobId, RunningJob>,
     last_job: JobId,
@@ -174,8 +177,7 @@ pub struct Log<T> {
     store_retry_due_us: u64,
     /// Fetches that wait for messages, by partition.
     fetchers: HashMap<PartitionSlot, Vec<OpKey>>,
-    /// Segments that could not be decoded, until the caller takes them.
-    damaged: Vec<(PartitionId, SegmentError)>,
+    damaged: damage::DamageReports,
     /// Partitions whose newest messages the store has lost, until the caller takes them.
     lost: Vec<PartitionId>,
     /// What new groups skip, until the caller takes it.
@@ -297,7 +299,7 @@ impl<T: Copy> Log<T> {
             bundle_commits: 0,
             key_reads: VecDeque::new(),
             key_jobs: 0,
-            locked_keys: HashSet::new(),
+            locks: locks::Locks::default(),
             creates: Vec::new(),
             jobs: HashMap::new(),
             last_job: 0,
@@ -314,7 +316,7 @@ impl<T: Copy> Log<T> {
             awaiting_store: Vec::new(),
             store_retry_due_us: 0,
             fetchers: HashMap::new(),
-            damaged: Vec::new(),
+            damaged: damage::DamageReports::default(),
             lost: Vec::new(),
             skipped: Vec::new(),
             clock_requested: false,
@@ -345,7 +347,10 @@ impl<T: Copy> Log<T> {
             Request::Ack(request) => (Kind::Ack(AckOp::new(request)), due_us),
             Request::Transaction(request) => (Kind::Transaction(Box::new(TransactionOp::new(*request))), due_us),
             Request::Requeue { tenant, group, lease, partitions } => {
-                (Kind::Requeue { tenant, group, lease, partitions }, due_us)
+                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, was_delivered: false }), due_us)
+            }
+            Request::Abandon { tenant, group, lease, partitions } => {
+                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, was_delivered: true }), due_us)
             }
             Request::Fetch(request) => {
                 let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
@@ -481,9 +486,10 @@ impl<T: Copy> Log<T> {
         mem::take(&mut self.answers)
     }
 
-    /// Takes the segments that could not be decoded since the last call, each with its partition. The log skips them.
-    pub fn take_corrupt_segments(&mut self) -> Vec<(PartitionId, SegmentError)> {
-        mem::take(&mut self.damaged)
+    /// Takes the segments that could not be decoded since the last call, each with its partition. Readers stop
+    /// before them.
+    pub fn take_corrupt_segments(&mut self) -> Vec<(PartitionId, DamagedSegment)> {
+        self.damaged.take()
     }
 
     /// Takes the partitions in which the store was found to have lost committed messages since the last call. Their
@@ -562,9 +568,7 @@ impl<T: Copy> Log<T> {
             Kind::Pop(pop) => self.step_pop(key, pop),
             Kind::Ack(ack) => self.step_ack(key, ack),
             Kind::Transaction(tx) => self.step_transaction(key, tx),
-            Kind::Requeue { tenant, group, lease, partitions } => {
-                self.step_requeue(key, *tenant, group, *lease, partitions)
-            }
+            Kind::Requeue(requeue) => self.step_requeue(key, requeue),
             Kind::Fetch(fetch) => self.step_fetch(key, fetch),
             Kind::Produce(produce) => self.step_produce(key, produce),
             Kind::Consume(request) => self.step_consume(key, request),
@@ -612,7 +616,7 @@ impl<T: Copy> Log<T> {
                 Kind::Pop(pop) => self.wake_next(&pop.groups),
                 Kind::Produce(produce) => self.leave_lines(key, &produce),
                 Kind::Topic(topic) => self.end_watch(key, &topic),
-                Kind::Transaction(tx) => self.unlock_keys(tx.tenant(), tx.locks),
+                Kind::Transaction(tx) => self.unlock(tx.locks),
                 _ => {}
             }
         }

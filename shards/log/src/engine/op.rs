@@ -8,6 +8,7 @@ use queen_ids::TenantId;
 use super::{
     changes::ChangeOp,
     first_read::FirstRead,
+    locks::Lock,
     positions::GroupsOp,
     produce::ProduceOp,
     table::{GroupSlot, PartitionSlot},
@@ -17,7 +18,6 @@ use super::{
 use crate::{
     id::{LeaseId, PartitionId, QueueId},
     kafka::request::{ConsumeRequest, TopicPartition},
-    key::KeyName,
     read::Read,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
     segment::Format,
@@ -79,12 +79,7 @@ pub(super) enum Kind {
     Pop(Box<PopOp>),
     Ack(AckOp),
     Transaction(Box<TransactionOp>),
-    Requeue {
-        tenant: TenantId,
-        group: Arc<str>,
-        lease: LeaseId,
-        partitions: Vec<PartitionId>,
-    },
+    Requeue(RequeueOp),
     Fetch(FetchOp),
     Produce(ProduceOp),
     Consume(ConsumeRequest),
@@ -130,6 +125,8 @@ pub(super) struct PopOp {
     pub(super) linger_until_us: Option<u64>,
     /// Whether the store was asked for other brokers' changes since the pop came.
     pub(super) refreshed: bool,
+    /// Whether the groups of its queue were read again since the pop came.
+    pub(super) has_read_groups: bool,
     /// Whether it waited before its queue or partition existed. If so, all messages are newer than the pop.
     pub(super) awaited_creation: bool,
     /// Whether it is in the waiting list of its only group.
@@ -168,6 +165,18 @@ pub(super) enum AckState {
     Done,
 }
 
+/// The state of a request that ends a lease without an ack.
+#[derive(Debug)]
+pub(super) struct RequeueOp {
+    pub(super) tenant: TenantId,
+    pub(super) group: Arc<str>,
+    pub(super) lease: LeaseId,
+    /// The partitions that may still have the lease.
+    pub(super) partitions: Vec<PartitionId>,
+    /// Whether the messages have reached the consumer, so that the delivery counts.
+    pub(super) was_delivered: bool,
+}
+
 /// The state of a fetch.
 #[derive(Debug)]
 pub(super) struct FetchOp {
@@ -187,7 +196,7 @@ pub(super) enum Wait {
     CreateGroup(QueueId, Arc<str>),
     Scan(GroupSlot),
     Append(PartitionSlot),
-    Key(TenantId, KeyName),
+    Lock(Lock),
     /// Something that only this operation reads.
     Own(OpKey),
     Cursor(GroupSlot, PartitionSlot),

@@ -7,6 +7,8 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     Log, Resolution, StepResult,
+    ack::CursorRef,
+    attempts::Allowance,
     batch::{CursorPlan, PopPlan, RunPlan, WritePurpose},
     first_read::FirstRead,
     group::{Availability, CursorState, Position, Scan},
@@ -44,6 +46,7 @@ struct ClaimOptions {
 }
 
 /// The result of checking a candidate.
+#[expect(clippy::large_enum_variant, reason = "it lives on the stack, between a check and its caller")]
 enum CandidateCheck {
     Claim(Claim),
     Nothing,
@@ -99,6 +102,7 @@ impl PopOp {
             first_read: FirstRead::Pending,
             linger_until_us: None,
             refreshed: false,
+            has_read_groups: false,
             awaited_creation: false,
             listed: false,
             conflation: Conflation::No,
@@ -283,19 +287,33 @@ impl<T: Copy> Log<T> {
 
     /// Creates the cursor of an unregistered group in a partition that is new to it. Returns `false` while that is in
     /// progress.
-    fn create_pinned_cursor(&mut self, key: OpKey, pop: &PopOp, group: GroupSlot, partition: PartitionSlot) -> bool {
+    fn create_pinned_cursor(
+        &mut self,
+        key: OpKey,
+        pop: &mut PopOp,
+        group: GroupSlot,
+        partition: PartitionSlot,
+    ) -> bool {
         if self.groups[group].is_busy(partition) {
             self.wait(key, Wait::Cursor(group, partition));
             return false;
         }
         let row = &self.cache.partitions[partition];
         let known = self.groups[group].cursor_state(partition);
-        if matches!(known, CursorState::Unread) {
-            let name = Arc::clone(&self.groups[group].name);
-            self.need(key, Load::Cursor { partition: row.id, group: name });
+        let is_new = !matches!(known, CursorState::Row(_)) && self.groups[group].row.is_none();
+        let is_shared = self.config.refresh_intervals_us.is_some();
+        // Another broker may have registered the group, and so chosen its start in every partition.
+        let groups = (is_new && is_shared && !std::mem::replace(&mut pop.has_read_groups, true)).then(|| {
+            let queue = &self.cache.queues[row.queue].row;
+            Load::Queue { tenant: queue.tenant, name: Arc::clone(&queue.name) }
+        });
+        let cursor = matches!(known, CursorState::Unread)
+            .then(|| Load::Cursor { partition: row.id, group: Arc::clone(&self.groups[group].name) });
+        if groups.is_some() || cursor.is_some() {
+            groups.into_iter().chain(cursor).for_each(|load| self.need(key, load));
             return false;
         }
-        if !matches!(known, CursorState::Absent { .. }) || self.groups[group].row.is_some() {
+        if !is_new {
             return true;
         }
         let next = match (pop.request.start.unwrap_or(self.config.default_start), known) {
@@ -422,7 +440,8 @@ impl<T: Copy> Log<T> {
                 self.need(key, Load::Cursor { partition: id, group: name });
                 return CandidateCheck::Pending;
             }
-            CursorState::Row(position) => (Some(position), position.next),
+            // The partition is available, so its lease has expired if it has one.
+            CursorState::Row(position) => (Some(position.expired()), position.next),
             CursorState::Absent { start } => match start.or_else(|| self.groups[group].start(row)) {
                 Some(start) => (None, start),
                 None => {
@@ -446,9 +465,14 @@ impl<T: Copy> Log<T> {
             self.pass_hole(key, group, partition, position, &Arc::clone(&hole.segment));
             return CandidateCheck::Pending;
         }
+        let allowance = position.map(|position| position.allowance(&queue.row.options, from));
         let range = ReadRange {
             from,
-            messages: budget.messages,
+            messages: match allowance {
+                None => budget.messages,
+                Some(Allowance::Messages(allowed)) => budget.messages.min(allowed),
+                Some(Allowance::UsedUp) => 1,
+            },
             bytes: budget.bytes,
             stamped_until_us,
             wait_for_more: budget.wait_for_more,
@@ -460,6 +484,10 @@ impl<T: Copy> Log<T> {
             self.evaluate_or_drop(group, partition);
             return CandidateCheck::Nothing;
         };
+        if let (Some(position), Some(Allowance::UsedUp)) = (position, allowance) {
+            self.give_up(key, CursorRef { group, partition, position }, from);
+            return CandidateCheck::Pending;
+        }
         let end = last.to;
         let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
         CandidateCheck::Claim(Claim { group, partition, position, next, end, slices, messages, bytes })
@@ -545,7 +573,7 @@ impl<T: Copy> Log<T> {
                 partition: Arc::clone(&row.name),
                 partition_id: row.id,
                 number: row.number,
-                redelivered_below: before.map_or(0, |position| position.run_end),
+                redelivered_below: before.map_or(0, |position| position.run_end.max(position.failures.expiries.end())),
                 failures: before.map_or(Failures::default(), |position| position.failures),
                 plain_payloads: queue.options.topic.plain_payloads,
                 slices: claim.slices,

@@ -14,7 +14,8 @@
 //! - A run counts one failure: that of the lowest message in the call that ended it. Failures reported after that are
 //!   for messages that will be delivered again anyway. Such a failure only counts if its message is lower than the one
 //!   that the run's failure was counted against.
-//! - An expired lease does not count as a failure, and neither does `retry`.
+//! - An expired lease does not count as a failure, and neither does `retry`. [Expired leases](super::attempts) have a
+//!   count of their own.
 //! - A failed message may stay open forever, neither failing again nor completed, while messages above it keep failing
 //!   and ending the run. So the failures of all messages are counted too, for as long as the cursor does not move. When
 //!   there are [`TOTAL_FAILURES_FACTOR`] times as many as one message may have, the lowest failed message is given up.

@@ -1,7 +1,6 @@
 //! Transactions: pushes, acks and key operations that are committed together or not at all.
 //!
-//! A transaction locks the keys that it writes, so that transactions of this broker queue up for them instead of
-//! failing in turn. It locks all of them at once, and nothing else while it waits. Then it reads the rows that it needs,
+//! A transaction first [locks](super::locks) its keys, dead letters and receipt. Then it reads the rows that it needs,
 //! decides what every part does, and adds all writes to one [bundle](super::bundles). Another broker may have changed
 //! something in the meantime. The store rejects the bundle then, and the transaction starts again.
 //!
@@ -19,12 +18,13 @@ use super::{
     bundles::Member,
     group::Position,
     keys::{self, KeyPlan, KeyRows},
+    locks::Lock,
     op::{AckOp, OpKey, Wait},
     push::PartCheck,
     table::PartitionSlot,
 };
 use crate::{
-    id::LeaseId,
+    id::{LeaseId, Uuid},
     key::{KeyName, KeyOp, KeyResult, Written},
     request::{AckRequest, AckSuccess, Acked, Answer, PushPart, PushPartResult, Pushed},
     row::CursorRow,
@@ -49,8 +49,7 @@ pub(super) struct TransactionOp {
     /// Its acks, one per consumer group.
     acks: Vec<AckOp>,
     pub(super) stage: Stage,
-    /// The keys that it has locked.
-    pub(super) locks: Vec<KeyName>,
+    pub(super) locks: Vec<Lock>,
     /// The rows of its keys, once they are read.
     pub(super) rows: Option<KeyRows>,
     /// The cursors that have its required leases, as far as they are read.
@@ -129,6 +128,11 @@ impl TransactionOp {
     /// Notes the results of one part of its pushes.
     pub(super) fn part_done(&mut self, part: usize, result: PushPartResult) {
         self.results.pushes[part] = result;
+    }
+
+    /// Notes that another transaction has removed one of its dead letters.
+    pub(super) fn letter_is_gone(&mut self, letter: Uuid) {
+        self.missing_letter = self.request.letters.iter().position(|own| *own == letter);
     }
 
     /// Notes that its bundle was written.
@@ -219,8 +223,9 @@ impl<T: Copy> Log<T> {
         if let Some(letter) = tx.missing_letter {
             return Err(Rollback::Letter { letter });
         }
-        if !self.lock_keys(key, tx) {
-            return Ok(None);
+        if tx.locks.is_empty() {
+            let Some(locks) = self.lock(key, &tx.request) else { return Ok(None) };
+            tx.locks = locks;
         }
         let mut writes = Writes::default();
         let mut is_ready = true;
@@ -266,30 +271,6 @@ impl<T: Copy> Log<T> {
             }
         }
         Ok(())
-    }
-
-    /// Locks the keys that a transaction writes, all or none. Returns whether it has them.
-    fn lock_keys(&mut self, key: OpKey, tx: &mut TransactionOp) -> bool {
-        if !tx.locks.is_empty() {
-            return true;
-        }
-        let tenant = tx.tenant();
-        let names = keys::names_to_lock(&tx.request.keys);
-        if let Some(taken) = names.iter().find(|name| self.locked_keys.contains(&(tenant, (*name).clone()))) {
-            self.wait(key, Wait::Key(tenant, taken.clone()));
-            return false;
-        }
-        self.locked_keys.extend(names.iter().map(|name| (tenant, name.clone())));
-        tx.locks = names;
-        true
-    }
-
-    pub(super) fn unlock_keys(&mut self, tenant: TenantId, names: Vec<KeyName>) {
-        for name in names {
-            self.locked_keys.remove(&(tenant, name.clone()));
-            self.wake(&Wait::Key(tenant, name));
-        }
-        super::room::shrink_set(&mut self.locked_keys);
     }
 
     /// Decides the acks. Returns whether all are decided.
@@ -391,8 +372,7 @@ impl<T: Copy> Log<T> {
             let asks_to_write = tx.request.keys.iter().any(|op| matches!(op, KeyOp::Write { .. }));
             tx.results.wrote_nothing = is_repeated || asks_to_write || !tx.acks.is_empty();
             tx.stage = Stage::Reading;
-            let (tenant, locks) = (tx.tenant(), mem::take(&mut tx.locks));
-            self.unlock_keys(tenant, locks);
+            self.unlock(mem::take(&mut tx.locks));
             return;
         }
         let now_us = self.now_us();
@@ -596,7 +576,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    fn transaction(&mut self, key: OpKey) -> Option<&mut TransactionOp> {
+    pub(super) fn transaction(&mut self, key: OpKey) -> Option<&mut TransactionOp> {
         match &mut self.op_mut(key)?.kind {
             super::op::Kind::Transaction(tx) => Some(tx),
             _ => None,

@@ -1,7 +1,7 @@
 //! The simulated world: brokers, their clients, the work in flight, and the clock.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     iter::Sum,
     sync::Arc,
 };
@@ -56,6 +56,8 @@ pub enum PendingRequest {
         items: Vec<SentAck>,
     },
     Transaction(SentTransaction),
+    /// The dead letters that it puts back.
+    Redrive(Vec<Uuid>),
     /// `known` is the highest version that a client had seen before.
     Register {
         register: &'static str,
@@ -109,6 +111,8 @@ pub struct Totals {
     pub claims_on_append: u64,
     /// Transactions that were committed.
     pub transactions: usize,
+    /// Dead letters that were put back.
+    pub redriven: usize,
 }
 
 impl Sum for Totals {
@@ -116,6 +120,7 @@ impl Sum for Totals {
         totals.fold(Self::default(), |sum, of| Self {
             claims_on_append: sum.claims_on_append + of.claims_on_append,
             transactions: sum.transactions + of.transactions,
+            redriven: sum.redriven + of.redriven,
         })
     }
 }
@@ -137,6 +142,8 @@ pub struct World {
     /// What was acknowledged as done, by partition and group: everything below this offset.
     pub done: BTreeMap<(PartitionId, usize), u64>,
     pub ledger: Ledger,
+    /// Dead letters that were acknowledged as put back.
+    pub redriven: BTreeSet<Uuid>,
     /// Acknowledged messages: partition, offset and payload.
     stored: Vec<(PartitionId, u64, String)>,
     /// How often a pop of a queue was told what its new group skips.
@@ -160,6 +167,7 @@ impl World {
             deliveries: vec![Vec::new(); GROUPS.len()],
             done: BTreeMap::new(),
             ledger: Ledger::default(),
+            redriven: BTreeSet::new(),
             stored: Vec::new(),
             told: BTreeMap::new(),
             answered: 0,
@@ -213,8 +221,13 @@ impl World {
         self.drain();
         self.check_store();
         self.check_ledger();
+        self.check_letters();
         assert!(self.answered > steps / 20, "enough requests were answered");
-        Totals { claims_on_append: self.claims_on_append, transactions: self.transactions_committed() }
+        Totals {
+            claims_on_append: self.claims_on_append,
+            transactions: self.transactions_committed(),
+            redriven: self.redriven.len(),
+        }
     }
 
     /// The same, with a store that loses messages now and then.
@@ -228,6 +241,8 @@ impl World {
             self.lose();
         }
         match self.below(100) {
+            0 if !self.loses && self.chance(50) => self.redrive(),
+            0 if !self.loses => self.send_twice(),
             0..40 => {
                 let broker = self.below(self.brokers.len() as u64) as usize;
                 let (request, pending) = self.request();
@@ -398,6 +413,7 @@ impl World {
                 let patch = OptionsPatch {
                     lease_s: Change::Set(1 + self.below(5) as i64),
                     retry_limit: Change::Set(self.below(3) as i64),
+                    delivery_limit: Change::Set(self.below(4) as i64),
                     dedup_window_s: Change::Set(WINDOW_S),
                     delayed_s: Change::Set(if self.chance(20) { 2 } else { 0 }),
                     window_buffer_s: Change::Set(if self.chance(20) { 1 } else { 0 }),
@@ -539,6 +555,7 @@ impl World {
             }
             (PendingRequest::Ack { group, items }, Answer::Acked(results)) => self.check_acks(group, &items, &results),
             (PendingRequest::Transaction(sent), answer) => self.check_transaction(sent, answer),
+            (PendingRequest::Redrive(letters), answer) => self.check_redrive(&letters, &answer),
             (PendingRequest::Register { register, known }, answer) => self.check_register(register, known, answer),
             (PendingRequest::Other, _) | (_, Answer::Failed(_)) => {}
             (_, other) => panic!("an answer of the wrong kind: {other:?}"),

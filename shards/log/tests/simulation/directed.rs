@@ -26,7 +26,7 @@ type WorkFilter = fn(&Work) -> bool;
 
 /// Brokers with a store that answers at once, and a clock that only moves when the test moves it.
 pub struct Node {
-    store: Store,
+    pub store: Store,
     pub brokers: Vec<Log<u64>>,
     pub now_us: u64,
     tokens: u64,
@@ -160,7 +160,7 @@ impl Node {
         self.start_push_to(broker, "p", ids)
     }
 
-    fn start_push_to(&mut self, broker: usize, partition: &str, ids: &[&str]) -> u64 {
+    pub fn start_push_to(&mut self, broker: usize, partition: &str, ids: &[&str]) -> u64 {
         let mut records = Records::default();
         for id in ids {
             records.push(&Record { id: Some(id.as_bytes()), payload: id.as_bytes(), ..Record::default() });
@@ -217,6 +217,16 @@ impl Node {
             Answer::Popped(popped) => popped,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Makes a dead letter, and returns its id.
+    pub fn dead_letter(&mut self) -> Uuid {
+        self.push(0, &["dead"]);
+        let partition = Some(self.pop(0).runs[0].partition_id);
+        let ack =
+            Ack { partition, transaction_id: Some("dead".into()), status: AckStatus::Dead, lease: None, error: None };
+        self.ask(0, Request::Ack(AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks: vec![ack] }));
+        self.store.dead.last().expect("a dead letter").id
     }
 
     /// The store loses the messages of the partition `p` from an offset on.
@@ -714,7 +724,7 @@ fn a_pop_that_was_cancelled_before_it_was_parked_takes_nothing() {
 }
 
 /// Delivers one broker's news to another.
-fn tell(node: &mut Node, from: usize, to: usize) -> Vec<News> {
+pub fn tell(node: &mut Node, from: usize, to: usize) -> Vec<News> {
     let news = node.brokers[from].take_news();
     for news in &news {
         let (what, tenant, queue) = match news {

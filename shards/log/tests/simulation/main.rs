@@ -7,10 +7,14 @@
 
 mod changes;
 mod clients;
+mod damage;
 mod directed;
+mod expiries;
 mod kafka;
+mod letters;
 mod retries;
 mod short_waits;
+mod starts;
 mod store;
 mod transactions;
 
@@ -47,6 +51,7 @@ fn run(brokers: usize, steps: u64, runs: u64) {
         "no waiting pop claimed messages in the commit that appended them"
     );
     assert!(totals.transactions > 0, "no transaction was committed");
+    assert!(totals.redriven > 0, "no dead letter was put back");
 }
 
 #[test]

@@ -37,6 +37,7 @@ pub struct Store {
     pub registrations: BTreeMap<(Arc<str>, Arc<str>), u64>,
     pub cursors: BTreeMap<Key, CursorRow>,
     pub dead: Vec<DeadLetter>,
+    pub removed_letters: BTreeSet<Uuid>,
     changed: BTreeMap<QueueId, i64>,
     /// When each partition was created, or its start last moved.
     started: BTreeMap<PartitionId, i64>,
@@ -397,7 +398,11 @@ impl Store {
             "key",
             bundles.iter().flat_map(|bundle| &bundle.keys).map(|key| (key.tenant, key.name.clone())),
         );
-        let outcomes = bundles.iter().map(|bundle| match self.misfit(bundle, now_us) {
+        assert_distinct("dead letter", bundles.iter().flat_map(|bundle| &bundle.letters));
+        assert_distinct("receipt", bundles.iter().flat_map(|bundle| &bundle.receipts));
+        // As in PostgreSQL, no bundle sees what another one of the same commit writes.
+        let misfits: Vec<_> = bundles.iter().map(|bundle| self.misfit(bundle, now_us)).collect();
+        let outcomes = bundles.iter().zip(misfits).map(|(bundle, misfit)| match misfit {
             Some(part) => {
                 self.conflicts += 1;
                 Err(part)
@@ -452,6 +457,7 @@ impl Store {
             assert_eq!(self.commit(&batch, now_us).cursors, [true]);
         }
         self.dead.retain(|letter| !bundle.letters.contains(&letter.id));
+        self.removed_letters.extend(&bundle.letters);
         self.receipts.extend(bundle.receipts.iter().map(|receipt| (*receipt, now_us + RECEIPT_US)));
         let versions = bundle.keys.iter().map(|write| {
             let held = self.keys.entry((write.tenant, write.name.clone())).or_default();

@@ -64,6 +64,22 @@ impl World {
         let unanswered =
             unanswered.filter(|sent| self.now_us - sent.sent_us < GIVE_UP_US && self.store.clock_is_right());
         let sent = unanswered.unwrap_or_else(|| self.new_transaction());
+        Self::request_of(sent)
+    }
+
+    /// Sends a transaction twice at once, as an impatient client does. Half of them have no key that orders the two.
+    pub fn send_twice(&mut self) {
+        let mut sent = SentTransaction { in_doubt: true, ..self.new_transaction() };
+        if self.chance(50) {
+            sent.counters.clear();
+        }
+        for sent in [sent.clone(), sent] {
+            let (broker, (request, pending)) = (self.any_broker(), Self::request_of(sent));
+            self.submit(broker, request, pending);
+        }
+    }
+
+    fn request_of(sent: SentTransaction) -> (Request, PendingRequest) {
         let mut request = TransactionRequest {
             tenant: TENANT,
             receipt: Some(Uuid(u128::from(sent.number).to_be_bytes())),
@@ -203,7 +219,7 @@ impl World {
             assert!(is_whole, "transaction {number} was committed in part: {times:?}");
             // After the clock was set, a repeated transaction may not be recognized.
             assert!(often == 1 || !self.store.clock_is_right(), "transaction {number} was committed {often} times");
-            for counter in counters.split(',') {
+            for counter in counters.split_terminator(',') {
                 *counted.get_mut(counter).expect("a counter") += often;
             }
         }

@@ -52,6 +52,8 @@ pub enum Number {
     LeaseS,
     /// `retryLimit`: a count; below 1, a message is not retried after its first failure.
     RetryLimit,
+    /// `deliveryLimit`: a count; 0 is no limit.
+    DeliveryLimit,
     /// `delayedProcessing`: seconds.
     DelayedS,
     /// `windowBuffer`: seconds.
@@ -109,9 +111,10 @@ const SIGNED: Range = Range::Within(-SECONDS_MAX, SECONDS_MAX, "a whole number o
 /// The longest that a pop may wait for more messages, in milliseconds.
 const MIN_POP_WAIT_MAX_MS: i64 = 60_000;
 
-const NUMBERS: [(&str, Number, Range); 14] = [
+const NUMBERS: [(&str, Number, Range); 15] = [
     ("leaseTime", Number::LeaseS, FROM_1),
     ("retryLimit", Number::RetryLimit, SIGNED),
+    ("deliveryLimit", Number::DeliveryLimit, COUNT),
     ("delayedProcessing", Number::DelayedS, COUNT),
     ("windowBuffer", Number::WindowBufferS, COUNT),
     ("minPopWaitTime", Number::MinPopWaitMs, Range::Clamped(0, MIN_POP_WAIT_MAX_MS)),

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use queen_log::{
-    options::{Change, Indexing, OptionsPatch, TopicPatch},
+    options::{Change, Indexing, OptionsPatch, QueueOptions, TopicPatch},
     request::Request,
     row::QueueRow,
 };
@@ -84,6 +84,7 @@ fn number_option(patch: &mut OptionsPatch, number: Number) -> &mut Change<i64> {
     match number {
         Number::LeaseS => &mut patch.lease_s,
         Number::RetryLimit => &mut patch.retry_limit,
+        Number::DeliveryLimit => &mut patch.delivery_limit,
         Number::DelayedS => &mut patch.delayed_s,
         Number::WindowBufferS => &mut patch.window_buffer_s,
         Number::MinPopWaitMs => &mut patch.min_pop_wait_ms,
@@ -140,6 +141,7 @@ fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     if options.topic.plain_payloads {
         member(body, "kafkaPayload").plain("plain");
     }
+    append_delivery_limit(body, options);
     for (name, value) in [
         ("leaseTime", options.lease_s),
         ("retryLimit", options.retry_limit),
@@ -169,10 +171,15 @@ fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     }
 }
 
+/// Appends `deliveryLimit`, if the queue has one.
+pub(super) fn append_delivery_limit(body: &mut Vec<u8>, options: &QueueOptions) {
+    if options.delivery_limit > 0 {
+        member(body, "deliveryLimit").signed(options.delivery_limit);
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use queen_log::options::QueueOptions;
-
     use super::*;
 
     #[test]
@@ -180,7 +187,7 @@ mod tests {
         let body = br#"{"queue":"q","mode":"replace","namespace":"n","options":{"task":null,"leaseTime":1,
             "retryLimit":2,"delayedProcessing":3,"windowBuffer":4,"minPopWaitTime":5,"dedupWindowSeconds":6,
             "retentionSeconds":7,"completedRetentionSeconds":8,"maxWaitTimeSeconds":9,"priority":10,"ttl":11,
-            "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deadLetterQueue":false,
+            "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
         let patch = patch(parse_configure(body, 8).expect("a configuration"));
         assert!(patch.replace);
@@ -192,6 +199,7 @@ mod tests {
                 topic: Default::default(),
                 lease_s: 1,
                 retry_limit: 2,
+                delivery_limit: 15,
                 delayed_s: 3,
                 window_buffer_s: 4,
                 min_pop_wait_ms: 5,

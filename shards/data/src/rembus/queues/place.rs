@@ -161,7 +161,13 @@ impl Place {
         }
         if !is_complete {
             let partitions = popped.runs.iter().map(|run| run.partition_id).collect();
-            let _released = rembus.shard.store.request(Request::Requeue { tenant, group, lease, partitions }).await;
+            // A message that was sent and not acked may be what has ended the component.
+            let request = if acked.len() < sent.len() {
+                Request::Abandon { tenant, group, lease, partitions }
+            } else {
+                Request::Requeue { tenant, group, lease, partitions }
+            };
+            let _released = rembus.shard.store.request(request).await;
         }
     }
 }

@@ -1,0 +1,69 @@
+//! Locks for the rows that only transactions write: keys, dead letters and receipts.
+//!
+//! A store checks each bundle of a commit against the rows as they were before that commit. So two bundles with a row in
+//! common would both fit. Partitions and cursors are locked by their planned writes; all other rows are locked here.
+//!
+//! A transaction takes all its locks at once, and holds none while it waits for one. They are released when it is
+//! answered, or when the outcome of its bundle is known if that is later.
+
+use hashbrown::HashSet;
+use queen_ids::TenantId;
+
+use super::{
+    Log, keys,
+    op::{OpKey, Wait},
+    room,
+};
+use crate::{
+    id::Uuid,
+    key::KeyName,
+    transaction::{Receipt, TransactionRequest},
+};
+
+/// A row that one transaction at a time may write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Lock {
+    Key(TenantId, KeyName),
+    Letter(Uuid),
+    Receipt(TenantId, Receipt),
+}
+
+/// The locks that transactions of this broker hold.
+#[derive(Debug, Default)]
+pub(super) struct Locks(HashSet<Lock>);
+
+impl<T: Copy> Log<T> {
+    /// Takes all locks that a transaction needs. Returns `None` if it has to wait for one.
+    pub(super) fn lock(&mut self, key: OpKey, request: &TransactionRequest) -> Option<Vec<Lock>> {
+        let keys = keys::names_to_lock(&request.keys).into_iter().map(|name| Lock::Key(request.tenant, name));
+        let letters = request.letters.iter().copied().map(Lock::Letter);
+        let receipt = request.receipt.map(|receipt| Lock::Receipt(request.tenant, receipt));
+        let locks: Vec<_> = keys.chain(letters).chain(receipt).collect();
+        if let Some(taken) = locks.iter().find(|lock| self.locks.0.contains(*lock)) {
+            self.wait(key, Wait::Lock(taken.clone()));
+            return None;
+        }
+        self.locks.0.extend(locks.iter().cloned());
+        Some(locks)
+    }
+
+    pub(super) fn unlock(&mut self, locks: Vec<Lock>) {
+        for lock in locks {
+            self.locks.0.remove(&lock);
+            self.wake(&Wait::Lock(lock));
+        }
+        room::shrink_set(&mut self.locks.0);
+    }
+
+    /// Tells the transactions that wait for these dead letters that they are gone. Otherwise each would need a commit of
+    /// its own to find that out.
+    pub(super) fn letters_removed(&mut self, letters: &[Uuid]) {
+        for &letter in letters {
+            for key in self.waits.get(&Wait::Lock(Lock::Letter(letter))).cloned().unwrap_or_default() {
+                if let Some(tx) = self.transaction(key) {
+                    tx.letter_is_gone(letter);
+                }
+            }
+        }
+    }
+}
