@@ -97,7 +97,7 @@ fn a_certificate_and_a_key_that_do_not_match_are_a_configuration_error() {
     assert_eq!(code, Some(2), "{stderr}");
     assert!(stderr.contains("QUEEN_TLS_CERT, QUEEN_TLS_KEY") && stderr.contains("cannot be used together"), "{stderr}");
     let (code, stderr) = start_error(&[(cert, &own), (key, &own)]);
-    assert!(code == Some(2) && stderr.contains("QUEEN_TLS_KEY") && stderr.contains("no PEM item"), "{stderr}");
+    assert!(code == Some(2) && stderr.contains("QUEEN_TLS_KEY") && stderr.contains("no PEM private key"), "{stderr}");
     let (code, stderr) = start_error(&[(cert, "/nowhere/at/all.pem"), (key, &foreign)]);
     assert!(
         code == Some(2) && stderr.contains("QUEEN_TLS_CERT") && stderr.contains("/nowhere/at/all.pem\" cannot be read"),
