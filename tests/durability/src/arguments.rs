@@ -49,6 +49,15 @@ pub enum Mode {
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         clocks_apart: u32,
     },
+    /// Runs three brokers on a PostgreSQL primary with a synchronous standby, and swaps the two again and again
+    Standby {
+        /// The broker.
+        #[command(flatten)]
+        common: Common,
+        /// How many switchovers there are, and how many failovers
+        #[arg(long, default_value_t = 10)]
+        rounds: u32,
+    },
     /// Upgrades the brokers one after the other to another build and downgrades them again, on the same store: a
     /// cluster of three on one PostgreSQL, or a single broker on SQLite
     Upgrade {
@@ -97,15 +106,17 @@ impl Mode {
             Self::Kill { common, .. }
             | Self::Terminate { common, .. }
             | Self::TwoBrokers { common, .. }
+            | Self::Standby { common, .. }
             | Self::Upgrade { common, .. } => common,
         }
     }
 
-    /// Where the broker stores its queues.
-    pub fn store(&self) -> Store {
+    /// Whether the run is on a single PostgreSQL server.
+    pub fn has_one_postgres(&self) -> bool {
         match self {
-            Self::Kill { store, .. } | Self::Upgrade { store, .. } => *store,
-            Self::Terminate { .. } | Self::TwoBrokers { .. } => Store::Postgres,
+            Self::Kill { store, .. } | Self::Upgrade { store, .. } => *store == Store::Postgres,
+            Self::Terminate { .. } | Self::TwoBrokers { .. } => true,
+            Self::Standby { .. } => false,
         }
     }
 }

@@ -20,14 +20,14 @@ use tempfile::TempDir;
 
 use crate::{
     RunError,
-    arguments::{Arguments, Common, Mode, Store},
+    arguments::{Arguments, Common, Mode},
     audit,
     broker::Broker,
     clock,
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
     postgres::Postgres,
-    upgrade,
+    standby, upgrade,
 };
 
 /// The random number stream of the faults.
@@ -62,13 +62,14 @@ const SHARED_PARTITION_LOAD: LoadConfig = LoadConfig {
 
 /// Runs the test that the arguments select and returns its verdict.
 pub fn run(arguments: &Arguments) -> Result<Verdict, RunError> {
-    let context = Context::new(arguments.mode.common(), arguments.mode.store())?;
+    let context = Context::new(arguments.mode.common(), arguments.mode.has_one_postgres())?;
     let command = match &arguments.mode {
         Mode::Kill { store, rounds, .. } => format!("kill --store {store:?} --rounds {rounds}").to_lowercase(),
         Mode::Terminate { cuts, .. } => format!("terminate --cuts {cuts}"),
         Mode::TwoBrokers { seconds, clocks_apart, .. } => {
             format!("two-brokers --seconds {seconds} --clocks-apart {clocks_apart}")
         }
+        Mode::Standby { rounds, .. } => format!("standby --rounds {rounds}"),
         Mode::Upgrade { store, rounds, .. } => format!("upgrade --store {store:?} --rounds {rounds}").to_lowercase(),
     };
     let run = format!("{command} --seed {}", context.seed);
@@ -79,6 +80,7 @@ pub fn run(arguments: &Arguments) -> Result<Verdict, RunError> {
         Mode::TwoBrokers { seconds, clocks_apart, .. } => {
             two_brokers(&context, Duration::from_secs((*seconds).into()), i64::from(*clocks_apart))
         }
+        Mode::Standby { rounds, .. } => standby::run(&context, *rounds),
         Mode::Upgrade { older, rounds, .. } => upgrade::run(&context, older, *rounds),
     };
     // The tests' helpers panic if a process does not do what it should.
@@ -104,7 +106,7 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    fn new(common: &'a Common, store: Store) -> Result<Self, RunError> {
+    fn new(common: &'a Common, has_postgres: bool) -> Result<Self, RunError> {
         let failed = |error: std::io::Error| RunError(error.to_string());
         let directory = TempDir::with_prefix("queen-durability-").map_err(failed)?;
         // The user that runs PostgreSQL needs access.
@@ -114,10 +116,7 @@ impl<'a> Context<'a> {
         for signal in [SIGINT, SIGTERM] {
             flag::register(signal, Arc::clone(&interrupted)).map_err(failed)?;
         }
-        let postgres = match store {
-            Store::Postgres => Some(Postgres::start(directory.path())?),
-            Store::Sqlite => None,
-        };
+        let postgres = has_postgres.then(|| Postgres::start(directory.path())).transpose()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let seed = common.seed.unwrap_or(now.as_nanos() as u64 % 1_000_000_000);
         Ok(Self { common, seed, postgres, directory, interrupted })

@@ -14,7 +14,7 @@ use queen_testing::Random;
 
 use crate::{
     RunError, consume,
-    history::{Group, History},
+    history::{Group, History, PushStatus},
     produce,
     wire::{Client, RequestError},
 };
@@ -186,6 +186,13 @@ impl Load {
     /// The number of confirmed messages so far.
     pub fn pushed(&self) -> usize {
         self.shared.history().pushes.len()
+    }
+
+    /// Whether every producer has had a new message confirmed since [`pushed`](Self::pushed) was `before`.
+    pub fn have_all_pushed_since(&self, before: usize) -> bool {
+        let history = self.shared.history();
+        let new = || history.pushes[before..].iter().filter(|push| matches!(push.status, PushStatus::Queued));
+        (0..self.producers.len()).all(|producer| new().any(|push| history.messages[push.message].producer == producer))
     }
 
     /// Stops the producers, waits until all messages are consumed, and returns the history.

@@ -6,12 +6,14 @@
 //! | `arguments` | the command line |
 //! | `faults` | the faults and their times, which follow from a seed |
 //! | `upgrade` | rolling upgrades to another build, and back |
+//! | `standby`, `pair` | switchovers and failovers of PostgreSQL |
 //! | `load`, `produce`, `consume`, `transact` | the clients, and what they record |
 //! | `ephemeral` | load on ephemeral queues, and its checks |
+//! | `counters` | load on keys, and its checks |
 //! | `history`, `judge` | what the clients recorded, and the checks for violations |
 //! | `audit` | the final content of the log |
 //! | `wire`, `http` | the client of the broker's API |
-//! | `broker`, `postgres`, `process`, `clock` | the processes that a run starts, and their clocks |
+//! | `broker`, `cluster`, `postgres`, `process`, `clock` | the processes that a run starts, and their clocks |
 //!
 //! Exits with 0 if there were no violations, with 1 if there were, and with 2 if the run failed.
 
@@ -19,7 +21,9 @@ mod arguments;
 mod audit;
 mod broker;
 mod clock;
+mod cluster;
 mod consume;
+mod counters;
 mod ephemeral;
 #[cfg(test)]
 mod fake;
@@ -28,9 +32,11 @@ mod history;
 mod http;
 mod judge;
 mod load;
+mod pair;
 mod postgres;
 mod process;
 mod produce;
+mod standby;
 mod transact;
 mod upgrade;
 mod wire;

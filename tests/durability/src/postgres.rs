@@ -1,8 +1,10 @@
-//! A private PostgreSQL cluster with fsync on, whose backends can be terminated one by one.
+//! A private PostgreSQL server with fsync on. It can be stopped, frozen and made a standby, and its backends can be
+//! terminated one by one.
 
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     thread,
@@ -10,12 +12,14 @@ use std::{
 };
 
 use queen_testing::{Process, free_port};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{RunError, process::command};
 
 const READY_MAX: Duration = Duration::from_secs(60);
-const USER: &str = "postgres";
+
+/// The administrator, the database, and the user of the system that root runs the server as.
+pub const USER: &str = "postgres";
 
 /// The client connections in the order in which they should be terminated: committing ones first, then busy ones, then
 /// idle ones.
@@ -24,54 +28,103 @@ const CANDIDATES: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 
     ORDER BY query ILIKE 'commit%' AND state = 'active' DESC, state = 'active' DESC, \
     state LIKE 'idle in transaction%' DESC, pid";
 
-/// A running cluster. It stops when the value is dropped.
+/// A server. It stops when the value is dropped.
 pub struct Postgres {
     process: Process,
+    data: PathBuf,
     port: u16,
+    /// Its processes, while they are frozen.
+    frozen: Vec<Pid>,
 }
 
 impl Postgres {
     /// Creates a cluster below `directory` and starts it.
     pub fn start(directory: &Path) -> Result<Self, RunError> {
-        let programs = programs()?;
-        let data = directory.join("postgres");
-        fs::create_dir(&data).map_err(|error| RunError(format!("{}: {error}", data.display())))?;
-        // PostgreSQL refuses to run as root, so root runs it as the user that distributions create for it.
-        let user = rustix::process::geteuid().is_root().then_some(USER);
-        if let Some(user) = user {
-            run(Command::new("chown").arg(user).arg(&data))?;
-        }
-        let mut initdb = Command::new(if user.is_some() { "setpriv".into() } else { programs.join("initdb") });
-        if let Some(user) = user {
-            initdb.args(["--reuid", user, "--regid", user, "--clear-groups", "--"]).arg(programs.join("initdb"));
-        }
-        run(initdb
+        let data = data_directory(directory, "postgres")?;
+        run(program("initdb")?
             .args(["-U", USER, "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync", "-D"])
-            .arg(&data)
-            .current_dir("/"))?;
+            .arg(&data))?;
+        Self::on(data)
+    }
+
+    fn on(data: PathBuf) -> Result<Self, RunError> {
         let port = free_port();
-        let arguments = [
-            "-D".into(),
-            data.display().to_string(),
-            "-c".into(),
-            "listen_addresses=127.0.0.1".into(),
-            "-c".into(),
-            format!("port={port}"),
-            "-c".into(),
-            "unix_socket_directories=".into(),
-            "-c".into(),
-            "max_connections=300".into(),
-        ];
-        let mut server = command(&programs.join("postgres"), user);
-        let postgres = Self { process: Process::start(server.args(arguments), &directory.join("postgres.log")), port };
-        let started = Instant::now();
-        while !postgres.process.output().contains("ready to accept connections") {
-            if postgres.process.has_ended() || started.elapsed() > READY_MAX {
-                return Err(RunError(format!("PostgreSQL did not start:\n{}", postgres.process.output())));
-            }
-            thread::sleep(Duration::from_millis(20));
+        Ok(Self { process: serve(&data, port)?, data, port, frozen: Vec::new() })
+    }
+
+    /// Copies this server to below `directory`, and starts the copy as its standby.
+    pub fn new_standby(&self, directory: &Path) -> Result<Self, RunError> {
+        let data = data_directory(directory, "standby")?;
+        let arguments = ["--write-recovery-conf", "--checkpoint=fast", "--no-sync", "-d", &self.connection(), "-D"];
+        run(program("pg_basebackup")?.args(arguments).arg(&data))?;
+        Self::on(data)
+    }
+
+    /// Takes back what this stopped server has and `primary` has not, and starts it as the standby of `primary`.
+    pub fn rewind_and_follow(&mut self, primary: &Self) -> Result<(), RunError> {
+        let arguments = ["--write-recovery-conf", "--no-sync", "--source-server", &primary.connection(), "-D"];
+        run(program("pg_rewind")?.args(arguments).arg(&self.data))?;
+        self.start_again()
+    }
+
+    /// Starts a server that has stopped, on the same port.
+    pub fn start_again(&mut self) -> Result<(), RunError> {
+        self.process = serve(&self.data, self.port)?;
+        Ok(())
+    }
+
+    /// Stops it and waits for its end. SIGINT is a fast shutdown, and SIGQUIT ends it as a crash does.
+    pub fn stop(&mut self, signal: Signal) {
+        self.process.signal(signal);
+        self.process.wait();
+    }
+
+    /// Halts all its processes, and leaves their connections open.
+    pub fn freeze(&mut self) -> Result<(), RunError> {
+        self.process.signal(Signal::STOP);
+        let children = Command::new("pgrep").arg("-P").arg(self.process.pid().as_raw_nonzero().to_string()).output();
+        let children = children.map_err(|error| RunError(format!("cannot run pgrep: {error}")))?.stdout;
+        let children = String::from_utf8_lossy(&children);
+        self.frozen = children.lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect();
+        self.signal_frozen(Signal::STOP);
+        Ok(())
+    }
+
+    /// Ends a frozen server. Its sessions do not run again.
+    pub fn kill_if_frozen(&mut self) {
+        if !self.frozen.is_empty() {
+            self.signal_frozen(Signal::KILL);
+            self.frozen.clear();
+            self.process.signal(Signal::QUIT);
+            self.stop(Signal::CONT);
         }
-        Ok(postgres)
+    }
+
+    fn signal_frozen(&self, signal: Signal) {
+        for &pid in &self.frozen {
+            // Their ids stay theirs while their parent is halted.
+            let _signalled_or_ended = kill_process(pid, signal);
+        }
+    }
+
+    /// Runs SQL, and returns its values.
+    pub fn sql(&self, sql: &str) -> Result<String, RunError> {
+        let statements = sql.split_terminator(';').flat_map(|statement| ["-c", statement]);
+        run(Command::new("psql").args(["-qAtX", "-v", "ON_ERROR_STOP=1", &self.connection()]).args(statements))
+    }
+
+    /// Changes one of its settings while it runs.
+    pub fn set(&self, name: &str, value: &str) -> Result<(), RunError> {
+        self.sql(&format!("ALTER SYSTEM SET {name} = '{value}'; SELECT pg_reload_conf()")).map(drop)
+    }
+
+    /// Its port on the loopback address.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    fn connection(&self) -> String {
+        format!("host=127.0.0.1 port={} user={USER} dbname={USER}", self.port)
     }
 
     /// The broker settings that name this server.
@@ -94,7 +147,7 @@ impl Postgres {
     /// Opens a session that terminates other sessions.
     pub fn session_killer(&self) -> Result<SessionKiller, RunError> {
         let mut psql = Command::new("psql");
-        psql.args(["-h", "127.0.0.1", "-U", USER, "-d", USER, "-qAtX", "-p"]).arg(self.port.to_string());
+        psql.args(["-qAtX", &self.connection()]);
         let mut child = psql
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -109,10 +162,10 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // SIGINT is a fast shutdown, which removes the shared memory.
+        self.kill_if_frozen();
+        // Unlike a kill, this removes the shared memory.
         if !self.process.has_ended() {
-            self.process.signal(Signal::INT);
-            self.process.wait();
+            self.stop(Signal::INT);
         }
     }
 }
@@ -151,6 +204,42 @@ impl Drop for SessionKiller {
     }
 }
 
+/// The user that runs the server's programs, if that is not the current one: PostgreSQL refuses to run as root.
+fn owner() -> Option<&'static str> {
+    rustix::process::geteuid().is_root().then_some(USER)
+}
+
+fn program(name: &str) -> Result<Command, RunError> {
+    Ok(command(&programs()?.join(name), owner()))
+}
+
+/// Makes an empty data directory.
+fn data_directory(directory: &Path, name: &str) -> Result<PathBuf, RunError> {
+    let data = directory.join(name);
+    let made = fs::DirBuilder::new().mode(0o700).create(&data);
+    made.map_err(|error| RunError(format!("{}: {error}", data.display())))?;
+    if let Some(user) = owner() {
+        run(Command::new("chown").arg(user).arg(&data))?;
+    }
+    Ok(data)
+}
+
+/// Starts a server, and waits until it takes connections. Its log lies beside its data.
+fn serve(data: &Path, port: u16) -> Result<Process, RunError> {
+    let port = format!("port={port}");
+    let settings = ["listen_addresses=127.0.0.1", &port, "unix_socket_directories=", "max_connections=300"];
+    let mut server = program("postgres")?;
+    server.arg("-D").arg(data).args(settings.into_iter().flat_map(|setting| ["-c", setting]));
+    let (process, started) = (Process::start(&mut server, &data.with_extension("log")), Instant::now());
+    while !process.output().contains("ready to accept") {
+        if process.has_ended() || started.elapsed() > READY_MAX {
+            return Err(RunError(format!("PostgreSQL did not start:\n{}", process.output())));
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    Ok(process)
+}
+
 /// The directory of the newest server programs.
 fn programs() -> Result<PathBuf, RunError> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
@@ -162,10 +251,11 @@ fn programs() -> Result<PathBuf, RunError> {
     found.pop().or(on_path).ok_or_else(|| RunError("initdb is missing: install postgresql".into()))
 }
 
-fn run(command: &mut Command) -> Result<(), RunError> {
+/// Runs a command to its end, and returns what it has printed.
+fn run(command: &mut Command) -> Result<String, RunError> {
     let output = command.stdin(Stdio::null()).output().map_err(|error| RunError(format!("{command:?}: {error}")))?;
     match output.status.success() {
-        true => Ok(()),
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         false => Err(RunError(format!("{command:?} failed:\n{}", String::from_utf8_lossy(&output.stderr)))),
     }
 }

@@ -2,32 +2,24 @@
 //! notice.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     ops::{Range, RangeInclusive},
     path::Path,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use queen_testing::{Random, free_port};
-use serde_json::Value;
+use queen_testing::Random;
 
 use crate::{
     RunError, audit,
     broker::Broker,
+    cluster::{self, BROKERS, wait_for_members},
     ephemeral::Ephemeral,
     faults::{Context, require_enough_messages},
     history::{Ack, AckItem, AckOutcome},
-    http::Connection,
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
 };
-
-/// Number of brokers on one PostgreSQL. With SQLite there is one.
-const BROKERS: usize = 3;
-
-/// The secret of the brokers' mesh.
-const SECRET: &str = "a secret of brokers that are upgraded";
 
 /// Clients fail over to another broker when theirs stops. Failed messages become dead letters, whichever brokers
 /// counted the failures.
@@ -47,9 +39,6 @@ const NEXT_AFTER_MS: RangeInclusive<u64> = 0..=4_000;
 
 /// How long both versions run side by side once in each direction.
 const MIXED: Duration = Duration::from_secs(15);
-
-/// How long it may take until all brokers have found each other again.
-const MEMBERS_MAX: Duration = Duration::from_secs(60);
 
 /// Upgrades and downgrades all brokers `rounds` times and checks what the clients saw.
 pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, RunError> {
@@ -117,45 +106,13 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     Ok(require_enough_messages(verdict))
 }
 
-/// Starts the brokers as peers of each other.
+/// Starts a cluster on PostgreSQL, or a single broker on SQLite.
 fn start(context: &Context<'_>, program: &Path) -> Result<Vec<Broker>, RunError> {
-    let directory = |number: usize| context.directory.path().join(format!("broker-{number}"));
-    let Some(postgres) = &context.postgres else {
-        return Ok(vec![Broker::start(program, &directory(1), Vec::new())?]);
-    };
-    let ports: Vec<_> = (0..BROKERS).map(|_| free_port()).collect();
-    let start = |(at, port): (usize, &u16)| {
-        let peers = ports.iter().filter(|peer| *peer != port).map(|peer| format!("{}:{peer}", Ipv4Addr::LOCALHOST));
-        let mesh = [
-            ("QUEEN_SERVER_ID", format!("queen-{}", at + 1)),
-            ("QUEEN_MESH_PORT", port.to_string()),
-            ("QUEEN_MESH_BIND_ADDR", Ipv4Addr::LOCALHOST.to_string()),
-            ("QUEEN_MESH_PEERS", peers.collect::<Vec<_>>().join(",")),
-            ("QUEEN_SYNC_SECRET", SECRET.to_owned()),
-        ];
-        let mesh = mesh.map(|(name, value)| (name.to_owned(), value));
-        Broker::start(program, &directory(at + 1), [postgres.settings(), mesh.to_vec()].concat())
-    };
-    ports.iter().enumerate().map(start).collect()
-}
-
-/// Waits until every broker sees all others. Only then may the next one stop.
-fn wait_for_members(brokers: &[SocketAddr]) -> Result<(), RunError> {
-    let since = Instant::now();
-    let knows_all = |&broker: &SocketAddr| {
-        let answer = Connection::new([broker]).request("GET", "/status", None);
-        let status: Value =
-            answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok()).unwrap_or_default();
-        let members = status["mesh"]["members"].as_array().map_or(0, Vec::len);
-        status["mesh"]["starting"] == false && members == brokers.len()
-    };
-    while brokers.len() > 1 && !brokers.iter().all(knows_all) {
-        if since.elapsed() > MEMBERS_MAX {
-            return Err(RunError(format!("the brokers did not find each other in {MEMBERS_MAX:?}")));
-        }
-        thread::sleep(Duration::from_millis(20));
+    let directory = context.directory.path();
+    match &context.postgres {
+        Some(postgres) => cluster::start(program, directory, &postgres.settings()),
+        None => Ok(vec![Broker::start(program, &directory.join("broker"), Vec::new())?]),
     }
-    Ok(())
 }
 
 /// Losses of ephemeral messages that a broker reported in its log when it stopped.

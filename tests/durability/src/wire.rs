@@ -213,6 +213,14 @@ impl Client {
         }
     }
 
+    /// Adds 1 to the number that a key holds, and returns the sum.
+    pub fn count_up(&mut self, namespace: &str, key: &str) -> Result<u64, RequestError> {
+        let operation = json!({"op": "incr", "ns": namespace, "key": key, "delta": 1, "forever": true});
+        let answer = self.post("/api/v1/kv", &json!({"operations": [operation]}))?;
+        let sum = answer["results"][0]["value"].as_u64();
+        sum.ok_or_else(|| RequestError::Rejected(format!("unexpected response to an incr: {answer}")))
+    }
+
     fn post(&mut self, path: &str, body: &Value) -> Result<Value, RequestError> {
         self.send("POST", path, Some(&body.to_string()))
     }

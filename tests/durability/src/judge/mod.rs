@@ -53,6 +53,10 @@ pub enum ViolationKind {
     Torn,
     /// A message has another payload, id or partition than when it was pushed.
     Corrupted,
+    /// A key had an older value than an acknowledged write gave it.
+    Stale,
+    /// The brokers took too long to work again after a fault.
+    Unavailable,
     /// A valid request was rejected.
     Rejected,
 }

@@ -1,0 +1,59 @@
+//! Three brokers that are peers of each other and share a store.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+use queen_testing::free_port;
+use serde_json::Value;
+
+use crate::{RunError, broker::Broker, http::Connection};
+
+/// The number of brokers.
+pub const BROKERS: usize = 3;
+
+/// The secret of the brokers' mesh.
+const SECRET: &str = "a secret of the brokers under test";
+
+/// How long it may take until all brokers have found each other.
+const MEMBERS_MAX: Duration = Duration::from_secs(60);
+
+/// Starts the brokers below `directory`. `store` has the settings that name their database.
+pub fn start(program: &Path, directory: &Path, store: &[(String, String)]) -> Result<Vec<Broker>, RunError> {
+    let ports: Vec<_> = (0..BROKERS).map(|_| free_port()).collect();
+    let start = |(at, port): (usize, &u16)| {
+        let peers = ports.iter().filter(|peer| *peer != port).map(|peer| format!("{}:{peer}", Ipv4Addr::LOCALHOST));
+        let mesh = [
+            ("QUEEN_SERVER_ID", format!("queen-{}", at + 1)),
+            ("QUEEN_MESH_PORT", port.to_string()),
+            ("QUEEN_MESH_BIND_ADDR", Ipv4Addr::LOCALHOST.to_string()),
+            ("QUEEN_MESH_PEERS", peers.collect::<Vec<_>>().join(",")),
+            ("QUEEN_SYNC_SECRET", SECRET.to_owned()),
+        ];
+        let mesh = mesh.map(|(name, value)| (name.to_owned(), value));
+        Broker::start(program, &directory.join(format!("broker-{}", at + 1)), [store, &mesh].concat())
+    };
+    ports.iter().enumerate().map(start).collect()
+}
+
+/// Waits until every broker sees all others.
+pub fn wait_for_members(brokers: &[SocketAddr]) -> Result<(), RunError> {
+    let since = Instant::now();
+    let knows_all = |&broker: &SocketAddr| {
+        let answer = Connection::new([broker]).request("GET", "/status", None);
+        let status: Value =
+            answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok()).unwrap_or_default();
+        let members = status["mesh"]["members"].as_array().map_or(0, Vec::len);
+        status["mesh"]["starting"] == false && members == brokers.len()
+    };
+    while brokers.len() > 1 && !brokers.iter().all(knows_all) {
+        if since.elapsed() > MEMBERS_MAX {
+            return Err(RunError(format!("the brokers did not find each other in {MEMBERS_MAX:?}")));
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
