@@ -7,6 +7,7 @@ use std::{
     cell::{Cell, Ref, RefCell},
     collections::HashMap,
     future::poll_fn,
+    ops::Deref,
     pin::pin,
     rc::Rc,
     sync::Arc,
@@ -118,6 +119,20 @@ pub(super) async fn until_changed(seen: &[(Rc<TopicCopy>, u64)]) {
     .await;
 }
 
+/// A tenant's queues, sorted by name, which other requests may have too. Kafka may not allow some of their names.
+pub(super) struct TopicList(Rc<ReadAnswer>);
+
+impl Deref for TopicList {
+    type Target = [TopicRow];
+
+    fn deref(&self) -> &[TopicRow] {
+        match &*self.0 {
+            ReadAnswer::Topics(rows) => rows,
+            other => unreachable!("asked for topics, got {other:?}"),
+        }
+    }
+}
+
 /// The copies of a shard, each under its name and under its id.
 pub(super) struct Topics {
     shard: Rc<Shard>,
@@ -172,14 +187,14 @@ impl Topics {
         }
         let name = match topic {
             TopicRef::Name(name) => Some(Arc::clone(name)),
-            TopicRef::Id(id) => self.list(tenant, Some(*id)).await?.pop().map(|row| row.queue.name),
+            TopicRef::Id(id) => self.row(tenant, *id).await?.map(|row| row.queue.name),
         };
         let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
         let read = || self.ask(TopicRequest { tenant, name: Arc::clone(&name), seen: 0, wait: TopicWait::Refresh });
         let mut update = read().await?;
         // At a queue's first contact with Kafka, the names of its partitions decide on their indexes for good.
         while let Some(undecided) = update.as_ref().filter(|update| update.row.options.topic.indexing.is_none())
-            && let Some(row) = self.list(tenant, Some(undecided.row.id)).await?.pop()
+            && let Some(row) = self.row(tenant, undecided.row.id).await?
         {
             let patch = TopicPatch { indexing: Some(row.indexing()), ..TopicPatch::default() };
             self.configure(row.queue, patch.into()).await?;
@@ -264,10 +279,15 @@ impl Topics {
         }
     }
 
-    /// Reads a tenant's queues from the store, or the one with this id. Kafka may not allow some of their names.
-    pub(super) async fn list(&self, tenant: TenantId, id: Option<QueueId>) -> Result<Vec<TopicRow>, Failure> {
-        match self.shard.store.request(Request::Read(Read::Topics { tenant, id })).await? {
-            Answer::Read(ReadAnswer::Topics(rows)) => Ok(rows),
+    /// Reads a tenant's queues from the store. The list has all that existed at the time of this call.
+    pub(super) async fn list(&self, tenant: TenantId) -> Result<TopicList, Failure> {
+        self.shard.read_list(Read::Topics { tenant, id: None }).await.map(TopicList)
+    }
+
+    /// Reads the queue with this id from the store.
+    async fn row(&self, tenant: TenantId, id: QueueId) -> Result<Option<TopicRow>, Failure> {
+        match self.shard.store.request(Request::Read(Read::Topics { tenant, id: Some(id) })).await? {
+            Answer::Read(ReadAnswer::Topics(mut rows)) => Ok(rows.pop()),
             other => unreachable!("asked for topics, got {other:?}"),
         }
     }

@@ -36,11 +36,13 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use futures_channel::oneshot::Receiver;
 use queen_contracts::store::{StoreAnswer, StoreAsk, StoreProtocol};
 use queen_fabric::port::Asked;
 use queen_log::{
     browse::MessageAddress,
     id::Uuid,
+    read::Read,
     request::{Answer, Failure, PushPart, Request},
 };
 use queen_wire::{body::BodyError, name, target, target::Query};
@@ -60,7 +62,7 @@ use crate::{
     shard::{
         error::{ApiError, Code},
         pending::{Operation, Outcome, ParkedPermit},
-        store::LeasedMessages,
+        store::{LeasedMessages, SharedList},
     },
 };
 
@@ -96,12 +98,19 @@ enum Plan {
 /// for it are requeued.
 pub(crate) struct Stored {
     edge: Rc<Edge>,
-    asked: Asked<StoreProtocol>,
+    source: Source,
     /// `None` after the answer.
     plan: Option<Plan>,
     /// The permit of a request that may wait for a long time.
     parked: Option<ParkedPermit>,
     items: usize,
+}
+
+/// Where an answer comes from.
+enum Source {
+    Own(Asked<StoreProtocol>),
+    /// A read that serves other clients too.
+    Shared(Receiver<SharedList>),
 }
 
 impl Stored {
@@ -111,11 +120,18 @@ impl Stored {
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Answered> {
-        let reply = ready!(Pin::new(&mut self.asked).poll(cx));
-        let answer = match reply.answer {
-            StoreAnswer::Log(answer) => *answer,
-            StoreAnswer::Unavailable(why) => Answer::Failed(Failure::Unavailable(why)),
-            _ => unreachable!("the answer matches the request"),
+        let answer = match &mut self.source {
+            Source::Own(asked) => match ready!(Pin::new(asked).poll(cx)).answer {
+                StoreAnswer::Log(answer) => *answer,
+                StoreAnswer::Unavailable(why) => Answer::Failed(Failure::Unavailable(why)),
+                _ => unreachable!("the answer matches the request"),
+            },
+            Source::Shared(list) => {
+                match ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard") {
+                    Ok(list) => Answer::Read(Rc::unwrap_or_clone(list)),
+                    Err(failure) => Answer::Failed(failure),
+                }
+            }
         };
         let plan = self.plan.take().expect("not polled after its answer");
         Poll::Ready(Answered { plan, answer })
@@ -132,7 +148,9 @@ impl Stored {
             }),
             plan => {
                 self.plan = Some(plan);
-                self.asked.cancel();
+                if let Source::Own(asked) = &mut self.source {
+                    asked.cancel();
+                }
                 None
             }
         }
@@ -291,7 +309,7 @@ impl Edge {
     fn ask_store(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Work, ApiError> {
         let items = items_of(&request);
         let asked = self.store.ask(StoreAsk::Log(Box::new(request)))?;
-        Ok(self.store_work(asked, items, plan, None))
+        Ok(self.store_work(Source::Own(asked), items, plan, None))
     }
 
     /// Sends a request that may wait at the store role for a long time, which takes a permit.
@@ -300,17 +318,11 @@ impl Edge {
         self.metrics.durable_parks();
         let items = items_of(&request);
         let asked = self.store.ask_parked(request);
-        Ok(self.store_work(asked, items, plan, Some(permit)))
+        Ok(self.store_work(Source::Own(asked), items, plan, Some(permit)))
     }
 
-    fn store_work(
-        self: &Rc<Self>,
-        asked: Asked<StoreProtocol>,
-        items: usize,
-        plan: Plan,
-        parked: Option<ParkedPermit>,
-    ) -> Work {
-        Work::Stored(Box::new(Stored { edge: Rc::clone(self), asked, plan: Some(plan), parked, items }))
+    fn store_work(self: &Rc<Self>, source: Source, items: usize, plan: Plan, parked: Option<ParkedPermit>) -> Work {
+        Work::Stored(Box::new(Stored { edge: Rc::clone(self), source, plan: Some(plan), parked, items }))
     }
 
     /// Sends a request for a task of this shard, and waits for the answer.
@@ -325,13 +337,19 @@ impl Edge {
         }
     }
 
-    /// Serves a call with the store role's answer to `request`.
+    /// Serves a call with the store role's answer to `request`. Calls that ask for the same list of queues or partitions at
+    /// the same time share a read.
     fn serve_from_store(
         self: &Rc<Self>,
         call: &Call<'_>,
         request: Request,
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
+        if let Request::Read(read @ (Read::Queues { .. } | Read::Summaries(_) | Read::Lags { .. })) = &request
+            && let Some(list) = self.join_read(read)
+        {
+            return Ok(call.later(self.store_work(Source::Shared(list), 0, plan, None)));
+        }
         Ok(call.later(self.ask_store(request, plan)?))
     }
 }

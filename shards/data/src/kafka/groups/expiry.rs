@@ -40,7 +40,7 @@ impl Kafka {
 
     async fn expire(self: &Rc<Self>, group: &GroupId) -> Result<(), ErrorCode> {
         self.check_coordinator(&group.name)?;
-        let queues = self.topics.list(group.tenant, None).await.map_err(|_| super::UNAVAILABLE)?;
+        let queues = self.topics.list(group.tenant).await.map_err(|_| super::UNAVAILABLE)?;
         let offsets = self.stored_offsets(group.clone(), Some(queues.iter().map(|row| row.queue.id).collect())).await?;
         let may_have_offsets = self.config.offsets_retention.is_some();
         if offsets

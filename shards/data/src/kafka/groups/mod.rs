@@ -27,6 +27,7 @@ use super::Kafka;
 use crate::shard::{
     kafka::{GROUPS_MAX, GroupAnswer, GroupAsk, GroupRequest, GroupResult},
     protocol::{Answer, Ask},
+    store::SharedReads,
 };
 
 /// The code for everything that keeps a coordinator from serving a group now. Clients look for it again and retry.
@@ -46,7 +47,11 @@ pub(super) struct Groups {
     forwarded: RefCell<HashMap<Ticket, Task<()>>>,
     usage: RefCell<HashMap<TenantId, Usage>>,
     memory_bytes: Cell<u64>,
+    lists: SharedReads<TenantId, GroupList>,
 }
+
+/// The names of a tenant's groups with their states, which several requests may have.
+type GroupList = Result<Rc<Vec<(String, Presence)>>, ErrorCode>;
 
 /// What the groups of a tenant take on a shard.
 #[derive(Clone, Copy, Default)]
@@ -177,6 +182,16 @@ impl Kafka {
             unreachable!("the answer matches the request")
         };
         Ok(groups.into_iter().map(|(name, presence)| (name.to_string(), presence.unwrap_or_default())).collect())
+    }
+
+    /// All groups of a tenant. Those who ask at the same time share a read.
+    pub(super) async fn list_groups(self: &Rc<Self>, tenant: TenantId) -> GroupList {
+        let read = |kafka: Rc<Self>, tenant| async move { kafka.stored_groups(tenant, None).await.map(Rc::new) };
+        let kafka = Rc::clone(self);
+        match self.groups.lists.join(&tenant, move |tenant| read(Rc::clone(&kafka), tenant)) {
+            Some(list) => list.await.expect("its task runs as long as the shard"),
+            None => read(Rc::clone(self), tenant).await,
+        }
     }
 
     /// A group's offsets in these queues, or in all.

@@ -36,15 +36,15 @@ async fn describe(call: Call<'_>, request: &Request<'_>) -> Result<Vec<ResponseT
         .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic, index.cast_unsigned())));
     let (named, view, config) = (named.collect::<HashSet<_>>(), call.kafka.view(), &call.kafka.config);
     let mut topics = Vec::new();
-    for row in all_topics(call).await? {
+    for row in all_topics(call).await?.iter() {
         let name = &*row.queue.name;
-        let wanted = (0..width(&row, config.default_partitions))
+        let wanted = (0..width(row, config.default_partitions))
             .filter(|&index| request.topics.is_none() || named.contains(&(name, index)));
         let own: Vec<_> = wanted.filter(|&index| view.cluster.leader(name, index).id == config.node.id).collect();
         if own.is_empty() {
             continue;
         }
-        let sizes = sizes(call, &row).await?;
+        let sizes = sizes(call, row).await?;
         let partitions = own.iter().map(|index| ResponsePartition {
             partition_index: index.cast_signed(),
             partition_size: sizes.get(index).map_or(0, |bytes| bytes.cast_signed()),

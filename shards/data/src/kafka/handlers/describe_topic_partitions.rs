@@ -21,21 +21,21 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Result<Re
     named.retain(|topic| topic.name >= Some(&start.topic_name));
     named.sort_by_key(|topic| topic.name);
     let (mut response, mut room) = (Response::default(), request.response_partition_limit.clamp(1, PARTITIONS_MAX));
-    for found in find_topics(call, (!request.topics.is_empty()).then_some(named), false).await? {
+    for found in find_topics(call, (!request.topics.is_empty()).then_some(named), false).await?.iter() {
         let row = match found {
             Ok(row) if *row.queue.name < *start.topic_name => continue,
             Ok(row) => row,
             Err(refusal) => {
                 response.topics.push(ResponseTopic {
                     error_code: refusal.error_code,
-                    name: refusal.name,
+                    name: refusal.name.clone(),
                     ..Default::default()
                 });
                 continue;
             }
         };
         let (name, view) = (&*row.queue.name, call.kafka.view());
-        let width = width(&row, call.kafka.config.default_partitions).cast_signed();
+        let width = width(row, call.kafka.config.default_partitions).cast_signed();
         let first = if name == start.topic_name { start.partition_index.clamp(0, width) } else { 0 };
         let end = width.min(first + room);
         let partitions = (first..end).map(|partition_index| {

@@ -26,14 +26,14 @@ async fn list(call: Call<'_>, request: &Request<'_>) -> Result<Vec<Group<'static
         filter.is_empty() || filter.iter().take(FILTERS_MAX).any(|wanted| wanted.eq_ignore_ascii_case(word))
     };
     let mut groups = Vec::new();
-    for (name, presence) in call.kafka.stored_groups(call.tenant, None).await? {
-        match call.own_group(&name) {
+    for (name, presence) in call.kafka.list_groups(call.tenant).await?.iter() {
+        match call.own_group(name) {
             Err(ErrorCode::NOT_COORDINATOR | ErrorCode::INVALID_GROUP_ID) => continue,
             checked => checked?,
         };
         if passes(&request.states_filter, &presence.state) && passes(&request.types_filter, CLASSIC) {
             groups.push(Group {
-                group_id: name.into(),
+                group_id: name.clone().into(),
                 protocol_type: presence.protocol_type.to_string().into(),
                 group_state: presence.state.to_string().into(),
                 group_type: CLASSIC.into(),

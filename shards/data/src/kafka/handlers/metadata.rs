@@ -17,27 +17,36 @@ use queen_wire::kafka::{
 };
 
 use super::{CHANGES_MAX, Call, Hangup, PARTITION_BYTES, create_topics, for_each, remove_repeats};
-use crate::kafka::topics::Freshness;
+use crate::kafka::topics::{Freshness, TopicList};
 
 /// The maximum number of partitions in a list of all topics, and in a response about named ones.
 const LISTED_PARTITIONS_MAX: u32 = 200_000;
 const NAMED_PARTITIONS_MAX: u32 = 1_000_000;
 
+/// Other tasks get their turn after this many partitions of a response.
+const PARTITIONS_PER_TURN: usize = 256;
+
 pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
     let found = find_topics(call, named, request.allow_auto_topic_creation).await?;
-    let widths = found.iter().flatten().map(|row| width(row, call.kafka.config.default_partitions) as usize);
-    let _memory = call.reserve(widths.sum()).await?;
+    // A topic itself takes about as much memory as a partition.
+    let sizes = found.iter().flatten().map(|row| 1 + width(row, call.kafka.config.default_partitions) as usize);
+    let _memory = call.reserve(sizes.sum()).await?;
     let cluster = &call.kafka.view().cluster;
     let topic_authorized_operations =
         operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
-    let mut topics = Vec::with_capacity(found.len());
-    for topic in found {
-        topics.push(match topic {
-            Ok(row) => ResponseTopic { topic_authorized_operations, ..describe(call, cluster, &row) },
-            Err(refusal) => refusal,
-        });
-        rt::yield_now().await;
+    let (mut topics, mut in_this_turn) = (Vec::with_capacity(found.iter().count()), 0);
+    for topic in found.iter() {
+        let topic = match topic {
+            Ok(row) => ResponseTopic { topic_authorized_operations, ..describe(call, cluster, row) },
+            Err(refusal) => refusal.clone(),
+        };
+        in_this_turn += 1 + topic.partitions.len();
+        topics.push(topic);
+        if in_this_turn >= PARTITIONS_PER_TURN {
+            in_this_turn = 0;
+            rt::yield_now().await;
+        }
     }
     let brokers = cluster.nodes().iter().map(|node| Broker {
         node_id: node.id,
@@ -98,27 +107,58 @@ fn take_room(call: Call<'_>, room: &Cell<u32>, row: &TopicRow) -> bool {
     left.is_some()
 }
 
+/// The topics of a request.
+pub(super) enum Found<'a> {
+    Named(Vec<Result<TopicRow, ResponseTopic<'a>>>),
+    All(Listed),
+}
+
+impl<'a> Found<'a> {
+    /// Each topic, or why the client does not get it.
+    pub(super) fn iter(&self) -> impl Iterator<Item = Result<&TopicRow, &ResponseTopic<'a>>> {
+        let (named, all) = match self {
+            Self::Named(named) => (&named[..], None),
+            Self::All(listed) => (&[][..], Some(listed)),
+        };
+        named.iter().map(Result::as_ref).chain(all.into_iter().flat_map(Listed::iter).map(Ok))
+    }
+}
+
+/// The topics that a client may list. Their rows are shared with other clients, which may be many.
+#[derive(Default)]
+pub(super) struct Listed {
+    rows: Option<TopicList>,
+    is_shown: Vec<bool>,
+}
+
+impl Listed {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &TopicRow> {
+        let rows = self.rows.as_deref().unwrap_or_default();
+        rows.iter().zip(&self.is_shown).filter_map(|(row, is_shown)| is_shown.then_some(row))
+    }
+}
+
 /// The named topics, or all that the client may list.
 pub(super) async fn find_topics<'a>(
     call: Call<'_>,
     named: Option<Vec<RequestTopic<'a>>>,
     allows_creation: bool,
-) -> Result<Vec<Result<TopicRow, ResponseTopic<'a>>>, Hangup> {
+) -> Result<Found<'a>, Hangup> {
     if let Some(topics) = named {
-        return Ok(named_topics(call, topics, allows_creation).await);
+        return Ok(Found::Named(named_topics(call, topics, allows_creation).await));
     }
     // The response has no place for this error, and an empty list would say that all topics were deleted.
-    let rows = all_topics(call).await.map_err(|_| Hangup::Routine("the topics cannot be listed"))?;
-    Ok(rows.into_iter().map(Ok).collect())
+    all_topics(call).await.map(Found::All).map_err(|_| Hangup::Routine("the topics cannot be listed"))
 }
 
 /// The topics that the client may list.
-pub(super) async fn all_topics(call: Call<'_>) -> Result<Vec<TopicRow>, Failure> {
+pub(super) async fn all_topics(call: Call<'_>) -> Result<Listed, Failure> {
     if !call.roles.allow(Access::Read) {
-        return Ok(Vec::new());
+        return Ok(Listed::default());
     }
-    let mut rows = call.kafka.topics.list(call.tenant, None).await?;
-    let hidden = rows.extract_if(.., |row| check_name(&row.queue.name).is_err()).count();
+    let rows = call.kafka.topics.list(call.tenant).await?;
+    let mut is_shown: Vec<_> = rows.iter().map(|row| check_name(&row.queue.name).is_ok()).collect();
+    let hidden = is_shown.iter().filter(|is_shown| !**is_shown).count();
     if hidden > 0 {
         call.warn(
             "left queues out of the list of Kafka topics",
@@ -126,8 +166,10 @@ pub(super) async fn all_topics(call: Call<'_>) -> Result<Vec<TopicRow>, Failure>
         );
     }
     let room = room_for(call, LISTED_PARTITIONS_MAX);
-    rows.retain(|row| take_room(call, &room, row));
-    Ok(rows)
+    for (row, is_shown) in rows.iter().zip(&mut is_shown) {
+        *is_shown = *is_shown && take_room(call, &room, row);
+    }
+    Ok(Listed { rows: Some(rows), is_shown })
 }
 
 async fn named_topics<'a>(

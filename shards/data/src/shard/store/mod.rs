@@ -1,8 +1,11 @@
 //! The shard's lane to the store role. It carries durable requests, declarations of ephemeral queues, and the switches
 //! and grants of operators.
 
+mod shared_reads;
+
 use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc};
 
+use futures_channel::oneshot::Receiver;
 use futures_util::FutureExt;
 use queen_contracts::{
     control::Control,
@@ -16,22 +19,44 @@ use queen_fabric::{
 use queen_ids::TenantId;
 use queen_log::{
     id::{LeaseId, PartitionId},
+    read::{Read, ReadAnswer},
     request::{Answer, Failure, Popped, Request},
 };
 use queen_runtime as rt;
 
+pub(crate) use self::shared_reads::SharedReads;
 use crate::shard::{Shard, error::ApiError};
+
+/// A list that several clients may have.
+pub(crate) type SharedList = Result<Rc<ReadAnswer>, Failure>;
 
 /// The lane to the store role.
 pub(crate) struct StoreLane {
     port: Port<StoreProtocol>,
     /// Whether the shard's own request about switches and grants is unanswered, which it nearly always is.
     is_watching_control: Cell<bool>,
+    lists: SharedReads<Read, SharedList>,
+}
+
+impl Shard {
+    /// Has a long list read together with others who ask for it. `None` if too many lists are being read.
+    pub(crate) fn join_read(self: &Rc<Self>, read: &Read) -> Option<Receiver<SharedList>> {
+        let shard = Rc::clone(self);
+        self.store.lists.join(read, move |read| shard.store.read(read))
+    }
+
+    /// Reads a long list, together with others if that is possible.
+    pub(crate) async fn read_list(self: &Rc<Self>, read: Read) -> SharedList {
+        match self.join_read(&read) {
+            Some(list) => list.await.expect("its task runs as long as the shard"),
+            None => self.store.read(read).await,
+        }
+    }
 }
 
 impl StoreLane {
     pub(crate) fn new(port: Port<StoreProtocol>) -> Self {
-        Self { port, is_watching_control: Cell::new(false) }
+        Self { port, is_watching_control: Cell::new(false), lists: SharedReads::default() }
     }
 
     /// The store role's id on its lanes: the last one, after the data shards.
@@ -59,6 +84,13 @@ impl StoreLane {
             },
             StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
             other => unreachable!("asked the log, got {other:?}"),
+        })
+    }
+
+    fn read(&self, read: Read) -> impl Future<Output = SharedList> + use<> {
+        self.request(Request::Read(read)).map(|answer| match answer? {
+            Answer::Read(answer) => Ok(Rc::new(answer)),
+            other => unreachable!("asked for a list, got {other:?}"),
         })
     }
 
