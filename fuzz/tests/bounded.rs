@@ -461,6 +461,43 @@ fn peer_link_bytes_authenticate_nobody_and_every_request_ends_once() {
 }
 
 #[test]
+fn values_keep_their_meaning_between_json_and_cbor() {
+    run(
+        queen_fuzz::rembus,
+        &[
+            br#"{"b":[1,-2.5e3,"a\n\ud83d\ude00"],"a":{"$cbor":"QQE="},"c":null}"#,
+            br#"[18446744073709551617, -0, 1e400, 449.49106478873813, true]"#,
+            br#"{"id":7,"method":"t","params":{"type":16,"data":[{"t":1}]}}"#,
+            b"\x9f\xf9\x3e\x00\xc2\x5f\x41\x01\x48abcdefgh\xff\x7f\x61a\xff\xd9\xd9\xf7\x01\xff",
+            b"\x82\xbf\x65$cbor\x64AQ==\xff\xa2\x61a\xc4\x82\x19\x01\x90\x01\x01\xf7",
+        ],
+        &[
+            b"[",
+            b"]",
+            b"{}",
+            b",",
+            b"\"",
+            b"\\u",
+            b"\\ud83d",
+            b"e-400",
+            b".0",
+            b"99999999999999999999",
+            b"\"$cbor\":",
+            b"\x81",
+            b"\x9f",
+            b"\xbf",
+            b"\xff",
+            b"\xc2",
+            b"\xc3",
+            b"\xc4\x82",
+            b"\xd9\xd9\xf7",
+            b"\xf9\x00\x01",
+            b"\x61a",
+        ],
+    );
+}
+
+#[test]
 fn a_rembus_router_sends_only_frames_whatever_it_gets() {
     run(
         queen_fuzz::rembus,

@@ -7,9 +7,11 @@
 //! | `connection`, `verbs` | an HTTP client, and the requests for ephemeral queues |
 //! | `server` | an HTTP server, to stand in for a broker |
 //! | `postgres` | a private PostgreSQL server |
+//! | `values` | random values, each in all its ways of JSON and CBOR |
 //! | `wait`, `names` | waiting for a condition; names and ports that no other test uses |
 
 pub mod postgres;
+pub mod values;
 
 mod broker;
 mod connection;
