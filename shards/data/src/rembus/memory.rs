@@ -80,6 +80,20 @@ pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>)
     if bytes < LARGE_BYTES { Some(make().into()) } else { Room::take(node, bytes).map(|room| room.holding(make())) }
 }
 
+/// A frame for names with a place in a queue, which exists beside its arguments. It is charged even if there is no room,
+/// because it must not be lost. Places wait while memory [is short](is_short) instead.
+pub(super) fn charged_anyway(node: &Node, frame: Vec<u8>) -> Bytes {
+    if frame.len() < LARGE_BYTES {
+        return frame.into();
+    }
+    Room::Unsent { _charge: node.unsent.charge_anyway(2 * frame.len()) }.holding(frame)
+}
+
+/// Adds room for a large result to `rooms`. Returns false if there is none.
+pub(super) fn add_room(node: &Node, bytes: usize, rooms: &mut Vec<Room>) -> bool {
+    bytes < LARGE_BYTES || Room::take(node, bytes).map(|room| rooms.push(room)).is_some()
+}
+
 /// Translates a message. `translate` says how large the result will be, and is told whether there is room for that.
 pub(super) fn translated<E>(
     node: &Node,

@@ -10,15 +10,17 @@ pub(crate) mod handshake;
 mod keeper;
 mod link;
 mod log_limit;
+mod losses;
 mod memory;
 mod queues;
 mod relay;
+mod texts;
 
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
     fmt,
-    rc::{Rc, Weak},
+    rc::Rc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -37,10 +39,11 @@ use self::{
     above::Above,
     credentials::Credentials,
     keeper::Keeper,
-    link::{Close, Outbox, Translation},
+    link::{Close, Outbox},
     log_limit::LogLimit,
     queues::{Catalog, Queues},
     relay::Relay,
+    texts::Texts,
 };
 pub(crate) use self::{
     credentials::{grant_of, tenant_name},
@@ -100,8 +103,7 @@ pub(crate) struct Rembus {
     /// Frames that were dropped, by [`DropReason`].
     dropped: [Cell<u64>; DropReason::ALL.len()],
     log_limit: LogLimit,
-    /// The last large frame that was translated to JSON, while a link is writing it.
-    translation: RefCell<Weak<Translation>>,
+    texts: Texts,
 }
 
 /// What the router asks.
@@ -226,7 +228,7 @@ impl Rembus {
             events: Rc::default(),
             dropped: Default::default(),
             log_limit: LogLimit::default(),
-            translation: RefCell::default(),
+            texts: Texts::default(),
             shard,
         })
     }
@@ -359,7 +361,12 @@ impl Rembus {
             if self.hub.is_none() && self.events.is_full() {
                 return self.count_drops(DropReason::Lane, payloads.count() as u64);
             }
-            let args = payloads.filter_map(|payload| json::from_payload(payload, false).ok()).collect();
+            let convert = |payload| {
+                memory::translated(&self.shard.node, |has_room| json::from_payload_within(payload, false, has_room))
+                    .inspect_err(|error| self.value_lost("a pushed message was not delivered", queue, *error))
+                    .ok()
+            };
+            let args = payloads.filter_map(convert).collect();
             self.report(LinkEvent::Pushed { tenant, topic: queue.into(), args });
         }
     }

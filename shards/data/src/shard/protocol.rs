@@ -89,7 +89,7 @@ pub enum LinkEvent {
         /// The queue.
         topic: Box<str>,
         /// The payloads, each as the arguments of a publication.
-        args: Vec<Vec<u8>>,
+        args: Vec<Bytes>,
     },
 }
 

@@ -121,6 +121,13 @@ fn half(bits: u16) -> f64 {
 }
 
 impl StoredPublication<'_> {
+    /// Its frame for a subscriber that has to ack it.
+    #[must_use]
+    pub fn acked_frame(&self) -> Vec<u8> {
+        let flags = Flags(self.flags.0 | Flags::ACKED);
+        frame::publication(&Publication { id: Some(self.id), flags, topic: self.topic, args: self.args })
+    }
+
     /// The publication as it came.
     fn original(&self) -> Publication<'_> {
         let Flags(flags) = self.flags;
@@ -251,17 +258,16 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Sends a name a message from its place in a queue. It acks the message, whatever the publisher wanted.
-    pub fn send_missed(&mut self, name: &str, stored: &StoredPublication<'_>, now_ms: u64) -> Sent {
+    /// Sends a name a message from its place in a queue. It acks the message, whatever the publisher wanted. `frame` is
+    /// its [`acked_frame`](StoredPublication::acked_frame), which names may share.
+    pub fn send_missed(&mut self, name: &str, stored: &StoredPublication<'_>, frame: &Bytes, now_ms: u64) -> Sent {
         self.now_ms = now_ms;
         let Some(peer) = self.peer_of_place(name).filter(|_| self.is_present(name)) else { return Sent::Away };
         let has_other_way = self.peers[peer].store.is_some() && self.peers[peer].store == self.store;
         if stored.publisher == Some(name) || has_other_way || !self.is_allowed(peer, stored.topic) {
             return Sent::Skipped;
         }
-        let flags = Flags(stored.flags.0 | Flags::ACKED);
-        let publication = Publication { id: Some(stored.id), flags, topic: stored.topic, args: stored.args };
-        self.send_tracked(peer, stored.id, flags, frame::publication(&publication).into(), None, true);
+        self.send_tracked(peer, stored.id, Flags(stored.flags.0 | Flags::ACKED), frame.clone(), None, true);
         Sent::Yes
     }
 

@@ -8,10 +8,13 @@ use queen_rembus::{
 use queen_wire::websocket::{self, Fault};
 
 use super::{
-    super::memory::{self, Buffered, Room},
+    super::{
+        Rembus,
+        memory::{self, Buffered, Room},
+    },
     Close,
 };
-use crate::shard::node::Node;
+use crate::shard::{metrics::DropReason, node::Node};
 
 /// The largest message, in bytes. That of the other implementations is the same.
 pub(super) const MESSAGE_BYTES_MAX: usize = 60 << 20;
@@ -38,14 +41,15 @@ impl Input {
     /// Takes a [part](websocket::Part::Message) of a message. Returns the frame if that was the last one.
     pub(super) fn take(
         &mut self,
-        node: &Node,
+        rembus: &Rembus,
         is_text: bool,
         part: &[u8],
         missing: Option<usize>,
     ) -> Result<Option<Bytes>, Close> {
+        let node = &rembus.shard.node;
         if missing == Some(0) && self.bytes.is_empty() {
             let copy = || memory::charged(node, part.len(), || part.to_vec()).ok_or_else(Close::no_memory);
-            return if is_text { translate(node, part) } else { copy() }.map(Some);
+            return if is_text { translate(rembus, part) } else { copy() }.map(Some);
         }
         self.append(node, part, missing)?;
         if missing != Some(0) {
@@ -53,7 +57,7 @@ impl Input {
         }
         let Self { bytes, charge } = std::mem::take(self);
         if is_text {
-            return translate(node, &bytes).map(Some);
+            return translate(rembus, &bytes).map(Some);
         }
         if bytes.len() < LARGE_BYTES {
             return Ok(Some(Bytes::copy_from_slice(&bytes)));
@@ -88,10 +92,15 @@ impl Input {
 }
 
 /// The frame that a text message stands for.
-fn translate(node: &Node, text: &[u8]) -> Result<Bytes, Close> {
+fn translate(rembus: &Rembus, text: &[u8]) -> Result<Bytes, Close> {
     let text = websocket::text(text).map_err(|fault| Close::new(fault.close_code(), "a text message is not UTF-8"))?;
-    memory::translated(node, |has_room| json::to_frame_within(text, has_room)).map_err(|error| match error {
-        json::Error::NoRoom => Close::no_memory(),
-        error => Close::new(close_code::NO_FRAME, error.to_string()),
-    })
+    memory::translated(&rembus.shard.node, |has_room| json::to_frame_within(text, has_room)).map_err(
+        |error| match error {
+            json::Error::NoRoom => Close::no_memory(),
+            error => {
+                rembus.count_drops(DropReason::Value, error.is_about_a_value().into());
+                Close::new(close_code::NO_FRAME, error.to_string())
+            }
+        },
+    )
 }

@@ -16,13 +16,10 @@ use queen_rembus::router::{Grant, LinkId};
 use queen_runtime as rt;
 use queen_wire::websocket::{self, Fault, Part, Reader};
 
+pub(super) use self::outbox::{Close, Outbox};
 use self::{
     input::{Input, LOGIN_BYTES_MAX, MESSAGE_BYTES_MAX, UNCHARGED_BYTES},
     output::Output,
-};
-pub(super) use self::{
-    outbox::{Close, Outbox},
-    output::Translation,
 };
 use super::Rembus;
 use crate::{net::stream::Stream, shard::protocol::LinkEvent};
@@ -156,7 +153,6 @@ impl Link<'_> {
     }
 
     fn read_parts(&mut self, mut bytes: &mut [u8]) -> Result<(), Close> {
-        let node = &self.rembus.shard.node;
         while self.outbox.close.get().is_none() {
             let needs_proof = self.outbox.needs_proof.get();
             let bytes_max = if needs_proof { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX };
@@ -166,7 +162,7 @@ impl Link<'_> {
                     break;
                 }
                 Some(Part::Message { is_text, bytes, missing }) => {
-                    if let Some(frame) = self.input.take(node, is_text, bytes, missing)? {
+                    if let Some(frame) = self.input.take(self.rembus, is_text, bytes, missing)? {
                         self.output.is_text = is_text;
                         self.alive_at_bytes = 0;
                         self.outbox.silent_checks.set(0);

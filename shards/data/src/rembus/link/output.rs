@@ -7,14 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_rembus::{frame::Frame, json, router::LARGE_BYTES};
+use queen_rembus::{frame::Frame, json};
 use queen_wire::websocket::{self, Opcode};
 
 use super::{
-    super::{Rembus, handshake, memory},
+    super::{Rembus, handshake, memory, texts::Translation},
     Close, Outbox,
 };
-use crate::net::stream::Stream;
+use crate::{net::stream::Stream, shard::metrics::DropReason};
 
 /// Messages are written together up to this size, and larger ones in pieces of it.
 const WRITE_BYTES: usize = 64 << 10;
@@ -24,12 +24,6 @@ const PONG_BYTES_MAX: usize = 16 << 10;
 
 /// The masks that a client draws at once.
 const MASKS_AT_ONCE: usize = 256;
-
-/// A large frame with its text. Links that write it at the same time share one.
-pub(in crate::rembus) struct Translation {
-    frame: Bytes,
-    text: Bytes,
-}
 
 pub(super) struct Output {
     /// Whether the peer's last message was a text. Then it gets texts, too.
@@ -134,6 +128,7 @@ impl Output {
                     break;
                 }
                 Some(Err(error)) => {
+                    rembus.count_drops(DropReason::Value, error.is_about_a_value().into());
                     rembus.warn(format_args!(
                         "{} goes as CBOR to a component that speaks JSON: {error}",
                         kind_of(&frame)
@@ -180,21 +175,12 @@ impl Output {
 }
 
 impl Rembus {
-    /// A frame as a text message. The translation of a large one is found again for as long as somebody keeps it.
+    /// A frame as a text message, which other links find again for as long as the translation is kept.
     fn text_of(&self, frame: &Bytes) -> Result<(Bytes, Option<Rc<Translation>>), json::Error> {
-        let is_same = |last: &Rc<Translation>| std::ptr::eq(&last.frame[..], &frame[..]);
-        if let Some(last) = self.translation.borrow().upgrade().filter(is_same) {
-            return Ok((last.text.clone(), Some(last)));
-        }
         let translate =
             |has_room: &mut dyn FnMut(usize) -> bool| json::from_frame_within(frame, has_room).map(String::into_bytes);
-        let text = memory::translated(&self.shard.node, translate)?;
-        let translation =
-            (frame.len() >= LARGE_BYTES).then(|| Rc::new(Translation { frame: frame.clone(), text: text.clone() }));
-        if let Some(translation) = &translation {
-            self.translation.replace(Rc::downgrade(translation));
-        }
-        Ok((text, translation))
+        let translation = self.texts.of(frame, || memory::translated(&self.shard.node, translate));
+        Ok((translation.text.clone()?, Some(translation)))
     }
 }
 

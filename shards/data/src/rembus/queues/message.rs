@@ -4,11 +4,12 @@
 //! see, too.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::HashMap,
     rc::{Rc, Weak},
 };
 
+use bytes::Bytes;
 use queen_log::{
     id::{Uuid, message_id},
     record::{Content, Record, Records},
@@ -17,7 +18,7 @@ use queen_log::{
 use queen_rembus::{
     cbor::{Invalid, Major, NULL, Reader, append_bytes, append_head, append_text},
     frame::{Flags, Frame, FrameId, Publication},
-    json,
+    json::{self, HasRoom},
     router::{StoredPublication, Submission},
 };
 
@@ -40,14 +41,18 @@ pub(super) fn is_acked(submission: &Submission) -> bool {
 }
 
 /// The payload of a publication as JSON text.
-pub(super) fn payload(submission: &Submission) -> Result<Vec<u8>, json::Error> {
-    json::to_payload(publication(submission).args).map(|(payload, _)| payload.into_bytes())
+pub(super) fn payload(submission: &Submission, has_room: HasRoom<'_>) -> Result<Vec<u8>, json::Error> {
+    json::to_payload_within(publication(submission).args, has_room).map(|(payload, _)| payload.into_bytes())
 }
 
 /// Appends a publication to the messages for its queue. Returns the size of its payload.
-pub(super) fn append(submission: &Submission, records: &mut Records) -> Result<usize, json::Error> {
+pub(super) fn append(
+    submission: &Submission,
+    records: &mut Records,
+    has_room: HasRoom<'_>,
+) -> Result<usize, json::Error> {
     let publication = publication(submission);
-    let (payload, is_list) = json::to_payload(publication.args)?;
+    let (payload, is_list) = json::to_payload_within(publication.args, has_room)?;
     let mut value = Vec::new();
     append_head(Major::Array, 3, &mut value);
     append_head(Major::Unsigned, (publication.flags.0 & !Flags::WITH_ID).into(), &mut value);
@@ -117,6 +122,8 @@ pub(super) struct Message {
     flags: Flags,
     publisher: Option<String>,
     args: Result<Vec<u8>, json::Error>,
+    /// The frame for names that have a place in the queue.
+    pub(super) acked_frame: OnceCell<Bytes>,
 }
 
 /// The records of a run in a partition with this number, each with its message id.
@@ -160,7 +167,7 @@ impl Message {
         let (high, low) = message_id.0.split_at(8);
         let other = || std::array::from_fn(|at| high[at] ^ low[at]);
         let id = FrameId(own.map_or_else(other, u64::to_le_bytes));
-        Self { transaction_id, id, flags, publisher, args }
+        Self { transaction_id, id, flags, publisher, args, acked_frame: OnceCell::new() }
     }
 
     pub(super) fn id(&self) -> FrameId {
@@ -176,7 +183,7 @@ impl Message {
 }
 
 /// The messages that are on their way to names with a place. Each name pops for itself, but those that have a message at
-/// the same time share one conversion.
+/// the same time share one conversion and one frame.
 #[derive(Default)]
 pub(super) struct SharedMessages {
     by_id: RefCell<HashMap<[u8; 16], Weak<Message>>>,
@@ -205,7 +212,6 @@ impl SharedMessages {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use queen_rembus::{frame, router::LinkId};
 
     use super::*;
@@ -234,7 +240,7 @@ mod tests {
                 message: Bytes::from(message),
             };
             let mut records = Records::default();
-            append(&submission, &mut records).expect("a payload");
+            append(&submission, &mut records, &mut |_| true).expect("a payload");
             let read = Message::read(&records.get(0), Uuid::default());
             let expected = StoredPublication { id, flags: Flags(flags), publisher, topic: "t", args };
             assert_eq!(read.publication("t"), Ok(expected));

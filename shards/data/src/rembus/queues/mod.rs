@@ -4,7 +4,6 @@
 //! What is pushed reaches subscribers through a [`Tail`], or through their own [`Place`] in the queue.
 
 mod catalog;
-mod losses;
 mod message;
 mod place;
 mod tail;
@@ -40,12 +39,15 @@ use queen_runtime::{self as rt, Notify};
 pub(super) use self::catalog::Catalog;
 use self::{
     catalog::{Kind, QueueName},
-    losses::Warnings,
     message::{Message, SharedMessages},
     place::Place,
     tail::Tail,
 };
-use super::{Rembus, keeper, tenant_name};
+use super::{
+    Rembus, keeper,
+    memory::{self, Room},
+    tenant_name,
+};
 use crate::{
     peers::DEFAULT_PARTITION,
     shard::{Shard, error::ApiError, metrics::DropReason, pending::Outcome, protocol::PushAsk},
@@ -64,7 +66,6 @@ pub(super) struct Queues {
     /// By the name that they belong to.
     places: RefCell<HashMap<Arc<str>, Vec<Rc<Place>>>>,
     messages: SharedMessages,
-    warnings: Warnings,
 }
 
 /// Publications that are stored together, by topic, each with its record.
@@ -81,6 +82,9 @@ const CONVERTED_BYTES_MAX: usize = 16 << 20;
 
 /// The most bytes of publications that wait to be stored. Those beyond are dropped, and come again if they want an ack.
 const SUBMITTED_BYTES_MAX: usize = 64 << 20;
+
+/// How much of a transaction id is logged.
+const LOGGED_ID_BYTES_MAX: usize = 255;
 
 /// The most wanted topics that are looked up at once.
 const TOPICS_PER_LOOK: usize = 5000;
@@ -102,7 +106,6 @@ impl Queues {
             tails: RefCell::default(),
             places: RefCell::default(),
             messages: SharedMessages::default(),
-            warnings: Warnings::default(),
         }
     }
 
@@ -195,14 +198,16 @@ impl Rembus {
         let named: Vec<_> = named.collect();
         queues.catalog.look_up(named.iter().map(|(name, _)| name.clone())).await;
         let mut by_tenant: HashMap<TenantId, Batch> = HashMap::new();
-        let mut converted_bytes = 0;
+        let (mut converted_bytes, mut rooms) = (0, Vec::new());
         for (name, submission) in named {
             match queues.catalog.kind(&name) {
                 Some(Kind::DurableQueue) => {
-                    converted_bytes += self.convert(&name, submission, by_tenant.entry(name.0).or_default());
+                    converted_bytes +=
+                        self.convert(&name, submission, by_tenant.entry(name.0).or_default(), &mut rooms);
                     if converted_bytes >= CONVERTED_BYTES_MAX {
                         self.store_all(mem::take(&mut by_tenant)).await;
                         converted_bytes = 0;
+                        rooms.clear();
                     }
                     continue;
                 }
@@ -217,15 +222,15 @@ impl Rembus {
     }
 
     /// Adds a publication to a batch, and returns the size of its payload. One that cannot be a payload gets no ack.
-    fn convert(&self, name: &QueueName, submission: Submission, batch: &mut Batch) -> usize {
+    fn convert(&self, name: &QueueName, submission: Submission, batch: &mut Batch, rooms: &mut Vec<Room>) -> usize {
         let (submissions, records) = batch.entry(Arc::clone(&name.1)).or_default();
-        match message::append(&submission, records) {
+        match message::append(&submission, records, &mut |bytes| memory::add_room(&self.shard.node, bytes, rooms)) {
             Ok(bytes) => {
                 submissions.push(submission);
                 bytes
             }
             Err(error) => {
-                self.value_lost(&name.1, "a publication was not stored", error, None);
+                self.value_lost("a publication was not stored", &name.1, error);
                 self.hub().queues.catalog.done(name);
                 0
             }
@@ -243,24 +248,21 @@ impl Rembus {
 
     /// Reports a message of a queue that subscribers do not get. It stays in the queue for other consumers.
     fn message_lost(&self, queue: &str, message: &Message, error: json::Error) {
-        self.value_lost(
-            queue,
-            "a pushed message was not delivered to subscribers",
-            error,
-            Some(&message.transaction_id),
-        );
+        let id = &message.transaction_id[..message.transaction_id.floor_char_boundary(LOGGED_ID_BYTES_MAX)];
+        self.value_lost(format_args!("the pushed message {id:?} was not delivered"), queue, error);
     }
 
     /// Pushes a publication to the ephemeral queue of its name. Subscribers get it whatever becomes of that.
     async fn push(&self, tenant: TenantId, submission: &Submission) {
         let (queue, what) = (&submission.topic, "a publication was not pushed to the ephemeral queue");
-        match message::payload(submission) {
+        let mut rooms = Vec::new();
+        match message::payload(submission, &mut |bytes| memory::add_room(&self.shard.node, bytes, &mut rooms)) {
             Ok(payload) => {
                 if let Err(error) = self.try_push(tenant, queue, payload).await {
-                    self.push_lost(queue, what, &error);
+                    self.lost(DropReason::Store, what, queue, error);
                 }
             }
-            Err(error) => self.value_lost(queue, what, error, None),
+            Err(error) => self.value_lost(what, queue, error),
         }
     }
 

@@ -15,7 +15,7 @@ use queen_rembus::{frame::FrameId, router::Sent};
 use queen_runtime::{self as rt, Notify};
 
 use super::{
-    super::Rembus,
+    super::{Rembus, memory},
     catalog::QueueName,
     message::{self, Message},
     unless,
@@ -48,7 +48,7 @@ const LEASE_S: u64 = 10;
 const EXTEND_INTERVAL: Duration = Duration::from_secs(4);
 const EXTENSIONS_MAX: u32 = 7;
 
-/// The pause after a failure.
+/// The pause after a failure, and while memory is short.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Place {
@@ -57,6 +57,10 @@ impl Place {
         while !self.is_over.get() {
             if !rembus.hub().router.borrow().is_present(&self.name) {
                 self.changed.wait().await;
+                continue;
+            }
+            if memory::is_short(&rembus.shard.node) {
+                rt::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             let is_gone = || self.is_over.get() || !rembus.hub().router.borrow().is_present(&self.name);
@@ -93,7 +97,9 @@ impl Place {
     fn send(&self, rembus: &Rembus, message: &Message) -> Sent {
         match message.publication(&self.queue.1) {
             Ok(publication) => {
-                rembus.hub().router.borrow_mut().send_missed(&self.name, &publication, rembus.shard.now_ms())
+                let make = || memory::charged_anyway(&rembus.shard.node, publication.acked_frame());
+                let frame = message.acked_frame.get_or_init(make);
+                rembus.hub().router.borrow_mut().send_missed(&self.name, &publication, frame, rembus.shard.now_ms())
             }
             Err(error) => {
                 rembus.message_lost(&self.queue.1, message, error);

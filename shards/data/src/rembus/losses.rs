@@ -1,0 +1,23 @@
+//! Logs and counts messages that are lost on their way between components and queues.
+
+use std::fmt::Display;
+
+use queen_rembus::{json, router::NO_MEMORY};
+
+use super::Rembus;
+use crate::shard::metrics::DropReason;
+
+impl Rembus {
+    /// Reports what has become of a message whose value was not converted between JSON and CBOR.
+    pub(super) fn value_lost(&self, what: impl Display, topic: &str, error: json::Error) {
+        match error {
+            json::Error::NoRoom => self.lost(DropReason::Memory, what, topic, NO_MEMORY),
+            error => self.lost(DropReason::Value, what, topic, error),
+        }
+    }
+
+    pub(super) fn lost(&self, reason: DropReason, what: impl Display, topic: &str, why: impl Display) {
+        self.count_drops(reason, 1);
+        self.warn(format_args!("{what}, topic {topic:?}: {why}"));
+    }
+}

@@ -1,0 +1,118 @@
+//! Frames as text messages, for peers that write JSON.
+//!
+//! The router gives all subscribers of a publication the same buffer. A shard translates it once, and its links share the
+//! text.
+
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use queen_rembus::json;
+use queen_runtime as rt;
+
+/// How long a text is kept for links that have not had their turn. One that a link is still writing is kept for longer.
+const KEPT_FOR: Duration = Duration::from_millis(10);
+
+/// With this many bytes of frames and texts, they are let go before the next one is translated.
+const KEPT_BYTES_MAX: usize = 8 << 20;
+
+/// What an entry takes besides its frame and its text.
+const ENTRY_BYTES: usize = 128;
+
+/// The text of a frame, or why it has none.
+pub(super) struct Translation {
+    pub(super) text: Result<Bytes, json::Error>,
+    /// No other frame can have its address while this exists.
+    _frame: Bytes,
+}
+
+/// The translations that a shard has made lately.
+#[derive(Default)]
+pub(super) struct Texts(Rc<RefCell<Kept>>);
+
+#[derive(Default)]
+struct Kept {
+    /// By the address and length of the frame.
+    by_frame: HashMap<(usize, usize), Weak<Translation>>,
+    recent: Vec<Rc<Translation>>,
+    recent_bytes: usize,
+    /// Whether a task is going to let go of the recent ones.
+    has_timer: bool,
+}
+
+impl Kept {
+    fn let_go(&mut self) {
+        (self.recent, self.recent_bytes) = (Vec::new(), 0);
+        self.by_frame.retain(|_, translation| translation.strong_count() > 0);
+        self.by_frame.shrink_to_fit();
+    }
+}
+
+impl Texts {
+    /// The translation of a frame. `translate` is called unless another link has just had it.
+    pub(super) fn of(&self, frame: &Bytes, translate: impl FnOnce() -> Result<Bytes, json::Error>) -> Rc<Translation> {
+        if frame.is_unique() {
+            return Rc::new(Translation { text: translate(), _frame: Bytes::new() });
+        }
+        let (mut kept, key) = (self.0.borrow_mut(), (frame.as_ptr().addr(), frame.len()));
+        if let Some(translation) = kept.by_frame.get(&key).and_then(Weak::upgrade) {
+            return translation;
+        }
+        if kept.recent_bytes >= KEPT_BYTES_MAX {
+            kept.let_go();
+        }
+        let translation = Rc::new(Translation { text: translate(), _frame: frame.clone() });
+        kept.recent_bytes += ENTRY_BYTES + frame.len() + translation.text.as_ref().map_or(0, Bytes::len);
+        kept.recent.push(Rc::clone(&translation));
+        kept.by_frame.insert(key, Rc::downgrade(&translation));
+        if !std::mem::replace(&mut kept.has_timer, true) {
+            let kept = Rc::clone(&self.0);
+            rt::spawn_local(async move {
+                rt::sleep(KEPT_FOR).await;
+                let mut kept = kept.borrow_mut();
+                kept.has_timer = false;
+                kept.let_go();
+            })
+            .detach();
+        }
+        translation
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use queen_runtime::{Executor, ExecutorOptions};
+
+    use super::*;
+
+    #[test]
+    fn a_frame_is_translated_once_for_all_links_and_then_let_go() {
+        let test = || async {
+            let (texts, translated) = (Texts::default(), Cell::new(0));
+            let frames = [1, 2].map(|byte| Bytes::from(vec![byte; 10]));
+            // Each link has its own handle of the frame.
+            let for_a_link = |frame: &Bytes| {
+                texts.of(&frame.clone(), || {
+                    translated.set(translated.get() + 1);
+                    Ok(Bytes::copy_from_slice(frame))
+                })
+            };
+            for _ in 0..100 {
+                frames.iter().for_each(|frame| assert_eq!(for_a_link(frame).text.as_ref(), Ok(frame)));
+            }
+            let being_written = for_a_link(&frames[1]);
+            while !frames[0].is_unique() {
+                rt::sleep(KEPT_FOR).await;
+            }
+            assert!(Rc::ptr_eq(&being_written, &for_a_link(&frames[1])));
+            assert_eq!(translated.get(), 2);
+        };
+        Executor::spawn("test", ExecutorOptions::default(), test).expect("an executor").join().expect("no panic");
+    }
+}
