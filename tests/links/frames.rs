@@ -25,6 +25,7 @@ fn a_broken_rule_closes_the_link_with_its_code_a_reason_and_a_line_in_the_log() 
         (b"\x82\x00".to_vec(), 1002, "mask"),
         (b"\xc2\x80\0\0\0\0".to_vec(), 1002, "reserved bit"),
         (b"\x83\x80\0\0\0\0".to_vec(), 1002, "opcode"),
+        (b"\x82\xff\0\0\0\0\x03\xc0\0\x01\0\0\0\0".to_vec(), 1009, "60 MiB"),
         (masked(Opcode::Ping, &[0; 126]), 1002, "125 bytes"),
         (masked(Opcode::Continuation, b""), 1002, "first frame"),
         (masked(Opcode::Close, b"\x03"), 1002, "two bytes"),
@@ -85,8 +86,8 @@ fn nothing_counts_after_a_close_or_a_fault() {
 fn a_client_that_is_still_sending_gets_the_close_frame() {
     let broker = Broker::start(&[]);
     let mut link = Socket::open(&broker);
-    link.send(&vec![0; 61 << 20]);
-    assert_eq!(link.closing(), (1009, "a message may have 60 MiB".into()));
+    link.write(&[masked(Opcode::Continuation, b""), masked(Opcode::Binary, &vec![0; 20 << 20])].concat());
+    assert_eq!(link.closing().0, 1002);
 }
 
 #[test]

@@ -319,7 +319,7 @@ impl Rembus {
 
     /// Ready while the lane to the router has room. Otherwise links read no more.
     fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.hub.is_some() { Poll::Ready(()) } else { self.events.poll_room(cx) }
+        if self.hub.is_some() { Poll::Ready(()) } else { self.events.poll_room(cx, &self.shard.node) }
     }
 
     /// Closes all links. Their components dial again at once, so no new connection may be accepted any more. A component

@@ -14,6 +14,7 @@ use queen_runtime::{self as rt, Notify};
 use super::memory;
 use crate::shard::{
     Shard,
+    node::Node,
     protocol::{Ask, LinkEvent, RelayBatch},
 };
 
@@ -64,6 +65,9 @@ impl Relayed for Output {
 /// Beyond this many bytes, links read no more, and publications that need no ack are dropped.
 const BYTES_MAX: usize = 16 << 20;
 
+/// While memory is short, links read no more beyond this many.
+const SHORT_BYTES_MAX: usize = 256 << 10;
+
 /// The pause after a lane was full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -83,9 +87,9 @@ impl<T: Relayed> Relay<T> {
         self.bytes.get() > BYTES_MAX
     }
 
-    /// Ready while more may be added.
-    pub(super) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if !self.is_full() {
+    /// Ready while more may be added. Links that wait here are not closed for a lack of memory.
+    pub(super) fn poll_room(&self, cx: &mut Context<'_>, node: &Node) -> Poll<()> {
+        if self.bytes.get() <= SHORT_BYTES_MAX || !self.is_full() && !memory::is_short(node) {
             return Poll::Ready(());
         }
         self.blocked.borrow_mut().push(cx.waker().clone());

@@ -76,6 +76,7 @@ pub(super) async fn run(
         alive_at_bytes: 0,
         output: Output::new(side != Side::Peer),
         has_peer_closed: false,
+        is_beyond_limit: false,
     };
     link.read(&mut early);
     drop(early);
@@ -100,6 +101,8 @@ struct Link<'a> {
     alive_at_bytes: usize,
     output: Output,
     has_peer_closed: bool,
+    /// Whether the peer has begun a message that no broker takes.
+    is_beyond_limit: bool,
 }
 
 impl Link<'_> {
@@ -156,7 +159,11 @@ impl Link<'_> {
         while self.outbox.close.get().is_none() {
             let needs_proof = self.outbox.needs_proof.get();
             let bytes_max = if needs_proof { LOGIN_BYTES_MAX } else { MESSAGE_BYTES_MAX };
-            match self.reader.next(&mut bytes, bytes_max).map_err(|fault| close_for(fault, needs_proof))? {
+            let part = self.reader.next(&mut bytes, bytes_max).map_err(|fault| {
+                self.is_beyond_limit = fault == Fault::TooLarge && !needs_proof;
+                close_for(fault, needs_proof)
+            });
+            match part? {
                 None => {
                     self.rest = bytes.to_vec();
                     break;
@@ -220,6 +227,10 @@ impl Link<'_> {
         let (shard, until) = (&self.rembus.shard, Instant::now() + LINGER);
         while Instant::now() < until {
             let idle = if shard.node.is_stopping() { STOPPING_LINGER_IDLE } else { LINGER_IDLE };
+            if self.is_beyond_limit {
+                // Its send is to fail, once it has had time to read why.
+                return rt::sleep(idle).await;
+            }
             let read = poll_fn(|cx| stream.poll_read_raw(cx, &mut shard.scratch.borrow_mut()));
             if !matches!(rt::timeout(idle, read).await, Some(Ok(1..))) {
                 return;
