@@ -1,6 +1,6 @@
 //! What links send counts against the node's budgets.
 
-use std::{process::Command, thread};
+use std::{io::Write as _, process::Command, thread};
 
 use queen_testing::eventually;
 use queen_wire::websocket::Opcode;
@@ -210,8 +210,9 @@ fn send_from_ten_clients(messages: impl Iterator<Item = (String, Vec<u8>)>) {
         });
         let send = || {
             let mut link = Socket::open(&broker);
-            link.write(&message);
-            link.write(&masked(Opcode::Ping, b""));
+            // A busy broker may end the connection before it has dropped all of a refused message.
+            let _sent_or_refused =
+                link.0.write_all(&message).and_then(|()| link.0.write_all(&masked(Opcode::Ping, b"")));
             loop {
                 match link.try_frame().unwrap_or_else(|error| panic!("{name}: {error}")) {
                     (10, ..) => return true,
@@ -255,6 +256,18 @@ fn messages_of_every_kind_are_served_or_refused() {
 
 #[cfg(feature = "faults")]
 #[test]
-fn fault_ten_of_the_largest_messages_of_every_kind_are_served_or_refused_within_500_mb() {
-    send_from_ten_clients(SIZES.into_iter().flat_map(largest_messages));
+fn fault_ten_of_the_largest_messages_of_every_kind_are_refused_within_500_mb() {
+    send_from_ten_clients(largest_messages(SIZES[0]));
+}
+
+#[cfg(feature = "faults")]
+#[test]
+fn fault_ten_messages_of_every_kind_that_fill_the_budget_are_served_or_refused_within_500_mb() {
+    send_from_ten_clients(largest_messages(SIZES[1]));
+}
+
+#[cfg(feature = "faults")]
+#[test]
+fn fault_ten_messages_of_every_kind_of_which_several_fit_are_served_or_refused_within_500_mb() {
+    send_from_ten_clients(largest_messages(SIZES[2]));
 }
