@@ -103,6 +103,7 @@ pub fn verifier(jwt: &Jwt) -> Result<Option<Verifier>, AuthError> {
         issuer: jwt.issuer.clone(),
         audience: jwt.audience.clone(),
         tenant_claim: jwt.tenant_claim.clone(),
+        role_claim: jwt.role_claim.clone(),
     })
     .map_err(|error| match error {
         VerifierError::PublicKey => AuthError::PublicKey(error),

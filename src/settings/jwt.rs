@@ -27,6 +27,8 @@ pub struct Jwt {
     pub audience: Option<String>,
     /// `JWT_TENANT_CLAIM`: the claim that binds a token to a tenant.
     pub tenant_claim: String,
+    /// `JWT_ROLE_CLAIM`: the claim that has the roles, in place of `role` and `roles`.
+    pub role_claim: Option<String>,
     /// `JWT_SKIP_PATHS`: the exact paths that need no token.
     pub skip_paths: Vec<String>,
 }

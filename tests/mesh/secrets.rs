@@ -14,7 +14,9 @@ const NEW_TOKEN_SECRET: &str = "another-secret-that-no-log-may-ever-show-0123456
 
 /// A setup whose clients have tokens signed with this secret.
 fn setup_with_tokens(secret: &str) -> Setup {
-    let token = token_by(secret, &json!({ "sub": "somebody", "role": "admin", "exp": in_s(600) }));
+    // It is nearly as long as a token may be, which must not matter to requests that are forwarded.
+    let claims = json!({ "sub": "somebody", "role": "admin", "exp": in_s(600), "groups": "g".repeat(12_000) });
+    let token = token_by(secret, &claims);
     Setup {
         settings: vec![("JWT_ENABLED", "true".to_owned()), ("JWT_SECRET", common::SECRET.to_owned())],
         headers: vec![("authorization", format!("Bearer {token}"))],

@@ -64,6 +64,12 @@ def test_a_token_is_accepted_in_every_version_with_or_without_an_authzid(node):
             assert wire.topic_names() == []
 
 
+def test_a_token_may_have_16_kib(node):
+    longest = token(role="admin", groups="g" * 12_100)
+    assert 16_000 < len(longest) <= 16_384
+    ok(node.connect().log_in(longest))
+
+
 def test_c35_a_wrong_login_is_explained_and_closed_after_100_ms(node):
     for password, authzid in ("wrong", ""), ("", ""), (token(role="admin", exp=1), ""), (OPERATOR, "somebody else"):
         wire, started = node.connect(), time.monotonic()

@@ -815,6 +815,15 @@ async def test_a_key_proves_what_the_token_said(start):
     await close(writer, ann, boss)
 
 
+async def test_a_token_of_16_kib_opens_a_link_and_registers_a_key(start):
+    broker = start(JWT_ENABLED="true", JWT_SECRET=SECRET)
+    longest = token(role="read-write", groups="g" * 12_100)
+    assert 16_000 < len(longest) <= 16_384
+    link = Link(await websockets.connect(url(broker, ""), additional_headers={"Authorization": f"Bearer {longest}"}))
+    assert (await link.call("rid"))[2] == OK
+    await asyncio.to_thread(rembus.register, url(broker, "many-groups"), longest)
+
+
 async def test_a_slow_component_gets_each_publication_once(broker):
     """It acks after its handler, and the copies that it gets meanwhile wait behind others."""
     heard = []

@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::cache::{Bearer, TokenCache, TokenDigest};
 use crate::shared::{Cooldown, KeySnapshot};
-use crate::{Identity, KeySet, Refusal, SharedKeys, TOKEN_BYTES_MAX, Verifier};
+use crate::{Identity, KeySet, Refusal, SharedKeys, TOKEN_BYTES_MAX, Verifier, without_byte_order_mark};
 
 /// The scheme before the token, in any letter case.
 const SCHEME: &[u8] = b"bearer";
@@ -74,7 +74,11 @@ impl Authenticator {
     }
 
     fn bearer(&mut self, header: Option<&[u8]>, now_s: u64) -> Result<Bearer, Denial> {
-        let token = header.map(token_of).filter(|token| !token.is_empty()).ok_or(Refusal::Missing)?;
+        let token = header
+            .map(token_of)
+            .map(without_byte_order_mark)
+            .filter(|token| !token.is_empty())
+            .ok_or(Refusal::Missing)?;
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Refusal::TooLong.into());
         }

@@ -3,7 +3,7 @@
 use queen_ids::TenantId;
 use serde_json::{Map, Value};
 
-use crate::{Refusal, Roles, TenantClaim};
+use crate::{Refusal, Roles, TenantClaim, without_byte_order_mark};
 
 /// The claims of a token.
 pub(crate) struct Claims(Map<String, Value>);
@@ -11,7 +11,7 @@ pub(crate) struct Claims(Map<String, Value>);
 impl Claims {
     /// Reads a JSON object.
     pub(crate) fn parse(json: &[u8]) -> Result<Self, Refusal> {
-        serde_json::from_slice(json).map(Self).map_err(|_| Refusal::Claims)
+        serde_json::from_slice(without_byte_order_mark(json)).map(Self).map_err(|_| Refusal::Claims)
     }
 
     /// When the token expires, in whole seconds since 1970, rounded down.
@@ -44,16 +44,18 @@ impl Claims {
         }
     }
 
-    /// The roles in the claims `role` and `roles` together. Each may be a string or an array of strings.
-    pub(crate) fn roles(&self) -> Roles {
-        let claims = ["role", "roles"].into_iter().filter_map(|name| self.0.get(name));
+    /// The roles in the claim with this name, or else in `role` and `roles` together. Each may be a string or an array of
+    /// strings.
+    pub(crate) fn roles(&self, name: Option<&str>) -> Roles {
+        let names = name.as_ref().map_or(&["role", "roles"][..], std::slice::from_ref);
+        let claims = names.iter().filter_map(|name| find(&self.0, name));
         let values = claims.flat_map(|claim| claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice));
         Roles::from_names(values.filter_map(Value::as_str))
     }
 
     /// The tenant in the claim with this name.
     pub(crate) fn tenant(&self, name: &str) -> TenantClaim {
-        let Some(claim) = self.0.get(name) else { return TenantClaim::Absent };
+        let Some(claim) = find(&self.0, name) else { return TenantClaim::Absent };
         let tenant = claim.as_str().and_then(|text| TenantId::parse(text.as_bytes()));
         tenant.map_or(TenantClaim::Malformed, TenantClaim::Is)
     }
@@ -69,6 +71,13 @@ impl Claims {
         let seconds = whole.or_else(|| value.as_f64().map(|seconds| round(seconds) as u64));
         seconds.map(Some).ok_or(Refusal::Claims)
     }
+}
+
+/// The claim with this name, or else the one at this path of names with dots between them. Names may have dots of their
+/// own, as URLs and the ids of clients do.
+fn find<'c>(claims: &'c Map<String, Value>, path: &str) -> Option<&'c Value> {
+    let nested = |(at, _)| find(claims.get(&path[..at])?.as_object()?, &path[at + 1..]);
+    claims.get(path).or_else(|| path.match_indices('.').find_map(nested))
 }
 
 #[cfg(test)]
@@ -105,7 +114,7 @@ mod tests {
 
     #[test]
     fn roles_come_from_both_claims_as_strings_and_arrays() {
-        let roles = |json| claims(json).roles();
+        let roles = |json| claims(json).roles(None);
         let both = Roles::from_names(["read-only", "write-only"]);
         assert_eq!(roles(r#"{"role":"read-only","roles":["write-only"]}"#), both);
         assert_eq!(roles(r#"{"roles":["read-only","write-only"]}"#), both);

@@ -7,7 +7,7 @@ use crate::Roles;
 /// The bearer of a valid token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// What the bearer may do: the union of the claims `role` and `roles`.
+    /// What the bearer may do: the roles in the configured claim, or else in `role` and `roles`.
     pub roles: Roles,
     /// The claim `sub`.
     pub subject: Option<Box<str>>,

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::Refusal;
 use crate::public_key::{Algorithm, Jwk, PublicKey};
+use crate::{Refusal, without_byte_order_mark};
 
 /// The maximum number of usable keys in a set. Issuers have two or three. Every token that is not cached searches them.
 pub const KEYS_MAX: usize = 256;
@@ -47,7 +47,8 @@ impl KeySet {
     /// # Errors
     /// See [`KeySetError`].
     pub fn parse(json: &[u8]) -> Result<Self, KeySetError> {
-        let raw: RawKeySet = serde_json::from_slice(json).map_err(|_| KeySetError::NoKeySet)?;
+        let raw: RawKeySet =
+            serde_json::from_slice(without_byte_order_mark(json)).map_err(|_| KeySetError::NoKeySet)?;
         let usable = raw.keys.into_iter().filter_map(|value| {
             let jwk: Jwk = serde_json::from_value(value).ok()?;
             let key = PublicKey::from_jwk(&jwk)?;

@@ -39,3 +39,8 @@ pub use refusal::Refusal;
 pub use secret::Secret;
 pub use shared::{SharedKeys, UNKNOWN_KEY_COOLDOWN_S};
 pub use token::{LEEWAY_S, TOKEN_BYTES_MAX, VerifiedToken, Verifier, VerifierConfig, VerifierError};
+
+/// A text without the byte order mark with which some editors and libraries begin UTF-8.
+fn without_byte_order_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}

@@ -7,7 +7,7 @@ pub enum Refusal {
     #[error("Authentication required")]
     Missing,
     /// It is longer than [`TOKEN_BYTES_MAX`](crate::TOKEN_BYTES_MAX).
-    #[error("Token is too long")]
+    #[error("Token is too long: it may have {} bytes", crate::TOKEN_BYTES_MAX)]
     TooLong,
     /// It does not have three parts, or its header does not name an algorithm or demands something unknown (`crit`).
     #[error("Bad token header: expected `Authorization: Bearer` and a JWT")]

@@ -14,10 +14,11 @@ use crate::{
     Identity, KeySet, Refusal, Secret,
     claims::Claims,
     public_key::{Algorithm, PublicKey},
+    without_byte_order_mark,
 };
 
-/// The longest token that is accepted, in bytes. The largest ones that issuers make are half as long.
-pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
+/// The longest token that is accepted, in bytes. One with the ids of 200 groups, as Entra ID issues it, has 11,000.
+pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 /// How far the issuer's clock may be off in either direction, in seconds.
 pub const LEEWAY_S: u64 = 30;
@@ -39,6 +40,8 @@ pub struct VerifierConfig {
     pub audience: Option<String>,
     /// The claim that names the tenant.
     pub tenant_claim: String,
+    /// The claim that has the roles. If unset, the claims `role` and `roles` have them.
+    pub role_claim: Option<String>,
 }
 
 /// Why a configuration cannot verify tokens.
@@ -65,6 +68,7 @@ pub struct Verifier {
     issuer: Option<String>,
     audience: Option<String>,
     tenant_claim: String,
+    role_claim: Option<String>,
 }
 
 /// A valid token.
@@ -84,8 +88,16 @@ impl Verifier {
     /// # Errors
     /// See [`VerifierError`].
     pub fn new(config: VerifierConfig) -> Result<Self, VerifierError> {
-        let VerifierConfig { secret, previous_secret, public_key_pem, has_jwks, issuer, audience, tenant_claim } =
-            config;
+        let VerifierConfig {
+            secret,
+            previous_secret,
+            public_key_pem,
+            has_jwks,
+            issuer,
+            audience,
+            tenant_claim,
+            role_claim,
+        } = config;
         if secret.is_none() && public_key_pem.is_none() && !has_jwks {
             return Err(VerifierError::NoKey);
         }
@@ -96,7 +108,7 @@ impl Verifier {
         let (secret, previous_secret) = (hmac_key(secret)?, hmac_key(previous_secret)?);
         let public_key = public_key_pem.map(|pem| PublicKey::from_pem(&pem).ok_or(VerifierError::PublicKey));
         let public_key = public_key.transpose()?;
-        Ok(Self { secret, previous_secret, public_key, has_jwks, issuer, audience, tenant_claim })
+        Ok(Self { secret, previous_secret, public_key, has_jwks, issuer, audience, tenant_claim, role_claim })
     }
 
     /// Verifies `token` at the time `now_s`, in seconds since 1970, with the keys that were fetched last.
@@ -170,9 +182,8 @@ impl Verifier {
         if self.audience.as_deref().is_some_and(|expected| !audience.contains(&expected)) {
             return Err(Refusal::Audience);
         }
-        let tenant = claims.tenant(&self.tenant_claim);
-        let identity =
-            Identity { roles: claims.roles(), subject: subject.map(Box::from), tenant, expires_s: claims.expires_s()? };
+        let (roles, tenant) = (claims.roles(self.role_claim.as_deref()), claims.tenant(&self.tenant_claim));
+        let identity = Identity { roles, subject: subject.map(Box::from), tenant, expires_s: claims.expires_s()? };
         Ok((identity, expires_s))
     }
 }
@@ -221,7 +232,7 @@ struct Header<'a> {
 
 impl<'a> Header<'a> {
     fn parse(json: &'a [u8]) -> Result<Self, Refusal> {
-        let header: Self = serde_json::from_slice(json).map_err(|_| Refusal::Malformed)?;
+        let header: Self = serde_json::from_slice(without_byte_order_mark(json)).map_err(|_| Refusal::Malformed)?;
         // No extension is supported, so a token with a critical one has to be refused.
         if header.crit.is_some() { Err(Refusal::Malformed) } else { Ok(header) }
     }

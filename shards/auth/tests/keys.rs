@@ -136,3 +136,10 @@ fn a_key_set_is_bounded() {
     assert_eq!(parse(&keys(KEYS_MAX)).map(|keys| keys.len()), Ok(KEYS_MAX));
     assert_eq!(parse(&keys(KEYS_MAX + 1)), Err(KeySetError::TooManyKeys));
 }
+
+#[test]
+fn a_key_set_may_begin_with_a_byte_order_mark() {
+    let json = json!({ "keys": [p256_jwk(Some("one"))] });
+    let marked = KeySet::parse(format!("\u{feff}{json}").as_bytes());
+    assert_eq!(marked.expect("a key set"), parse(&json).expect("a key set"));
+}

@@ -89,7 +89,7 @@ impl Edge {
         let access = route.access(tenants);
         if !identity.roles.allow(access) {
             let has = match identity.role() {
-                "none" => "the token has none (claims `role` and `roles`)".to_owned(),
+                "none" => "the token has none (claims `role` and `roles`, or the one in JWT_ROLE_CLAIM)".to_owned(),
                 role => format!("the token has the role {role}"),
             };
             let message = format!("Insufficient permissions: this needs {}, but {has}", access.requirement());
