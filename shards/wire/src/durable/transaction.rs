@@ -237,7 +237,8 @@ fn leases<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Vec<Co
     }
     let (mut leases, mut faults) = (Vec::new(), Ok(()));
     scanner.elements(|scanner| {
-        if leases.len() > ITEMS_MAX {
+        if leases.len() == ITEMS_MAX {
+            faults = Err(BodyError::TooMany { field: "requiredLeases", max: ITEMS_MAX });
             return scanner.value(depth_max).map(drop);
         }
         match fields::string(scanner, || "requiredLeases".into(), depth_max)? {
