@@ -24,6 +24,7 @@
 //! let mut engine = Engine::new(EngineConfig {
 //!     boot_epoch: 1, queue_max_bytes: 1 << 24, queue_max_length: 10_000,
 //!     answer_max_bytes: 1 << 24, lease_ms: 30_000, retry_limit: 5, implicit_idle_ms: 300_000, group_idle_ms: 0,
+//!     keeps_declared_groups: false,
 //!     max_partitions_per_queue: 1000, max_groups_per_queue: 1000,
 //! });
 //! let tenant = TenantId::DEFAULT;

@@ -39,6 +39,8 @@ pub struct EngineConfig {
     pub implicit_idle_ms: u64,
     /// How long a group may be unpolled and without leases before it is removed. 0 keeps it forever.
     pub group_idle_ms: u64,
+    /// Whether the groups of declared queues are kept forever, whatever `group_idle_ms` is.
+    pub keeps_declared_groups: bool,
     /// The maximum number of partitions of one queue. Only those that hold messages or parked pops count.
     pub max_partitions_per_queue: u32,
     /// The maximum number of consumer groups of one queue. More than 65,535 means 65,535.
@@ -415,6 +417,7 @@ mod tests {
             retry_limit: 5,
             implicit_idle_ms: 300,
             group_idle_ms: 0,
+            keeps_declared_groups: false,
             max_partitions_per_queue: 4,
             max_groups_per_queue: 4,
         };

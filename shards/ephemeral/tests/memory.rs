@@ -30,6 +30,7 @@ fn engine() -> Engine {
         retry_limit: 5,
         implicit_idle_ms: 300_000,
         group_idle_ms: 3_600_000,
+        keeps_declared_groups: false,
         max_partitions_per_queue: 100_000,
         max_groups_per_queue: 1_000,
     })

@@ -146,6 +146,7 @@ impl Broker {
             retry_limit: u32::MAX >> 1,
             implicit_idle_ms: u64::MAX >> 1,
             group_idle_ms: 0,
+            keeps_declared_groups: false,
             max_partitions_per_queue: 1_000,
             max_groups_per_queue: 1_000,
         });

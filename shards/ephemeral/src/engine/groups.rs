@@ -138,9 +138,9 @@ impl Engine {
 
     /// Arms the timer that removes idle groups, if there are groups and idle ones are to be removed.
     pub(super) fn arm_groups(&mut self, queue: u32) {
+        let (idle_ms, keeps_groups) = (self.config.group_idle_ms, self.keeps_groups(queue));
         let record = &mut self.queues[queue];
-        let idle_ms = self.config.group_idle_ms;
-        if idle_ms == 0 || record.group_timer != NONE {
+        if keeps_groups || record.group_timer != NONE {
             return;
         }
         let due = |group: &Group| {
@@ -156,8 +156,12 @@ impl Engine {
     /// Removes groups that have been idle for long enough, after the group timer has fired. Leases that are due expire
     /// first. A group that still has leases is in use.
     pub(super) fn remove_idle_groups(&mut self, queue: u32, left: &mut usize) {
-        let record = &mut self.queues[queue];
-        record.group_timer = NONE;
+        self.queues[queue].group_timer = NONE;
+        if self.keeps_groups(queue) {
+            // The queue was declared after the timer was armed.
+            return;
+        }
+        let record = &self.queues[queue];
         let (now_ms, idle_ms) = (self.now_ms, self.config.group_idle_ms);
         let mut idle: Vec<u16> = record
             .group_slots()
@@ -182,6 +186,11 @@ impl Engine {
         }
         self.arm_groups(queue);
         self.update_idle(queue);
+    }
+
+    /// Whether a queue's groups stay however long they are idle.
+    fn keeps_groups(&self, queue: u32) -> bool {
+        self.config.group_idle_ms == 0 || self.config.keeps_declared_groups && self.queues[queue].declared.is_some()
     }
 
     fn has_leases(&self, queue: u32, group: u16) -> bool {

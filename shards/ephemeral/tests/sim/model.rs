@@ -694,7 +694,7 @@ impl Model {
                 }
             }
             let idle_ms = self.config.group_idle_ms;
-            if idle_ms > 0 {
+            if idle_ms > 0 && !(self.config.keeps_declared_groups && self.queues[at].declared.is_some()) {
                 let waited: Vec<u64> = self.waiters.iter().map(|waiter| waiter.group).collect();
                 let idle = |group: &Group| group.last_pop_ms + idle_ms <= now_ms && !waited.contains(&group.uid);
                 let mut gone: Vec<(u64, u64)> = Vec::new();

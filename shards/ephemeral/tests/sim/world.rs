@@ -138,6 +138,7 @@ impl World {
             retry_limit: 1 + random.below(4) as u32,
             implicit_idle_ms: 1 + random.below(120),
             group_idle_ms: random.pick(&[0, 30, 90]),
+            keeps_declared_groups: random.one_in(3),
             max_partitions_per_queue: 1 + random.below(4) as u32,
             max_groups_per_queue: 1 + random.below(5) as u32,
         };

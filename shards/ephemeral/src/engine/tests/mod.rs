@@ -73,6 +73,7 @@ fn config() -> EngineConfig {
         retry_limit: 5,
         implicit_idle_ms: 300_000,
         group_idle_ms: 3_600_000,
+        keeps_declared_groups: false,
         max_partitions_per_queue: 3,
         max_groups_per_queue: 3,
     }
