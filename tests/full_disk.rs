@@ -64,6 +64,53 @@ fn push_until_full(client: &mut Connection, queues: [&str; 2]) {
     assert_eq!(client.health(), "degraded");
 }
 
+#[test]
+fn a_full_disk_is_reported_as_full_and_the_broker_stays_ready_for_consumers() {
+    on_a_small_disk("a_full_disk_is_reported_as_full_and_the_broker_stays_ready_for_consumers", |disk| {
+        const MIB: u64 = 1 << 20;
+        let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
+        let mut client = broker.connect();
+        let gauges = || ["full", "free_bytes", "size_bytes"].map(|name| broker.counter(&format!("queen_store_{name}")));
+        let [is_full, free_bytes, size_bytes] = gauges();
+        assert!(is_full == 0 && (24 * MIB..48 * MIB).contains(&free_bytes) && size_bytes < MIB, "{:?}", gauges());
+        push_until_full(&mut client, ["goes", "kept"]);
+        fill(disk);
+        eventually("gauges of a full disk", || {
+            let [is_full, free_bytes, size_bytes] = gauges();
+            (is_full == 1 && free_bytes < MIB && size_bytes > 20 * MIB).then_some(())
+        });
+        let health = client.get("/health").json();
+        assert_eq!(health["database"], "full");
+        assert!(health["degraded"][0].as_str().expect("a reason").contains("the disk is full"), "{health}");
+        assert_eq!(broker.counter("queen_store_connected"), 1);
+        assert_eq!(client.get("/readyz?for=durable").status, 200);
+        assert_eq!(client.get("/api/v1/pop/queue/kept?subscriptionMode=all&autoAck=true").status, 200);
+        assert!(!broker.log().contains("lost connection"), "{}", broker.log());
+        assert_eq!(client.request("DELETE", "/api/v1/resources/queues/goes", b"").status, 200);
+        eventually("room", || (client.health() == "healthy" && gauges()[0] == 0).then_some(()));
+    });
+}
+
+#[test]
+fn a_broker_whose_disk_is_too_full_for_pops_is_not_ready() {
+    on_a_small_disk("a_broker_whose_disk_is_too_full_for_pops_is_not_ready", |disk| {
+        let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
+        let mut client = broker.connect();
+        let items: Vec<_> =
+            (0..1000).map(|n| json!({ "queue": "wide", "partition": n.to_string(), "payload": 1 })).collect();
+        assert_eq!(client.post("/api/v1/push", json!({ "items": items }).to_string()).status, 201);
+        push_until_full(&mut client, ["goes", "kept"]);
+        // Each pop writes positions with a long name, until there is no room for more.
+        let group = "g".repeat(2000);
+        let pop = format!("/api/v1/pop/queue/wide?subscriptionMode=all&batch=20&partitions=20&consumerGroup={group}");
+        assert!((0..1000).any(|_| client.get(&pop).status == 503), "pops fail too");
+        let ready = client.get("/readyz?for=durable");
+        assert!(ready.status == 503 && ready.text().contains("pushes and pops fail"), "{}", ready.text());
+        assert_eq!(client.request("DELETE", "/api/v1/resources/queues/goes", b"").status, 200);
+        eventually("readiness", || (client.get("/readyz?for=durable").status == 200).then_some(()));
+    });
+}
+
 /// The DELETE that would have made room used to fail for lack of room.
 #[test]
 fn fault_17_deleting_a_queue_on_a_full_disk_makes_room_for_pushes() {

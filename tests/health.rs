@@ -65,6 +65,20 @@ fn a_broker_without_its_database_is_degraded_but_ready_for_ephemeral_queues() {
 }
 
 #[test]
+fn a_setting_makes_a_broker_without_its_database_unhealthy() {
+    let server = Server::start();
+    let broker = Broker::start(&[("DATABASE_URL", server.url()), LOOKS_OFTEN, ("QUEEN_HEALTH_NEEDS_STORE", "true")]);
+    let mut client = broker.connect();
+    let (status, health) = probe(&mut client, "/health");
+    assert_eq!((status, &health["status"], &health["database"]), (200, &json!("healthy"), &json!("connected")));
+    server.stop();
+    eventually("an unhealthy broker", || (client.health() != "healthy").then_some(()));
+    let (status, health) = probe(&mut client, "/health");
+    assert_eq!((status, &health["status"], &health["database"]), (503, &json!("unhealthy"), &json!("disconnected")));
+    assert_eq!((client.get("/livez").status, client.get("/readyz").status), (200, 200));
+}
+
+#[test]
 fn a_draining_broker_serves_as_before_but_is_not_ready() {
     let mut broker = Broker::start(&[LONG_DRAIN]);
     let mut old = broker.connect();

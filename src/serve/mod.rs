@@ -508,6 +508,7 @@ fn data_config(
         ephemeral_rate: ephemeral.rate,
         ephemeral_burst: ephemeral.burst(),
         shutdown_grace_ms: settings.process.shutdown_grace_ms,
+        health_needs_store: settings.process.health_needs_store,
         rembus,
         kafka,
     }

@@ -126,6 +126,8 @@ pub struct Cores {
 pub struct Process {
     /// `QUEEN_DATA_DIR`.
     pub data_dir: PathBuf,
+    /// `QUEEN_HEALTH_NEEDS_STORE`: whether `/health` is 503 without the database.
+    pub health_needs_store: bool,
     /// `QUEEN_DRAIN_MS`: how long a stopping broker serves as before.
     pub drain_ms: u64,
     /// `QUEEN_SHUTDOWN_GRACE_MS`: how long a stop waits for requests in flight.

@@ -260,6 +260,14 @@ pub(super) const TABLE: &[Setting] = &[
         meaning: "Where messages and declarations are stored, unless PostgreSQL is configured. It is created when missing, and locked by one process even with PostgreSQL: each broker needs its own.",
         kind: Kind::Directory(field!(process.data_dir)),
     },
+    Setting {
+        name: "QUEEN_HEALTH_NEEDS_STORE",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether `/health` is 503 with the status `unhealthy` while the database cannot be used. Otherwise it is 200 with `degraded`.",
+        kind: Kind::Boolean(field!(process.health_needs_store)),
+    },
     integer!(
         "QUEEN_DRAIN_MS",
         "0",

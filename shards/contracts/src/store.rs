@@ -46,6 +46,13 @@ pub enum StoreEvent {
     Connected,
     /// The database cannot be reached or used.
     Disconnected,
+    /// The disk of the database is full, so pushes fail.
+    Full {
+        /// Whether there is room left for the positions of consumers.
+        pops_work: bool,
+    },
+    /// The space on the disk of the database has changed. Only SQLite reports it.
+    Disk(DiskUsage),
     /// The database answered with an error, or not at all.
     Failed(StoreFault),
     /// Other brokers have accepted messages of a tenant that has limits for durable queues.
@@ -66,6 +73,15 @@ pub enum StoreEvent {
         /// Bytes of messages.
         bytes: u64,
     },
+}
+
+/// The space on the disk of an embedded database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskUsage {
+    /// What the broker may still use.
+    pub free_bytes: u64,
+    /// The size of the database and of its write-ahead log.
+    pub store_bytes: u64,
 }
 
 /// Why the database failed, for the counters.

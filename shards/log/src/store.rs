@@ -555,6 +555,9 @@ pub enum StoreFailure {
     /// It cannot be reached, or cannot serve requests now. Nothing was written.
     #[error("the store is unavailable: {0}")]
     Unavailable(Box<str>),
+    /// It failed during the commit, and goes on as if nothing was written. After a restart the write may be there.
+    #[error("the store is unavailable: {0}")]
+    InDoubt(Box<str>),
     /// It rejected part of the request. Nothing was written. Without that part, the rest would succeed.
     #[error("the store refused: {0}")]
     Refused(Box<str>),

@@ -13,7 +13,7 @@ use std::{
 
 use queen_contracts::{
     Control, ControlAsk, DurableUsage,
-    store::{Declaration, StoreFault},
+    store::{Declaration, DiskUsage, StoreFault},
 };
 use queen_ids::{QueueKey, TenantId};
 use queen_log::{
@@ -108,6 +108,11 @@ pub type Outcome = (u64, Result<JobOutput, StoreFailure>);
 pub enum Health {
     /// It works.
     Connected,
+    /// Its disk is full, so pushes fail. Reads and deletions work.
+    Full {
+        /// Whether there is room left for the positions of consumers.
+        pops_work: bool,
+    },
     /// It does not work, for this reason.
     Disconnected(Box<str>),
 }
@@ -257,6 +262,12 @@ impl Database {
     #[must_use]
     pub fn take_faults(&self) -> Vec<StoreFault> {
         self.outcomes().take_faults()
+    }
+
+    /// The space on the disk, if it has changed since the last call. Only SQLite tells.
+    #[must_use]
+    pub fn take_disk_usage(&self) -> Option<DiskUsage> {
+        self.outcomes().take_disk_usage()
     }
 
     /// The state of the database, by the last attempt to use it.

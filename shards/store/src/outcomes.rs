@@ -5,7 +5,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use queen_contracts::store::StoreFault;
+use queen_contracts::store::{DiskUsage, StoreFault};
 
 use crate::database::{Health, Outcome};
 
@@ -19,13 +19,23 @@ struct State {
     health: Health,
     /// Errors since the last [`take_faults`](Outcomes::take_faults).
     faults: Vec<StoreFault>,
+    disk_usage: Option<DiskUsage>,
+    /// Whether that has changed since the last [`take_disk_usage`](Outcomes::take_disk_usage).
+    is_disk_usage_new: bool,
     /// Wakes the role's task while it waits.
     waker: Option<Waker>,
 }
 
 impl Outcomes {
     pub(crate) fn new(health: Health) -> Self {
-        Self(Mutex::new(State { done: Vec::new(), health, faults: Vec::new(), waker: None }))
+        Self(Mutex::new(State {
+            done: Vec::new(),
+            health,
+            faults: Vec::new(),
+            disk_usage: None,
+            is_disk_usage_new: false,
+            waker: None,
+        }))
     }
 
     /// All finished outcomes, at least one. While pending, it wakes `cx` when there are some or the health changes.
@@ -58,6 +68,20 @@ impl Outcomes {
             state.health = health;
             changed
         });
+    }
+
+    /// Sets the space on the disk, and wakes the task if it has changed.
+    pub(crate) fn set_disk_usage(&self, usage: Option<DiskUsage>) {
+        self.change(|state| {
+            state.is_disk_usage_new |= std::mem::replace(&mut state.disk_usage, usage) != usage;
+            state.is_disk_usage_new
+        });
+    }
+
+    /// The space on the disk, if it has changed since the last call.
+    pub(crate) fn take_disk_usage(&self) -> Option<DiskUsage> {
+        let mut state = self.lock();
+        if std::mem::take(&mut state.is_disk_usage_new) { state.disk_usage } else { None }
     }
 
     /// Records an error. It does not wake the task, since an outcome or a change of health follows every error.

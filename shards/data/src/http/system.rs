@@ -218,7 +218,7 @@ fn control_of(answer: StoreAnswer) -> Result<(Arc<Control>, u64, bool), ApiError
     match answer {
         StoreAnswer::Control { control, version, changed } => Ok((control, version, changed)),
         StoreAnswer::Unavailable(why) => {
-            Err(ApiError::new(Code::StoreUnavailable, format!("The store is unavailable, nothing was changed: {why}")))
+            Err(ApiError::new(Code::StoreUnavailable, format!("The store is unavailable: {why}")))
         }
         other => unreachable!("asked for switches and grants, got {other:?}"),
     }

@@ -47,6 +47,8 @@ pub struct DataConfig {
     pub ephemeral_burst: u64,
     /// The shutdown grace period: how long requests in flight may take to finish (`QUEEN_SHUTDOWN_GRACE_MS`).
     pub shutdown_grace_ms: u64,
+    /// Whether `/health` is 503 without the database (`QUEEN_HEALTH_NEEDS_STORE`).
+    pub health_needs_store: bool,
     /// How Rembus components are served.
     pub rembus: RembusConfig,
     /// How Kafka's clients are served, if they are (`QUEEN_KAFKA`).

@@ -27,6 +27,7 @@ pub(crate) mod quotas;
 pub(crate) mod rate;
 pub(crate) mod reply;
 pub(crate) mod store;
+pub(crate) mod store_health;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 

@@ -29,6 +29,7 @@ use crate::{
         kafka::KafkaShared,
         quotas::DurableQuotas,
         rate::Rates,
+        store_health::{StoreHealth, StoreState},
     },
 };
 
@@ -155,7 +156,8 @@ pub struct Node {
     /// Whether the broker knows the keys and private topics of Rembus components.
     rembus_ready: AtomicBool,
     stopping: AtomicBool,
-    store_connected: AtomicBool,
+    /// The state of the database of the durable queues.
+    pub(crate) store_health: StoreHealth,
     /// Errors of the store's database, by kind.
     store_faults: [AtomicU64; StoreFault::WORDS.len()],
     /// During a stop, the number of data shards that still have connections to serve.
@@ -201,7 +203,7 @@ impl Node {
             boot: Instant::now(),
             rembus_ready: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            store_connected: AtomicBool::new(true),
+            store_health: StoreHealth::default(),
             store_faults: Default::default(),
             undrained_shards: AtomicUsize::new(data_shards),
             remaining_shards: AtomicUsize::new(data_shards),
@@ -213,8 +215,11 @@ impl Node {
     /// counts as connected until the store role reports otherwise.
     pub fn record_store_event(&self, event: StoreEvent) {
         match event {
-            StoreEvent::Connected => self.store_connected.store(true, Ordering::Relaxed),
-            StoreEvent::Disconnected => self.store_connected.store(false, Ordering::Relaxed),
+            StoreEvent::Connected => self.store_health.set_state(StoreState::Connected),
+            StoreEvent::Disconnected => self.store_health.set_state(StoreState::Disconnected),
+            StoreEvent::Full { pops_work: true } => self.store_health.set_state(StoreState::Full),
+            StoreEvent::Full { pops_work: false } => self.store_health.set_state(StoreState::Exhausted),
+            StoreEvent::Disk(usage) => self.store_health.set_disk_usage(usage),
             StoreEvent::Failed(fault) => drop(self.store_faults[fault as usize].fetch_add(1, Ordering::Relaxed)),
             StoreEvent::UsedElsewhere { tenant, limits, usage, over } => {
                 let since = self.boot.elapsed().saturating_sub(over);
@@ -247,7 +252,7 @@ impl Node {
 
     /// Whether the store of the durable queues can be reached.
     pub(crate) fn is_store_connected(&self) -> bool {
-        self.store_connected.load(Ordering::Relaxed)
+        self.store_health.state() != StoreState::Disconnected
     }
 
     /// Records that the executor of a role makes progress. Call it at least once a second. `role` is its index in

@@ -223,7 +223,7 @@ impl<T: Copy> Log<T> {
                     let members: Vec<_> = plan.members.iter().map(|member| member.op).collect();
                     self.bundle_rejected(plan, None);
                     for op in members {
-                        if is_alone || matches!(failure, StoreFailure::Unavailable(_)) {
+                        if is_alone || !matches!(failure, StoreFailure::Refused(_)) {
                             self.fail(op, &failure);
                         } else if let Some(Kind::Transaction(tx)) = self.op_mut(op).map(|op| &mut op.kind) {
                             tx.alone = true;

@@ -133,7 +133,7 @@ impl<T: Copy> Log<T> {
         let mono_us = self.mono_us;
         let Some(op) = self.op_mut(key) else { return };
         let answer = match (&mut op.kind, failure) {
-            (Kind::Pop(pop), StoreFailure::Unavailable(_)) if pop.request.wait_ms > 0 => {
+            (Kind::Pop(pop), StoreFailure::Unavailable(_) | StoreFailure::InDoubt(_)) if pop.request.wait_ms > 0 => {
                 let is_late = std::mem::replace(&mut pop.first_read, FirstRead::Done) == FirstRead::Late;
                 if op.due_us > mono_us && !is_late {
                     if self.awaiting_store.is_empty() {
@@ -145,8 +145,9 @@ impl<T: Copy> Log<T> {
                 Answer::Popped(pop.empty())
             }
             (Kind::Ack(ack), _) => Answer::Acked(ack.unavailable()),
+            (Kind::Produce(produce), StoreFailure::InDoubt(_)) => produce.answer_in_doubt(),
             (Kind::Produce(produce), _) => produce.answer(),
-            (_, StoreFailure::Unavailable(why) | StoreFailure::Refused(why)) => {
+            (_, StoreFailure::Unavailable(why) | StoreFailure::InDoubt(why) | StoreFailure::Refused(why)) => {
                 Answer::Failed(Failure::Unavailable(why.clone()))
             }
         };

@@ -49,8 +49,17 @@ impl ProduceOp {
 
     /// The answer as things stand. Batches without a result count as failed.
     pub(super) fn answer(&self) -> Answer {
+        self.answer_with(PartitionError::Unavailable)
+    }
+
+    /// The same after a commit that has failed, but may be stored.
+    pub(super) fn answer_in_doubt(&self) -> Answer {
+        self.answer_with(PartitionError::InDoubt)
+    }
+
+    fn answer_with(&self, in_line: PartitionError) -> Answer {
         let results = self.parts.iter().map(|state| match *state {
-            BatchState::InLine => Err(PartitionError::Unavailable),
+            BatchState::InLine => Err(in_line),
             BatchState::Committing => Err(PartitionError::InDoubt),
             BatchState::Done(result) => result,
         });

@@ -351,3 +351,28 @@ fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_err
     });
     assert!(eventful_runs > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had chains, conflicts and repeats");
 }
+
+#[test]
+fn a_producer_is_told_whether_a_failed_commit_may_be_stored() {
+    for (failure, error) in [
+        (StoreFailure::Unavailable("test".into()), PartitionError::Unavailable),
+        (StoreFailure::InDoubt("test".into()), PartitionError::InDoubt),
+    ] {
+        let mut world = World::new(1);
+        while world.clients[0].requests.is_empty() {
+            world.send(0);
+        }
+        world.has_faults = false;
+        for _ in 0..STEPS {
+            world.turn(0);
+            for (_, work, outcome) in &mut world.brokers[0].jobs {
+                if matches!(work, Work::Commit(_)) {
+                    *outcome = Some(Err(failure.clone()));
+                }
+            }
+            world.move_work(0);
+        }
+        let results: Vec<_> = world.answers.into_values().flatten().collect();
+        assert!(!results.is_empty() && results.iter().all(|result| *result == Err(error)), "{results:?}");
+    }
+}

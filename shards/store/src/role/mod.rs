@@ -476,7 +476,7 @@ impl Role {
     }
 
     fn load_declarations(&mut self) {
-        if self.health == Health::Connected
+        if !matches!(self.health, Health::Disconnected(_))
             && !self.declarations.waiting.is_empty()
             && self.declarations.loading.is_none()
         {
@@ -513,17 +513,23 @@ impl Role {
         for fault in self.database.take_faults() {
             (self.on_event)(StoreEvent::Failed(fault));
         }
+        if let Some(usage) = self.database.take_disk_usage() {
+            (self.on_event)(StoreEvent::Disk(usage));
+        }
         let health = self.database.health();
         if health == self.health {
             return;
         }
         match (&self.health, &health) {
-            (Health::Connected, Health::Disconnected(why)) => tracing::error!("lost connection to the database: {why}"),
+            (Health::Connected | Health::Full { .. }, Health::Disconnected(why)) => {
+                tracing::error!("lost connection to the database: {why}")
+            }
             (Health::Disconnected(_), Health::Connected) => tracing::info!("the database is available again"),
+            (Health::Full { .. }, Health::Connected) => tracing::info!("there is room for durable pushes again"),
             _ => {}
         }
         (self.on_event)(event_of(&health));
-        let connected = health == Health::Connected;
+        let connected = matches!(health, Health::Connected | Health::Full { pops_work: true });
         self.health = health;
         if connected {
             self.log.store_is_back(self.now_us());
@@ -536,6 +542,7 @@ impl Role {
 fn event_of(health: &Health) -> StoreEvent {
     match health {
         Health::Connected => StoreEvent::Connected,
+        Health::Full { pops_work } => StoreEvent::Full { pops_work: *pops_work },
         Health::Disconnected(_) => StoreEvent::Disconnected,
     }
 }

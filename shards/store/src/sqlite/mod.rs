@@ -30,6 +30,7 @@ pub(crate) mod threads;
 mod topics;
 mod traces;
 mod usage;
+mod wal_size;
 
 use std::{
     path::{Path, PathBuf},

@@ -10,13 +10,15 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
+use queen_contracts::store::DiskUsage;
 use queen_log::store::{Admin, Create, Work};
 use rusqlite::{Connection, ErrorCode, Result};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::{bundles, checkpoint};
+use super::{DATABASE_FILE, bundles, checkpoint, wal_size::wal_path};
 use crate::database::{Health, Job};
 
 /// The reserve's name in the data directory.
@@ -41,6 +43,10 @@ const SPARE_PAGES: u64 = 256;
 /// With fewer free pages than this, pushes fail or will soon fail.
 const FREE_PAGES_MIN: u64 = 256;
 
+/// For how long pops count as failing after one has. A balancer sends no more of them then, so none would show that they
+/// work again.
+const POPS_FAIL_FOR: Duration = Duration::from_secs(5);
+
 /// SQLite's own limit for `max_page_count`.
 const PAGES_MAX: u64 = u32::MAX as u64 - 1;
 
@@ -54,13 +60,15 @@ pub(super) struct DiskSpace {
     /// The maximum size of the database in pages. `None` while there is a reserve.
     pages_max: Option<u64>,
     database: &'static File,
+    /// When there was last no room for the positions of consumers.
+    pops_failed_at: Option<Instant>,
 }
 
 impl DiskSpace {
     /// Creates the reserve if the disk has enough space.
     pub(super) fn of(path: &Path, database: &'static File, connection: &Connection) -> Result<Self> {
         let dir = path.parent().unwrap_or(Path::new(".")).to_owned();
-        let mut space = Self { dir, pages_max: None, database };
+        let mut space = Self { dir, pages_max: None, database, pops_failed_at: None };
         let is_reserved = fs::metadata(space.reserve_path()).is_ok_and(|reserve| reserve.len() == RESERVE_BYTES);
         if !is_reserved && !space.create_reserve() {
             space.stop_growing(connection)?;
@@ -116,12 +124,31 @@ impl DiskSpace {
         set_pragma(connection, "max_page_count", self.pages_max.map_or(PAGES_MAX, |pages| pages + spare_pages(job)))
     }
 
-    /// The health to report: `Disconnected` if pushes fail or will soon fail.
+    /// Notes that there was no room for a job.
+    pub(super) fn note_refusal(&mut self, job: &Job) {
+        if matches!(job, Job::Log(Work::Commit(batch)) if batch.appends.is_empty()) {
+            self.pops_failed_at = Some(Instant::now());
+        }
+    }
+
+    /// The free space on the disk, and the size of the database with its WAL. `None` if the disk does not tell.
+    pub(super) fn usage(&self) -> Option<DiskUsage> {
+        let wal_bytes = fs::metadata(self.wal_path()).map_or(0, |wal| wal.len());
+        let store_bytes = self.database.metadata().ok()?.len() + wal_bytes;
+        Some(DiskUsage { free_bytes: free_bytes(&self.dir)?, store_bytes })
+    }
+
+    /// The health to report: `Full` if pushes fail or will soon fail.
     pub(super) fn health(&self, connection: &Connection) -> Result<Health> {
         let Some(pages_max) = self.pages_max else { return Ok(Health::Connected) };
         let to_grow = pages_max.saturating_sub(get_pragma(connection, "page_count")?);
         let free = to_grow + get_pragma(connection, "freelist_count")?;
-        Ok(if free < FREE_PAGES_MIN { Health::Disconnected(DISK_FULL.into()) } else { Health::Connected })
+        let pops_work = self.pops_failed_at.is_none_or(|at| at.elapsed() > POPS_FAIL_FOR);
+        Ok(if free < FREE_PAGES_MIN { Health::Full { pops_work } } else { Health::Connected })
+    }
+
+    fn wal_path(&self) -> PathBuf {
+        wal_path(&self.dir.join(DATABASE_FILE))
     }
 
     fn reserve_path(&self) -> PathBuf {
@@ -167,10 +194,8 @@ impl DiskSpace {
     /// Preallocates space after the ends of the WAL and the database. Skips this if the disk is full or the file system
     /// does not support it.
     fn preallocate(&self, connection: &Connection) {
-        let mut log = self.dir.join(super::DATABASE_FILE).into_os_string();
-        log.push("-wal");
         let preallocate = || -> io::Result<()> {
-            let log = File::options().write(true).open(log)?;
+            let log = File::options().write(true).open(self.wal_path())?;
             fallocate(log, FallocateFlags::KEEP_SIZE, 0, WAL_BYTES)?;
             let pages = |pragma| get_pragma(connection, pragma).map_err(io::Error::other);
             let bytes = (pages("page_count")? + 2 * SPARE_PAGES) * pages("page_size")?;

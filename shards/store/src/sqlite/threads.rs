@@ -11,15 +11,15 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use queen_contracts::{ControlAsk, store::StoreFault};
 use queen_log::store::{Admin, Done, Load, Loaded, Retain, StoreFailure, Work};
-use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior};
+use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior, ffi};
 
 use super::{
     Sqlite, admin, bundles,
@@ -28,6 +28,7 @@ use super::{
     commit, control, create, declarations, load, read, retain,
     room::{self, DiskSpace},
     survey, usage,
+    wal_size::WalSize,
 };
 use crate::{
     StoreError,
@@ -39,11 +40,11 @@ use crate::{
 /// The maximum number of jobs in a transaction: enough to share the cost of a commit, few enough to keep it short.
 const JOBS_MAX: usize = 256;
 
-/// How often to check a full disk while there are no writes.
-const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to look at the free space and at the size of the WAL.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of prepared statements that a connection keeps.
-const STATEMENT_CACHE_SIZE: usize = 64;
+const STATEMENT_CACHE_SIZE: usize = 96;
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done.
 #[derive(Debug)]
@@ -91,9 +92,10 @@ impl Threads {
             move |requests| checkpoint::serve_steps(&connection, database, &requests)
         })?;
         let space = DiskSpace::of(&path, database, &file.connection).map_err(|source| StoreError::of(&path, source))?;
+        outcomes.set_disk_usage(space.usage());
         let writer = Worker::start("queen-write", {
-            let outcomes = Arc::clone(&outcomes);
-            move |jobs| serve_writes(file.connection, space, checkpointer, &jobs, &outcomes, &clock)
+            let (outcomes, wal) = (Arc::clone(&outcomes), WalSize::of(&path));
+            move |jobs| serve_writes(file.connection, space, wal, checkpointer, &jobs, &outcomes, &clock)
         })?;
         Ok(Self { writer, loader, reader, outcomes })
     }
@@ -180,6 +182,7 @@ fn serve_queries(connection: &Connection, jobs: &Receiver<(u64, Job)>, outcomes:
 fn serve_writes(
     mut connection: Connection,
     mut space: DiskSpace,
+    mut wal: WalSize,
     checkpointer: Worker<()>,
     jobs: &Receiver<(u64, Job)>,
     outcomes: &Outcomes,
@@ -188,9 +191,14 @@ fn serve_writes(
     let mut schedule = Schedule::default();
     // Whether deleted queues may have segments left. Steps that remove them take turns with the jobs.
     let mut has_dropped = true;
+    let mut checked_at = Instant::now();
     loop {
-        let first = if has_dropped { jobs.try_recv() } else { next_job(&connection, &mut space, jobs, outcomes) };
-        match first {
+        if checked_at.elapsed() >= DISK_CHECK_INTERVAL {
+            check_disk(&connection, &mut space, &mut wal, outcomes);
+            checked_at = Instant::now();
+        }
+        let wait = if has_dropped { Duration::ZERO } else { DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed()) };
+        match jobs.recv_timeout(wait) {
             Ok(first) => {
                 let pending: Vec<_> = std::iter::once(first).chain(jobs.try_iter().take(JOBS_MAX - 1)).collect();
                 write_and_deliver(&mut connection, &mut space, &pending, clock, outcomes);
@@ -199,12 +207,15 @@ fn serve_writes(
                     .iter()
                     .any(|(_, job)| matches!(job, Job::Log(Work::Admin(Admin::Delete { .. } | Admin::Prune { .. }))));
             }
-            Err(TryRecvError::Empty) => {}
-            Err(TryRecvError::Disconnected) => break,
+            Err(RecvTimeoutError::Timeout) if has_dropped => {}
+            Err(RecvTimeoutError::Timeout) => continue,
+            Err(RecvTimeoutError::Disconnected) => break,
         }
         has_dropped = has_dropped && remove_dropped(&mut connection, &mut space);
+        let Ok(wal_pages) = checkpoint::wal_pages(&connection) else { continue };
+        wal.note(wal_pages);
         // On a full disk the WAL must start over in time, which a step of a checkpoint might prevent.
-        if !space.is_low() && checkpoint::wal_pages(&connection).is_ok_and(|pages| schedule.is_due(pages)) {
+        if !space.is_low() && schedule.is_due(wal_pages) {
             checkpointer.send(());
         }
     }
@@ -250,25 +261,17 @@ fn remove_dropped(connection: &mut Connection, space: &mut DiskSpace) -> bool {
     has_more.inspect_err(|error| tracing::warn!("messages of deleted queues not removed yet: {error}")).unwrap_or(false)
 }
 
-/// Waits for the next job, or until the handle is dropped. While the disk is full, this also checks for free space.
-fn next_job(
-    connection: &Connection,
-    space: &mut DiskSpace,
-    jobs: &Receiver<(u64, Job)>,
-    outcomes: &Outcomes,
-) -> Result<(u64, Job), TryRecvError> {
-    while space.is_low() {
-        match jobs.recv_timeout(FULL_DISK_CHECK_INTERVAL) {
-            Ok(job) => return Ok(job),
-            Err(RecvTimeoutError::Disconnected) => break,
-            Err(RecvTimeoutError::Timeout) => {
-                if let Ok(health) = space.recheck(connection).and_then(|()| space.health(connection)) {
-                    outcomes.set_health(health);
-                }
-            }
-        }
+/// Shrinks the WAL if it is too large, checks whether a full disk has space again, and reports how much it has.
+fn check_disk(connection: &Connection, space: &mut DiskSpace, wal: &mut WalSize, outcomes: &Outcomes) {
+    if let Err(error) = wal.shrink(connection) {
+        tracing::debug!("the write-ahead log was not shrunk yet: {error}");
     }
-    Ok(jobs.recv()?)
+    if space.is_low()
+        && let Ok(health) = space.recheck(connection).and_then(|()| space.health(connection))
+    {
+        outcomes.set_health(health);
+    }
+    outcomes.set_disk_usage(space.usage());
 }
 
 /// Runs all jobs in one transaction. On a full disk each gets its own, so that jobs that free space do not fail with
@@ -298,7 +301,8 @@ fn write_jobs(
             Ok(finished) => done.extend(finished),
             Err(error) if room::is_disk_full(&error) => {
                 outcomes.count(StoreFault::Resources);
-                done.push((job.0, Err(StoreFailure::Unavailable(room::full_disk_reason()))));
+                space.note_refusal(&job.1);
+                done.push((job.0, Err(unavailable(&error, room::full_disk_reason()))));
             }
             Err(error) => done.push((job.0, Err(failure(&error, outcomes)))),
         }
@@ -409,5 +413,18 @@ fn failure(error: &rusqlite::Error, outcomes: &Outcomes) -> StoreFailure {
         Some(_) => StoreFault::Internal,
     });
     let reason = error.to_string().into();
-    if is_unavailable(error) { StoreFailure::Unavailable(reason) } else { StoreFailure::Refused(reason) }
+    if is_unavailable(error) { unavailable(error, reason) } else { StoreFailure::Refused(reason) }
+}
+
+/// The failure of a job for which the database failed.
+///
+/// A commit is written to the WAL, synced, and then entered in the WAL's index. If one of the last two steps fails, SQLite
+/// goes on without the commit. But until the next one overwrites it, a restart finds it in the WAL and accepts it.
+fn unavailable(error: &rusqlite::Error, reason: Box<str>) -> StoreFailure {
+    const AFTER_WRITING: [i32; 3] = [ffi::SQLITE_IOERR_FSYNC, ffi::SQLITE_IOERR_SHMSIZE, ffi::SQLITE_IOERR_SHMMAP];
+    if error.sqlite_error().is_some_and(|error| AFTER_WRITING.contains(&error.extended_code)) {
+        StoreFailure::InDoubt(format!("{reason}; the disk did not confirm the write, but it may be stored").into())
+    } else {
+        StoreFailure::Unavailable(reason)
+    }
 }

@@ -29,6 +29,31 @@ fn the_wal_is_copied_before_it_is_full_and_keeps_starting_over() {
 }
 
 #[test]
+fn the_wal_shrinks_after_a_long_reader_with_or_without_more_writes() {
+    Rig::on_sqlite_in(async |rig, dir| {
+        let wal_mib = || fs::metadata(dir.join(format!("{DATABASE_FILE}-wal"))).expect("it exists").len() / MIB;
+        for writes_go_on in [false, true] {
+            let partition = rig.partition(&writes_go_on.to_string()).await;
+            let reader = rusqlite::Connection::open(dir.join(DATABASE_FILE)).expect("it opens again");
+            reader.execute_batch("BEGIN; SELECT count(*) FROM segment").expect("it reads");
+            rig.append_mebibytes(&partition, 0..40).await;
+            assert!(wal_mib() >= 40);
+            drop(reader);
+            let (deadline, mut next) = (Instant::now() + Duration::from_secs(60), 40);
+            while wal_mib() > 17 {
+                assert!(Instant::now() < deadline, "the WAL still has {} MiB", wal_mib());
+                if writes_go_on {
+                    rig.append(&partition, next, next + 1).await.expect("stored");
+                    next += 1;
+                }
+                rt::sleep(Duration::from_millis(10)).await;
+            }
+            assert_eq!(rig.partition_now(partition.id).await.map(|row| row.next), Some(next));
+        }
+    });
+}
+
+#[test]
 fn a_refused_job_leaves_nothing_and_the_others_of_its_transaction_are_written_once() {
     Rig::on_sqlite(async |rig| {
         let (good, bad) = (rig.partition("good").await, rig.partition("bad").await);

@@ -15,12 +15,9 @@ use crate::{
     shard::{
         error::{ApiError, Code},
         health::Phase,
-        node::Node,
+        store_health::StoreState,
     },
 };
-
-/// What is degraded while the database cannot be used.
-const DURABLE_DEGRADED: &str = "durable queues: the database cannot be reached or used";
 
 /// Whether a path is a probe's. A stopping node answers these even on new connections.
 pub(crate) fn is_probe(path: &str) -> bool {
@@ -45,27 +42,36 @@ impl Edge {
                 return Err(ApiError::new(Code::BadRequest, message));
             }
         };
-        let degraded = if needs_store { degraded(&self.node) } else { &[] };
+        let store = if needs_store { self.node.store_health.state() } else { StoreState::Connected };
         let (status, state) = match self.node.phase() {
             Phase::Starting => (503, "starting"),
             Phase::Stopping => (503, "stopping"),
-            Phase::Serving if degraded.is_empty() => (200, "ready"),
+            // Consumers must stay while the disk is full, since they can drain it.
+            Phase::Serving if store.serves_pops() => (200, "ready"),
             Phase::Serving => (503, "degraded"),
         };
-        Ok(answer(call, out, status, state, |body| append_list(body, "degraded", degraded)))
+        Ok(answer(call, out, status, state, |body| append_list(body, "degraded", degraded(store))))
     }
 
     /// `/health`: the node's state for people and dashboards. A node without its database is degraded, but serves.
+    /// With `QUEEN_HEALTH_NEEDS_STORE` it is unhealthy.
     pub(crate) fn health(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
-        let degraded = degraded(&self.node);
+        let store = self.node.store_health.state();
         let (status, state) = match self.node.phase() {
             Phase::Stopping => (503, "stopping"),
-            Phase::Starting | Phase::Serving if degraded.is_empty() => (200, "healthy"),
+            Phase::Starting | Phase::Serving if store == StoreState::Connected => (200, "healthy"),
+            Phase::Starting | Phase::Serving if self.node.config.health_needs_store && !store.serves_pops() => {
+                (503, "unhealthy")
+            }
             Phase::Starting | Phase::Serving => (200, "degraded"),
         };
         answer(call, out, status, state, |body| {
-            append_list(body, "degraded", degraded);
-            member(body, "database").plain(if degraded.is_empty() { "connected" } else { "disconnected" });
+            append_list(body, "degraded", degraded(store));
+            member(body, "database").plain(match store {
+                StoreState::Connected => "connected",
+                StoreState::Full | StoreState::Exhausted => "full",
+                StoreState::Disconnected => "disconnected",
+            });
             member(body, "engine").plain(ENGINE);
             member(body, "version").text(self.node.version);
         })
@@ -73,8 +79,15 @@ impl Edge {
 }
 
 /// What does not work at the moment, and why.
-fn degraded(node: &Node) -> &'static [&'static str] {
-    if node.is_store_connected() { &[] } else { &[DURABLE_DEGRADED] }
+fn degraded(store: StoreState) -> &'static [&'static str] {
+    match store {
+        StoreState::Connected => &[],
+        StoreState::Full => &["durable queues: the disk is full, so pushes fail; delete queues, or free space on it"],
+        StoreState::Exhausted => {
+            &["durable queues: the disk is full, so pushes and pops fail; delete queues, or free space on it"]
+        }
+        StoreState::Disconnected => &["durable queues: the database cannot be reached or used"],
+    }
 }
 
 fn answer(

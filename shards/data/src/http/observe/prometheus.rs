@@ -192,6 +192,16 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     }
 }
 
+fn disk_families(page: &mut Page, node: &Node) {
+    let Some(usage) = node.store_health.disk_usage() else { return };
+    let help = "Whether the disk is too full for durable pushes. With SQLite only.";
+    page.single("queen_store_full", "gauge", help, u8::from(node.store_health.state().is_full()));
+    let help = "Free space on the disk of the data directory. With SQLite only.";
+    page.single("queen_store_free_bytes", "gauge", help, usage.free_bytes);
+    let help = "Size of the database and its write-ahead log. With SQLite only.";
+    page.single("queen_store_size_bytes", "gauge", help, usage.store_bytes);
+}
+
 fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     let sum = |of: fn(&Observation) -> u64| shards.iter().map(of).sum::<u64>();
     let name = "queen_durable_messages_total";
@@ -210,6 +220,7 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         "Whether the store of the durable queues is reachable.",
         u8::from(node.is_store_connected()),
     );
+    disk_families(page, node);
     let name = "queen_store_errors_total";
     page.family(name, "counter", "Errors of the database of the durable queues, by kind.");
     for (kind, count) in node.store_faults() {

@@ -168,5 +168,5 @@ impl Peers {
 }
 
 fn store_unavailable(why: &str) -> ApiError {
-    ApiError::new(Code::EphemeralUnavailable, format!("The store is unavailable, nothing was changed: {why}"))
+    ApiError::new(Code::EphemeralUnavailable, format!("The store is unavailable: {why}"))
 }

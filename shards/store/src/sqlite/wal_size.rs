@@ -1,0 +1,61 @@
+//! Shrinks the file of the write-ahead log (WAL).
+//!
+//! While another program reads the database, the WAL cannot start over, and its file grows. SQLite then keeps that size.
+//! A fixed limit would slow down large commits, because a write that extends a file takes longer to sync. So the limit
+//! follows what the commits need.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rusqlite::{Connection, Result};
+
+use super::{BUSY_TIMEOUT, checkpoint::WAL_PAGES};
+
+const PAGE_BYTES: u64 = 4096;
+
+/// A file of this size is never shrunk: a full WAL, and half as much for the commit that fills it.
+const KEPT_BYTES: u64 = WAL_PAGES * PAGE_BYTES * 3 / 2;
+
+/// The path of the WAL of a database.
+pub(super) fn wal_path(database: &Path) -> PathBuf {
+    let mut path = database.as_os_str().to_owned();
+    path.push("-wal");
+    path.into()
+}
+
+/// What the writing thread knows about the size of the WAL.
+#[derive(Debug)]
+pub(super) struct WalSize {
+    path: PathBuf,
+    /// The most pages that it had after a commit, since the last [`shrink`](Self::shrink).
+    peak_pages: u64,
+}
+
+impl WalSize {
+    pub(super) fn of(database: &Path) -> Self {
+        Self { path: wal_path(database), peak_pages: 0 }
+    }
+
+    /// Notes its size after a commit.
+    pub(super) fn note(&mut self, pages: u64) {
+        self.peak_pages = self.peak_pages.max(pages);
+    }
+
+    /// Shrinks the file if the commits since the last call have used less than half of it. This waits for no reader.
+    pub(super) fn shrink(&mut self, connection: &Connection) -> Result<()> {
+        let limit_bytes = KEPT_BYTES.max(2 * std::mem::take(&mut self.peak_pages) * PAGE_BYTES);
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() > limit_bytes) {
+            connection.busy_timeout(Duration::ZERO)?;
+            let is_blocked = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));
+            connection.busy_timeout(BUSY_TIMEOUT)?;
+            if is_blocked? {
+                // Under load there may always be a reader. Then SQLite does it when the WAL starts over.
+                return connection.pragma_update(None, "journal_size_limit", limit_bytes.cast_signed());
+            }
+        }
+        connection.pragma_update(None, "journal_size_limit", -1)
+    }
+}
