@@ -69,6 +69,16 @@ fn under_a_data_limit_little_is_mapped_beyond_what_is_in_use() {
 }
 
 #[test]
+fn connections_to_postgresql_do_not_keep_the_memory_of_a_large_push() {
+    let broker = Limited::start(&[("DATABASE_URL", &Database::new().url), ("QUEEN_LOG_CACHE_BYTES", "1048576")]);
+    assert_eq!(broker.client().post(PUSH, push_of(1)).status, 201);
+    let before_mib = broker.mapped_mib();
+    assert_eq!(broker.client().post(PUSH, push_of(16_000_000)).status, 201);
+    eventually("freed buffers", || (broker.mapped_mib() < before_mib + 14).then_some(()));
+    assert_eq!(broker.client().post(PUSH, push_of(1)).status, 201);
+}
+
+#[test]
 fn a_chunked_body_counts_while_it_arrives() {
     let broker = Broker::start(&SMALL_BUDGET);
     let whole = chunked("POST", PUSH, push_of(1_500_000).as_bytes());
@@ -205,6 +215,28 @@ fn an_error_does_not_repeat_a_long_name() {
 }
 
 #[test]
+fn long_errors_count_towards_the_size_of_a_page_of_dead_letters() {
+    let database = Database::new();
+    for settings in [&[][..], &[("DATABASE_URL", &*database.url)]] {
+        let broker = Broker::start(settings);
+        let mut client = broker.connect();
+        client.set_timeout(crate::ANSWER_TIMEOUT);
+        for _ in 0..2 {
+            assert_eq!(client.post(PUSH, push_of(1)).status, 201);
+            let mut message = client.get("/api/v1/pop/queue/q?wait=true").json()["messages"][0].take();
+            let [id, partition, lease] = ["transactionId", "partitionId", "leaseId"].map(|name| message[name].take());
+            let error = "e".repeat(4_500_000);
+            let ack = format!(
+                r#"{{"transactionId":{id},"partitionId":{partition},"leaseId":{lease},"status":"dlq","error":"{error}"}}"#
+            );
+            assert_eq!(client.post("/api/v1/ack", ack).json()[0]["dlq"], true);
+        }
+        let page = client.get("/api/v1/dlq?queue=q").json();
+        assert!(page["total"] == 1 && page["pagination"]["next"].is_string());
+    }
+}
+
+#[test]
 fn answers_of_many_small_items_stay_within_a_part_of_their_budget() {
     const ANSWER_BYTES_MAX: usize = 9 << 20;
     let broker =
@@ -217,6 +249,8 @@ fn answers_of_many_small_items_stay_within_a_part_of_their_budget() {
     };
     push(&mut client, "q", &|_| "p".into(), 10_000);
     let group = noise(2000);
+    let pop = client.get(&format!("/api/v1/pop/queue/q?batch=10000&subscriptionMode=all&consumerGroup={group}"));
+    assert!(pop.status == 200 && pop.body.len() < ANSWER_BYTES_MAX, "a pop of {} bytes", pop.body.len());
 
     let entries = vec![json!({ "queue": "q", "partition": "p", "offset": 0 }); 1024];
     let fetch = client.post("/api/v1/fetch", json!({ "entries": entries, "maxBytes": 64 << 20 }).to_string());

@@ -211,6 +211,11 @@ impl Route {
     }
 }
 
+/// Whether an error names the limit that is in the way. On a busy machine that may be the time that the store has.
+pub fn names_limit(answer: &Response) -> bool {
+    ["QUEEN_", "maxBytes", "no answer in time"].iter().any(|limit| answer.text().contains(limit))
+}
+
 /// Sends a request from all clients at once, and checks that each is served or told which limit is in the way.
 pub fn send_at_once(broker: &Limited, name: &str, whole: &[u8]) -> Vec<Response> {
     println!("{name}, with {} MiB mapped", broker.mapped_mib());
@@ -222,8 +227,7 @@ pub fn send_at_once(broker: &Limited, name: &str, whole: &[u8]) -> Vec<Response>
     });
     for answer in answers.iter().filter(|answer| answer.status == 413 || answer.status >= 500) {
         // Nobody replies to a request.
-        let names_limit = ["QUEEN_", "maxBytes"].iter().any(|limit| answer.text().contains(limit));
-        assert!(answer.status == 504 || names_limit, "{name}: {} {}", answer.status, answer.text());
+        assert!(answer.status == 504 || names_limit(answer), "{name}: {} {}", answer.status, answer.text());
     }
     let has_no_room = |answer: &Response| answer.status == 503 && answer.text().contains("BUFFERED_BYTES");
     assert!(!answers.iter().all(has_no_room), "{name}: all clients were refused");

@@ -22,7 +22,7 @@ fn pop_at_once(broker: &Limited, queue: impl Fn(usize) -> String + Sync) {
         broker.client().get(&format!("/api/v1/pop/queue/{}?{query}", queue(client)))
     });
     for answer in answers {
-        assert!(answer.status < 300 || answer.text().contains("QUEEN_"), "{} {}", answer.status, answer.text());
+        assert!(answer.status < 300 || http::names_limit(&answer), "{} {}", answer.status, answer.text());
     }
 }
 

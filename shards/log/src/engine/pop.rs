@@ -59,12 +59,21 @@ struct PopBudget {
     partitions: usize,
     messages: u64,
     bytes: usize,
+    /// Room for what the answer says about each message besides its payload.
+    metadata_bytes: usize,
     wait_for_more: bool,
 }
 
+/// The metadata of an answer may be this many times as large as its payloads may be, or the minimum if that is more.
+const METADATA_FACTOR: usize = 4;
+const METADATA_BYTES_MIN: usize = 8 * 1024 * 1024;
+
+/// The size of a message's metadata without the names of its partition and its group.
+const MESSAGE_METADATA_BYTES: usize = 256;
+
 impl PopBudget {
     fn is_left(&self) -> bool {
-        self.partitions > 0 && self.messages > 0 && self.bytes > 0
+        self.partitions > 0 && self.messages > 0 && self.bytes > 0 && self.metadata_bytes > 0
     }
 }
 
@@ -154,6 +163,7 @@ impl<T: Copy> Log<T> {
             partitions: if wait_for_more { pop.request.partitions as usize } else { 1 },
             messages: u64::from(pop.request.batch),
             bytes: self.config.answer_bytes_max,
+            metadata_bytes: self.metadata_bytes_max(),
             wait_for_more,
         };
         if let Some((group, partition)) = one {
@@ -404,6 +414,8 @@ impl<T: Copy> Log<T> {
                     budget.partitions -= 1;
                     budget.messages -= claim.messages.min(budget.messages);
                     budget.bytes = budget.bytes.saturating_sub(claim.bytes);
+                    let metadata_bytes = claim.messages as usize * self.metadata_bytes(group, partition);
+                    budget.metadata_bytes = budget.metadata_bytes.saturating_sub(metadata_bytes);
                     claims.push(claim);
                 }
                 CandidateCheck::Pending => budget.partitions -= 1,
@@ -466,11 +478,13 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Pending;
         }
         let allowance = position.map(|position| position.allowance(&queue.row.options, from));
+        let messages =
+            budget.messages.min(budget.metadata_bytes.div_ceil(self.metadata_bytes(group, partition)) as u64);
         let range = ReadRange {
             from,
             messages: match allowance {
-                None => budget.messages,
-                Some(Allowance::Messages(allowed)) => budget.messages.min(allowed),
+                None => messages,
+                Some(Allowance::Messages(allowed)) => messages.min(allowed),
                 Some(Allowance::UsedUp) => 1,
             },
             bytes: budget.bytes,
@@ -491,6 +505,15 @@ impl<T: Copy> Log<T> {
         let end = last.to;
         let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
         CandidateCheck::Claim(Claim { group, partition, position, next, end, slices, messages, bytes })
+    }
+
+    fn metadata_bytes_max(&self) -> usize {
+        self.config.answer_bytes_max.saturating_mul(METADATA_FACTOR).max(METADATA_BYTES_MIN)
+    }
+
+    /// The size of the metadata of each message that a group gets from a partition.
+    fn metadata_bytes(&self, group: GroupSlot, partition: PartitionSlot) -> usize {
+        MESSAGE_METADATA_BYTES + self.groups[group].name.len() + self.cache.partitions[partition].name.len()
     }
 
     fn evaluate_or_drop(&mut self, group: GroupSlot, partition: PartitionSlot) {
@@ -673,12 +696,13 @@ impl<T: Copy> Log<T> {
 
     fn claim_appended(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot, position: Option<Position>) {
         self.counters.claims_on_append += 1;
+        let messages_max = (self.metadata_bytes_max() / self.metadata_bytes(group, partition)) as u64;
         let op = &mut self.ops[key.slot];
         op.parked = false;
         let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
         let append = &self.next_batch.appends[&partition];
-        let messages = append.fitting(u64::from(pop.request.batch), self.config.answer_bytes_max);
+        let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);
         let claim = Claim {
             group,
             partition,

@@ -63,6 +63,11 @@ const CLOSE: Sql = Sql {
 };
 const FORGET: Sql = Sql { text: "DELETE FROM queen.lane WHERE id = $1 AND closed", types: &[Type::UUID] };
 
+/// The largest batches of all idle lanes may have this size together. A lane that has had none but usual ones keeps its
+/// connection in any case.
+const IDLE_BATCH_BYTES_MAX: usize = 12 * 1024 * 1024;
+const USUAL_BATCH_BYTES: usize = 2 * 1024 * 1024;
+
 /// All lanes, and the batches that are in commit or wait for a lane.
 #[derive(Default)]
 pub(super) struct Lanes {
@@ -110,6 +115,8 @@ struct Lane {
     session: Option<PooledSession>,
     /// The id of its row and the number of the last batch there, once it has committed a batch with cursors.
     row: Option<(Uuid, i64)>,
+    /// The size of the largest batch on its connection. The client library keeps two buffers of that size.
+    largest_bytes: usize,
 }
 
 /// Commits a batch on an idle lane, or queues it. A batch that must follow another one goes to the lane of that one.
@@ -140,10 +147,19 @@ async fn drive(server: &Rc<Server>, mut lane: Lane, first: PendingBatch) {
         let follower = lanes.active.remove(&pending.job).and_then(|active| active.follower);
         next = follower.or_else(|| lanes.waiting.pop_front());
     }
-    server.lanes.borrow_mut().idle.push(lane);
+    server.lanes.borrow_mut().set_idle(lane);
 }
 
 impl Lanes {
+    /// Keeps a lane for later batches. Its connection is closed if the buffers of idle lanes would take too much memory.
+    fn set_idle(&mut self, mut lane: Lane) {
+        let kept_bytes: usize = self.idle.iter().map(|idle| idle.largest_bytes).sum();
+        if lane.largest_bytes > USUAL_BATCH_BYTES && kept_bytes + lane.largest_bytes > IDLE_BATCH_BYTES_MAX {
+            (lane.session, lane.largest_bytes) = (None, 0);
+        }
+        self.idle.push(lane);
+    }
+
     /// Queues a batch behind the one that it must follow. If it has segments alone, it is sent at once on the same
     /// connection. Returns the batch if it need not follow any other.
     fn queue_behind(&mut self, mut pending: PendingBatch) -> Option<PendingBatch> {
@@ -177,6 +193,8 @@ impl Lane {
         match &pending.work {
             LaneWork::Batch(batch) if batch.cursors.is_empty() => {
                 let (batch, pipelined) = (Rc::clone(batch), pending.pipelined.take());
+                let bytes = batch.appends.iter().map(|append| append.data.len()).sum();
+                self.largest_bytes = self.largest_bytes.max(bytes);
                 self.append(server, job, &batch, pipelined).await.map(Done::Committed)
             }
             LaneWork::Batch(batch) => {
@@ -279,6 +297,7 @@ impl Lane {
         bytes: usize,
         send: impl AsyncFn(&Session, Id, i64) -> Result<Option<Outcome>, QueryError>,
     ) -> Result<Outcome, StoreFailure> {
+        self.largest_bytes = self.largest_bytes.max(bytes);
         let deadline = Instant::now() + UNREACHABLE_TIMEOUT;
         let mut tries = 0;
         loop {

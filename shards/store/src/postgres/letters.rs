@@ -17,7 +17,8 @@ use super::{
 };
 
 /// A page of the letters `l`, sorted by `$order`: those after the first `$skip`, at most `$limit`, and as many as
-/// `$max_bytes` allows for their records. If that is null, the records are left out.
+/// `$max_bytes` allows for their records and for what their errors have beyond 1,024 bytes. If that is null, the
+/// records are left out.
 macro_rules! page {
     ($order:literal, $skip:literal, $limit:literal, $max_bytes:literal) => {
         concat!(
@@ -27,7 +28,7 @@ macro_rules! page {
             " IS NULL THEN ''::bytea ELSE record END, failed_us, queue, partition, number, found,
                 (extract(epoch FROM now()) * 1000000)::int8
             FROM (
-                SELECT l.*, sum(octet_length(record)) OVER (ORDER BY place) AS up_to
+                SELECT l.*, sum(octet_length(record) + greatest(octet_length(error) - 1024, 0)) OVER (ORDER BY place) AS up_to
                 FROM (SELECT l.*, row_number() OVER (ORDER BY ",
             $order,
             ") AS place, count(*) OVER () AS found FROM l) l

@@ -9,6 +9,9 @@ use std::{
 use queen_runtime::{TcpStream, UnixStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// The most bytes of one read. Their room is zeroed first, and after a large row the library offers all of its buffer.
+const READ_BYTES_MAX: usize = 256 * 1024;
+
 /// A stream to the server.
 pub(super) enum Socket {
     Tcp(TcpStream),
@@ -17,7 +20,7 @@ pub(super) enum Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let room = buffer.initialize_unfilled();
+        let room = buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX));
         let read = ready!(match &mut *self {
             Self::Tcp(stream) => stream.poll_read(cx, room),
             Self::Unix(stream) => stream.poll_read(cx, room),

@@ -128,11 +128,12 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
         .collect()
 }
 
-/// Reads the letters in these rows: at most `limit`, and as many as `max_bytes` allows.
+/// Reads the letters in these rows: at most `limit`, and as many as `max_bytes` allows for their records and
+/// for what their errors have beyond 1,024 bytes.
 fn page(connection: &Connection, rows: &[i64], limit: u32, max_bytes: Option<u32>, now_us: i64) -> Result<LetterPage> {
     let mut statement = connection.prepare_cached(
         "SELECT d.id, d.partition_id, d.at_offset, d.group_name, d.transaction_id, d.error, d.retries, d.failed_us,
-             q.name, p.name, p.number, length(d.record), d.record
+             q.name, p.name, p.number, length(d.record) + max(octet_length(d.error) - 1024, 0), d.record
          FROM dead_letter d CROSS JOIN partition p ON p.id = d.partition_id CROSS JOIN queue q ON q.id = p.queue_id
          WHERE d.rowid = ?1",
     )?;
