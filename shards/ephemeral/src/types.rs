@@ -249,7 +249,7 @@ pub enum PushError {
     #[error("the tenant has reached its limit of ephemeral queues")]
     TenantQueues,
     /// The shard's share of the node's memory is used up. Raise the share or push later.
-    #[error("the node's memory for ephemeral queues is used up")]
+    #[error("the node's memory for ephemeral queues is used up (QUEEN_EPHEMERAL_MAX_BYTES)")]
     NodeMemory,
     /// The push would exceed the node's limit of queues.
     #[error("the node has reached its limit of ephemeral queues")]
