@@ -697,7 +697,7 @@ async def test_27_bad_input_concerns_its_own_link_only(broker):
         since = time.monotonic()
         assert (await good.call("rid"))[2] == OK
         slowest = max(slowest, time.monotonic() - since)
-        assert await bad.close_code() == 1000, message[:20]
+        assert await bad.close_code() == 1007, message[:20]
     assert slowest < 0.5
     for members, name in [
         ({}, "cmd"), ({"cmd": "reactive"}, "status"), ({"cmd": "subscribe", "msg_from": "x"}, "msg_from"),
