@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{
     common::{Broker, Database},
     pooler::Pooler,
-    push,
+    push, start,
 };
 
 /// Runs a check with the URL of each way to connect: directly, and through a pooler that refuses or ignores options.
@@ -137,4 +137,36 @@ fn a_new_database_in_latin1_is_refused_at_the_start() {
     let output = super::refused_start(&[("DATABASE_URL", &latin1.url)]);
     assert!(output.contains("LATIN1") && output.contains("UTF8"), "{output}");
     assert_eq!(latin1.sql("SELECT count(*) FROM pg_namespace WHERE nspname = 'queen'"), "0");
+}
+
+#[test]
+fn a_database_in_latin1_that_has_the_schema_goes_on_and_names_outside_it_get_400() {
+    let database = Database::new();
+    drop(start(&database));
+    let latin1 = in_latin1(&database);
+    latin1.sql(&database.dump("queen"));
+    let broker = start(&latin1);
+    assert!(broker.log().lines().any(|line| line.contains("WARN") && line.contains("LATIN1")), "{}", broker.log());
+    let mut client = broker.connect();
+    assert_eq!(push(&mut client, "größe").status, 201);
+    let in_partition = json!({ "items": [{ "queue": "größe", "partition": "日本", "payload": 1 }] }).to_string();
+    let key = "/api/v1/kv/n/%E6%97%A5";
+    for refused in [
+        push(&mut client, "日本"),
+        client.post("/api/v1/push", in_partition),
+        client.get("/api/v1/pop/queue/gr%C3%B6%C3%9Fe?consumerGroup=%E6%97%A5"),
+        client.request("PUT", key, br#"{"value":1,"forever":true}"#),
+        client.get(key),
+        client.post("/api/v1/configure", json!({ "queue": "日本", "options": {} }).to_string()),
+    ] {
+        assert!(refused.status == 400 && refused.text().contains("LATIN1"), "{refused:?}");
+    }
+    // Reads of keys that arrive together share a statement.
+    thread::scope(|scope| {
+        for (path, status) in [(key, 400), ("/api/v1/kv/n/k", 200)].repeat(4) {
+            let mut client = broker.connect();
+            scope.spawn(move || (0..20).for_each(|_| assert_eq!(client.get(path).status, status)));
+        }
+    });
+    assert_eq!(client.health(), "healthy");
 }

@@ -1,6 +1,12 @@
 //! A primary with a streaming standby: restarts, promotions, and commits that the standby does not have.
 
 use std::{
+    io::Write,
+    net::{Ipv4Addr, TcpListener},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -250,4 +256,29 @@ fn fault_answered_pushes_survive_a_crash_although_synchronous_commit_was_turned_
     server.stop("immediate");
     server.start();
     assert_eq!(server.sql("SELECT sum(next - base) FROM queen.segment"), "100");
+}
+
+#[test]
+fn fault_a_server_that_is_slow_to_log_in_gets_one_attempt_at_a_time() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let url = format!("postgres://app@{}/d?connect_timeout=60", listener.local_addr().expect("a port"));
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&attempts);
+    thread::spawn(move || {
+        // It declines TLS, and then says nothing more.
+        let mut open = Vec::new();
+        for mut client in listener.incoming().flatten() {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let _gone = client.write_all(b"N");
+            open.push(client);
+        }
+    });
+    thread::scope(|scope| {
+        let starting = scope.spawn(|| Broker::start_unhealthy(&[("DATABASE_URL", &url)]));
+        eventually("an attempt", || (attempts.load(Ordering::Relaxed) > 0).then_some(()));
+        thread::sleep(Duration::from_millis(3500));
+        let seen = attempts.load(Ordering::Relaxed);
+        drop(starting.join().expect("a broker"));
+        assert!(seen <= 2, "{seen} attempts");
+    });
 }

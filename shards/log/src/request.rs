@@ -543,4 +543,7 @@ pub enum Failure {
     /// The consumer group has Kafka members, which would not notice a pop or a seek.
     #[error("the consumer group has live Kafka members: stop them first, or pop with takeover=true")]
     KafkaMembers,
+    /// The encoding of the database lacks a character of a name. Nothing was written under that name.
+    #[error("{0}")]
+    UnencodableName(Box<str>),
 }

@@ -258,6 +258,7 @@ impl ApiError {
         let code = match failure {
             Failure::Unavailable(_) => Code::StoreUnavailable,
             Failure::Overloaded => Code::Overloaded,
+            Failure::UnencodableName(_) => Code::BadRequest,
             Failure::KafkaMembers => Code::KafkaMembers,
         };
         Self::new(code, failure.to_string())

@@ -458,7 +458,7 @@ impl<T: Copy> Log<T> {
             Kind::Transaction(tx) => return tx.part_done(part, result),
             Kind::Produce(produce) => {
                 let (Pushed::Queued { offset: base, .. } | Pushed::Duplicate { offset: base, .. }) = result.messages[0];
-                produce.parts[part] = BatchState::Done(Ok(BatchOffsets { base, log_start }));
+                produce.parts[part] = BatchState::Done(Ok(BatchOffsets { base, log_start, is_duplicate: false }));
                 return self.make_ready(key);
             }
             _ => unreachable!("only these push"),

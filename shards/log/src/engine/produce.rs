@@ -123,7 +123,7 @@ impl<T: Copy> Log<T> {
                 self.plan_batch(key, index, partition, part);
                 return BatchState::Committing;
             }
-            Verdict::Duplicate(base) => Ok(BatchOffsets { base, log_start: row.log_start }),
+            Verdict::Duplicate(base) => Ok(BatchOffsets { base, log_start: row.log_start, is_duplicate: true }),
             Verdict::OutOfOrder => Err(PartitionError::OutOfOrder),
             Verdict::OldEpoch => Err(PartitionError::OldEpoch),
         };

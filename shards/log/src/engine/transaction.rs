@@ -548,6 +548,16 @@ impl<T: Copy> Log<T> {
         let mut rows = match outcome {
             Ok(Loaded::Keys(rows)) => rows.into_iter(),
             Ok(loaded) => panic!("a read of keys was answered with {loaded:?}"),
+            // The store may refuse the name of only one, and the others must not fail with it.
+            Err(StoreFailure::Refused(_)) if reads.len() > 1 => {
+                for (op, names) in reads {
+                    let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) else { continue };
+                    let own = names.iter().map(|name| (tenant, name.clone())).collect();
+                    self.key_jobs += 1;
+                    self.start(Job::Keys(vec![(op, names)]), Work::Load(Load::Keys(own)));
+                }
+                return;
+            }
             Err(failure) => return reads.iter().for_each(|(op, _)| self.fail_all(&Wait::Own(*op), &failure)),
         };
         for (op, names) in reads {

@@ -97,6 +97,8 @@ pub struct BatchOffsets {
     pub base: u64,
     /// The oldest offset that its partition keeps.
     pub log_start: u64,
+    /// Whether an earlier request has stored it.
+    pub is_duplicate: bool,
 }
 
 /// Batches to read. The request does not wait for new ones.

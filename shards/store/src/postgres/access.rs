@@ -94,19 +94,29 @@ impl Access {
         self.awaits_server.get()
     }
 
-    /// Opens a connection at one address.
+    /// Opens a connection at one address. `has_answered` is set when the server sends anything.
     ///
     /// # Errors
     /// If that fails or takes too long, or the server cannot write.
-    pub(super) async fn open(&self, address: Address, purpose: Purpose) -> Result<Candidate, ConnectError> {
+    pub(super) async fn open(
+        &self,
+        address: Address,
+        purpose: Purpose,
+        has_answered: Rc<Cell<bool>>,
+    ) -> Result<Candidate, ConnectError> {
         let limit = self.config.connect_timeout;
-        let opened = timeout(limit, self.open_without_timeout(address, purpose)).await;
+        let opened = timeout(limit, self.open_without_timeout(address, purpose, &has_answered)).await;
         opened.unwrap_or_else(|| Err(ConnectError::new(format!("no answer within {} s", limit.as_secs()))))
     }
 
-    async fn open_without_timeout(&self, address: Address, purpose: Purpose) -> Result<Candidate, ConnectError> {
+    async fn open_without_timeout(
+        &self,
+        address: Address,
+        purpose: Purpose,
+        has_answered: &Rc<Cell<bool>>,
+    ) -> Result<Candidate, ConnectError> {
         let mark = random::number().to_string();
-        let Dialled { client, task, cut } = self.dial(address, purpose, &mark).await?;
+        let Dialled { client, task, cut } = self.dial(address, purpose, &mark, has_answered).await?;
         let greeting = Greeting::read(&client).await?;
         if greeting.is_standby || greeting.is_read_only {
             // The task says goodbye to the server.
@@ -131,11 +141,17 @@ impl Access {
     }
 
     /// Logs in with as many startup options as the other side takes.
-    async fn dial(&self, address: Address, purpose: Purpose, mark: &str) -> Result<Dialled, ConnectError> {
+    async fn dial(
+        &self,
+        address: Address,
+        purpose: Purpose,
+        mark: &str,
+        has_answered: &Rc<Cell<bool>>,
+    ) -> Result<Dialled, ConnectError> {
         let Self { config, tls, .. } = self;
         let own = purpose.application_name();
         let name = config.application_name.as_ref().map_or_else(|| own.to_owned(), |name| format!("{own} ({name})"));
-        let login = Login { config, tls, address, application_name: &name };
+        let login = Login { config, tls, address, application_name: &name, has_answered };
         let all = config.options.with_required(mark);
         let mut choices = vec![&*all, config.options.text(), ""];
         choices.dedup();

@@ -14,6 +14,7 @@ use tokio_postgres::{
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
+    answered::WatchedSocket,
     config::{Host, PostgresConfig, SslMode, TcpConfig},
     session::error_text,
     socket::Socket,
@@ -95,6 +96,8 @@ pub(super) struct Login<'a> {
     pub(super) tls: &'a Arc<ClientConfig>,
     pub(super) address: Address,
     pub(super) application_name: &'a str,
+    /// Set when the server sends anything.
+    pub(super) has_answered: &'a Rc<Cell<bool>>,
 }
 
 impl Login<'_> {
@@ -133,7 +136,11 @@ impl Login<'_> {
         &self.config.hosts[self.address.host]
     }
 
-    async fn socket(&self) -> io::Result<Socket> {
+    async fn socket(&self) -> io::Result<WatchedSocket> {
+        Ok(WatchedSocket::new(self.connect().await?, self.has_answered))
+    }
+
+    async fn connect(&self) -> io::Result<Socket> {
         let Some(address) = self.address.socket else {
             let Host { name, port, .. } = self.host();
             return Ok(Socket::Unix(UnixStream::connect(&Path::new(name).join(format!("{SOCKET_NAME}{port}")))?));
@@ -149,7 +156,7 @@ impl Login<'_> {
 
     async fn log_in(
         &self,
-        socket: Socket,
+        socket: WatchedSocket,
         mode: LibrarySslMode,
         options: &str,
         used_tls: &Rc<Cell<bool>>,
@@ -196,7 +203,7 @@ fn set_timeouts(stream: &TcpStream, tcp: &TcpConfig) -> io::Result<()> {
 }
 
 /// Moves the bytes of a connection until it ends or is cut.
-async fn drive(mut connection: Connection<Socket, Encrypted>, cut: Rc<Notify>) {
+async fn drive(mut connection: Connection<WatchedSocket, Encrypted>, cut: Rc<Notify>) {
     loop {
         let next =
             poll_fn(|cx| if cut.poll_wait(cx).is_ready() { Poll::Ready(None) } else { connection.poll_message(cx) });

@@ -1,5 +1,7 @@
 //! The encoding of the database. Names are text, so a database in another encoding than UTF-8 cannot hold all of them.
 
+use queen_log::request::{Answer, Failure};
+
 use super::{
     session::{QueryError, Session, Sql},
     values::get,
@@ -14,6 +16,19 @@ const FIND: Sql = Sql {
 
 /// What to do about it.
 pub(crate) const REMEDY: &str = "create a database with ENCODING 'UTF8' TEMPLATE template0";
+
+/// How the reason begins when the server rejects a statement for a character in a name.
+pub(super) const UNENCODABLE_NAME: &str = "a name has a character that the database cannot hold";
+
+/// Makes that the client's mistake. To the log, each refusal of the store is a failure of the store.
+pub(crate) fn blame_name(answer: Answer) -> Answer {
+    match answer {
+        Answer::Failed(Failure::Unavailable(reason)) if reason.starts_with(UNENCODABLE_NAME) => {
+            Answer::Failed(Failure::UnencodableName(reason))
+        }
+        answer => answer,
+    }
+}
 
 /// The encoding of such a database, if it has nothing of the broker yet. One that has is used with a warning.
 pub(super) async fn refused(session: &Session) -> Result<Option<String>, QueryError> {

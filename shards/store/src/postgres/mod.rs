@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! config    address and options                conninfo, parameters   the connection string
-//! access    opens connections                  dial      one socket and its login
+//! access    opens connections                  dial      one socket and its login, with answered
 //! search    finds the primary                  primary   which server that is
 //! watch     checks it all the time             standby   waits for its standby
 //! settings  what sessions set                  encoding  which names the database can hold
@@ -28,6 +28,7 @@
 
 mod access;
 mod admin;
+mod answered;
 mod append;
 mod bundles;
 mod certificate;
@@ -92,7 +93,7 @@ use queen_log::{
 use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
 
-pub(crate) use self::encoding::REMEDY as ENCODING_REMEDY;
+pub(crate) use self::encoding::{REMEDY as ENCODING_REMEDY, blame_name};
 use self::{
     access::{Access, Purpose},
     dial::ConnectError,

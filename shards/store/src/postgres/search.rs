@@ -88,6 +88,14 @@ struct Target {
     next_at: Instant,
     /// The result of the last attempt that has ended.
     outcome: Option<Result<(), ConnectError>>,
+    /// Whether the server has sent anything to the newest attempt.
+    has_answered: Rc<Cell<bool>>,
+}
+
+impl Target {
+    fn new(address: Address, next_at: Instant) -> Self {
+        Self { address, attempts: 0, next_at, outcome: None, has_answered: Rc::default() }
+    }
 }
 
 /// Keeps a flag set.
@@ -108,10 +116,7 @@ impl<'a> Search<'a> {
             purpose,
             wanted,
             steps: FuturesUnordered::new(),
-            targets: known
-                .iter()
-                .map(|&(address, _)| Target { address, attempts: 0, next_at: now, outcome: None })
-                .collect(),
+            targets: known.iter().map(|&(address, _)| Target::new(address, now)).collect(),
             widen_at: Some(if known.is_some() { now + HEAD_START } else { now }),
             resolving: 0,
             unresolved: Vec::new(),
@@ -160,16 +165,24 @@ impl<'a> Search<'a> {
             if target.next_at > now || target.attempts == ATTEMPTS_MAX || matches!(target.outcome, Some(Ok(()))) {
                 continue;
             }
-            // A server that is merely slow must not get several attempts from each connection.
+            // A server that is merely slow would get slower with more attempts.
+            if target.attempts > 0 && target.has_answered.get() {
+                continue;
+            }
             if target.attempts > 0 && self.redialling.is_none() {
                 if access.primary.is_redialling.replace(true) {
                     continue;
                 }
                 self.redialling = Some(Claim(&access.primary.is_redialling));
             }
+            target.has_answered = Rc::default();
             (target.attempts, target.next_at) = (target.attempts + 1, now + REDIAL_AFTER);
-            self.steps
-                .push(access.open(target.address, purpose).map(move |opened| Step::Opened(at, opened)).boxed_local());
+            self.steps.push(
+                access
+                    .open(target.address, purpose, Rc::clone(&target.has_answered))
+                    .map(move |opened| Step::Opened(at, opened))
+                    .boxed_local(),
+            );
         }
     }
 
@@ -178,7 +191,7 @@ impl<'a> Search<'a> {
         let mut next_at = Instant::now();
         for address in addresses.map_err(|error| self.unresolved.push((host, error))).unwrap_or_default() {
             if self.targets.iter().all(|target| target.address != address) {
-                self.targets.push(Target { address, attempts: 0, next_at, outcome: None });
+                self.targets.push(Target::new(address, next_at));
                 next_at += HEAD_START;
             }
         }

@@ -19,6 +19,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    encoding::UNENCODABLE_NAME,
     faults::{Faults, is_about_rows},
     settings::{BEGIN, SERVER_CHANGED},
 };
@@ -69,6 +70,9 @@ impl QueryError {
         let code = db_error.code();
         if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
             return Self::Conflict(text);
+        }
+        if *code == SqlState::UNTRANSLATABLE_CHARACTER {
+            return Self::Rejected(format!("{UNENCODABLE_NAME}: {text}").into());
         }
         // Damage to a page or an index affects only the rows in it.
         let is_about_rows = code.code().get(..2).is_some_and(is_about_rows)

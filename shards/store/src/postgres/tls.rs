@@ -26,9 +26,9 @@ use tokio_rustls::{
 };
 
 use super::{
+    answered::WatchedSocket,
     certificate::{self, Trust, Verifier},
     config::{SslMode, TlsConfig, TlsVersion},
-    socket::Socket,
 };
 
 /// What a handshake has to ask for if it begins without PostgreSQL's own request (ALPN).
@@ -125,12 +125,12 @@ pub(super) struct Connector {
     pub(super) has_begun: Rc<Cell<bool>>,
 }
 
-impl TlsConnect<Socket> for Connector {
+impl TlsConnect<WatchedSocket> for Connector {
     type Stream = Encrypted;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted>>>>;
 
-    fn connect(self, socket: Socket) -> Self::Future {
+    fn connect(self, socket: WatchedSocket) -> Self::Future {
         self.has_begun.set(true);
         Box::pin(async move {
             let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
@@ -149,7 +149,7 @@ fn explain(error: io::Error) -> io::Error {
 }
 
 /// An encrypted stream.
-pub(super) struct Encrypted(Box<RustlsStream<Socket>>);
+pub(super) struct Encrypted(Box<RustlsStream<WatchedSocket>>);
 
 impl fmt::Debug for Encrypted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

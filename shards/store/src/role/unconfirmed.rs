@@ -17,7 +17,7 @@ use queen_log::{
     transaction::{Rollback, TransactionOutcome},
 };
 
-use crate::database::Database;
+use crate::{database::Database, postgres::blame_name};
 
 /// The number of the job that waits for the standby.
 pub(super) const JOB: u64 = u64::MAX - 3;
@@ -38,7 +38,7 @@ impl UnconfirmedAnswers {
     pub(super) fn send(&mut self, ticket: Ticket, answer: Answer, database: &Database, port: &Port<StoreProtocol>) {
         let is_overtaken = !self.overtaken.is_empty() && self.overtaken.remove(&ticket);
         if !database.is_shared() || !reports_earlier_write(&answer) {
-            port.answer(ticket, StoreAnswer::Log(Box::new(answer)));
+            port.answer(ticket, StoreAnswer::Log(Box::new(blame_name(answer))));
         } else if is_overtaken {
             fail(ticket, FAILED_OVER, port);
         } else {
@@ -100,6 +100,7 @@ fn reports_earlier_write(answer: &Answer) -> bool {
         |ack: &Acked| ack.result.map_or_else(|refusal| refusal == AckRefusal::Committed, |done| done.noop);
     match answer {
         Answer::Pushed(parts) => parts.iter().flat_map(|part| &part.messages).any(is_duplicate),
+        Answer::Produced(batches) => batches.iter().flatten().any(|batch| batch.is_duplicate),
         Answer::Acked(acks) => acks.iter().any(is_repeated),
         Answer::Transaction(TransactionOutcome::Committed(done)) => done.wrote_nothing,
         Answer::Transaction(TransactionOutcome::RolledBack(rollback)) => {
@@ -107,5 +108,19 @@ fn reports_earlier_write(answer: &Answer) -> bool {
         }
         Answer::Deleted(false) | Answer::TopicCreated(None) => true,
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use queen_log::kafka::request::BatchOffsets;
+
+    use super::*;
+
+    #[test]
+    fn a_produce_waits_for_the_standby_only_if_a_batch_is_a_duplicate() {
+        let batch = |is_duplicate| Ok(BatchOffsets { base: 0, log_start: 0, is_duplicate });
+        assert!(reports_earlier_write(&Answer::Produced(vec![batch(false), batch(true)])));
+        assert!(!reports_earlier_write(&Answer::Produced(vec![batch(false)])));
     }
 }

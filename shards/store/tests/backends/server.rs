@@ -266,6 +266,9 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
 #[test]
 fn an_open_transaction_holds_back_the_safe_time() {
     let database = TestDatabase::new();
+    // The server lists sessions by the user who has logged in, whatever role they act as.
+    let name = &database.name;
+    database.sql(&format!("CREATE ROLE {name} SUPERUSER; ALTER DATABASE {name} SET role = {name}"));
     let OpenDatabase { init, .. } = open(config_for(&database));
     let handle = database.clone();
     rig::run(async move || {

@@ -169,7 +169,9 @@ impl KeysPlan {
     pub(super) fn fail(&self, failure: &Failure, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         self.ops.count_all(KeyOutcome::Failed, &edge.metrics.keys);
         let reason = ApiError::failed(failure).code.word();
-        out.reply(frame, &error_reply(Code::KvUnavailable, reason, &failure.to_string()));
+        let code =
+            if matches!(failure, Failure::UnencodableName(_)) { Code::KvBadRequest } else { Code::KvUnavailable };
+        out.reply(frame, &error_reply(code, reason, &failure.to_string()));
     }
 
     fn write_results(&self, results: &[KeyResult], frame: &Frame, out: &mut ResponseBuffer) {

@@ -206,7 +206,7 @@ impl Draft {
         for (origin, result) in self.origins.iter().zip(results) {
             let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
             match result {
-                Ok(BatchOffsets { base, log_start }) => {
+                Ok(BatchOffsets { base, log_start, .. }) => {
                     (response.base_offset, response.log_start_offset) = (base.cast_signed(), log_start.cast_signed());
                     call.kafka.counters.borrow_mut().produced += origin.usage;
                     if let Some((key, producer)) = origin.sequence {
