@@ -421,3 +421,35 @@ fn tokens_and_secrets_never_appear_in_the_log_or_in_responses() {
         assert!(!answers.contains(&secret), "{secret} is in a response");
     }
 }
+
+/// A token of a writer that is as long as a token may be.
+fn longest_token() -> String {
+    let with = |filler| token(&json!({ "role": "read-write", "groups": "g".repeat(filler) }));
+    (12_000..).map(with).take_while(|token| token.len() <= 16 * 1024).last().expect("a token")
+}
+
+#[test]
+fn a_token_may_have_16_kib_beside_other_long_headers() {
+    let broker = Broker::start(&ON);
+    let mut client = broker.connect();
+    let (bearer, cookie) = (format!("Bearer {}", longest_token()), "c".repeat(15_000));
+    let response = client.request_with("GET", LISTING, &[("authorization", &bearer), ("cookie", &cookie)], b"");
+    assert_eq!(response.status, 200, "{}", response.text());
+    let response = send(&mut client, "GET", LISTING, Some(&format!("{}AAAA", longest_token())), b"");
+    assert!(response.status == 401 && response.text().contains("may have 16384 bytes"), "{}", response.text());
+}
+
+#[test]
+fn a_setting_names_the_claim_with_the_roles() {
+    let (reader, admin) = (json!(["other", "read-only"]), "admin");
+    for (claim, claims) in [
+        ("realm_access.roles", json!({ "realm_access": { "roles": reader }, "role": admin })),
+        ("resource_access.my.app.roles", json!({ "resource_access": { "my.app": { "roles": reader } } })),
+        ("https://example.com/roles", json!({ "https://example.com/roles": "read-only", "roles": [admin] })),
+    ] {
+        let broker = Broker::start(&[ON[0], ON[1], ("JWT_ROLE_CLAIM", claim)]);
+        let mut client = broker.connect();
+        assert_eq!(send(&mut client, "GET", "/auth/me", Some(&token(&claims)), b"").json()["role"], "read-only");
+        assert_eq!(listing(&mut client, &token(&json!({ "role": admin }))), rejected(403, "forbidden"), "{claim}");
+    }
+}

@@ -428,3 +428,25 @@ fn a_change_holds_on_every_connection_as_soon_as_it_is_answered() {
         }
     }
 }
+
+#[test]
+fn a_setting_keeps_the_idle_groups_of_declared_queues() {
+    for keeps in [false, true] {
+        let keep = ("QUEEN_EPHEMERAL_KEEP_DECLARED_GROUPS", if keeps { "true" } else { "" });
+        let broker = Broker::start(&[("QUEEN_EPHEMERAL_GROUP_IDLE_S", "1"), keep]);
+        let mut client = broker.connect();
+        // This group exists before its queue is declared.
+        client.pop("queue=declared&group=early");
+        client.configure("declared", &json!({}));
+        client.pop("queue=declared&group=late");
+        let groups = |queue| broker.row(queue).expect("a queue")["groups"].clone();
+        // By the end of the second round, the groups above have been idle for twice as long as they may.
+        for _ in 0..2 {
+            client.pop("queue=implicit&group=g");
+            eventually("the end of an idle group", || (groups("implicit") == 0).then_some(()));
+        }
+        eventually("the groups of the declared queue", || {
+            (groups("declared") == if keeps { 2 } else { 0 }).then_some(())
+        });
+    }
+}

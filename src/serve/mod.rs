@@ -525,7 +525,7 @@ fn engine_config(settings: &Settings, boot_epoch: u64) -> EngineConfig {
         retry_limit: saturated(ephemeral.retry_limit),
         implicit_idle_ms: ephemeral.implicit_idle_s.saturating_mul(1000),
         group_idle_ms: ephemeral.group_idle_s.saturating_mul(1000),
-        keeps_declared_groups: false,
+        keeps_declared_groups: ephemeral.keep_declared_groups,
         max_partitions_per_queue: saturated(ephemeral.max_partitions_per_queue),
         max_groups_per_queue: saturated(ephemeral.max_groups_per_queue),
     }

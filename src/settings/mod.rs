@@ -151,6 +151,8 @@ pub struct Ephemeral {
     pub implicit_idle_s: u64,
     /// `QUEEN_EPHEMERAL_GROUP_IDLE_S`: a group that is not popped is removed after this time; 0 keeps it.
     pub group_idle_s: u64,
+    /// `QUEEN_EPHEMERAL_KEEP_DECLARED_GROUPS`: whether that spares the groups of declared queues.
+    pub keep_declared_groups: bool,
     /// `QUEEN_EPHEMERAL_MEMBER_TTL_MS`: a silent node loses its partitions after this time.
     pub member_ttl_ms: u64,
     /// `QUEEN_EPHEMERAL_MAX_QUEUES`: on this node.

@@ -476,6 +476,14 @@ pub(super) const TABLE: &[Setting] = &[
         ephemeral.group_idle_s,
         "A consumer group without a lease is removed after it was not popped for this time; 0 keeps it."
     ),
+    Setting {
+        name: "QUEEN_EPHEMERAL_KEEP_DECLARED_GROUPS",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether the consumer groups of declared queues stay however long they are idle.",
+        kind: Kind::Boolean(field!(ephemeral.keep_declared_groups)),
+    },
     integer!(
         "QUEEN_EPHEMERAL_MEMBER_TTL_MS",
         "4000",
@@ -947,6 +955,14 @@ pub(super) const TABLE: &[Setting] = &[
         unit: "",
         meaning: "The claim that binds a token to a tenant, if QUEEN_TENANCY_HEADER is set.",
         kind: Kind::Claim(field!(jwt.tenant_claim)),
+    },
+    Setting {
+        name: "JWT_ROLE_CLAIM",
+        aliases: &[],
+        unset: Unset::Derived("the claims role and roles"),
+        unit: "",
+        meaning: "The claim that has a token's roles. Dots lead into objects, as in `realm_access.roles`.",
+        kind: Kind::Text(field!(jwt.role_claim)),
     },
     Setting {
         name: "JWT_SKIP_PATHS",
