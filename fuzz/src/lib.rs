@@ -6,6 +6,7 @@
 mod connection_string;
 mod durable;
 mod exchange;
+mod expiries;
 mod http;
 mod json;
 mod kafka;
@@ -20,6 +21,7 @@ mod transaction;
 pub use connection_string::connection_string;
 pub use durable::{durable_bodies, durable_push_body, durable_query};
 pub use exchange::exchange_body;
+pub use expiries::expiries;
 pub use http::http;
 pub use json::json;
 pub use kafka::{kafka, kafka_batch};

@@ -172,6 +172,15 @@ fn a_password_changes_nothing_else_of_a_connection_string() {
 }
 
 #[test]
+fn counts_of_expired_leases_keep_their_meaning_when_they_are_stored_again() {
+    run(
+        queen_fuzz::expiries,
+        &[b"\x03\x02\x80\x01\x01", b"\x01\x04\x02\x03\x03\x02\x04\x01"],
+        &[b"\0", b"\xff\xff\xff\xff"],
+    );
+}
+
+#[test]
 fn an_id_is_rendered_as_it_was_read() {
     run(
         queen_fuzz::message_id,
