@@ -17,8 +17,7 @@ const REPEAT_US: u64 = 60_000_000;
 const REPORTS_MAX: usize = 1000;
 
 /// A segment that cannot be decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{error}")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedSegment {
     /// The tenant.
     pub tenant: TenantId,

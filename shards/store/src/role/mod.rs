@@ -252,8 +252,18 @@ impl Role {
             self.unconfirmed.send(ticket, answer, &self.database, &self.port);
         }
         let standby = self.unconfirmed.turn(self.timeout, &self.database, &self.port);
-        for (partition, error) in self.log.take_corrupt_segments() {
-            tracing::error!(%partition, %error, "skipping the messages of a damaged segment");
+        for (partition_id, damaged) in self.log.take_corrupt_segments() {
+            tracing::error!(
+                tenant = %damaged.tenant,
+                queue = &*damaged.queue,
+                partition = &*damaged.partition,
+                first_offset = damaged.offsets.start,
+                resume_offset = damaged.offsets.end,
+                %partition_id,
+                error = %damaged.error,
+                "a stored segment cannot be decoded; consumers stop before it until it is restored or their groups are \
+                 moved to resume_offset"
+            );
         }
         for partition in self.log.take_lost_partitions() {
             tracing::error!(%partition, "the database lost committed messages; the partition continues without them");
