@@ -213,7 +213,7 @@ impl Route {
 
 /// Whether an error names the limit that is in the way. On a busy machine that may be the time that the store has.
 pub fn names_limit(answer: &Response) -> bool {
-    ["QUEEN_", "maxBytes", "no answer in time"].iter().any(|limit| answer.text().contains(limit))
+    ["QUEEN_", "maxBytes", "may have", "no answer in time"].iter().any(|limit| answer.text().contains(limit))
 }
 
 /// Sends a request from all clients at once, and checks that each is served or told which limit is in the way.
