@@ -125,7 +125,7 @@ impl<'a> PopQuery<'a> {
             auto_ack,
             lease_s: lease_s.filter(|&seconds| seconds > 0).map(|seconds| seconds.min(SECONDS_MAX)),
             start,
-            unknown_mode: mode.filter(|mode| start == Some(Start::All) && !mode.eq_ignore_ascii_case("all")),
+            unknown_mode: mode.filter(|mode| start == Some(Start::All) && mode != "all"),
             conflation,
             takeover: takeover.unwrap_or(false),
             autopilot,
@@ -137,14 +137,13 @@ impl<'a> PopQuery<'a> {
 
 /// `subscriptionFrom` takes precedence over `subscriptionMode`. An unknown mode means `all`, which skips nothing.
 fn start(mode: Option<&str>, from: Option<&str>) -> Result<Option<Start>, BodyError> {
-    let is_new = |mode: &str| NEW_MODES.iter().any(|new| mode.eq_ignore_ascii_case(new));
     let expected = "`now` or a time such as 2026-11-30T02:47:04Z";
     Ok(Some(match (from, mode) {
         (Some(from), _) if from.eq_ignore_ascii_case("now") => Start::New,
         (Some(from), _) => Start::From(
             time::parse_query_us(from).ok_or(BodyError::Wrong { field: "subscriptionFrom".into(), expected })?,
         ),
-        (None, Some(mode)) if is_new(mode) => Start::New,
+        (None, Some(mode)) if NEW_MODES.contains(&mode) => Start::New,
         (None, Some(_)) => Start::All,
         (None, None) => return Ok(None),
     }))
@@ -255,7 +254,6 @@ mod tests {
             ("subscriptionMode=new&subscriptionFrom=1970-01-01T00:00:01Z", Start::From(1_000_000)),
             ("subscriptionFrom=1970-01-01T02:00:01+02:00", Start::From(1_000_000)),
             ("subscriptionFrom=1970-01-01+02:00:01.5+0200", Start::From(1_500_000)),
-            ("subscriptionMode=NEW", Start::New),
         ] {
             assert_eq!((pop(query).start, pop(query).unknown_mode), (Some(start), None), "{query}");
         }
