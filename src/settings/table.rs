@@ -289,7 +289,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("the file in the data directory"),
         unit: "",
-        meaning: "The PostgreSQL that stores messages and declarations. Its `sslmode` and `sslrootcert` override the settings below.",
+        meaning: "The PostgreSQL that stores messages and declarations, as a URL or a list of libpq's parameters. Of several hosts, the one that can write is used. Its `sslmode` and `sslrootcert` override the settings below.",
         kind: Kind::PostgresUrl(field!(storage.url)),
     },
     Setting {
@@ -337,7 +337,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("prefer"),
         unit: "",
-        meaning: "How connections are encrypted: disable, prefer, require, verify-ca or verify-full.",
+        meaning: "How connections are encrypted: disable, allow, prefer, require, verify-ca or verify-full.",
         kind: Kind::Encryption(field!(storage.ssl_mode)),
     },
     Setting {
@@ -345,7 +345,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("the system's"),
         unit: "",
-        meaning: "A file of PEM certificates to trust.",
+        meaning: "A file of PEM certificates to trust, or `system`, which also means verify-full.",
         kind: Kind::PemFile(field!(storage.ssl_root_cert)),
     },
     integer!(
@@ -354,7 +354,7 @@ pub(super) const TABLE: &[Setting] = &[
         "connections",
         1..=1_000,
         storage.pool_size,
-        "How many batches can commit in parallel. Four more connections do everything else, and two serve Kafka's groups."
+        "How many batches can commit in parallel. Eight more connections do everything else."
     ),
     Setting {
         name: "QUEEN_PG_PREPARE",
