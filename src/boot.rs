@@ -175,7 +175,12 @@ fn env_file_warnings() -> Vec<String> {
 }
 
 fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), pid = std::process::id(), "queen starts");
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        commit = option_env!("QUEEN_COMMIT"),
+        pid = std::process::id(),
+        "queen starts"
+    );
     let budgets = fit_to_process(&mut settings);
     tracing::info!("{budgets}");
     if let Some(warning) = budgets.warning() {

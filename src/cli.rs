@@ -64,7 +64,8 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Command, Unkno
 /// What `--version` prints.
 #[must_use]
 pub fn version() -> String {
-    format!("queen {}\n", env!("CARGO_PKG_VERSION"))
+    let commit = option_env!("QUEEN_COMMIT").map(|commit| format!(" ({commit})")).unwrap_or_default();
+    format!("queen {}{commit}\n", env!("CARGO_PKG_VERSION"))
 }
 
 /// What `--help` prints.

@@ -45,10 +45,13 @@ fn help_lists_settings_and_exit_codes_and_exits_with_0() {
 }
 
 #[test]
-fn version_prints_the_package_version() {
+fn version_prints_the_version_and_in_a_checkout_the_commit() {
     let output = run(&["--version"], &[]);
     assert_eq!(output.status.code(), Some(0));
-    assert_eq!(text(&output.stdout), format!("queen {}\n", env!("CARGO_PKG_VERSION")));
+    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists();
+    assert!(option_env!("QUEEN_COMMIT").is_some() || !is_checkout, "the build knows no commit");
+    let commit = option_env!("QUEEN_COMMIT").map(|commit| format!(" ({commit})")).unwrap_or_default();
+    assert_eq!(text(&output.stdout), format!("queen {}{commit}\n", env!("CARGO_PKG_VERSION")));
 }
 
 #[test]

@@ -34,7 +34,7 @@ Exit codes:
 /// Generates load on a message broker, measures its latency, and checks that every message arrives once, in order and
 /// unchanged
 #[derive(Debug, Parser)]
-#[command(name = "loadgen", version = env!("LOADGEN_COMMIT"), args_conflicts_with_subcommands = true)]
+#[command(name = "loadgen", version = super::COMMIT, args_conflicts_with_subcommands = true)]
 #[command(arg_required_else_help = true, after_help = AFTER_HELP, disable_help_subcommand = true, max_term_width = 120)]
 pub struct Cli {
     /// The subcommand; without one, a scenario is run.

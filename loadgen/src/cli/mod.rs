@@ -47,6 +47,12 @@ use self::{
 };
 use crate::plan::{Pacing, Scenario};
 
+/// The commit that this program was built from.
+const COMMIT: &str = match option_env!("QUEEN_COMMIT") {
+    Some(commit) => commit,
+    None => "unknown",
+};
+
 /// The command `loadgen`. Its exit code is 0 if the run passed, 1 if a check or a limit failed, and 2 if the run was
 /// not possible. A run that passed but was interrupted ends with 128 plus the number of the signal, so that no script
 /// takes it for a complete one.

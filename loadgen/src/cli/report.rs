@@ -215,7 +215,7 @@ impl Report {
             },
             server: usage.server,
             postgres: usage.postgres,
-            commit: env!("LOADGEN_COMMIT").into(),
+            commit: super::COMMIT.into(),
             machine: Machine::of_this_process(),
             plan: Parameters::of(plan),
             seconds: outcome.seconds.iter().map(Second::of).collect(),
