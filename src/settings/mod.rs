@@ -84,7 +84,7 @@ impl Listen {
 pub struct Http {
     /// `QUEEN_MAX_BODY_BYTES`: the largest request body.
     pub max_body_bytes: u64,
-    /// `QUEEN_HTTP_MAX_BUFFERED_BYTES`: unfinished request bodies, all together.
+    /// `QUEEN_HTTP_MAX_BUFFERED_BYTES`: requests of all protocols that are not answered yet.
     pub max_buffered_bytes: u64,
     /// `QUEEN_HTTP_MAX_UNSENT_BYTES`: answers that clients have not read yet, all together.
     pub max_unsent_bytes: u64,
@@ -561,10 +561,7 @@ mod tests {
             assert!(shown.contains("(not shown)"));
         }
         let messages = errors(&[("DATABASE_URL", "postgres://ann:s3cret@db:port/queues")]);
-        assert!(
-            !messages[0].contains("s3cret") && messages[0].contains("postgres://user:password@host"),
-            "{messages:?}"
-        );
+        assert!(!messages[0].contains("s3cret") && messages[0].contains("whose port is"), "{messages:?}");
     }
 
     /// An empty previous secret is refused, because a mistake in it would only be noticed when brokers or tokens are

@@ -132,7 +132,7 @@ pub struct Secret(String);
 
 impl Secret {
     /// The text that is shown instead.
-    pub(super) const HIDDEN: &str = "(not shown)";
+    pub(super) const HIDDEN: &str = queen_wire::pem::HIDDEN;
 
     pub(super) fn new(text: &str) -> Self {
         Self(text.to_owned())
