@@ -69,6 +69,13 @@ impl Redirects {
         self.has_followed = false;
     }
 
+    /// Whether the request is a pop whose wait for messages has ended. It gets nothing then, instead of another retry,
+    /// which would come without a pause. A node that stops ends all such waits.
+    #[must_use]
+    pub fn is_wait_over(&self, now_ms: Millis, is_stopping: bool) -> bool {
+        self.wait_ends_ms.is_some_and(|end_ms| is_stopping || now_ms >= end_ms)
+    }
+
     /// The request was rejected.
     pub fn reject(&mut self, now_ms: Millis, rejection: Rejection) -> Redirect {
         let first_ms = *self.rejected_first_ms.get_or_insert(now_ms);
@@ -131,6 +138,18 @@ mod tests {
         for rejection in [UNREACHABLE, Rejection::ConnectionLost] {
             assert_eq!(Redirects::new(0, None).reject(0, rejection), Redirect::Fail);
         }
+    }
+
+    #[test]
+    fn a_pop_that_is_rejected_after_its_wait_is_over_instead_of_being_retried_without_a_pause() {
+        let mut redirects = Redirects::new(0, Some(100));
+        assert!(!redirects.is_wait_over(99, false) && redirects.is_wait_over(99, true));
+        for now_ms in [100, 600] {
+            redirects.route(now_ms);
+            assert_eq!(redirects.reject(now_ms, CONNECTING), Redirect::Retry { at_ms: now_ms });
+            assert!(redirects.is_wait_over(now_ms, false));
+        }
+        assert!(!Redirects::new(0, None).is_wait_over(600, true), "a request that does not wait has its own limit");
     }
 
     #[test]

@@ -234,12 +234,6 @@ impl RoutedRequest {
             _ => {}
         }
     }
-
-    /// Whether a pop that waits for messages has waited for long enough.
-    fn is_wait_over(&self) -> bool {
-        let waits = matches!(&self.request.ask, Ask::Pop(pop) if pop.wait_ms > 0);
-        waits && (self.peers.node.is_stopping() || self.peers.now_ms() >= self.wait_ends_ms)
-    }
 }
 
 impl Pending for RoutedRequest {
@@ -291,7 +285,7 @@ impl Pending for RoutedRequest {
                 },
                 Stage::Paused(pause) => {
                     ready!(pause.poll(cx));
-                    if self.is_wait_over() {
+                    if self.redirects.is_wait_over(self.peers.now_ms(), self.peers.node.is_stopping()) {
                         return Poll::Ready(Outcome::nothing());
                     }
                     self.route()
