@@ -100,9 +100,10 @@ fn a_chunked_body_is_freed_once_it_is_served() {
 
 #[test]
 fn a_body_as_large_as_the_budget_is_served() {
-    let broker = Broker::start(&SMALL_BUDGET);
     let body = push_of(4_194_304 - push_of(0).len());
     for whole in [request("POST", PUSH, &[], body.as_bytes()), chunked("POST", PUSH, body.as_bytes())] {
+        // A broker for each, because a request frees its room only after its answer has left.
+        let broker = Broker::start(&SMALL_BUDGET);
         let mut client = broker.connect();
         client.send(whole);
         assert_eq!(client.response().status, 201);

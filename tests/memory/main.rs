@@ -7,6 +7,8 @@ mod budgets;
 mod http;
 mod kafka;
 mod largest;
+#[cfg(feature = "faults")]
+mod stored;
 
 use std::{
     net::SocketAddr,

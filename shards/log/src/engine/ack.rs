@@ -104,8 +104,10 @@ impl<T: Copy> Log<T> {
     pub(super) fn step_ack(&mut self, key: OpKey, ack: &mut AckOp) -> StepResult {
         let mut stalled = false;
         for index in 0..ack.groups.len() {
-            if ack.groups[index].state == AckState::Todo {
-                stalled |= self.step_ack_group(key, ack, index);
+            if ack.groups[index].state == AckState::Todo && self.step_ack_group(key, ack, index) {
+                // The batch is full for the others too, and deciding them may copy their messages.
+                stalled = true;
+                break;
             }
         }
         if ack.groups.iter().all(|group| group.state == AckState::Done) {
@@ -135,7 +137,7 @@ impl<T: Copy> Log<T> {
                 self.counters.dead += u64::from(dead.is_some());
                 let expect = Some(cursor.position.version);
                 let tag = self.plan_cursor(cursor.group, cursor.partition, expect, after, lease, purpose);
-                self.next_batch.cursors[tag].dead = dead;
+                self.next_batch.add_letter(tag, dead);
                 ack.groups[index].state = AckState::Committing;
             }
         }

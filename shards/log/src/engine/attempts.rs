@@ -87,7 +87,7 @@ impl<T: Copy> Log<T> {
         let purpose = WritePurpose::Internal { op: key };
         let tag = self.plan_cursor(group, partition, Some(position.version), after, None, purpose);
         self.counters.dead += u64::from(letter.is_some());
-        self.next_batch.cursors[tag].dead = letter;
+        self.next_batch.add_letter(tag, letter);
         self.wait(key, Wait::Cursor(group, partition));
     }
 }

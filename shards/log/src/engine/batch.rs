@@ -220,6 +220,12 @@ impl BatchBuilder {
         self.bytes >= EXTRA_COMMIT_BYTES || self.appends.len() + self.cursors.len() >= EXTRA_COMMIT_ROWS
     }
 
+    /// Adds a dead letter to the write of a cursor. It is a copy of its message, so it fills the batch like one.
+    pub(super) fn add_letter(&mut self, cursor: usize, letter: Option<DeadLetter>) {
+        self.bytes += letter.as_ref().map_or(0, |letter| letter.record.len());
+        self.cursors[cursor].dead = letter;
+    }
+
     /// Adds what has joined an append to the totals.
     pub(super) fn grew(&mut self, bytes: usize, messages: usize) {
         self.bytes += bytes;

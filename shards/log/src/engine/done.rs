@@ -38,6 +38,9 @@ impl<T: Copy> Log<T> {
         if let Job::Load(Load::PartitionById(id)) = &job {
             self.topics.partition_read(*id);
         }
+        if let Job::Read(op) = job {
+            self.read_ended(op);
+        }
         match (job, outcome) {
             (Job::Load(load), Ok(Done::Loaded(loaded))) => self.loaded(&load, loaded),
             (Job::Load(load), Err(failure)) => self.fail_all(&Wait::Load(load), &failure),

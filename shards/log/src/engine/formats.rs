@@ -94,7 +94,7 @@ impl<T: Copy> Log<T> {
         };
         let expect = before.map(|position| position.version);
         let tag = self.plan_cursor(group, partition, expect, after, None, WritePurpose::Internal { op: key });
-        self.next_batch.cursors[tag].dead = Some(letter);
+        self.next_batch.add_letter(tag, Some(letter));
         self.counters.dead += 1;
         self.wait(key, Wait::Cursor(group, partition));
     }

@@ -162,6 +162,7 @@ pub struct Log<T> {
     current_job_started_us: u64,
     commits: Vec<Commit>,
     bisection: Option<Bisection>,
+    large_reads: read::LargeReads,
     /// Message counts of the last two batches, the newest first.
     recent_messages: [usize; 2],
     work: Vec<(JobId, Work)>,
@@ -307,6 +308,7 @@ impl<T: Copy> Log<T> {
             current_job_started_us: 0,
             commits: Vec::new(),
             bisection: None,
+            large_reads: read::LargeReads::default(),
             recent_messages: [0; 2],
             work: Vec::new(),
             answers: Vec::new(),

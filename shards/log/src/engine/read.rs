@@ -1,13 +1,62 @@
 //! Lists and counts, which the store answers by itself.
 
+use std::collections::VecDeque;
+
 use super::{Job, Log, StepResult, op::OpKey};
 use crate::{read::Read, store::Work};
 
+/// Reads whose answers may have tens of megabytes, which nobody knows beforehand. They run one at a time, so that the
+/// memory for them does not grow with the number of clients.
+#[derive(Debug, Default)]
+pub(super) struct LargeReads {
+    running: Option<OpKey>,
+    /// In the order of their arrival. Each belongs to a request, which limits their number.
+    waiting: VecDeque<(OpKey, Read)>,
+}
+
+impl LargeReads {
+    /// Returns the read if it may start now, and keeps it otherwise.
+    fn admit(&mut self, key: OpKey, read: Read) -> Option<Read> {
+        if !matches!(read, Read::Traces { .. } | Read::Messages(_) | Read::Message(_)) {
+            return Some(read);
+        }
+        if self.running.is_some() {
+            self.waiting.push_back((key, read));
+            return None;
+        }
+        self.running = Some(key);
+        Some(read)
+    }
+
+    /// Notes that an operation's read has ended. Returns whether it was the large one.
+    fn end(&mut self, key: OpKey) -> bool {
+        self.running.take_if(|running| *running == key).is_some()
+    }
+
+    /// Takes the read that has waited longest.
+    fn next(&mut self) -> Option<(OpKey, Read)> {
+        self.waiting.pop_front()
+    }
+}
+
 impl<T: Copy> Log<T> {
     pub(super) fn start_read(&mut self, key: OpKey, read: Option<Read>) -> StepResult {
-        if let Some(read) = read {
+        if let Some(read) = read.and_then(|read| self.large_reads.admit(key, read)) {
             self.start(Job::Read(key), Work::Read(read));
         }
         StepResult::Pending
+    }
+
+    /// Starts the next large read whose operation still waits, if this operation's read was the one that ran.
+    pub(super) fn read_ended(&mut self, key: OpKey) {
+        if !self.large_reads.end(key) {
+            return;
+        }
+        while let Some((key, read)) = self.large_reads.next() {
+            if self.op(key).is_some() {
+                self.start_read(key, Some(read));
+                return;
+            }
+        }
     }
 }

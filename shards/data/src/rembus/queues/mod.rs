@@ -224,7 +224,11 @@ impl Rembus {
     /// Adds a publication to a batch, and returns the size of its payload. One that cannot be a payload gets no ack.
     fn convert(&self, name: &QueueName, submission: Submission, batch: &mut Batch, rooms: &mut Vec<Room>) -> usize {
         let (submissions, records) = batch.entry(Arc::clone(&name.1)).or_default();
-        match message::append(&submission, records, &mut |bytes| memory::add_room(&self.shard.node, bytes, rooms)) {
+        let node = &self.shard.node;
+        // Whoever reads the message later holds it whole, several times over.
+        let bytes_max = node.config.max_body_bytes.max(node.config.max_buffered_bytes / 3);
+        let mut has_room = |bytes: usize| bytes as u64 <= bytes_max && memory::add_room(node, bytes, rooms);
+        match message::append(&submission, records, &mut has_room) {
             Ok(bytes) => {
                 submissions.push(submission);
                 bytes

@@ -1,0 +1,58 @@
+//! Small requests that make the broker read or copy much of what is stored.
+
+use serde_json::{Value, json};
+
+use crate::{Limited, at_once, common::Database, noise};
+
+/// Pushes a message to a partition of `q`, pops it, and returns what its ack needs.
+fn deliver(broker: &Limited, partition: usize, payload: &str) -> Value {
+    let mut client = broker.client();
+    let item = json!({"queue": "q", "partition": format!("p{partition}"), "transactionId": "t", "payload": payload});
+    assert_eq!(client.post("/api/v1/push", json!({"items": [item]}).to_string()).status, 201);
+    let popped = client.get(&format!("/api/v1/pop/queue/q/partition/p{partition}")).json();
+    json!({"transactionId": "t", "partitionId": popped["partitionId"], "leaseId": popped["leaseId"]})
+}
+
+/// Ten clients ask at once. Each is served or told the limit, and one at least is served.
+fn assert_served_or_refused(broker: &Limited, target: &str) {
+    let statuses = at_once(|_| {
+        let answer = broker.client().get(target);
+        assert!(answer.status == 200 || answer.text().contains("QUEEN_HTTP_MAX_UNSENT_BYTES"), "{}", answer.text());
+        answer.status
+    });
+    assert!(statuses.contains(&200), "{target}");
+}
+
+#[test]
+fn fault_one_ack_makes_dead_letters_of_200_mb() {
+    let broker = Limited::start(&[("DATABASE_URL", &Database::new().url)]);
+    let payload = noise(1_000_000);
+    let mut acks: Vec<_> = (0..200).map(|partition| deliver(&broker, partition, &payload)).collect();
+    acks.iter_mut().for_each(|ack| ack["status"] = "dlq".into());
+    let results = broker.client().post("/api/v1/ack/batch", json!({"acknowledgments": acks}).to_string()).json();
+    assert_eq!(results.as_array().expect("a list").iter().filter(|result| result["dlq"] == true).count(), 200);
+}
+
+#[test]
+fn fault_ten_clients_read_the_largest_page_of_traces_and_the_largest_message() {
+    let url = Database::new().url;
+    for settings in [&[][..], &[("DATABASE_URL", &*url)]] {
+        let broker = Limited::start(settings);
+        let partition = deliver(&broker, 0, &noise(broker.setting("QUEEN_MAX_BODY_BYTES") - 200))["partitionId"].take();
+        let trace =
+            json!({"transactionId": "t", "partitionId": partition, "traceNames": ["n"], "data": [noise(60_000)]});
+        at_once(|_| {
+            let mut client = broker.client();
+            (0..100).for_each(|_| assert_eq!(client.post("/api/v1/traces", trace.to_string()).status, 201));
+        });
+        let message = format!("{}/t", partition.as_str().expect("an id"));
+        for route in [
+            &format!("traces/{message}"),
+            "traces/by-name/n?limit=1000",
+            "messages?queue=q",
+            &format!("messages/{message}"),
+        ] {
+            assert_served_or_refused(&broker, &format!("/api/v1/{route}"));
+        }
+    }
+}
