@@ -22,8 +22,29 @@ pub(super) struct Condition {
 const EXPECT: Condition = Condition {
     member: "expect",
     typos_max: 2,
-    aliases: &["cas", "etag", "nx", "xx", "rev", "revision", "match", "when", "unless", "absent", "exists"],
-    stems: &["expect", "if", "only", "version", "prevversion", "previousversion", "oldversion", "condition", "precond"],
+    aliases: &[
+        "cas", "etag", "nx", "xx", "rev", "revision", "match", "when", "unless", "absent", "exists", "once", "options",
+    ],
+    stems: &[
+        "expect",
+        "if",
+        "only",
+        "version",
+        "prevversion",
+        "previousversion",
+        "oldversion",
+        "condition",
+        "precond",
+        "putif",
+        "setif",
+        "setnx",
+        "overwrite",
+        "nooverwrite",
+        "createonly",
+        "insertonly",
+        "updateonly",
+        "compare",
+    ],
 };
 const REQUIRED: Condition = Condition { member: "required", typos_max: 2, aliases: &[], stems: &["requir", "must"] };
 
@@ -49,7 +70,7 @@ pub(super) const OF_TRANSACTION: &[Condition] = &[
         aliases: &["leases"],
         stems: &["requiredlease", "requirelease"],
     },
-    Condition { member: "kv", typos_max: 0, aliases: &["kvs", "kvops", "kvoperations"], stems: &[] },
+    Condition { member: "kv", typos_max: 0, aliases: &["kvs", "kvops", "kvoperations", "keys", "once"], stems: &[] },
 ];
 
 /// An unknown member, and the one that it stands for.
@@ -126,6 +147,10 @@ mod tests {
             ("except", Some("expect")),
             ("reqiered", Some("required")),
             ("if-none-match", Some("expect")),
+            ("putIfAbsent", Some("expect")),
+            ("overwrite", Some("expect")),
+            ("createOnly", Some("expect")),
+            ("options", Some("expect")),
             ("expires", None),
             ("requestId", None),
             ("maxAge", None),

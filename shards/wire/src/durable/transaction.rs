@@ -123,7 +123,7 @@ fn operation<'a>(
     let (mut kind, mut listed, mut items) = (Ok(None), Ok(None), Vec::new());
     let (mut message, mut ack) = (Message::default(), ack::Members::default());
     let (mut group, mut consumer_group) = (Ok(None), Ok(None));
-    let before = steps.len();
+    let (before, mut misplaced) = (steps.len(), None);
     fields::members(scanner, depth_max, |scanner, key| {
         if key.is("type") {
             kind = free_text(scanner, "type", depth_max)?;
@@ -144,6 +144,7 @@ fn operation<'a>(
         } else if key.is("group") {
             group = read_group(scanner, "group", depth_max)?;
         } else {
+            misplaced = misplaced.or_else(|| ["kv", "requiredLeases"].into_iter().find(|name| key.is(name)));
             // A push and an ack both have a transaction id, with different rules.
             return Ok(message.read(scanner, key, depth_max)? || ack.read(scanner, key, depth_max)?);
         }
@@ -151,7 +152,11 @@ fn operation<'a>(
     })?;
     Ok((|| {
         let expected = "\"push\" or \"ack\"; `kv` is an array beside `operations`";
-        let step = match &*required(kind, "type", expected)? {
+        let kind = required(kind, "type", expected)?;
+        if let Some(field) = misplaced {
+            return Err(BodyError::Wrong { field: field.into(), expected: "beside `operations`, not in one of them" });
+        }
+        let step = match &*kind {
             "push" if matches!(listed, Ok(None)) => Step::Push(message.push()?),
             "push" => {
                 listed?;
@@ -288,6 +293,18 @@ mod tests {
     fn push(payload: &str) -> TransactionPush<'_> {
         let (queue, partition) = ("q".into(), "Default".into());
         TransactionPush { queue, partition, transaction_id: None, trace_id: None, payload }
+    }
+
+    #[test]
+    fn a_condition_in_the_wrong_place_is_refused() {
+        let push = r#""type":"push","queue":"q","payload":1"#;
+        for name in ["kv", "requiredLeases"] {
+            let message = message(&format!(r#"{{"operations":[{{{push},"{name}":[]}}]}}"#));
+            assert!(message.contains(name) && message.contains("beside `operations`"), "{message}");
+        }
+        for name in ["once", "keys"] {
+            assert!(message(&format!(r#"{{"operations":[{{{push}}}],"{name}":[]}}"#)).contains("kv"));
+        }
     }
 
     #[test]
