@@ -17,7 +17,7 @@ use tokio_rustls::{
     TlsConnector,
     client::TlsStream as RustlsStream,
     rustls::{
-        ClientConfig, Error,
+        AlertDescription, ClientConfig, Error,
         crypto::{CryptoProvider, ring},
         pki_types::{CertificateDer, ServerName},
         sign::{CertifiedKey, SingleCertAndKey},
@@ -144,6 +144,10 @@ impl TlsConnect<WatchedSocket> for Connector {
 fn explain(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidCertificate(fault)) => io::Error::other(format!("{error}; {}", certificate::remedy(fault))),
+        Some(Error::AlertReceived(AlertDescription::HandshakeFailure)) => io::Error::other(format!(
+            "{error}; the server's key may be on the curve P-521 or of the type RSA-PSS, which the broker cannot verify: \
+             issue its certificate again with `openssl req -newkey rsa:2048`, or on P-256"
+        )),
         _ => error,
     }
 }
