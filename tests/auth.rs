@@ -174,7 +174,7 @@ fn an_invalid_token_is_rejected_with_its_reason() {
     for head in ["eyJhbGciOiJub25lIn0", "eyJhbGciOiJOT05FIiwidHlwIjoiSldUIn0"] {
         assert_eq!(listing(&mut client, &format!("{head}.{claims}.")), rejected(401, "invalid_token"));
     }
-    let huge = token(&json!({ "role": "admin", "more": "x".repeat(9_000) }));
+    let huge = token(&json!({ "role": "admin", "more": "x".repeat(13_000) }));
     assert_eq!(listing(&mut client, &huge), rejected(401, "invalid_token"));
     for garbage in ["x", "x.y.z", "..", "...", "a.b", "%%%.%%%.%%%", "eyJhbGciOiJIUzI1NiJ9..", "null", "Bearer"] {
         let answer = send(&mut client, "GET", LISTING, Some(garbage), b"");

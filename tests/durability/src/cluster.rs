@@ -42,16 +42,19 @@ pub fn start(program: &Path, directory: &Path, store: &[(String, String)]) -> Re
 /// Waits until every broker sees all others.
 pub fn wait_for_members(brokers: &[SocketAddr]) -> Result<(), RunError> {
     let since = Instant::now();
-    let knows_all = |&broker: &SocketAddr| {
+    let mesh = |&broker: &SocketAddr| {
         let answer = Connection::new([broker]).request("GET", "/status", None);
-        let status: Value =
+        let mut status: Value =
             answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok()).unwrap_or_default();
-        let members = status["mesh"]["members"].as_array().map_or(0, Vec::len);
-        status["mesh"]["starting"] == false && members == brokers.len()
+        status["mesh"].take()
     };
-    while brokers.len() > 1 && !brokers.iter().all(knows_all) {
+    let knows_all = |mesh: Value| {
+        mesh["starting"] == false && mesh["members"].as_array().is_some_and(|all| all.len() == brokers.len())
+    };
+    while brokers.len() > 1 && !brokers.iter().map(mesh).all(knows_all) {
         if since.elapsed() > MEMBERS_MAX {
-            return Err(RunError(format!("the brokers did not find each other in {MEMBERS_MAX:?}")));
+            let views: Value = brokers.iter().map(mesh).collect();
+            return Err(RunError(format!("the brokers did not find each other in {MEMBERS_MAX:?}: {views}")));
         }
         thread::sleep(Duration::from_millis(20));
     }
