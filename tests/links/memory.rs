@@ -140,7 +140,8 @@ fn largest_messages(size: usize) -> impl Iterator<Item = (String, Vec<u8>)> {
         let count = size / 1005;
         [head(0x80, count), (0..count).flat_map(|number| text(&format!("{number:01000}"))).collect()].concat()
     };
-    let binary: Vec<(&str, Box<dyn Fn() -> Vec<u8>>)> = vec![
+    type Make = Box<dyn Fn() -> Vec<u8>>;
+    let binary: Vec<(&str, Make)> = vec![
         ("identity", Box::new(move || [b"\x84\x00", ID, &text("ann"), &bytes(size)].concat())),
         ("publication", Box::new(move || publication("t", &bytes(size)))),
         ("acked publication", Box::new(move || [b"\x84\x11", ID, &text("t"), &text(&"x".repeat(size))].concat())),
