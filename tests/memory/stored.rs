@@ -54,5 +54,9 @@ fn fault_ten_clients_read_the_largest_page_of_traces_and_the_largest_message() {
         ] {
             assert_served_or_refused(&broker, &format!("/api/v1/{route}"));
         }
+        let page = |query: &str| broker.client().get(&format!("/api/v1/traces/{message}?{query}")).json();
+        let (early, last) = (page("limit=1000"), page("offset=850"));
+        assert!(early["more"] == true && early["traces"].as_array().expect("a list").len() < 1000);
+        assert!(last["more"].is_null() && last["traces"].as_array().expect("a list").len() == 150);
     }
 }

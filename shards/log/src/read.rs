@@ -70,6 +70,8 @@ pub enum Read {
         filter: TraceFilter,
         /// Which of them.
         page: Page,
+        /// The page ends early once the data of its traces has more bytes than this.
+        max_bytes: usize,
     },
     /// The names of traces, those of the newest traces first: [`ReadAnswer::TraceNames`].
     TraceNames {

@@ -188,7 +188,9 @@ pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, Q
         }
         Read::Positions(page) => ReadAnswer::Positions(groups::positions(session, page).await?),
         Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(session, page).await?),
-        Read::Traces { tenant, filter, page } => traces::find(session, *tenant, filter, *page).await?,
+        Read::Traces { tenant, filter, page, max_bytes } => {
+            traces::find(session, *tenant, filter, *page, *max_bytes).await?
+        }
         Read::TraceNames { tenant, page } => traces::names(session, *tenant, *page).await?,
         Read::Letters(list) => ReadAnswer::Letters(letters::list(session, list).await?),
         Read::SelectedLetters { selection, limit, max_bytes } => {

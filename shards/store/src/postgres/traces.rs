@@ -190,13 +190,42 @@ pub(super) async fn prune(session: &Session, limit: u32) -> Result<bool, QueryEr
     Ok(rows.first().map_or(Ok(0), |row| count(row, 0))? == u64::from(limit))
 }
 
-/// Finds traces, oldest first.
+/// The most traces that one statement reads. Each may have 64 KiB.
+const SLICE_ROWS: u32 = 128;
+
+/// Finds traces, oldest first, until they have more than `max_bytes` of data.
 pub(super) async fn find(
     session: &Session,
     tenant: TenantId,
     filter: &TraceFilter,
     page: Page,
+    max_bytes: usize,
 ) -> Result<ReadAnswer, QueryError> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    loop {
+        let read = rows.len() as u32;
+        let slice = Page { offset: page.offset.saturating_add(read), limit: (page.limit - read).min(SLICE_ROWS) };
+        let (found, total) = find_slice(session, tenant, filter, slice).await?;
+        let is_last = found.len() < SLICE_ROWS as usize || read + SLICE_ROWS >= page.limit;
+        for row in found {
+            if bytes <= max_bytes {
+                bytes += row.trace.data.len();
+                rows.push(row);
+            }
+        }
+        if is_last || bytes > max_bytes {
+            return Ok(ReadAnswer::Traces { rows, total });
+        }
+    }
+}
+
+/// The traces of a page, and the number of all that match.
+async fn find_slice(
+    session: &Session,
+    tenant: TenantId,
+    filter: &TraceFilter,
+    page: Page,
+) -> Result<(Vec<TraceRow>, u64), QueryError> {
     let (tenant, limit, offset) = (Id::from(tenant), i64::from(page.limit), i64::from(page.offset));
     let found = match filter {
         TraceFilter::Name(name) => session.query(&NAMED, &[&tenant, &TRACE_KEPT_US, &limit, &offset, &&**name]).await?,
@@ -215,7 +244,7 @@ pub(super) async fn find(
             rows.push(row(of)?);
         }
     }
-    Ok(ReadAnswer::Traces { rows, total })
+    Ok((rows, total))
 }
 
 fn row(row: &Row) -> Result<TraceRow, QueryError> {

@@ -79,7 +79,9 @@ pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i
         }
         Read::Positions(page) => ReadAnswer::Positions(groups::positions(connection, page, now_us)?),
         Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(connection, page, now_us)?),
-        Read::Traces { tenant, filter, page } => traces::find(connection, *tenant, filter, *page, now_us)?,
+        Read::Traces { tenant, filter, page, max_bytes } => {
+            traces::find(connection, *tenant, filter, *page, *max_bytes, now_us)?
+        }
         Read::TraceNames { tenant, page } => traces::names(connection, *tenant, *page)?,
         Read::Letters(list) => ReadAnswer::Letters(letters::list(connection, list, now_us)?),
         Read::SelectedLetters { selection, limit, max_bytes } => {

@@ -76,6 +76,7 @@ pub(super) fn find(
     tenant: TenantId,
     filter: &TraceFilter,
     page: Page,
+    max_bytes: usize,
     now_us: i64,
 ) -> Result<ReadAnswer> {
     let since_us = now_us - TRACE_KEPT_US;
@@ -95,6 +96,12 @@ pub(super) fn find(
     let total = connection
         .prepare_cached(&format!("SELECT count(*) FROM {from} AND t.created_us > ?2"))?
         .query_row(&*parameters, |row| columns::count(row, 0))?;
+    let mut bytes = 0;
+    let has_room = |row: &Result<TraceRow>| {
+        let has_room = bytes <= max_bytes;
+        bytes += row.as_ref().map_or(0, |row| row.trace.data.len());
+        has_room
+    };
     let rows = connection
         .prepare_cached(&format!(
             "SELECT t.id, t.partition_id, t.transaction_id, t.group_name, t.event, t.data, t.created_us,
@@ -104,6 +111,7 @@ pub(super) fn find(
              LEFT JOIN queue q ON q.id = p.queue_id AND q.tenant = t.tenant ORDER BY t.number"
         ))?
         .query_map(&*parameters, row)?
+        .take_while(has_room)
         .collect::<Result<_>>()?;
     Ok(ReadAnswer::Traces { rows, total })
 }

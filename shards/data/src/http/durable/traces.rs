@@ -35,9 +35,12 @@ const ROWS: u32 = 100;
 /// The most rows of an answer.
 const ROWS_MAX: u32 = 1000;
 
+/// The data of a page may take this part of the budget for unsent responses.
+const UNSENT_PARTS: u64 = 4;
+
 /// The requested list.
 pub(super) enum TracesPlan {
-    OfMessage,
+    OfMessage(Page),
     Names(Page),
     ByName(Page),
 }
@@ -66,6 +69,7 @@ impl Edge {
 
     pub(crate) fn traces(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
+        let max_bytes = usize::try_from(self.node.config.max_unsent_bytes / UNSENT_PARTS).unwrap_or(usize::MAX);
         let (read, plan) = match call.frame.route {
             Route::TraceNames => {
                 let page = paging::page(&query, NAME_ROWS, ROWS_MAX)?;
@@ -74,14 +78,14 @@ impl Edge {
             Route::TracesByName => {
                 let page = paging::page(&query, ROWS, ROWS_MAX)?;
                 let filter = TraceFilter::Name(call.segment(0, "name", name::check_partition)?);
-                (Read::Traces { tenant, filter, page }, TracesPlan::ByName(page))
+                (Read::Traces { tenant, filter, page, max_bytes }, TracesPlan::ByName(page))
             }
             _ => {
                 let page = paging::page(&query, MESSAGE_ROWS, ROWS_MAX)?;
                 let partition = partition_id(&call.segment(0, "partitionId", |_, _| Ok(()))?)?;
                 let transaction_id = (&*call.segment(1, "transactionId", name::check_transaction_id)?).into();
                 let filter = TraceFilter::Message { partition, transaction_id };
-                (Read::Traces { tenant, filter, page }, TracesPlan::OfMessage)
+                (Read::Traces { tenant, filter, page, max_bytes }, TracesPlan::OfMessage(page))
             }
         };
         self.serve_from_store(call, Request::Read(read), Plan::Traces(plan))
@@ -102,11 +106,13 @@ impl TracesPlan {
     pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
         out.with_body(frame, 200, |body| {
             Value::new(body).object(|body| match (self, answer) {
-                (Self::OfMessage, ReadAnswer::Traces { rows, .. }) => {
+                (Self::OfMessage(page), ReadAnswer::Traces { rows, total }) => {
                     member(body, "traces").array(&rows, |row, value| value.object(|body| append_trace(body, row)));
+                    append_more(body, rows.len(), total, *page);
                 }
                 (Self::ByName(page), ReadAnswer::Traces { rows, total }) => {
                     member(body, "traces").array(&rows, |row, value| value.object(|body| append_named(body, row)));
+                    append_more(body, rows.len(), total, *page);
                     append_total(body, total, *page);
                 }
                 (Self::Names(page), ReadAnswer::TraceNames { rows, total }) => {
@@ -116,6 +122,13 @@ impl TracesPlan {
                 _ => unreachable!("the answer matches the request"),
             });
         });
+    }
+}
+
+/// Says so if a page has ended early because of its size.
+fn append_more(body: &mut Vec<u8>, rows: usize, total: u64, page: Page) {
+    if (rows as u64) < total.saturating_sub(page.offset.into()).min(page.limit.into()) {
+        member(body, "more").boolean(true);
     }
 }
 

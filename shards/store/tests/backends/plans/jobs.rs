@@ -301,7 +301,7 @@ impl Subject<'_> {
         self.meter.admin(OTHERS, Admin::Trace(Arc::new(NewTrace { id: id(), tenant, trace }))).await;
         let of_message = TraceFilter::Message { partition, transaction_id: "t".into() };
         for filter in [of_message, TraceFilter::Name(Arc::clone(&self.name))] {
-            self.meter.read(1, Read::Traces { tenant, filter, page: PAGE }).await;
+            self.meter.read(1, Read::Traces { tenant, filter, page: PAGE, max_bytes: usize::MAX }).await;
         }
         self.meter.read(1, Read::TraceNames { tenant: TenantId([9; 16]), page: PAGE }).await;
         self.meter.read(OTHERS, Read::TraceNames { tenant, page: PAGE }).await;

@@ -32,7 +32,7 @@ async fn store(rig: &Rig, tenant: TenantId, trace: Trace) -> Uuid {
 }
 
 async fn find(rig: &Rig, tenant: TenantId, filter: TraceFilter, page: Page) -> (Vec<TraceRow>, u64) {
-    match rig.read(Read::Traces { tenant, filter, page }).await {
+    match rig.read(Read::Traces { tenant, filter, page, max_bytes: usize::MAX }).await {
         ReadAnswer::Traces { rows, total } => (rows, total),
         other => panic!("{other:?}"),
     }
