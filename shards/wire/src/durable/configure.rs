@@ -290,12 +290,18 @@ fn number(
     })
 }
 
-/// Reads a namespace or a task: any string without U+0000.
+/// The longest namespace or task. Every copy of the queue's row has both, and no pop could name a longer one.
+const LABEL_BYTES_MAX: usize = 32 * 1024;
+
+/// Reads a namespace or a task: any string of up to [`LABEL_BYTES_MAX`] without U+0000.
 fn label<'a>(scanner: &mut Scanner<'a>, field: &'static str, depth_max: u32) -> Result<Read<Cow<'a, str>>, JsonError> {
     let raw = fields::string(scanner, || field.into(), depth_max)?;
     Ok(given(raw.and_then(|raw| {
         let Some(raw) = raw else { return Ok(None) };
         let text = raw.decode().map_err(|_| BodyError::Name { field, fault: NameError::LoneSurrogate })?;
+        if text.len() > LABEL_BYTES_MAX {
+            return Err(BodyError::Wrong { field: field.into(), expected: "a string of at most 32 KiB" });
+        }
         super::pop::check_label(field, &text)?;
         Ok(Some(text))
     })))
@@ -311,6 +317,16 @@ mod tests {
 
     fn message(body: &str) -> String {
         parse_configure(body.as_bytes(), 8).expect_err(body).to_string()
+    }
+
+    #[test]
+    fn a_namespace_and_a_task_have_at_most_32_kib() {
+        for name in ["namespace", "task"] {
+            let body = |bytes| format!(r#"{{"queue":"q","{name}":"{}"}}"#, "x".repeat(bytes));
+            configure(&body(32_768));
+            let message = message(&body(32_769));
+            assert!(message.contains(name) && message.contains("32 KiB"), "{message}");
+        }
     }
 
     #[test]
