@@ -254,7 +254,9 @@ fn json_on_stdout_is_the_only_output_there() {
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let report: Value = serde_json::from_str(&ran.stdout).unwrap();
     assert_eq!(report["scenario"], "push");
-    assert!(ran.stderr.starts_with("push · queen") && ran.stderr.ends_with("PASS\n"), "{ran:?}");
+    // Where io_uring is forbidden, a warning follows.
+    let summary = ran.stderr.split("loadgen: used epoll").next().unwrap();
+    assert!(summary.starts_with("push · queen") && summary.ends_with("PASS\n"), "{ran:?}");
 }
 
 #[test]
