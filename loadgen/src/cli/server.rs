@@ -204,7 +204,13 @@ fn holds_any(pid: u32, links: &[String]) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::TcpListener, process, thread, time::Instant};
+    use std::{
+        io::{Read, Write},
+        net::TcpListener,
+        process::{self, Stdio},
+        thread,
+        time::Instant,
+    };
 
     use super::*;
 
@@ -253,19 +259,21 @@ mod tests {
 
     #[test]
     fn a_child_counts_while_it_runs_and_after_it_has_ended() {
-        let family = Server::family_of(process::id()).unwrap();
-        let own = Server::named(&[process::id()]).unwrap();
-        let children = || family.usage().cpu.saturating_sub(own.usage().cpu);
-        let before = children();
-        let mut child = process::Command::new("sh").args(["-c", "while :; do :; done"]).spawn().unwrap();
-        let began = Instant::now();
-        let work = Duration::from_millis(100);
-        while children() < before + work && began.elapsed() < Duration::from_secs(60) {
+        // The parent is a shell that only waits: this process has other tests, and its own time moves between readings.
+        let script = "while :; do :; done & read line; kill $!; wait; echo ended; read line";
+        let mut shell = process::Command::new("sh");
+        let mut shell = shell.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let family = Server::family_of(shell.id()).unwrap();
+        let (began, work) = (Instant::now(), Duration::from_millis(100));
+        while family.usage().cpu < work && began.elapsed() < Duration::from_secs(60) {
             thread::sleep(Duration::from_millis(5));
         }
-        assert!(children() >= before + work, "while the child runs");
-        child.kill().unwrap();
-        child.wait().unwrap();
-        assert!(children() >= before + work, "after the child has ended");
+        let running = family.usage().cpu;
+        writeln!(shell.stdin.as_mut().unwrap()).unwrap();
+        shell.stdout.as_mut().unwrap().read_exact(&mut [0; b"ended\n".len()]).unwrap();
+        let ended = family.usage().cpu;
+        shell.wait().unwrap();
+        assert!(running >= work, "{running:?} while the child runs");
+        assert!(ended >= work, "{ended:?} after the child has ended");
     }
 }
