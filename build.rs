@@ -5,7 +5,10 @@ use std::{env, path::Path, process::Command};
 
 fn main() {
     println!("cargo::rerun-if-env-changed=QUEEN_COMMIT");
-    let Some(commit) = commit().filter(|_| env::var_os("QUEEN_COMMIT").is_none()) else { return };
+    if env::var_os("QUEEN_COMMIT").is_some() {
+        return;
+    }
+    let Some(commit) = commit() else { return };
     println!("cargo::rustc-env=QUEEN_COMMIT={commit}");
     // HEAD changes when another branch is checked out, its log with every commit. A build for tests keeps the commit at
     // which its sources last changed, or every commit would rebuild all tests.
