@@ -10,7 +10,8 @@ use crate::{read::Read, store::Work};
 #[derive(Debug, Default)]
 pub(super) struct LargeReads {
     running: Option<OpKey>,
-    /// In the order of their arrival. Each belongs to a request, which limits their number.
+    /// In the order of their arrival. Each belongs to a request, which limits their number: those of requests that have
+    /// ended are dropped when another one arrives.
     waiting: VecDeque<(OpKey, Read)>,
 }
 
@@ -32,15 +33,12 @@ impl LargeReads {
     fn end(&mut self, key: OpKey) -> bool {
         self.running.take_if(|running| *running == key).is_some()
     }
-
-    /// Takes the read that has waited longest.
-    fn next(&mut self) -> Option<(OpKey, Read)> {
-        self.waiting.pop_front()
-    }
 }
 
 impl<T: Copy> Log<T> {
     pub(super) fn start_read(&mut self, key: OpKey, read: Option<Read>) -> StepResult {
+        let ops = &self.ops;
+        self.large_reads.waiting.retain(|(key, _)| ops.get(key.slot).is_some_and(|op| op.serial == key.serial));
         if let Some(read) = read.and_then(|read| self.large_reads.admit(key, read)) {
             self.start(Job::Read(key), Work::Read(read));
         }
@@ -52,7 +50,7 @@ impl<T: Copy> Log<T> {
         if !self.large_reads.end(key) {
             return;
         }
-        while let Some((key, read)) = self.large_reads.next() {
+        while let Some((key, read)) = self.large_reads.waiting.pop_front() {
             if self.op(key).is_some() {
                 self.start_read(key, Some(read));
                 return;
