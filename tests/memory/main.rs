@@ -9,6 +9,7 @@ mod kafka;
 mod largest;
 #[cfg(feature = "faults")]
 mod stored;
+mod transactions;
 
 use std::{
     net::SocketAddr,
@@ -20,6 +21,7 @@ use std::{
 };
 
 use common::{Connection, Random, cpus};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// The limit of the brokers that have one, in bytes.
@@ -94,6 +96,15 @@ fn logged(broker: &queen_testing::Broker, before: &str) -> String {
 
 fn kafka_address(broker: &queen_testing::Broker) -> SocketAddr {
     logged(broker, " listen=").parse().expect("an address")
+}
+
+/// Pushes a message to a partition of `q`, pops it, and returns what its ack needs.
+fn deliver(broker: &Limited, partition: usize, payload: &str) -> Value {
+    let mut client = broker.client();
+    let item = json!({"queue": "q", "partition": format!("p{partition}"), "transactionId": "t", "payload": payload});
+    assert_eq!(client.post("/api/v1/push", json!({"items": [item]}).to_string()).status, 201);
+    let popped = client.get(&format!("/api/v1/pop/queue/q/partition/p{partition}")).json();
+    json!({"transactionId": "t", "partitionId": popped["partitionId"], "leaseId": popped["leaseId"]})
 }
 
 /// Runs [`CLIENTS`] clients at once, each with its number.

@@ -1,17 +1,8 @@
 //! Small requests that make the broker read or copy much of what is stored.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::{Limited, at_once, common::Database, noise};
-
-/// Pushes a message to a partition of `q`, pops it, and returns what its ack needs.
-fn deliver(broker: &Limited, partition: usize, payload: &str) -> Value {
-    let mut client = broker.client();
-    let item = json!({"queue": "q", "partition": format!("p{partition}"), "transactionId": "t", "payload": payload});
-    assert_eq!(client.post("/api/v1/push", json!({"items": [item]}).to_string()).status, 201);
-    let popped = client.get(&format!("/api/v1/pop/queue/q/partition/p{partition}")).json();
-    json!({"transactionId": "t", "partitionId": popped["partitionId"], "leaseId": popped["leaseId"]})
-}
+use crate::{Limited, at_once, common::Database, deliver, noise};
 
 /// Ten clients ask at once. Each is served or told the limit, and one at least is served.
 fn assert_served_or_refused(broker: &Limited, target: &str) {

@@ -95,6 +95,11 @@ pub enum Rollback {
         /// Its place in the request.
         letter: usize,
     },
+    /// The acks would make too many bytes of dead letters.
+    LetterBytes {
+        /// The limit.
+        bytes_max: usize,
+    },
     /// The names in the request are not stored together.
     Placement {
         /// A name that is stored elsewhere than the first one.

@@ -81,7 +81,8 @@ impl AckOp {
                 continue;
             };
             let place = *places.entry((partition, ack.lease)).or_insert_with(|| {
-                groups.push(AckGroup { partition, lease: ack.lease, items: Vec::new(), state: AckState::Todo });
+                let (lease, state) = (ack.lease, AckState::Todo);
+                groups.push(AckGroup { partition, lease, items: Vec::new(), state, targets: None });
                 groups.len() - 1
             });
             groups[place].items.push(item);
@@ -145,7 +146,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Decides what one group of acks does. Writes nothing.
-    pub(super) fn decide_acks(&mut self, key: OpKey, ack: &AckOp, index: usize) -> AckDecision {
+    pub(super) fn decide_acks(&mut self, key: OpKey, ack: &mut AckOp, index: usize) -> AckDecision {
         let (id, lease) = (ack.groups[index].partition, ack.groups[index].lease);
         let cursor = match self.cursor_of(key, ack.request.tenant, &ack.request.group, id) {
             Ok(Some(cursor)) => cursor,
@@ -161,7 +162,9 @@ impl<T: Copy> Log<T> {
             let is_confirmed = self.is_cursor_confirmed(key, group, partition);
             return if is_confirmed { AckDecision::Refused(AckRefusal::Lease) } else { AckDecision::Pending };
         }
-        let Some(found) = self.find_targets(key, ack, index, partition, &position) else { return AckDecision::Pending };
+        let known = ack.groups[index].targets.take().filter(|(version, _)| *version == position.version);
+        let found = known.map(|(_, found)| found).or_else(|| self.find_targets(key, ack, index, partition, &position));
+        let Some(found) = found else { return AckDecision::Pending };
         if found.iter().any(|(_, found)| *found == AckTarget::NotFound) {
             // Another broker may have stored the messages, or delivered them, since the rows were read.
             let is_cursor_confirmed = self.is_cursor_confirmed(key, group, partition);
@@ -202,6 +205,10 @@ impl<T: Copy> Log<T> {
             failures: update.failures,
             consumed: position.consumed + (update.next - position.next),
         };
+        // A dead letter needs its message anyway.
+        if update.dead.is_none() && found.iter().all(|(_, found)| *found != AckTarget::NotFound) {
+            ack.groups[index].targets = Some((position.version, found));
+        }
         let lease = position.lease.filter(|_| !update.released).map(kept);
         AckDecision::Write(Box::new(AckWrite { cursor, after, lease, dead, results }))
     }

@@ -27,7 +27,7 @@ use crate::{
 /// Number of commits of bundles that run at the same time. Transactions that arrive meanwhile share the next one.
 const COMMITS_MAX: usize = 2;
 
-/// Maximum number of bundles in one commit, and of bytes that they append.
+/// Maximum number of bundles in one commit, and of bytes in their segments and dead letters.
 const BUNDLES_MAX: usize = 256;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -98,7 +98,8 @@ impl BundlePlan {
     }
 
     fn bytes(&self) -> usize {
-        self.appends.iter().map(|append| append.bytes.len()).sum()
+        let letters = self.members.iter().flat_map(|member| &member.cursors).filter_map(|cursor| cursor.dead.as_ref());
+        self.appends.iter().map(|append| append.bytes.len()).chain(letters.map(|letter| letter.record.len())).sum()
     }
 
     /// Which transaction a part belongs to, and the part's index there. `None` for segments, which they share.

@@ -6,6 +6,7 @@ use hashbrown::HashSet;
 use queen_ids::TenantId;
 
 use super::{
+    ack::AckTarget,
     changes::ChangeOp,
     first_read::FirstRead,
     locks::Lock,
@@ -156,6 +157,9 @@ pub(super) struct AckGroup {
     /// Indexes of the acks in the request.
     pub(super) items: Vec<usize>,
     pub(super) state: AckState,
+    /// Where its messages are, and the version of the cursor for which that holds. A transaction decides all its acks in
+    /// one step, and their segments may not fit into the cache together.
+    pub(super) targets: Option<(i64, Vec<(usize, AckTarget)>)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -35,6 +35,10 @@ use crate::{
 /// Maximum size in bytes of the values that reads of several keys return in one transaction.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The dead letters that a transaction makes are copies, and may have a quarter of the cache's size, or this much. A single
+/// one may have any size.
+const LETTER_BYTES_MIN: usize = 1024 * 1024;
+
 /// Number of keys that one read of several keys asks for at a time. Their values fit into [`READ_BYTES_MAX`].
 const KEYS_AT_ONCE: usize = 64;
 
@@ -274,9 +278,10 @@ impl<T: Copy> Log<T> {
     }
 
     /// Decides the acks. Returns whether all are decided.
-    fn decide_all_acks(&mut self, key: OpKey, tx: &TransactionOp, writes: &mut Writes) -> Result<bool, Rollback> {
+    fn decide_all_acks(&mut self, key: OpKey, tx: &mut TransactionOp, writes: &mut Writes) -> Result<bool, Rollback> {
         let mut is_ready = true;
-        for (request, acks) in tx.acks.iter().enumerate() {
+        let (mut letter_bytes, bytes_max) = (0, (self.config.cache_bytes / 4).max(LETTER_BYTES_MIN));
+        for (request, acks) in tx.acks.iter_mut().enumerate() {
             let mut results = acks.results.clone();
             for index in 0..acks.groups.len() {
                 match self.decide_acks(key, acks, index) {
@@ -291,6 +296,13 @@ impl<T: Copy> Log<T> {
                         mem::take(&mut write.results).into_iter().for_each(|(item, result)| {
                             results[item] = Some(result);
                         });
+                        if let Some(letter) = &write.dead {
+                            let is_first = letter_bytes == 0;
+                            letter_bytes += letter.record.len();
+                            if !is_first && letter_bytes > bytes_max {
+                                return Err(Rollback::LetterBytes { bytes_max });
+                            }
+                        }
                         writes.acks.push(*write);
                     }
                 }

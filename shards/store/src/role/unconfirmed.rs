@@ -104,7 +104,7 @@ fn reports_earlier_write(answer: &Answer) -> bool {
         Answer::Acked(acks) => acks.iter().any(is_repeated),
         Answer::Transaction(TransactionOutcome::Committed(done)) => done.wrote_nothing,
         Answer::Transaction(TransactionOutcome::RolledBack(rollback)) => {
-            !matches!(rollback, Rollback::Placement { .. })
+            !matches!(rollback, Rollback::Placement { .. } | Rollback::LetterBytes { .. })
         }
         Answer::Deleted(false) | Answer::TopicCreated(None) => true,
         _ => false,

@@ -296,6 +296,12 @@ impl TransactionPlan {
             Rollback::Placement { name } => {
                 ("placement", None, format!("{name:?} is not stored together with the names before it"))
             }
+            Rollback::LetterBytes { bytes_max } => {
+                let why = format!(
+                    "the acks make more than {bytes_max} bytes of dead letters (a quarter of QUEEN_LOG_CACHE_BYTES)"
+                );
+                ("bad_request", None, why)
+            }
             Rollback::Letter { .. } => unreachable!("the route takes no dead letters"),
         };
         failure(self.id, None, reason, &format!("{why}; the transaction was rolled back"), |body| {
