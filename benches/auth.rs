@@ -11,11 +11,11 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use queen_auth::{Authenticator, Refusal, Secret, Verifier, VerifierConfig};
 use serde_json::json;
 
-const RSA: &str = include_str!("../shards/auth/tests/keys/rsa.pem");
-const RSA_OTHER: &str = include_str!("../shards/auth/tests/keys/rsa-other.pem");
-const RSA_PUBLIC: &str = include_str!("../shards/auth/tests/keys/rsa-public.pem");
-const P256: &str = include_str!("../shards/auth/tests/keys/p256.pem");
-const P256_PUBLIC: &str = include_str!("../shards/auth/tests/keys/p256-public.pem");
+const RSA: &str = include_str!("../shards/lib/auth/tests/keys/rsa.pem");
+const RSA_OTHER: &str = include_str!("../shards/lib/auth/tests/keys/rsa-other.pem");
+const RSA_PUBLIC: &str = include_str!("../shards/lib/auth/tests/keys/rsa-public.pem");
+const P256: &str = include_str!("../shards/lib/auth/tests/keys/p256.pem");
+const P256_PUBLIC: &str = include_str!("../shards/lib/auth/tests/keys/p256-public.pem");
 const SECRET: &str = "thirty-two bytes that sign tokens";
 const NOW_S: u64 = 1_764_478_051;
 

@@ -142,8 +142,8 @@ mod tests {
     use super::*;
     use crate::settings::Settings;
 
-    const RSA_PUBLIC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/shards/auth/tests/keys/rsa-public.pem");
-    const RSA_PRIVATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/shards/auth/tests/keys/rsa.pem");
+    const RSA_PUBLIC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/shards/lib/auth/tests/keys/rsa-public.pem");
+    const RSA_PRIVATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/shards/lib/auth/tests/keys/rsa.pem");
 
     fn of(vars: &[(&str, &str)]) -> Result<Option<Authentication>, AuthError> {
         let lookup = |name: &str| vars.iter().find(|(var, _)| *var == name).map(|(_, value)| (*value).to_owned());

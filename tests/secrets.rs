@@ -151,7 +151,7 @@ fn files_with_a_byte_order_mark_are_read() {
     let certificates = Certificates::new();
     let [(_, certificate), (_, key)] = certificates.settings();
     let public_key = Path::new(&key).with_file_name("public.pem");
-    fs::write(&public_key, include_str!("../shards/auth/tests/keys/p256-public.pem")).unwrap();
+    fs::write(&public_key, include_str!("../shards/lib/auth/tests/keys/p256-public.pem")).unwrap();
     let public_key = public_key.to_str().unwrap();
     for file in [&certificate, &key, public_key] {
         fs::write(file, format!("\u{feff}{}", fs::read_to_string(file).unwrap())).unwrap();

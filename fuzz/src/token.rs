@@ -14,7 +14,7 @@ const NOW_S: u64 = 1_764_478_051;
 static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| {
     let config = VerifierConfig {
         secret: Some(Secret::new(SECRET)),
-        public_key_pem: Some(include_str!("../../shards/auth/tests/keys/p256-public.pem").into()),
+        public_key_pem: Some(include_str!("../../shards/lib/auth/tests/keys/p256-public.pem").into()),
         has_jwks: true,
         tenant_claim: "tenant_id".into(),
         ..VerifierConfig::default()

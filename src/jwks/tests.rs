@@ -14,8 +14,8 @@ use serde_json::json;
 
 use super::*;
 
-const P256: &str = include_str!("../../shards/auth/tests/keys/p256.pem");
-const P256_PUBLIC: &str = include_str!("../../shards/auth/tests/keys/p256-public.pem");
+const P256: &str = include_str!("../../shards/lib/auth/tests/keys/p256.pem");
+const P256_PUBLIC: &str = include_str!("../../shards/lib/auth/tests/keys/p256-public.pem");
 
 /// Only what a test asks for is due, and a failure is followed by a retry at once.
 const LONG_TIMEOUTS: Timing = Timing {

@@ -590,8 +590,8 @@ mod tests {
         }
     }
 
-    const P256_PUBLIC: &str = include_str!("../../shards/auth/tests/keys/p256-public.pem");
-    const P256_PRIVATE: &str = include_str!("../../shards/auth/tests/keys/p256.pem");
+    const P256_PUBLIC: &str = include_str!("../../shards/lib/auth/tests/keys/p256-public.pem");
+    const P256_PRIVATE: &str = include_str!("../../shards/lib/auth/tests/keys/p256.pem");
 
     #[test]
     fn requiring_tokens_needs_a_key_to_verify_them() {

@@ -28,7 +28,7 @@ pub struct Server {
 impl Server {
     /// Starts one that no other test uses.
     pub fn start() -> Self {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/postgres");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/postgres");
         let dir: PathBuf = std::env::temp_dir().join(unique(&format!("queen-test-{}", std::process::id())));
         let started =
             Command::new(script).arg("start").arg(&dir).stderr(Stdio::inherit()).output().expect("the script runs");
