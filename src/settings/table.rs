@@ -609,7 +609,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("true without QUEEN_SYNC_SECRET, else false"),
         unit: "",
-        meaning: "Whether the handshake of older brokers is used and accepted, which can be replayed. These brokers get hints and are no members.",
+        meaning: "Whether the handshake of queen-engine is used and accepted, which can be replayed. Such peers get hints and are no members.",
         kind: Kind::OptionalBoolean(field!(mesh.legacy_hello)),
     },
     Setting {

@@ -200,7 +200,7 @@ impl Outbound {
     /// The connection has ended, or was never made. `legacy` is whether the old handshake may be tried; `jitter` is any
     /// number.
     pub(crate) fn ended(&mut self, is_own: bool, legacy: bool, jitter: u64, now_ms: u64) {
-        // A listener that closed or stayed silent instead of sending a challenge may be an older broker. One that has
+        // A listener that closed or stayed silent instead of sending a challenge may be a queen-engine. One that has
         // authenticated before is not: an attacker may keep it busy to make it look like one.
         let unchallenged = matches!(self.link, Link::Proving { .. }) && self.server_id.is_none();
         self.legacy_handshake = legacy && unchallenged && !self.legacy_handshake;

@@ -125,7 +125,11 @@ pub(crate) const CONFIGURE: &[Field] = &[
                 "windowBuffer",
                 Kind::Object(&[
                     field("ms", Kind::Integer(0), "The longest wait after the first message, in milliseconds."),
-                    field("count", Kind::Integer(0), "The number of messages that ends the wait."),
+                    field(
+                        "count",
+                        Kind::Integer(0),
+                        "The number of messages that ends the wait. Without both this and `ms`, nothing is gathered.",
+                    ),
                 ]),
                 "How long a waiting pop gathers messages.",
             ),
@@ -175,7 +179,7 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[required(
         field(
             "transactionId",
             Kind::Text,
-            "Makes it safe to push again: the queue keeps only one message with this id.",
+            "Makes it safe to push again: within `dedupWindowSeconds`, the partition takes only one message with this id.",
         ),
     ]),
     "The messages, in order.",
@@ -191,7 +195,7 @@ const ACK_MEMBERS: [Field; 5] = [
     field(
         "status",
         Kind::Text,
-        "`completed`, `failed` or `retry`, which does not count as an attempt. Letter case does not matter.",
+        "`completed`, `failed`, `dlq` or `retry`, which does not count as an attempt. Letter case does not matter.",
     ),
     field("leaseId", Kind::Text, "The lease that the pop returned."),
     field("error", Kind::Text, "Why it failed. A dead letter keeps it."),
@@ -310,14 +314,26 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
     field(
         "options",
         Kind::Object(&[
-            field("leaseTime", Kind::Integer(1), "Seconds that a message waits for its ack; 300 by default."),
-            field("retryLimit", Kind::Integer(0), "How often a message is tried again before it is a dead letter."),
+            field(
+                "leaseTime",
+                Kind::Integer(1),
+                "Seconds that a message waits for its ack; 300 by default, and 60 in a queue that a push or a pop has made.",
+            ),
+            field(
+                "retryLimit",
+                Kind::Integer(0),
+                "How often a message is tried again before it is a dead letter; 3 by default.",
+            ),
             field(
                 "deliveryLimit",
                 Kind::Integer(0),
                 "After this many failures and expired leases together, a message is a dead letter. 0, the default, is no limit.",
             ),
-            field("retryDelay", Kind::Integer(0), "Milliseconds until a failed message comes back."),
+            field(
+                "retryDelay",
+                Kind::Integer(0),
+                "Stored and shown, without effect: a failed message comes back at once.",
+            ),
             field("delayedProcessing", Kind::Integer(0), "Seconds until a pushed message can be popped."),
             field("windowBuffer", Kind::Integer(0), "Seconds that messages are gathered before they can be popped."),
             field("minPopWaitTime", Kind::Integer(0), "Milliseconds that a waiting pop gathers messages."),
@@ -325,8 +341,12 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field("retentionEnabled", Kind::Boolean, "Whether messages are removed by age."),
             field("retentionSeconds", Kind::Integer(0), "The age at which a message is removed."),
             field("completedRetentionSeconds", Kind::Integer(0), "The age at which a consumed message is removed."),
-            field("deadLetterQueue", Kind::Boolean, "Whether dead letters are kept."),
-            field("dlqAfterMaxRetries", Kind::Boolean, "Whether a message that used up its retries is a dead letter."),
+            field(
+                "deadLetterQueue",
+                Kind::Boolean,
+                "Whether dead letters are kept. They are unless this and `dlqAfterMaxRetries` are both false.",
+            ),
+            field("dlqAfterMaxRetries", Kind::Boolean, "The same as `deadLetterQueue`: either keeps them."),
             field(
                 "kafkaPartitions",
                 Kind::Word(&["numbered", "ranked"]),

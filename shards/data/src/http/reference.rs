@@ -207,7 +207,8 @@ pub fn routes_markdown() -> String {
     let mut text = String::from(
         "# HTTP routes\n\n\
          Bodies and answers are JSON. An error has a status, and a body with `error` for people and `code` for programs: \
-         [errors](errors.md). The same as OpenAPI 3.1: `curl localhost:6632/openapi.json`.\n",
+         [errors](errors.md). The same as OpenAPI 3.1: `curl localhost:6632/openapi.json`.\n\n\
+         Roles count only if [tokens](../guide/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n",
     );
     let parts = [
         (Surface::Ephemeral, "Ephemeral queues"),
@@ -230,6 +231,7 @@ fn append_route(text: &mut String, row: &Row) {
         let _ = write!(text, "Also `{path}`. ");
     }
     let role = match row.access {
+        Access::Open if matches!(row.paths[0], "/livez" | "/readyz") => "none, and no token is needed",
         Access::Open => "any token, if tokens are required",
         Access::Read => "`read-only`, `read-write` or `admin`",
         Access::Push => "`write-only`, `read-write` or `admin`",

@@ -164,7 +164,7 @@ routes! {
         200 r#"{"pushes":[{"status":201,"pushed":1}],"queue":"jobs","messages":[]}"#;
     /// An exchange whose pop waits. See [`Route::WaitingPop`].
     WaitingExchange "exchange_wait" Post [] ReadWrite Ephemeral => ;
-    /// Declares a queue, or changes its options.
+    /// Declares a queue, or replaces all its options.
     Configure "configure" Post ["/api/v1/ephemeral/configure"] ReadWrite Ephemeral body CONFIGURE =>
         201 r#"{"queue":"jobs","options":{"maxLength":1000},"updatedAt":"2026-11-30T05:41:44.750Z"}"#;
     /// Drops all messages of a queue.
@@ -370,7 +370,7 @@ routes! {
     /// Pauses durable pops, or resumes them.
     SwitchPopMaintenance "pop_maintenance_switch" Post ["/api/v1/system/maintenance/pop"] Admin System body SWITCH =>
         200 r#"{"popMaintenanceMode":true}"#;
-    /// The report of older brokers about the state that they share.
+    /// Shows the maintenance switches in the form of queen-engine's report about shared state.
     SharedState "shared_state" Read ["/api/v1/system/shared-state"] Admin System =>
         200 r#"{"enabled":false,"reason":"single_node_segments_broker","maintenance_mode":false,"pop_maintenance_mode":false}"#;
     /// Reports the connections to the other brokers.

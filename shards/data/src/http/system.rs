@@ -194,7 +194,7 @@ impl Edge {
         self.ask_control(call, ask, render)
     }
 
-    /// The report of older brokers about the state that they share. The mesh has a report of its own.
+    /// The report about shared state, in the form of queen-engine. The mesh has a report of its own.
     pub(crate) fn shared_state(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let asked = self.store.control_now()?;
         Ok(self.respond_with_control(call, asked, |control, _| {

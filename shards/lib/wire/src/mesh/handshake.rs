@@ -20,7 +20,7 @@
 //! them the listener alternates the order of the proofs, see [`Secret`], so they connect at the second attempt at the
 //! latest.
 //!
-//! Older brokers use the **legacy handshake**: HELLO `{server_id, nonce, mac: HMAC(secret, nonce)}` and nothing else.
+//! queen-engine uses the **legacy handshake**: HELLO `{server_id, nonce, mac: HMAC(secret, nonce)}` and nothing else.
 //! It can be replayed. It is used where it is allowed, and where there is no secret; then nothing is verified.
 
 use hmac::{Hmac, KeyInit, Mac};

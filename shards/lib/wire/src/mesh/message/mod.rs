@@ -66,7 +66,7 @@ impl QueueName {
     }
 }
 
-/// An operation on an ephemeral queue that an older broker carries out, and that this broker is to carry out too.
+/// An operation on an ephemeral queue that a queen-engine carries out, and that this broker is to carry out too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Administration {
@@ -93,7 +93,7 @@ pub enum Message {
     ConfigSet(QueueName),
     /// A queue is gone.
     ConfigDelete(QueueName),
-    /// An older broker's administration of an ephemeral queue.
+    /// A queen-engine's administration of an ephemeral queue.
     EphemeralAdmin(Administration, QueueName),
     /// Push maintenance is on or off.
     Maintenance(bool),
