@@ -43,6 +43,11 @@ def target_dir():
     return ROOT / pathlib.Path(os.environ.get("CARGO_TARGET_DIR", "target"))
 
 
+def results_dir():
+    """Where the scripts write their reports unless --output names another directory."""
+    return target_dir() / "perf"
+
+
 def built(given):
     """The paths of fully optimised binaries by package. Those that are not given are built."""
     executables = {"queen": "queen", "loadgen": "loadgen", "queen-floor": "floor"}

@@ -184,7 +184,7 @@ def markdown(result, kind):
         " warm-up, on a new server for every run. A ratio is ours over the other's within one round. The figure is the"
         " median of the rounds, with the smallest and the largest in brackets. *Pinned*: the server runs on core 0, the"
         " load on core 1. *Free*: the kernel places both, except the broker's own shards. The broker has one data shard"
-        " (`QUEEN_DATA_CPUS=0`) unless stated otherwise. [How to read this](../README.md).",
+        " (`QUEEN_DATA_CPUS=0`) unless stated otherwise. perf/README.md says how to read this.",
         "",
         *(f"- {version}" for version in result["peers"].values()),
         "",
