@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use uuid::{Uuid, fmt::Hyphenated};
+
 /// A tenant: the first part of every queue's key.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Ord, PartialOrd, Debug)]
 pub struct TenantId(
@@ -18,21 +20,9 @@ impl TenantId {
     /// Parses a hyphenated UUID. Case and surrounding white space do not matter.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let text: &[u8; 36] = text.trim_ascii().try_into().ok()?;
-        let mut bytes = [0_u8; 16];
-        let mut digits = 0;
-        for (index, &byte) in text.iter().enumerate() {
-            if matches!(index, 8 | 13 | 18 | 23) {
-                if byte != b'-' {
-                    return None;
-                }
-                continue;
-            }
-            let digit = char::from(byte).to_digit(16)? as u8;
-            bytes[digits / 2] = bytes[digits / 2] << 4 | digit;
-            digits += 1;
-        }
-        Some(Self(bytes))
+        // At other lengths, `uuid` also accepts forms without hyphens, in braces and as a URN.
+        let text: &[u8; Hyphenated::LENGTH] = text.trim_ascii().try_into().ok()?;
+        Uuid::try_parse_ascii(text).ok().map(|uuid| Self(uuid.into_bytes()))
     }
 }
 
@@ -46,9 +36,7 @@ impl Default for TenantId {
 /// The hyphenated UUID in lower case.
 impl fmt::Display for TenantId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bits = u128::from_be_bytes(self.0);
-        let [second, third, fourth] = [80, 64, 48].map(|shift| bits >> shift & 0xffff);
-        write!(f, "{:08x}-{second:04x}-{third:04x}-{fourth:04x}-{:012x}", bits >> 96, bits & 0xffff_ffff_ffff)
+        Uuid::from_bytes(self.0).hyphenated().fmt(f)
     }
 }
 
@@ -93,7 +81,20 @@ mod tests {
         let tenant = TenantId::parse(format!(" {text}\t").as_bytes()).expect("a UUID");
         assert_eq!(tenant.to_string(), text.to_lowercase());
         assert_eq!(TenantId::parse(TenantId::DEFAULT.to_string().as_bytes()), Some(TenantId::DEFAULT));
-        for bad in ["", "1", "0f8fad5bd9cb469fa16570867728950e", "0f8fad5b-d9cb-469f-a165-70867728950g"] {
+    }
+
+    #[test]
+    fn only_the_hyphenated_form_is_a_tenant_id() {
+        for bad in [
+            "",
+            "1",
+            "0f8fad5bd9cb469fa16570867728950e",
+            "0f8fad5b-d9cb-469f-a165-70867728950g",
+            "0f8fad5bd-9cb-469f-a165-70867728950e",
+            "+f8fad5b-d9cb-469f-a165-70867728950e",
+            "{0f8fad5b-d9cb-469f-a165-70867728950e}",
+            "urn:uuid:0f8fad5b-d9cb-469f-a165-70867728950e",
+        ] {
             assert_eq!(TenantId::parse(bad.as_bytes()), None, "{bad}");
         }
     }
