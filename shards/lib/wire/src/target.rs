@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode;
+
 use crate::body::BodyError;
 use crate::{name, time};
 
@@ -41,23 +43,19 @@ enum Plus {
 
 fn decode(raw: &str, plus: Plus) -> Result<Cow<'_, str>, TargetError> {
     let is_encoded = |byte| byte == b'%' || (byte == b'+' && plus == Plus::Space);
-    let Some(first) = raw.bytes().position(is_encoded) else {
+    if !raw.bytes().any(is_encoded) {
         return Ok(Cow::Borrowed(raw));
-    };
+    }
+    // `percent_decode` would keep a malformed escape as it is.
+    if !memchr::memchr_iter(b'%', raw.as_bytes()).all(|at| is_escape(&raw.as_bytes()[at..])) {
+        return Err(TargetError::Escape);
+    }
     let mut decoded = Vec::with_capacity(raw.len());
-    decoded.extend_from_slice(&raw.as_bytes()[..first]);
-    let mut rest = &raw.as_bytes()[first..];
-    while let [byte, tail @ ..] = rest {
-        rest = tail;
-        decoded.push(match byte {
-            b'%' => {
-                let [high, low, tail @ ..] = rest else { return Err(TargetError::Escape) };
-                rest = tail;
-                hex_digit(*high)? << 4 | hex_digit(*low)?
-            }
-            b'+' if plus == Plus::Space => b' ',
-            literal => *literal,
-        });
+    for (index, word) in raw.as_bytes().split(|&byte| byte == b'+' && plus == Plus::Space).enumerate() {
+        if index > 0 {
+            decoded.push(b' ');
+        }
+        decoded.extend(percent_decode(word));
     }
     if decoded.contains(&0) {
         return Err(TargetError::Nul);
@@ -65,13 +63,9 @@ fn decode(raw: &str, plus: Plus) -> Result<Cow<'_, str>, TargetError> {
     String::from_utf8(decoded).map(Cow::Owned).map_err(|_| TargetError::Utf8)
 }
 
-fn hex_digit(byte: u8) -> Result<u8, TargetError> {
-    match byte {
-        b'0'..=b'9' => Ok(byte - b'0'),
-        b'a'..=b'f' => Ok(byte - b'a' + 10),
-        b'A'..=b'F' => Ok(byte - b'A' + 10),
-        _ => Err(TargetError::Escape),
-    }
+/// Whether the text begins with a percent sign and two hexadecimal digits.
+fn is_escape(text: &[u8]) -> bool {
+    matches!(text, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit())
 }
 
 /// The parameters of a query in order: `name=value`, separated by ampersands. A parameter without an equals sign has an
@@ -259,7 +253,7 @@ fn invalid(parameter: &'static str, expected: &'static str) -> BodyError {
 
 #[cfg(test)]
 mod tests {
-    use super::{PopQuery, Query, TargetError, decode_segment};
+    use super::{Plus, PopQuery, Query, TargetError, decode, decode_segment};
 
     fn message(query: &str) -> String {
         PopQuery::parse(Some(query)).expect_err(query).to_string()
@@ -272,13 +266,21 @@ mod tests {
         {
             assert_eq!(decode_segment(raw).as_deref(), Ok(expected), "{raw}");
         }
-        for raw in ["%", "%4", "%zz", "%+1", "a%2"] {
+        for raw in ["%", "%4", "%zz", "%+1", "a%2", "%%41", "%41%", "%00%"] {
             assert_eq!(decode_segment(raw), Err(TargetError::Escape), "{raw}");
         }
         for raw in ["%ff", "%ed%a0%80", "%c3"] {
             assert_eq!(decode_segment(raw), Err(TargetError::Utf8), "{raw}");
         }
         assert_eq!(decode_segment("a%00"), Err(TargetError::Nul));
+    }
+
+    #[test]
+    fn in_a_query_a_plus_is_a_space_unless_it_is_escaped() {
+        for (raw, expected) in [("+", " "), ("+a++b+", " a  b "), ("a%2B+%2bb", "a+ +b"), ("%2520", "%20")] {
+            assert_eq!(decode(raw, Plus::Space).as_deref(), Ok(expected), "{raw}");
+        }
+        assert_eq!(decode("%2+0", Plus::Space), Err(TargetError::Escape));
     }
 
     #[test]

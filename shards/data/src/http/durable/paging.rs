@@ -3,8 +3,9 @@
 //! Where the published clients send an `offset`, it is limited. The other listings continue after a value: the answer
 //! has the next page in its `Link` header.
 
-use std::{fmt::Write as _, str::FromStr};
+use std::str::FromStr;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use queen_log::{groups::Place, trace::Page};
 use queen_wire::{json::write::member, target::Query};
 
@@ -12,6 +13,9 @@ use crate::shard::error::{ApiError, Code};
 
 /// The largest `offset`.
 const OFFSET_MAX: u64 = 10_000;
+
+/// What is percent-encoded in a link: all but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// A number in the query. Text that is not a number counts as absent, as the published clients expect of listings.
 /// The header `x-queen-ignored` names it.
@@ -55,15 +59,8 @@ pub(super) fn place(query: &Query<'_>) -> Result<Place, ApiError> {
 
 /// The header line with the next page. `query` is the query of this page without `after`.
 pub(super) fn link_to_next(query: &str, next: &Place) -> String {
-    let mut line = format!("\r\nlink: <?{query}&after={}:", next.partition);
-    for byte in next.queue.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            line.push(byte.into());
-        } else {
-            let _ = write!(line, "%{byte:02X}");
-        }
-    }
-    line + ">; rel=\"next\""
+    let queue = utf8_percent_encode(&next.queue, ESCAPED);
+    format!("\r\nlink: <?{query}&after={}:{queue}>; rel=\"next\"", next.partition)
 }
 
 #[cfg(test)]
@@ -79,6 +76,8 @@ mod tests {
             let query = Query::new(query);
             assert_eq!((limit(&query, 5, 9), place(&query)), (Ok(2), Ok(next)), "{line}");
         }
+        let line = link_to_next("limit=2", &Place { queue: "a-._~+é".into(), partition: 7 });
+        assert_eq!(line, "\r\nlink: <?limit=2&after=7:a-._~%2B%C3%A9>; rel=\"next\"");
         assert_eq!(place(&Query::new(Some("limit=2"))), Ok(Place::default()));
         for after in ["", "jobs", "-1:jobs", "9223372036854775808:jobs"] {
             assert!(place(&Query::new(Some(&format!("after={after}")))).is_err(), "{after}");
