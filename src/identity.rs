@@ -5,11 +5,11 @@
 
 use std::{
     fs::{self, File},
-    hash::{BuildHasher, RandomState},
     io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
+use queen_runtime::random;
 use queen_wire::mesh::{SERVER_ID_BYTES_MAX, is_server_id};
 
 /// The file in the data directory.
@@ -58,7 +58,7 @@ pub fn server_id(set: Option<&str>, data_dir: &Path) -> Result<String, IdentityE
 }
 
 fn new_id(host: &str) -> String {
-    let digits = format!("-{:08x}", RandomState::new().hash_one(std::process::id()) as u32);
+    let digits = format!("-{:08x}", random::number() as u32);
     let fits = |char: &char| char.is_ascii_alphanumeric() || matches!(char, '.' | '-' | '_');
     let host: String = host.chars().filter(fits).take(SERVER_ID_BYTES_MAX - digits.len()).collect();
     format!("{}{digits}", if host.is_empty() { "queen" } else { &host })

@@ -11,9 +11,7 @@ mod roles;
 
 use std::{
     cell::RefCell,
-    collections::hash_map::RandomState,
     future::poll_fn,
-    hash::BuildHasher,
     io,
     net::SocketAddr,
     pin::{Pin, pin},
@@ -478,8 +476,7 @@ fn by_owner(declared: Vec<Declaration>, shards: usize) -> Vec<Vec<Declaration>> 
 /// A number that no other start of this node has: the time in milliseconds, and 20 random bits.
 fn boot_epoch() -> u64 {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let random = RandomState::new().hash_one(std::process::id());
-    (since_1970.as_millis() as u64) << 20 | random & 0xf_ffff
+    (since_1970.as_millis() as u64) << 20 | rt::random::number() & 0xf_ffff
 }
 
 fn data_config(
@@ -548,7 +545,7 @@ fn store_config(settings: &Settings) -> StoreConfig {
             SubscriptionMode::New => Start::New,
             SubscriptionMode::All => Start::All,
         },
-        seed: RandomState::new().hash_one("store"),
+        seed: rt::random::number(),
     }
 }
 

@@ -1,14 +1,8 @@
-//! Random numbers for unique ids, from the random keys of the standard library's hash maps.
+//! Random values for ids and for the versions of rows.
 
-use std::hash::{BuildHasher, RandomState};
+pub(crate) use queen_runtime::random::bytes;
 
-/// Sixteen random bytes.
-pub(crate) fn bytes() -> [u8; 16] {
-    let halves = [number(), number()].map(i64::to_ne_bytes);
-    halves.concat().try_into().expect("two halves of eight bytes")
-}
-
-/// A random number.
+/// A random number, signed as the databases' integers are.
 pub(crate) fn number() -> i64 {
-    RandomState::new().hash_one(0_u8).cast_signed()
+    queen_runtime::random::number().cast_signed()
 }

@@ -12,6 +12,7 @@
 //! source     a polled descriptor; net, poll_set and precise_timer use it
 //! resolve    from a host name to a connection
 //! offload    long computations, on a thread of their own
+//! random     random numbers from the operating system
 //! ```
 
 mod deadline;
@@ -26,6 +27,7 @@ mod poll_set;
 mod poller;
 mod port;
 mod precise_timer;
+pub mod random;
 mod resolve;
 mod ring;
 mod source;

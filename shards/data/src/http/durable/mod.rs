@@ -27,8 +27,6 @@ mod traces;
 mod transaction;
 
 use std::{
-    collections::hash_map::RandomState,
-    hash::BuildHasher,
     pin::Pin,
     rc::Rc,
     sync::Arc,
@@ -300,8 +298,7 @@ fn items_of(request: &Request) -> usize {
 /// An id for a response that must have one, although nothing is stored under it.
 fn new_id() -> Uuid {
     let ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let random = RandomState::new();
-    Uuid::v7(ms, u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1)))
+    Uuid::v7(ms, u128::from_ne_bytes(queen_runtime::random::bytes()))
 }
 
 impl Edge {
