@@ -6,8 +6,9 @@ use std::{
 };
 
 use queen_contracts::mesh::Alone;
-use queen_data::{Cluster, read_pem};
+use queen_data::Cluster;
 use queen_mesh::{Config, MeshConfig};
+use queen_runtime::parse_file;
 use queen_store::DatabaseConfig;
 use queen_wire::{
     mesh::{Identity, Secret},
@@ -106,7 +107,7 @@ fn authorities(file: Option<&str>) -> Result<RootCertStore, ClusterError> {
         return Ok(roots);
     };
     let wrong = |reason: String| ClusterError::Authorities { path: pem::shown_path(path), reason };
-    let found = read_pem(path.as_ref(), pem::certificates).map_err(wrong)?;
+    let found = parse_file(path.as_ref(), pem::certificates).map_err(wrong)?;
     match roots.add_parsable_certificates(found) {
         (0, _) => Err(wrong("holds no certificate".to_owned())),
         _ => Ok(roots),

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use queen_data::{PinDigest, RembusConfig, read_pem};
+use queen_data::{PinDigest, RembusConfig};
+use queen_runtime::parse_file;
 use queen_wire::pem;
 use rustls::{crypto::ring::sign, sign::SigningKey};
 
@@ -68,6 +69,6 @@ pub(super) fn config(settings: &Settings) -> Result<RembusConfig, RembusError> {
 fn key(rembus: &settings::Rembus) -> Result<Option<Arc<dyn SigningKey>>, RembusError> {
     let Some(path) = &rembus.key else { return Ok(None) };
     let wrong = |reason: String| RembusError::Key { path: pem::shown_path(path), reason };
-    let der = read_pem(path.as_ref(), pem::private_key).map_err(wrong)?;
+    let der = parse_file(path.as_ref(), pem::private_key).map_err(wrong)?;
     sign::any_supported_type(&der).map(Some).map_err(|error| wrong(format!("cannot be used: {error}")))
 }

@@ -44,7 +44,7 @@ pub use http::{
     reference::{errors_markdown, routes_markdown},
     routes::{RouteLine, route_lines},
 };
-pub use net::tls::{Tls, TlsError, TlsPort, read_pem};
+pub use net::tls::{Tls, TlsError, TlsPort};
 pub use queen_rembus::router::Policy as CallPolicy;
 pub use run::run;
 pub use shard::{

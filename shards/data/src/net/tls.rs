@@ -3,7 +3,7 @@
 //! A reload applies to new connections. Open ones keep the certificate that they began with, so none is dropped.
 
 use std::{
-    fmt, fs, io,
+    fmt, io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -13,7 +13,8 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use queen_wire::pem::{self, PemError, shown_path};
+use queen_runtime::parse_file;
+use queen_wire::pem::{self, shown_path};
 use rustls::{
     ServerConfig, ServerConnection,
     crypto::ring::{self, Ticketer},
@@ -155,12 +156,12 @@ struct LoadedCertificate {
 fn read(port: TlsPort, certificate: &Path, key: &Path) -> Result<LoadedCertificate, TlsError> {
     let prefix = port.settings_prefix;
     let bad_certificate = |reason: String| TlsError::Certificate { prefix, path: certificate.to_owned(), reason };
-    let chain = read_pem(certificate, pem::certificates).map_err(bad_certificate)?;
+    let chain = parse_file(certificate, pem::certificates).map_err(bad_certificate)?;
     let (_, parsed) = x509_parser::parse_x509_certificate(&chain[0])
         .map_err(|_| bad_certificate("contains an invalid certificate".to_owned()))?;
     let expires_s = parsed.validity().not_after.timestamp();
     let private =
-        read_pem(key, pem::private_key).map_err(|reason| TlsError::Key { prefix, path: key.to_owned(), reason })?;
+        parse_file(key, pem::private_key).map_err(|reason| TlsError::Key { prefix, path: key.to_owned(), reason })?;
     let config = config(port, chain, private).map_err(|reason| TlsError::Pair {
         prefix,
         certificate: certificate.to_owned(),
@@ -168,15 +169,6 @@ fn read(port: TlsPort, certificate: &Path, key: &Path) -> Result<LoadedCertifica
         reason: reason.into(),
     })?;
     Ok(LoadedCertificate { config, expires_s })
-}
-
-/// Reads a PEM file with one of the functions of [`pem`]. Blocks on the disk.
-///
-/// # Errors
-/// What is wrong, as a text that follows the file's name and has nothing of its content.
-pub fn read_pem<T>(path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, String> {
-    let file = fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
-    parse(&file).map_err(|error| error.to_string())
 }
 
 /// TLS 1.3 and 1.2. Clients resume sessions by tickets, which they keep themselves. So the broker

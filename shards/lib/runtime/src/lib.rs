@@ -13,12 +13,14 @@
 //! resolve    from a host name to a connection
 //! offload    long computations, on a thread of their own
 //! random     random numbers from the operating system
+//! file       small files that settings name
 //! ```
 
 mod deadline;
 mod driver;
 mod epoll;
 mod executor;
+mod file;
 mod local;
 mod net;
 mod notify;
@@ -37,6 +39,7 @@ mod watches;
 pub use deadline::{Deadline, sleep, sleep_until, timeout};
 pub use driver::{Driver, DriverChoice, NoRing, choose_driver, driver, fallback_cause};
 pub use executor::{Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, spawn_local};
+pub use file::parse_file;
 pub use local::{defer_to_turn_end, yield_now};
 pub use net::{TcpListener, TcpStream, UnixStream};
 pub use notify::Notify;

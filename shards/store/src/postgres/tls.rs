@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    fmt, fs, io,
+    fmt, io,
     path::Path,
     pin::Pin,
     rc::Rc,
@@ -10,6 +10,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use queen_runtime::parse_file;
 use queen_wire::pem;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
@@ -95,7 +96,7 @@ fn trust(file: Option<&Path>, checks_name: bool) -> Result<Trust, TlsError> {
 fn own_key(chain: &Path, key_file: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     let chain = certificates("sslcert", chain)?;
     let failed = |reason: &dyn fmt::Display| unusable("sslkey", key_file, reason);
-    let key = pem::private_key(&read("sslkey", key_file)?).map_err(|error| failed(&error))?;
+    let key = parse_file(key_file, pem::private_key).map_err(|reason| failed(&reason))?;
     let key = provider.key_provider.load_private_key(key);
     let key =
         key.map_err(|_| failed(&"holds no key of the kinds RSA with 2048 bits or more, P-256, P-384 or Ed25519"))?;
@@ -106,11 +107,7 @@ fn own_key(chain: &Path, key_file: &Path, provider: &CryptoProvider) -> Result<C
 }
 
 fn certificates(setting: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    pem::certificates(&read(setting, path)?).map_err(|error| unusable(setting, path, error))
-}
-
-fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|error| unusable(setting, path, format!("cannot be read: {error}")))
+    parse_file(path, pem::certificates).map_err(|reason| unusable(setting, path, reason))
 }
 
 fn unusable(setting: &'static str, path: &Path, reason: impl fmt::Display) -> TlsError {
