@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use queen_ids::TenantId;
 use queen_wire::{
     mesh::{Dialer, Framing, Identity, Listener, ListenerStep, Next, Secret, append_frame},
-    peer::{Accepted, Answer, Ask, Asked, Dialing, Frame, Heard, LABEL, Limits, PeerError, Pop, Read, Request},
+    peer::{
+        Accepted, AcceptedEvent, Answer, Ask, Dialing, DialingEvent, Frame, LABEL, Limits, PeerError, Pop, Read,
+        Request,
+    },
 };
 
 const LIMITS: Limits = Limits { outstanding_max: 4, waiting_bytes_max: 1 << 10, message_bytes_max: 4 << 10, credit: 2 };
@@ -119,7 +122,7 @@ fn send_to_listener(data: &[u8]) {
             Err(_) => break,
         };
         match event {
-            Some(Asked::Request { id, request }) => {
+            Some(AcceptedEvent::Request { id, request }) => {
                 assert!(open_requests.insert(id), "request {id} was reported twice");
                 if let Ask::Push(push) = &request.ask {
                     assert_eq!(push.payloads().map(<[u8]>::len).sum::<usize>(), push.bytes.len());
@@ -139,11 +142,11 @@ fn send_to_listener(data: &[u8]) {
                     }
                 }
             }
-            Some(Asked::Cancel { id }) => assert!(open_requests.contains(&id)),
-            Some(Asked::Settled(claim) | Asked::Requeue(claim)) => {
+            Some(AcceptedEvent::Cancel { id }) => assert!(open_requests.contains(&id)),
+            Some(AcceptedEvent::Settled(claim) | AcceptedEvent::Requeue(claim)) => {
                 assert!(std::mem::take(&mut claims[claim]), "claim {claim} ended twice");
             }
-            Some(Asked::Proved(_)) => panic!("the handshake was reported twice"),
+            Some(AcceptedEvent::Proved(_)) => panic!("the handshake was reported twice"),
             None => {}
         }
         assert!(accepted.outstanding() <= LIMITS.outstanding_max);
@@ -188,7 +191,7 @@ fn send_to_dialer(data: &[u8]) {
         sent.clear();
         append_frame(&mut sent, tag, payload, Some(&mut seal));
         match dialing.read(&sent) {
-            Ok(Read::Frame { event: Some(Heard::Answer { id, token, answer }), .. }) => {
+            Ok(Read::Frame { event: Some(DialingEvent::Answer { id, token, answer }), .. }) => {
                 assert!(tokens.remove(&token), "request {token} was answered twice");
                 if matches!(answer, Answer::Popped { .. }) && token % 3 > 0 {
                     dialing.settled(id);

@@ -534,7 +534,7 @@ fn store_config(settings: &Settings) -> StoreConfig {
         database: storage.config(),
         cache_bytes: usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX),
         requests_max: STORE_REQUESTS_MAX + usize::try_from(settings.ephemeral.max_parked).unwrap_or(usize::MAX),
-        patience: STORE_TIMEOUT,
+        request_timeout: STORE_TIMEOUT,
         answer_bytes_max: usize::try_from(settings.http.max_answer_bytes).unwrap_or(usize::MAX),
         refresh_interval_max: Duration::from_millis(storage.pop_wait_max_interval_ms),
         retention_interval: Duration::from_millis(storage.retention_interval_ms),

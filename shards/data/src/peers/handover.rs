@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use queen_cluster::{Adopted, Heard, OutgoingTransfers, Owner, Piece, PieceId, Reply, Search, Step};
+use queen_cluster::{Adopted, InquiryAnswer, OutgoingTransfers, Owner, Piece, PieceId, Reply, Search, Step};
 use queen_ephemeral::{PartitionSnapshot, PutInLimits, ScanPosition, inbox};
 use queen_ids::{PartitionKey, TenantId};
 use queen_runtime::{self as rt, Deadline, timeout};
@@ -302,13 +302,15 @@ impl Peers {
         let PartitionKey { tenant, queue, partition } = key;
         let holds = self.handover.transfers.borrow().contains(key)
             || self.engine.borrow().holds_messages(*tenant, queue, partition);
-        match Heard::answer(&self.owner_of(*tenant, queue, partition), holds) {
-            Heard::Coming => {
+        match InquiryAnswer::new(&self.owner_of(*tenant, queue, partition), holds) {
+            InquiryAnswer::Coming => {
                 self.handover.note_awaited(key, &self.changes);
                 protocol::Answer::Coming
             }
-            Heard::Empty => protocol::Answer::Empty,
-            Heard::StillOwner | Heard::Lost => protocol::Answer::Refused(Box::new(ApiError::owner_moved())),
+            InquiryAnswer::Empty => protocol::Answer::Empty,
+            InquiryAnswer::StillOwner | InquiryAnswer::Lost => {
+                protocol::Answer::Refused(Box::new(ApiError::owner_moved()))
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use queen_cluster::{Gate, Heard, Next, PREVIOUS_OWNERS_MS, PreviousOwners, Reached, Refusal, SILENT_MAX_MS};
+use queen_cluster::{Gate, InquiryAnswer, Next, PREVIOUS_OWNERS_MS, PreviousOwners, Reached, Refusal, SILENT_MAX_MS};
 use queen_ephemeral::Millis;
 use queen_fabric::members::{Member, Members};
 use queen_ids::{PartitionKey, TenantId};
@@ -82,15 +82,15 @@ impl Barrier {
                 && let Poll::Ready(answer) = sent.poll(cx)
             {
                 self.asked = None;
-                let heard = match answer {
-                    Ok(Answer::Coming) => Heard::Coming,
-                    Ok(Answer::Moved { .. }) => Heard::StillOwner,
+                let answer = match answer {
+                    Ok(Answer::Coming) => InquiryAnswer::Coming,
+                    Ok(Answer::Moved { .. }) => InquiryAnswer::StillOwner,
                     // An older node does not know this question. It still hands the partition over, but newer messages
                     // may get ahead of older ones.
-                    Ok(_) => Heard::Empty,
-                    Err(_) => Heard::Lost,
+                    Ok(_) => InquiryAnswer::Empty,
+                    Err(_) => InquiryAnswer::Lost,
                 };
-                self.gate.heard(self.peers.now_ms(), heard, &mut self.peers.deferrals.previous_owners.borrow_mut());
+                self.gate.answered(self.peers.now_ms(), answer, &mut self.peers.deferrals.previous_owners.borrow_mut());
             }
             let (now_ms, peers) = (self.peers.now_ms(), &self.peers);
             let may_come_back = peers.handover.may_come_back(self.gate.key());

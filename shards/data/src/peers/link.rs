@@ -16,7 +16,7 @@ use std::{
 use queen_fabric::members::Member;
 use queen_ids::TenantId;
 use queen_runtime::{self as rt, Notify, timeout};
-use queen_wire::peer::{Answer, Ask, Dialing, Heard, Limits, Read, Request, SendError};
+use queen_wire::peer::{Answer, Ask, Dialing, DialingEvent, Limits, Read, Request, SendError};
 
 use super::{convert, dial::dial, pipe::Pipe};
 use crate::{
@@ -403,7 +403,7 @@ impl LinkDriver<'_> {
                 Read::Frame { consumed, event } => {
                     start += consumed;
                     self.link.silent_since.set(Instant::now());
-                    if let Some(Heard::Answer { token, answer, .. }) = event {
+                    if let Some(DialingEvent::Answer { token, answer, .. }) = event {
                         token.put(Ok(answer));
                     }
                 }

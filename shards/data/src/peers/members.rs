@@ -46,7 +46,7 @@ impl Peers {
     pub(crate) async fn listen_to_mesh(self: Rc<Self>) {
         loop {
             if let Incoming::Ask { ticket, ask } = poll_fn(|cx| self.mesh.port.poll_incoming(cx)).await {
-                if let MeshAsk::Heard(message) = ask
+                if let MeshAsk::Received(message) = ask
                     && let Message::EphemeralAdmin(operation, QueueName { queue, tenant: Some(tenant) }) = *message
                 {
                     self.administer(operation, QueueKey { tenant, queue });

@@ -22,7 +22,7 @@ use queen_ids::{PartitionKey, TenantId};
 use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::{
     http::Request as HttpRequest,
-    peer::{Accepted, Answer, Ask, Asked, Chunk, LABEL, Limits, Read, Request},
+    peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, LABEL, Limits, Read, Request},
 };
 
 use super::{DEFAULT_PARTITION, Owner, PATH, administer, convert, hold::Barrier, link::SILENCE_TIMEOUT, pipe::Pipe};
@@ -152,18 +152,18 @@ impl AcceptedLink {
                     start += consumed;
                     match event {
                         None => {}
-                        Some(Asked::Proved(_)) => is_authenticated = true,
-                        Some(Asked::Request { id, request }) => self.serve(id, request),
-                        Some(Asked::Cancel { id }) => {
+                        Some(AcceptedEvent::Proved(_)) => is_authenticated = true,
+                        Some(AcceptedEvent::Request { id, request }) => self.serve(id, request),
+                        Some(AcceptedEvent::Cancel { id }) => {
                             // Dropping the task cancels the request at the shard.
                             drop(self.tasks.borrow_mut().remove(&id));
                             self.answer(id, Answer::Cancelled);
                         }
-                        Some(Asked::Settled(claimed)) => {
+                        Some(AcceptedEvent::Settled(claimed)) => {
                             self.peers.count_unconfirmed(-1);
                             claimed.confirm(&self.peers);
                         }
-                        Some(Asked::Requeue(claimed)) => {
+                        Some(AcceptedEvent::Requeue(claimed)) => {
                             self.peers.count_unconfirmed(-1);
                             claimed.requeue(&self.peers);
                         }

@@ -61,7 +61,7 @@ pub enum Next {
     Open,
     /// Ask this member whether it will hand over the partition. Report to [`Gate::reached`] whether it could be asked.
     Ask(Arc<str>),
-    /// Wait until this time, or until the member answers. Report its answer to [`Gate::heard`].
+    /// Wait until this time, or until the member answers. Report its answer to [`Gate::answered`].
     Wait(Millis),
     /// Refuse it. The request has had no effect.
     Refuse(Refusal),
@@ -89,7 +89,7 @@ pub enum Reached {
 
 /// A member's answer to the question whether it will hand over a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum InquiryAnswer {
     /// It holds messages of the partition and will hand them over.
     Coming,
     /// It has nothing of the partition.
@@ -100,11 +100,11 @@ pub enum Heard {
     Lost,
 }
 
-impl Heard {
+impl InquiryAnswer {
     /// The answer of a node that is asked about a partition. `owner` is the partition's owner as this node sees it.
     /// `holds` is whether this node has messages of the partition, in its engine or on their way to another node.
     #[must_use]
-    pub fn answer(owner: &Owner, holds: bool) -> Self {
+    pub fn new(owner: &Owner, holds: bool) -> Self {
         match owner {
             Owner::Remote(_) if holds => Self::Coming,
             Owner::Remote(_) => Self::Empty,
@@ -134,7 +134,7 @@ impl Gate {
         now_ms.saturating_sub(self.since_ms)
     }
 
-    /// Returns what to do now. Call it again after [`reached`](Self::reached), after [`heard`](Self::heard), and when
+    /// Returns what to do now. Call it again after [`reached`](Self::reached), after [`answered`](Self::answered), and when
     /// the wait is over. `may_come_back` is whether the partition was taken out here and [may be put
     /// back](crate::OutgoingTransfers::may_come_back).
     pub fn next(
@@ -205,20 +205,20 @@ impl Gate {
     }
 
     /// Takes the answer of the member that was asked.
-    pub fn heard(&mut self, now_ms: Millis, heard: Heard, previous: &mut PreviousOwners) {
+    pub fn answered(&mut self, now_ms: Millis, answer: InquiryAnswer, previous: &mut PreviousOwners) {
         let Stage::Asking { member, changed_ms, .. } = &self.stage else { return };
-        match heard {
+        match answer {
             // If it never learns of the change, both nodes own the partition.
-            Heard::StillOwner if now_ms >= changed_ms + MEMBERS_LAG_MAX_MS => {
+            InquiryAnswer::StillOwner if now_ms >= changed_ms + MEMBERS_LAG_MAX_MS => {
                 previous.pass_over(member);
                 self.stage = Stage::Checking;
             }
-            Heard::Coming => {
+            InquiryAnswer::Coming => {
                 previous.mark_pending(now_ms, member);
                 self.pause(now_ms);
             }
-            Heard::StillOwner | Heard::Lost => self.pause(now_ms),
-            Heard::Empty => {
+            InquiryAnswer::StillOwner | InquiryAnswer::Lost => self.pause(now_ms),
+            InquiryAnswer::Empty => {
                 previous.mark_empty(member, &self.key);
                 self.stage = Stage::Checking;
             }

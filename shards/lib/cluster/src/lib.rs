@@ -18,20 +18,20 @@
 //! the time that they wait.
 
 mod arrivals;
-mod before;
 mod departures;
 mod gate;
-mod home;
+mod owner;
 pub mod parcel;
+mod previous_owners;
 mod redirect;
 mod search;
 
 pub use arrivals::{ADOPTED_MAX, Adopted, Arrived, PieceError, Pieces, TRANSFERS_MAX};
-pub use before::{PREVIOUS_OWNERS_MS, PreviousOwners, SILENT_MAX_MS};
 pub use departures::{
     ADOPTER_TIMEOUT_LEAVING_MS, ADOPTER_TIMEOUT_MS, OUTGOING_MAX, OutgoingTransfers, Piece, PieceId, Reply, Step,
 };
-pub use gate::{Gate, Heard, Next, Reached, Refusal};
-pub use home::{DEFAULT_PARTITION, Owner, owner_of};
+pub use gate::{Gate, InquiryAnswer, Next, Reached, Refusal};
+pub use owner::{DEFAULT_PARTITION, Owner, owner_of};
+pub use previous_owners::{PREVIOUS_OWNERS_MS, PreviousOwners, SILENT_MAX_MS};
 pub use redirect::{Redirect, Redirects, Rejection};
 pub use search::Search;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_cluster::{
-    Gate, Heard, Next, Owner, PREVIOUS_OWNERS_MS, PreviousOwners, Reached, Refusal, SILENT_MAX_MS, owner_of,
+    Gate, InquiryAnswer, Next, Owner, PREVIOUS_OWNERS_MS, PreviousOwners, Reached, Refusal, SILENT_MAX_MS, owner_of,
 };
 use queen_fabric::members::{Member, Members};
 use queen_ids::{PartitionKey, TenantId};
@@ -47,11 +47,11 @@ impl NewOwner {
     }
 
     /// Asks the previous owner, which gives this answer.
-    fn ask(&mut self, now_ms: u64, heard: Heard) {
+    fn ask(&mut self, now_ms: u64, answer: InquiryAnswer) {
         assert_eq!(self.next(now_ms), Next::Ask(Arc::from("other")));
         self.gate.reached(now_ms, Reached::Yes, Some(&self.now), &mut self.previous);
         assert!(matches!(self.next(now_ms), Next::Wait(_)));
-        self.gate.heard(now_ms, heard, &mut self.previous);
+        self.gate.answered(now_ms, answer, &mut self.previous);
     }
 }
 
@@ -59,9 +59,9 @@ impl NewOwner {
 fn a_request_is_served_once_the_previous_owner_has_nothing_left() {
     let mut node = NewOwner::new();
     assert_eq!(node.owner(0), Owner::Pending);
-    node.ask(0, Heard::Coming);
+    node.ask(0, InquiryAnswer::Coming);
     assert_eq!(node.next(0), Next::Wait(5));
-    node.ask(5, Heard::Empty);
+    node.ask(5, InquiryAnswer::Empty);
     assert_eq!(node.next(5), Next::Open);
     assert_eq!(node.owner(5), Owner::Local);
 }
@@ -69,7 +69,7 @@ fn a_request_is_served_once_the_previous_owner_has_nothing_left() {
 #[test]
 fn a_request_waits_for_a_partition_that_may_be_put_back() {
     let mut node = NewOwner::new();
-    node.ask(0, Heard::Empty);
+    node.ask(0, InquiryAnswer::Empty);
     node.may_come_back = true;
     assert_eq!(node.next(0), Next::Wait(5));
     node.may_come_back = false;
@@ -83,7 +83,7 @@ fn a_request_waits_for_a_partition_that_may_be_put_back() {
 #[test]
 fn a_request_is_refused_if_the_handover_takes_longer_than_a_second() {
     let mut node = NewOwner::new();
-    node.ask(0, Heard::Coming);
+    node.ask(0, InquiryAnswer::Coming);
     assert_eq!(node.next(1_000), Next::Refuse(Refusal::Moved));
 }
 
@@ -92,7 +92,7 @@ fn a_previous_owner_is_remembered_while_it_has_more_to_hand_over() {
     let mut node = NewOwner::new();
     for now_ms in (0..20_000).step_by(4_000) {
         node.gate = Gate::new(now_ms, key());
-        node.ask(now_ms, Heard::Coming);
+        node.ask(now_ms, InquiryAnswer::Coming);
         node.previous.forget(now_ms);
         assert_eq!(node.owner(now_ms + PREVIOUS_OWNERS_MS - 1), Owner::Pending);
     }
@@ -119,10 +119,10 @@ fn a_previous_owner_that_cannot_be_reached_or_does_not_answer_is_passed_over() {
 #[test]
 fn a_previous_owner_that_does_not_know_of_the_change_is_asked_again_for_a_while() {
     let mut node = NewOwner::new();
-    node.ask(0, Heard::StillOwner);
-    node.ask(5, Heard::Lost);
-    node.ask(799, Heard::StillOwner);
-    node.ask(804, Heard::StillOwner);
+    node.ask(0, InquiryAnswer::StillOwner);
+    node.ask(5, InquiryAnswer::Lost);
+    node.ask(799, InquiryAnswer::StillOwner);
+    node.ask(804, InquiryAnswer::StillOwner);
     assert_eq!(node.next(804), Next::Open, "if it never learns of the change, both nodes own the partition");
 }
 
@@ -162,7 +162,7 @@ fn the_time_held_during_a_start_does_not_count_towards_the_handover() {
     assert_eq!(node.next(2_000), Next::Wait(2_005));
     node.now.is_starting = false;
     node.previous = previous;
-    node.ask(2_005, Heard::Coming);
+    node.ask(2_005, InquiryAnswer::Coming);
     assert_eq!(node.next(2_999), Next::Ask(Arc::from("other")));
 }
 
@@ -181,9 +181,9 @@ fn only_the_latest_incarnation_of_a_previous_owner_is_returned() {
 #[test]
 fn a_node_answers_whether_it_owns_the_partition_or_will_hand_it_over() {
     let remote = Owner::Remote(Member::new("you", "http://127.0.0.1:1", 1));
-    assert_eq!(Heard::answer(&remote, true), Heard::Coming);
-    assert_eq!(Heard::answer(&remote, false), Heard::Empty);
+    assert_eq!(InquiryAnswer::new(&remote, true), InquiryAnswer::Coming);
+    assert_eq!(InquiryAnswer::new(&remote, false), InquiryAnswer::Empty);
     for owner in [Owner::Local, Owner::Pending] {
-        assert_eq!(Heard::answer(&owner, false), Heard::StillOwner);
+        assert_eq!(InquiryAnswer::new(&owner, false), InquiryAnswer::StillOwner);
     }
 }

@@ -64,7 +64,7 @@ pub enum MeshAsk {
     /// To the mesh: report its state. Answered by [`MeshAnswer::Report`].
     Report,
     /// From the mesh, to the store or a data shard: a peer has sent this message.
-    Heard(Box<Message>),
+    Received(Box<Message>),
 }
 
 /// An answer on these lanes.
@@ -113,7 +113,7 @@ pub struct Report {
     /// The configured peers, in the setting's order.
     pub peers: Vec<PeerReport>,
     /// Every server id that has sent this node something.
-    pub heard: Vec<SenderReport>,
+    pub senders: Vec<SenderReport>,
     /// Handshakes that failed, in either direction, by reason.
     pub handshake_failures: Counts,
     /// Faults of established connections, by reason: frames that are invalid, forged or malformed, and connections that

@@ -256,7 +256,7 @@ impl Role {
                 continue;
             };
             self.undelivered_bytes.set(self.undelivered_bytes.get() - message.held_bytes());
-            match self.port.ask(to, MeshAsk::Heard(Box::new(message))) {
+            match self.port.ask(to, MeshAsk::Received(Box::new(message))) {
                 Ok(asked) => drop(asked.await),
                 Err(_) => unreachable!("one request at a time always has a credit"),
             }
@@ -448,7 +448,7 @@ impl Role {
             }
             MeshAsk::Report => MeshAnswer::Report(Box::new(self.report())),
             // Only this role sends this request.
-            MeshAsk::Heard(_) => MeshAnswer::Done,
+            MeshAsk::Received(_) => MeshAnswer::Done,
         };
         self.port.answer(ticket, answer);
     }

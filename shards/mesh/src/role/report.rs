@@ -30,7 +30,7 @@ impl Role {
             has_secret: self.config.node.secret.is_some(),
             port: self.config.listen.port(),
             peers: peers.collect(),
-            heard: node
+            senders: node
                 .alive(self.now_ms())
                 .map(|(id, is_alive)| SenderReport { server_id: Arc::clone(id), is_alive, received: received(id) })
                 .collect(),

@@ -70,7 +70,7 @@ pub struct StoreConfig {
     /// The maximum number of durable requests in progress, including those that wait for messages.
     pub requests_max: usize,
     /// The timeout for requests that do not wait for messages. The answer is then that the store is unavailable.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     /// The maximum number of payload bytes in an answer.
     pub answer_bytes_max: usize,
     /// The longest interval between two checks for writes of other brokers while a request waits for messages.
@@ -187,7 +187,7 @@ impl Role {
             cache_bytes: config.cache_bytes,
             commits_max: database.commits_in_parallel(),
             ops_max: config.requests_max,
-            timeout_us: micros(config.patience),
+            timeout_us: micros(config.request_timeout),
             refresh_intervals_us,
             tells: refresh_intervals_us.is_some() && peers.is_some(),
             answer_bytes_max: config.answer_bytes_max,
@@ -216,7 +216,7 @@ impl Role {
             switches: None,
             peers: peers.map(Peers::new),
             has_tenants: config.has_tenants,
-            timeout: config.patience,
+            timeout: config.request_timeout,
             health,
             on_event,
         }

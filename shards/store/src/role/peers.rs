@@ -113,7 +113,7 @@ impl Peers {
         while let Poll::Ready(incoming) = self.port.poll_incoming(cx) {
             if let Incoming::Ask { ticket, ask } = incoming {
                 self.port.answer(ticket, MeshAnswer::Done);
-                if let MeshAsk::Heard(message) = ask {
+                if let MeshAsk::Received(message) = ask {
                     return Poll::Ready(*message);
                 }
             }

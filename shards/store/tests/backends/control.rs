@@ -97,8 +97,8 @@ fn watchers_see_another_brokers_writes_after_the_next_reload() {
 fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
     let database = TestDatabase::new();
     let handle = database.clone();
-    let patience = Duration::from_millis(300);
-    let config = StoreConfig { patience, ..beside::config(on_server(&database)) };
+    let request_timeout = Duration::from_millis(300);
+    let config = StoreConfig { request_timeout, ..beside::config(on_server(&database)) };
     let test = async move |store: StoreClient| {
         let declare = || {
             let declaration = Declaration {

@@ -68,7 +68,7 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
         database,
         cache_bytes: 1 << 20,
         requests_max: 1000,
-        patience: Duration::from_secs(10),
+        request_timeout: Duration::from_secs(10),
         answer_bytes_max: 1 << 20,
         refresh_interval_max: Duration::from_secs(1),
         retention_interval: Duration::from_secs(60),

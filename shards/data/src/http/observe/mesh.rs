@@ -48,7 +48,7 @@ fn render(report: &Report, control: &Control) -> Reply {
         });
     }
     let total = |counts: &Counts| counts.iter().map(|(_, count)| count).sum::<u64>();
-    let alive = report.heard.iter().filter(|sender| sender.is_alive).count();
+    let alive = report.senders.iter().filter(|sender| sender.is_alive).count();
     let failures = total(&report.handshake_failures);
     Reply::object(200, |body| {
         member(body, "enabled").boolean(true);
@@ -70,8 +70,8 @@ fn render(report: &Report, control: &Control) -> Reply {
             });
         });
         member(body, "servers_alive").number(alive as u64);
-        member(body, "servers_dead").number((report.heard.len() - alive) as u64);
-        member(body, "servers").array(&report.heard, |sender, value| {
+        member(body, "servers_dead").number((report.senders.len() - alive) as u64);
+        member(body, "servers").array(&report.senders, |sender, value| {
             value.object(|body| {
                 member(body, "server_id").text(&sender.server_id);
                 member(body, "alive").boolean(sender.is_alive);
@@ -80,7 +80,7 @@ fn render(report: &Report, control: &Control) -> Reply {
         });
         member(body, "eph_members").number(report.members.members.len() as u64);
         member(body, "messages_sent").number(report.peers.iter().map(|peer| total(&peer.sent)).sum());
-        member(body, "messages_received").number(report.heard.iter().map(|sender| total(&sender.received)).sum());
+        member(body, "messages_received").number(report.senders.iter().map(|sender| total(&sender.received)).sum());
         let dropped = report.peers.iter().map(|peer| peer.dropped).sum::<u64>() + report.dropped_locally;
         member(body, "messages_dropped").number(dropped);
         member(body, "signature_failures").number(failures);

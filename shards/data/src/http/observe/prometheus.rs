@@ -441,12 +441,12 @@ fn mesh_families(page: &mut Page, mesh: &Report) {
     );
     let name = "queen_mesh_server_alive";
     page.family(name, "gauge", "Whether a broker that has sent frames has sent some recently.");
-    for sender in &mesh.heard {
+    for sender in &mesh.senders {
         page.sample(name, &[("server_id", &sender.server_id)], u8::from(sender.is_alive));
     }
     let name = "queen_mesh_frames_received_total";
     page.family(name, "counter", "Frames received, by sender and type.");
-    for sender in &mesh.heard {
+    for sender in &mesh.senders {
         for (kind, count) in &sender.received {
             page.sample(name, &[("server_id", &sender.server_id), ("type", kind)], count);
         }

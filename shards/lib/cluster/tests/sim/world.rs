@@ -6,8 +6,8 @@ use std::{
 };
 
 use queen_cluster::{
-    Arrived, Gate, Heard, Next, Owner, PieceId, Reached, Redirect, Redirects, Refusal, Rejection, Reply, SILENT_MAX_MS,
-    Step, parcel,
+    Arrived, Gate, InquiryAnswer, Next, Owner, PieceId, Reached, Redirect, Redirects, Refusal, Rejection, Reply,
+    SILENT_MAX_MS, Step, parcel,
 };
 use queen_ephemeral::{AckOutcome, AckStatus, Pop, Popped};
 use queen_ids::PartitionKey;
@@ -81,7 +81,7 @@ enum Ask {
 
 enum PeerAnswer {
     Op(Answer),
-    Inquiry(Heard),
+    Inquiry(InquiryAnswer),
     Piece(Reply),
 }
 
@@ -505,13 +505,13 @@ impl World {
                 self.advance(node);
             }
             (Pending::Inquiry(inquiry), answer) => {
-                let heard = match answer {
-                    Some(PeerAnswer::Inquiry(heard)) => heard,
-                    _ => Heard::Lost,
+                let answer = match answer {
+                    Some(PeerAnswer::Inquiry(answer)) => answer,
+                    _ => InquiryAnswer::Lost,
                 };
                 let broker = self.broker(node);
                 if let Some(held) = broker.held.iter_mut().find(|held| held.inquiry == inquiry) {
-                    held.gate.heard(now_ms, heard, &mut broker.previous);
+                    held.gate.answered(now_ms, answer, &mut broker.previous);
                 }
                 self.advance(node);
             }
@@ -697,11 +697,11 @@ impl World {
                 let denies = self.bug == Bug::FalseEmpty;
                 let broker = self.broker(node);
                 let holds = !denies && broker.holds(partition);
-                let heard = Heard::answer(&broker.owner_of(now_ms, partition), holds);
-                if heard == Heard::Coming {
+                let answer = InquiryAnswer::new(&broker.owner_of(now_ms, partition), holds);
+                if answer == InquiryAnswer::Coming {
                     self.prefer(node, partition);
                 }
-                self.send(link, false, Frame::Answer(number, PeerAnswer::Inquiry(heard)));
+                self.send(link, false, Frame::Answer(number, PeerAnswer::Inquiry(answer)));
             }
             Ask::Chunk { id, is_last, partition, bytes } => {
                 let reply = self.take_piece(node, link, id, is_last, partition, bytes);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::{
     answer::{Answer, Refusal},
     ask::Request,
-    frame::{Frame, render_answer, render_older_answer},
+    frame::{Frame, render_answer, render_legacy_answer},
+    legacy,
     link::{Incoming, LABEL, Limits, Link, PeerError, Read},
-    older,
 };
 use crate::mesh::{HandshakeError, Listener, ListenerStep, Nonce, PeerIdentity, Secret};
 
@@ -33,7 +33,7 @@ enum State<C> {
     Open {
         waits: bool,
         /// The queue, if the sender does not read typed results.
-        older: Option<Box<str>>,
+        legacy_queue: Option<Box<str>>,
     },
     /// It was cancelled, which the caller has been told, and is not answered yet.
     Cancelled { waits: bool },
@@ -43,7 +43,7 @@ enum State<C> {
 
 /// An event at the end that answers requests.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Asked<C> {
+pub enum AcceptedEvent<C> {
     /// The dialer is authenticated.
     Proved(PeerIdentity),
     /// A request. The caller must answer it once, with [`Accepted::answer`] or [`Accepted::deliver`], even if it is
@@ -106,7 +106,7 @@ impl<C> Accepted<C> {
     ///
     /// # Errors
     /// See [`PeerError`]. The connection is over, and every later call returns the same error.
-    pub fn read(&mut self, input: &[u8]) -> Result<Read<Asked<C>>, PeerError> {
+    pub fn read(&mut self, input: &[u8]) -> Result<Read<AcceptedEvent<C>>, PeerError> {
         if self.link.is_full() && self.link.is_up() {
             return Ok(Read::Hold);
         }
@@ -125,7 +125,12 @@ impl<C> Accepted<C> {
         }
     }
 
-    fn prove(&mut self, mut listener: Listener, tag: u8, payload: &[u8]) -> Result<Option<Asked<C>>, PeerError> {
+    fn prove(
+        &mut self,
+        mut listener: Listener,
+        tag: u8,
+        payload: &[u8],
+    ) -> Result<Option<AcceptedEvent<C>>, PeerError> {
         let proven = match listener.step(tag, payload)? {
             ListenerStep::Send(frame) => {
                 self.link.put_handshake(&frame);
@@ -137,14 +142,14 @@ impl<C> Accepted<C> {
         let seals = proven.seals.ok_or(HandshakeError::Unexpected)?;
         self.link.trust(seals.forward, seals.back);
         self.grant();
-        Ok(Some(Asked::Proved(proven.peer)))
+        Ok(Some(AcceptedEvent::Proved(proven.peer)))
     }
 
-    fn take(&mut self, tag: u8, payload: &[u8]) -> Result<Option<Asked<C>>, PeerError> {
+    fn take(&mut self, tag: u8, payload: &[u8]) -> Result<Option<AcceptedEvent<C>>, PeerError> {
         Ok(match Link::parse(tag, payload)? {
             Some(Frame::Request { id, waits, is_typed, request }) => {
-                let older = (!is_typed).then(|| older::queue_of(&request.ask));
-                self.admit(id, waits, older)?.then_some(Asked::Request { id, request })
+                let legacy_queue = (!is_typed).then(|| legacy::queue_of(&request.ask));
+                self.admit(id, waits, legacy_queue)?.then_some(AcceptedEvent::Request { id, request })
             }
             Some(Frame::UnknownRequest { id, waits }) => {
                 if self.admit(id, waits, None)? {
@@ -155,20 +160,20 @@ impl<C> Accepted<C> {
             Some(Frame::Cancel { id }) => match self.requests.get(&id) {
                 Some(&State::Open { waits, .. }) => {
                     self.requests.insert(id, State::Cancelled { waits });
-                    Some(Asked::Cancel { id })
+                    Some(AcceptedEvent::Cancel { id })
                 }
                 // The answer is on its way. The other end requeues the messages in it.
                 _ => None,
             },
-            Some(Frame::Settled { id }) => self.claim(id).map(Asked::Settled),
-            Some(Frame::Requeue { id }) => self.claim(id).map(Asked::Requeue),
+            Some(Frame::Settled { id }) => self.claim(id).map(AcceptedEvent::Settled),
+            Some(Frame::Requeue { id }) => self.claim(id).map(AcceptedEvent::Requeue),
             // Frames that only this end sends, or those of a later version.
             _ => None,
         })
     }
 
     /// Whether a request may be served. If there are too many, this refuses it.
-    fn admit(&mut self, id: u32, waits: bool, older: Option<Box<str>>) -> Result<bool, PeerError> {
+    fn admit(&mut self, id: u32, waits: bool, legacy_queue: Option<Box<str>>) -> Result<bool, PeerError> {
         if self.requests.contains_key(&id) {
             return Err(PeerError::SameNumber);
         }
@@ -179,7 +184,7 @@ impl<C> Accepted<C> {
             self.close(id, waits, refuse(id, Refusal::overloaded("Too many requests between the nodes are waiting")));
             return Ok(false);
         }
-        self.requests.insert(id, State::Open { waits, older });
+        self.requests.insert(id, State::Open { waits, legacy_queue });
         Ok(true)
     }
 
@@ -223,9 +228,9 @@ impl<C> Accepted<C> {
 
     fn close_open(&mut self, id: u32, answer: &Answer) -> Result<(), AnswerError> {
         match self.requests.get(&id) {
-            Some(State::Open { waits, older }) if self.link.is_up() => {
+            Some(State::Open { waits, legacy_queue }) if self.link.is_up() => {
                 let waits = *waits;
-                let rendered = self.render(id, answer, older.as_deref());
+                let rendered = self.render(id, answer, legacy_queue.as_deref());
                 let error = rendered.as_ref().err().copied();
                 self.close(id, waits, rendered.unwrap_or_else(|error| refuse(id, error.refusal())));
                 error.map_or(Ok(()), Err)
@@ -238,10 +243,10 @@ impl<C> Accepted<C> {
         }
     }
 
-    fn render(&self, id: u32, answer: &Answer, older: Option<&str>) -> Result<(u8, Vec<u8>), AnswerError> {
-        let rendered = match older {
+    fn render(&self, id: u32, answer: &Answer, legacy_queue: Option<&str>) -> Result<(u8, Vec<u8>), AnswerError> {
+        let rendered = match legacy_queue {
             None => render_answer(id, answer),
-            Some(queue) => render_older_answer(id, answer, queue),
+            Some(queue) => render_legacy_answer(id, answer, queue),
         };
         let frame = rendered.map_err(|_| AnswerError::TooLarge)?;
         let payload_bytes = frame.1.len();

@@ -3,7 +3,7 @@
 use super::{
     ask::MESSAGE_ID_BYTES_MAX,
     codec::{FieldError, Reader, Writer},
-    older,
+    legacy,
     share::{DepthShare, QueueShare},
 };
 use crate::{body::ITEMS_MAX, mesh::SERVER_ID_BYTES_MAX};
@@ -95,7 +95,7 @@ pub struct Refusal {
 }
 
 const PUSHED: u8 = 1;
-// 2 and 3 are in `older`.
+// 2 and 3 are in `legacy`.
 const REFUSED: u8 = 4;
 const MOVED: u8 = 5;
 const CANCELLED: u8 = 6;
@@ -180,7 +180,7 @@ impl Answer {
             QUEUES => {
                 Self::Queues { bytes: reader.u64()?, queues: QueueShare::read_list(reader)?, more: reader.bool()? }
             }
-            kind => return older::read(kind, reader),
+            kind => return legacy::read(kind, reader),
         }))
     }
 

@@ -38,7 +38,7 @@ enum State<T> {
 
 /// An event at the end that sends requests.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Heard<T> {
+pub enum DialingEvent<T> {
     /// The listener is authenticated and is the node that was dialled: requests may be sent.
     Proved(PeerIdentity),
     /// The answer to a request. If it is [`Answer::Popped`] with a claim, the caller must call [`Dialing::settled`] or
@@ -108,7 +108,7 @@ impl<T> Dialing<T> {
     ///
     /// # Errors
     /// See [`PeerError`]. The connection is over, and every later call returns the same error.
-    pub fn read(&mut self, input: &[u8]) -> Result<Read<Heard<T>>, PeerError> {
+    pub fn read(&mut self, input: &[u8]) -> Result<Read<DialingEvent<T>>, PeerError> {
         let (tag, payload, consumed) = match self.link.next(input)? {
             Incoming::NeedMore { bytes } => return Ok(Read::NeedMore { bytes }),
             Incoming::Part { consumed } => return Ok(Read::Frame { consumed, event: None }),
@@ -124,7 +124,7 @@ impl<T> Dialing<T> {
         }
     }
 
-    fn prove(&mut self, dialer: Dialer, tag: u8, payload: &[u8]) -> Result<Heard<T>, PeerError> {
+    fn prove(&mut self, dialer: Dialer, tag: u8, payload: &[u8]) -> Result<DialingEvent<T>, PeerError> {
         let DialerStep { send, proven } = dialer.step(tag, payload)?;
         if proven.peer.server_id != self.listener_id {
             return Err(PeerError::WrongPeer);
@@ -132,10 +132,10 @@ impl<T> Dialing<T> {
         let seals = proven.seals.ok_or(HandshakeError::Unexpected)?;
         self.link.put_handshake(&send);
         self.link.trust(seals.back, seals.forward);
-        Ok(Heard::Proved(proven.peer))
+        Ok(DialingEvent::Proved(proven.peer))
     }
 
-    fn take(&mut self, tag: u8, payload: &[u8]) -> Result<Option<Heard<T>>, PeerError> {
+    fn take(&mut self, tag: u8, payload: &[u8]) -> Result<Option<DialingEvent<T>>, PeerError> {
         Ok(match Link::parse(tag, payload)? {
             Some(Frame::Answer { id, answer }) => {
                 let has_claim = matches!(answer, Answer::Popped { has_claim: true, .. });
@@ -158,13 +158,13 @@ impl<T> Dialing<T> {
         })
     }
 
-    fn answered(&mut self, id: u32, answer: Answer, has_claim: bool) -> Option<Heard<T>> {
+    fn answered(&mut self, id: u32, answer: Answer, has_claim: bool) -> Option<DialingEvent<T>> {
         match self.requests.remove(&id)? {
             State::Waiting { token, .. } => {
                 if has_claim {
                     self.requests.insert(id, State::Claimed);
                 }
-                Some(Heard::Answer { id, token, answer })
+                Some(DialingEvent::Answer { id, token, answer })
             }
             State::Cancelled => {
                 if has_claim {

@@ -18,7 +18,7 @@ use super::{
     answer::Answer,
     ask::{Ask, Request},
     codec::{FieldError, Reader, Writer},
-    older,
+    legacy,
 };
 
 const REQUEST: u8 = 64;
@@ -163,9 +163,9 @@ pub(super) fn render_answer(id: u32, answer: &Answer) -> Result<(u8, Vec<u8>), F
 }
 
 /// Like [`render_answer`], for a sender that does not read typed results. `queue` is the queue of its pop.
-pub(super) fn render_older_answer(id: u32, answer: &Answer, queue: &str) -> Result<(u8, Vec<u8>), FieldError> {
+pub(super) fn render_legacy_answer(id: u32, answer: &Answer, queue: &str) -> Result<(u8, Vec<u8>), FieldError> {
     let mut writer = Writer::default();
     writer.u32(id);
-    older::write(answer, queue, &mut writer);
+    legacy::write(answer, queue, &mut writer);
     Ok((ANSWER, writer.finish()?))
 }

@@ -3,14 +3,14 @@
 use queen_wire::{
     mesh::{Dialer, FrameError, HandshakeError, append_frame},
     peer::{
-        Accepted, Answer, AnswerError, Asked, Dialing, Frame, Heard, Limits, PART_BYTES, PeerError, PendingWork, Read,
-        SendError, SendFailure,
+        Accepted, AcceptedEvent, Answer, AnswerError, Dialing, DialingEvent, Frame, Limits, PART_BYTES, PeerError,
+        PendingWork, Read, SendError, SendFailure,
     },
 };
 
 use crate::{
     samples::{answers, asks, pop, push, request},
-    support::{Pair, RawDialer, accepted, dialing, me, read_asked, read_heard, secret},
+    support::{Pair, RawDialer, accepted, dialing, me, read_dialer_events, read_listener_events, secret},
 };
 
 fn up() -> Pair {
@@ -22,28 +22,32 @@ fn claimed() -> Answer {
 }
 
 /// The ids of requests, in order.
-fn ids(asked: &[Asked<u32>]) -> Vec<u32> {
-    asked.iter().map(|event| if let Asked::Request { id, .. } = event { *id } else { panic!("{event:?}") }).collect()
+fn ids(asked: &[AcceptedEvent<u32>]) -> Vec<u32> {
+    asked
+        .iter()
+        .map(|event| if let AcceptedEvent::Request { id, .. } = event { *id } else { panic!("{event:?}") })
+        .collect()
 }
 
 #[test]
 fn both_ends_learn_who_the_other_is() {
     let mut pair = Pair::new(Limits::default(), Limits::default());
     assert_eq!(pair.dialing.request(&push(b"1"), 1), Err(SendFailure { error: SendError::NotUp, token: 1 }));
-    pair.asked();
-    let heard = pair.heard();
-    let [Heard::Proved(listener)] = &heard[..] else { panic!("{heard:?}") };
+    pair.listener_events();
+    let heard = pair.dialer_events();
+    let [DialingEvent::Proved(listener)] = &heard[..] else { panic!("{heard:?}") };
     assert_eq!(listener.server_id, "b");
-    let asked = pair.asked();
-    let [Asked::Proved(dialer)] = &asked[..] else { panic!("{asked:?}") };
+    let asked = pair.listener_events();
+    let [AcceptedEvent::Proved(dialer)] = &asked[..] else { panic!("{asked:?}") };
     assert_eq!((dialer.server_id.as_str(), dialer.epoch, dialer.places), ("a", Some(0xabc), true));
-    assert_eq!(pair.heard(), []);
+    assert_eq!(pair.dialer_events(), []);
     assert_eq!(pair.dialing.credit(), Limits::default().credit);
 }
 
 #[test]
 fn a_dialer_needs_the_secret_and_the_handshake_of_a_peer_link() {
-    let fails = |mut sent: Vec<u8>| read_asked(&mut accepted(Limits::default()), &mut sent).expect_err("refused");
+    let fails =
+        |mut sent: Vec<u8>| read_listener_events(&mut accepted(Limits::default()), &mut sent).expect_err("refused");
     let framed = |(tag, payload): (u8, Vec<u8>)| {
         let mut bytes = Vec::new();
         append_frame(&mut bytes, tag, &payload, None);
@@ -58,7 +62,7 @@ fn a_dialer_needs_the_secret_and_the_handshake_of_a_peer_link() {
 
     // The dialer detects a listener with another secret, and one with another label.
     let challenge = |listener: &mut Accepted<u32>, hello: (u8, Vec<u8>)| {
-        read_asked(listener, &mut framed(hello)).expect("a challenge");
+        read_listener_events(listener, &mut framed(hello)).expect("a challenge");
         let mut out = Vec::new();
         listener.output(&mut out, usize::MAX);
         out
@@ -67,11 +71,11 @@ fn a_dialer_needs_the_secret_and_the_handshake_of_a_peer_link() {
     let mut dialer = dialing(Limits::default());
     let mut hello = Vec::new();
     dialer.output(&mut hello, usize::MAX);
-    read_asked(&mut other, &mut hello).expect("a challenge");
+    read_listener_events(&mut other, &mut hello).expect("a challenge");
     let mut sent = Vec::new();
     other.output(&mut sent, usize::MAX);
     let error = PeerError::Handshake(HandshakeError::Mac);
-    assert_eq!(read_heard(&mut dialer, &mut sent), Err(error));
+    assert_eq!(read_dialer_events(&mut dialer, &mut sent), Err(error));
     assert_eq!(dialer.read(b""), Err(error), "the error is final");
     let (mesh, hello) = Dialer::new(secret("s3cret"), "queen-mesh/1", &me("a"), "b:6632", &[1; 16]);
     let sent = challenge(&mut accepted(Limits::default()), hello);
@@ -88,12 +92,12 @@ fn fault_08_a_link_comes_up_while_the_secret_is_being_replaced() {
         let mut pair = Pair::new(limits, limits);
         pair.dialing = Dialing::new(dialer, &me("a"), "b", "b:6632", &[1; 16], limits);
         pair.accepted = Accepted::new(listener, "b", [2; 16], limits);
-        pair.asked();
-        pair.heard();
-        pair.asked();
-        pair.heard();
+        pair.listener_events();
+        pair.dialer_events();
+        pair.listener_events();
+        pair.dialer_events();
         pair.dialing.request(&push(b"1"), 1).expect("the link is up");
-        assert_eq!(pair.asked().len(), 1);
+        assert_eq!(pair.listener_events().len(), 1);
     }
 }
 
@@ -102,9 +106,9 @@ fn a_dialer_refuses_a_node_that_it_did_not_dial() {
     let mut dialer = Dialing::new(secret("s3cret"), &me("a"), "c", "c:6632", &[1; 16], Limits::default());
     let (mut listener, mut forward, mut back) = (accepted(Limits::default()), Vec::new(), Vec::new());
     dialer.output(&mut forward, usize::MAX);
-    read_asked(&mut listener, &mut forward).expect("a challenge");
+    read_listener_events(&mut listener, &mut forward).expect("a challenge");
     listener.output(&mut back, usize::MAX);
-    assert_eq!(read_heard(&mut dialer, &mut back), Err(PeerError::WrongPeer));
+    assert_eq!(read_dialer_events(&mut dialer, &mut back), Err(PeerError::WrongPeer));
     dialer.output(&mut forward, usize::MAX);
     assert_eq!(forward, b"", "no proof for it");
 }
@@ -115,10 +119,10 @@ fn every_request_arrives_and_gets_its_answer() {
     for (token, ask) in (0..).zip(asks()) {
         pair.dialing.request(&request(ask), token).expect("sent");
     }
-    let asked = pair.asked();
+    let asked = pair.listener_events();
     assert_eq!(pair.accepted.outstanding(), asks().len());
     for (event, ask) in asked.iter().zip(asks()) {
-        assert!(matches!(event, Asked::Request { request: sent, .. } if *sent == request(ask)), "{event:?}");
+        assert!(matches!(event, AcceptedEvent::Request { request: sent, .. } if *sent == request(ask)), "{event:?}");
     }
     // Answer out of order, with every kind of answer.
     let mut expected = Vec::new();
@@ -127,11 +131,11 @@ fn every_request_arrives_and_gets_its_answer() {
             Answer::Popped { messages, has_claim: true } => pair.accepted.deliver(id, messages, id).expect("sent"),
             answer => pair.accepted.answer(id, answer).expect("sent"),
         }
-        expected.push(Heard::Answer { id, token: id, answer });
+        expected.push(DialingEvent::Answer { id, token: id, answer });
     }
-    assert_eq!(pair.heard(), expected);
+    assert_eq!(pair.dialer_events(), expected);
     (0..asked.len() as u32).for_each(|id| pair.dialing.settled(id));
-    assert!(pair.asked().iter().all(|event| matches!(event, Asked::Settled(_))));
+    assert!(pair.listener_events().iter().all(|event| matches!(event, AcceptedEvent::Settled(_))));
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (0, 0));
     assert_eq!(pair.accepted.answer(0, Answer::Empty), Err(AnswerError::Gone), "it is answered already");
 }
@@ -140,10 +144,10 @@ fn every_request_arrives_and_gets_its_answer() {
 fn a_request_is_not_outstanding_after_messages_without_a_claim() {
     let mut pair = up();
     let id = pair.dialing.request(&pop(0), 1).expect("sent");
-    pair.asked();
+    pair.listener_events();
     pair.accepted.answer(id, claimed()).expect("sent");
     let answer = Answer::Popped { messages: b"1".to_vec(), has_claim: false };
-    assert_eq!(pair.heard(), [Heard::Answer { id, token: 1, answer }]);
+    assert_eq!(pair.dialer_events(), [DialingEvent::Answer { id, token: 1, answer }]);
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (0, 0));
 }
 
@@ -163,18 +167,18 @@ fn a_large_message_is_sent_in_parts_between_others() {
             if pair.forward.is_empty() {
                 break;
             }
-            asked.extend(read_asked(&mut pair.accepted, &mut pair.forward).expect("a connection"));
+            asked.extend(read_listener_events(&mut pair.accepted, &mut pair.forward).expect("a connection"));
         }
         assert!(largest <= PART_BYTES + 21, "no frame is larger");
         assert_eq!(pair.dialing.waiting_bytes(), 0);
-        assert!(matches!(&asked[1], Asked::Request { request, .. } if *request == push(&payload)));
+        assert!(matches!(&asked[1], AcceptedEvent::Request { request, .. } if *request == push(&payload)));
         let ids = ids(&asked);
         let body = Answer::Replied(payload);
         pair.accepted.answer(ids[1], body.clone()).expect("sent");
         pair.accepted.answer(ids[0], Answer::Pushed(1)).expect("sent");
-        let heard = pair.heard();
-        assert_eq!(heard[0], Heard::Answer { id: ids[1], token: 1, answer: body });
-        assert_eq!(heard[1], Heard::Answer { id: ids[0], token: 0, answer: Answer::Pushed(1) });
+        let heard = pair.dialer_events();
+        assert_eq!(heard[0], DialingEvent::Answer { id: ids[1], token: 1, answer: body });
+        assert_eq!(heard[1], DialingEvent::Answer { id: ids[0], token: 0, answer: Answer::Pushed(1) });
     }
 }
 
@@ -185,10 +189,10 @@ fn conversation() -> (Vec<u8>, Vec<u8>) {
     let mut turn = |pair: &mut Pair| {
         pair.dialing.output(&mut pair.forward, usize::MAX);
         forward.extend_from_slice(&pair.forward);
-        let asked = pair.asked();
+        let asked = pair.listener_events();
         pair.accepted.output(&mut pair.back, usize::MAX);
         back.extend_from_slice(&pair.back);
-        pair.heard();
+        pair.dialer_events();
         asked
     };
     turn(&mut pair);
@@ -215,7 +219,7 @@ fn listener_events(pieces: &[&[u8]]) -> (Vec<String>, Option<PeerError>) {
             match listener.read(&input) {
                 Ok(Read::Frame { consumed, event }) => {
                     input.drain(..consumed);
-                    if let Some(Asked::Request { id: 2, .. }) = event {
+                    if let Some(AcceptedEvent::Request { id: 2, .. }) = event {
                         listener.deliver(2, b"[1]".to_vec(), 9).expect("sent");
                     }
                     events.extend(event.map(|event| format!("{event:?}")));
@@ -271,7 +275,7 @@ fn a_bit_changed_anywhere_ends_the_connection() {
         let mut changed = [&back[..], &padding].concat();
         changed[at] ^= 0x10;
         let is_large = is_large_length(&back, at, 4);
-        assert!(read_heard(&mut dialer, &mut changed).is_err() || is_large, "byte {at}");
+        assert!(read_dialer_events(&mut dialer, &mut changed).is_err() || is_large, "byte {at}");
     }
 }
 
@@ -291,7 +295,7 @@ fn is_large_length(bytes: &[u8], at: usize, bit: u32) -> bool {
 fn frames_cannot_be_reflected_to_their_sender() {
     let mut pair = up();
     let id = pair.dialing.request(&push(b"1"), 1).expect("sent");
-    pair.asked();
+    pair.listener_events();
     pair.accepted.answer(id, Answer::Pushed(1)).expect("sent");
     let mut reflected = Vec::new();
     pair.accepted.output(&mut reflected, usize::MAX);
@@ -309,10 +313,10 @@ fn a_claim_comes_back_once() {
     for token in 0..3 {
         pair.dialing.request(&pop(1_000), token).expect("sent");
     }
-    for id in ids(&pair.asked()) {
+    for id in ids(&pair.listener_events()) {
         pair.accepted.deliver(id, b"[1]".to_vec(), 100 + id).expect("sent");
     }
-    assert_eq!(pair.heard().len(), 3);
+    assert_eq!(pair.dialer_events().len(), 3);
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (3, 3));
     pair.dialing.settled(0);
     pair.dialing.requeue(1);
@@ -320,7 +324,7 @@ fn a_claim_comes_back_once() {
         pair.dialing.settled(id);
         pair.dialing.requeue(id);
     }
-    assert_eq!(pair.asked(), [Asked::Settled(100), Asked::Requeue(101)]);
+    assert_eq!(pair.listener_events(), [AcceptedEvent::Settled(100), AcceptedEvent::Requeue(101)]);
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (1, 1));
 }
 
@@ -328,14 +332,14 @@ fn a_claim_comes_back_once() {
 fn a_cancelled_request_that_waits_is_ended_by_the_listener_and_answered_once() {
     let mut pair = up();
     let id = pair.dialing.request(&pop(1_000), 5).expect("sent");
-    pair.asked();
+    pair.listener_events();
     assert_eq!(pair.dialing.cancel(id), Some(5));
     assert_eq!((pair.dialing.cancel(id), pair.dialing.cancel(77)), (None, None));
-    assert_eq!(pair.asked(), [Asked::Cancel { id }]);
+    assert_eq!(pair.listener_events(), [AcceptedEvent::Cancel { id }]);
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (1, 1), "until it is answered");
     let empty = Answer::Popped { messages: Vec::new(), has_claim: false };
     assert!(pair.accepted.answer(id, empty).is_err());
-    assert_eq!(pair.heard(), []);
+    assert_eq!(pair.dialer_events(), []);
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (0, 0));
 }
 
@@ -344,20 +348,20 @@ fn messages_that_cross_a_cancel_are_given_back() {
     // The listener answers before the cancel arrives.
     let mut pair = up();
     let id = pair.dialing.request(&pop(1_000), 5).expect("sent");
-    pair.asked();
+    pair.listener_events();
     pair.accepted.deliver(id, b"[1]".to_vec(), 9).expect("sent");
     assert_eq!(pair.dialing.cancel(id), Some(5));
-    assert_eq!(pair.asked(), [], "it is answered already");
-    assert_eq!(pair.heard(), []);
-    assert_eq!(pair.asked(), [Asked::Requeue(9)]);
+    assert_eq!(pair.listener_events(), [], "it is answered already");
+    assert_eq!(pair.dialer_events(), []);
+    assert_eq!(pair.listener_events(), [AcceptedEvent::Requeue(9)]);
     // The cancel has arrived, but another shard of the node does not know it yet and answers.
     let id = pair.dialing.request(&pop(1_000), 6).expect("sent");
-    pair.asked();
+    pair.listener_events();
     pair.dialing.cancel(id);
-    assert_eq!(pair.asked(), [Asked::Cancel { id }]);
+    assert_eq!(pair.listener_events(), [AcceptedEvent::Cancel { id }]);
     let (_, claim) = pair.accepted.deliver(id, b"[1]".to_vec(), 10).expect_err("nobody waits");
     assert_eq!(claim, 10);
-    assert_eq!((pair.heard(), pair.asked()), (Vec::new(), Vec::new()));
+    assert_eq!((pair.dialer_events(), pair.listener_events()), (Vec::new(), Vec::new()));
     assert_eq!((pair.dialing.outstanding(), pair.accepted.outstanding()), (0, 0));
 }
 
@@ -366,10 +370,10 @@ fn a_cancelled_request_that_does_not_wait_is_served_all_the_same() {
     let mut pair = up();
     let id = pair.dialing.request(&pop(0), 5).expect("sent");
     assert_eq!(pair.dialing.cancel(id), Some(5));
-    assert_eq!(ids(&pair.asked()), [id], "and no cancel");
+    assert_eq!(ids(&pair.listener_events()), [id], "and no cancel");
     pair.accepted.deliver(id, b"[1]".to_vec(), 9).expect("sent");
-    assert_eq!(pair.heard(), []);
-    assert_eq!(pair.asked(), [Asked::Requeue(9)]);
+    assert_eq!(pair.dialer_events(), []);
+    assert_eq!(pair.listener_events(), [AcceptedEvent::Requeue(9)]);
 }
 
 #[test]
@@ -381,7 +385,7 @@ fn a_dialer_that_does_not_read_typed_results_gets_bodies_of_responses() {
     let body = br#"{"queue":"q","messages":[1,2]}"#;
     let answer = [&[0, 0, 0, 1, 2, 1, 0, 0, 0, body.len() as u8], &body[..]].concat();
     assert_eq!(peer.received_raw(), [(65, answer)]);
-    assert_eq!(peer.send(&Frame::Settled { id: 1 }), Ok(vec![Asked::Settled(7)]));
+    assert_eq!(peer.send(&Frame::Settled { id: 1 }), Ok(vec![AcceptedEvent::Settled(7)]));
 }
 
 #[test]
@@ -431,13 +435,13 @@ fn the_end_of_a_connection_returns_the_pending_work() {
     for token in 10..15 {
         pair.dialing.request(&pop(1_000), token).expect("sent");
     }
-    pair.asked();
+    pair.listener_events();
     pair.accepted.answer(0, Answer::Empty).expect("sent");
     pair.accepted.deliver(1, b"[1]".to_vec(), 101).expect("sent");
-    assert_eq!(pair.heard().len(), 2);
+    assert_eq!(pair.dialer_events().len(), 2);
     pair.accepted.deliver(2, b"[1]".to_vec(), 102).expect("sent");
     pair.dialing.cancel(3);
-    pair.asked();
+    pair.listener_events();
     assert_eq!(pair.dialing.end(), [12, 14], "neither what was answered nor what was cancelled");
     assert_eq!(pair.accepted.end(), PendingWork { unanswered: vec![4], claims: vec![101, 102] });
 }
@@ -446,7 +450,7 @@ fn the_end_of_a_connection_returns_the_pending_work() {
 fn an_answer_after_the_end_gives_its_claim_back() {
     let mut pair = up();
     pair.dialing.request(&pop(1_000), 1).expect("sent");
-    pair.asked();
+    pair.listener_events();
     pair.accepted.read(&[0; 4]).expect_err("no frame");
     let (_, claim) = pair.accepted.deliver(0, b"[1]".to_vec(), 9).expect_err("over");
     assert_eq!(claim, 9);

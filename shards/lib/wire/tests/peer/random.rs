@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use queen_testing::Random;
-use queen_wire::peer::{Accepted, Answer, Asked, Dialing, Heard, Limits, Read};
+use queen_wire::peer::{Accepted, AcceptedEvent, Answer, Dialing, DialingEvent, Limits, Read};
 
 use crate::{
     samples::{pop, push},
@@ -142,11 +142,11 @@ impl World {
         {
             start += consumed;
             match event {
-                Some(Asked::Request { id, .. }) => self.due.push(id),
-                Some(Asked::Cancel { id }) => assert!(self.due.contains(&id)),
-                Some(Asked::Settled(claim)) => self.ended(claim, ClaimFate::Settled),
-                Some(Asked::Requeue(claim)) => self.ended(claim, ClaimFate::Back),
-                Some(Asked::Proved(_)) | None => {}
+                Some(AcceptedEvent::Request { id, .. }) => self.due.push(id),
+                Some(AcceptedEvent::Cancel { id }) => assert!(self.due.contains(&id)),
+                Some(AcceptedEvent::Settled(claim)) => self.ended(claim, ClaimFate::Settled),
+                Some(AcceptedEvent::Requeue(claim)) => self.ended(claim, ClaimFate::Back),
+                Some(AcceptedEvent::Proved(_)) | None => {}
             }
         }
         self.forward.drain(..start);
@@ -166,7 +166,7 @@ impl World {
         let mut start = 0;
         while let Read::Frame { consumed, event } = self.dialing.read(&self.back[start..bytes]).expect("a connection") {
             start += consumed;
-            if let Some(Heard::Answer { id, token, answer }) = event {
+            if let Some(DialingEvent::Answer { id, token, answer }) = event {
                 assert_eq!(self.open.remove(&id), Some(token));
                 assert_eq!(std::mem::replace(&mut self.requests[token as usize], Fate::Answered), Fate::Open);
                 if matches!(answer, Answer::Popped { has_claim: true, .. }) {

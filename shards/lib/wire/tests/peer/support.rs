@@ -2,7 +2,7 @@
 
 use queen_wire::{
     mesh::{Dialer, Framing, Identity, Next, Seals, Secret, append_frame},
-    peer::{Accepted, Asked, Dialing, Frame, Heard, LABEL, Limits, PeerError, Read},
+    peer::{Accepted, AcceptedEvent, Dialing, DialingEvent, Frame, LABEL, Limits, PeerError, Read},
 };
 
 pub fn secret(text: &str) -> Secret {
@@ -44,31 +44,37 @@ impl Pair {
     /// Two ends after the handshake.
     pub fn up(dialing_limits: Limits, accepted_limits: Limits) -> Self {
         let mut pair = Self::new(dialing_limits, accepted_limits);
-        assert_eq!(pair.asked(), []);
-        assert!(matches!(pair.heard()[..], [Heard::Proved(_)]));
-        assert!(matches!(pair.asked()[..], [Asked::Proved(_)]));
-        assert_eq!(pair.heard(), []);
+        assert_eq!(pair.listener_events(), []);
+        assert!(matches!(pair.dialer_events()[..], [DialingEvent::Proved(_)]));
+        assert!(matches!(pair.listener_events()[..], [AcceptedEvent::Proved(_)]));
+        assert_eq!(pair.dialer_events(), []);
         pair
     }
 
     /// Delivers all that the dialer has to send, and returns the listener's events.
-    pub fn asked(&mut self) -> Vec<Asked<u32>> {
+    pub fn listener_events(&mut self) -> Vec<AcceptedEvent<u32>> {
         self.dialing.output(&mut self.forward, usize::MAX);
-        read_asked(&mut self.accepted, &mut self.forward).expect("a connection")
+        read_listener_events(&mut self.accepted, &mut self.forward).expect("a connection")
     }
 
     /// Delivers all that the listener has to send, and returns the dialer's events.
-    pub fn heard(&mut self) -> Vec<Heard<u32>> {
+    pub fn dialer_events(&mut self) -> Vec<DialingEvent<u32>> {
         self.accepted.output(&mut self.back, usize::MAX);
-        read_heard(&mut self.dialing, &mut self.back).expect("a connection")
+        read_dialer_events(&mut self.dialing, &mut self.back).expect("a connection")
     }
 }
 
-pub fn read_asked(accepted: &mut Accepted<u32>, input: &mut Vec<u8>) -> Result<Vec<Asked<u32>>, PeerError> {
+pub fn read_listener_events(
+    accepted: &mut Accepted<u32>,
+    input: &mut Vec<u8>,
+) -> Result<Vec<AcceptedEvent<u32>>, PeerError> {
     drain(input, |bytes| accepted.read(bytes))
 }
 
-pub fn read_heard(dialing: &mut Dialing<u32>, input: &mut Vec<u8>) -> Result<Vec<Heard<u32>>, PeerError> {
+pub fn read_dialer_events(
+    dialing: &mut Dialing<u32>,
+    input: &mut Vec<u8>,
+) -> Result<Vec<DialingEvent<u32>>, PeerError> {
     drain(input, |bytes| dialing.read(bytes))
 }
 
@@ -106,13 +112,13 @@ impl RawDialer {
         let (dialer, hello) = Dialer::new(secret("s3cret"), LABEL, &me("a"), "b:6632", &[1; 16]);
         let (mut accepted, mut framing, mut sent) = (accepted(limits), Framing::unauthenticated(), Vec::new());
         append_frame(&mut sent, hello.0, &hello.1, None);
-        read_asked(&mut accepted, &mut sent).expect("a challenge");
+        read_listener_events(&mut accepted, &mut sent).expect("a challenge");
         let mut output = Vec::new();
         accepted.output(&mut output, usize::MAX);
         let Ok(Next::Frame { tag, payload, .. }) = framing.next(&output) else { panic!("a challenge") };
         let step = dialer.step(tag, payload).expect("a challenge");
         append_frame(&mut sent, step.send.0, &step.send.1, None);
-        read_asked(&mut accepted, &mut sent).expect("a proof");
+        read_listener_events(&mut accepted, &mut sent).expect("a proof");
         let seals = step.proven.seals.expect("keys");
         framing.trust(Some(seals.back.clone()));
         let mut peer = Self { accepted, seals, framing };
@@ -120,13 +126,13 @@ impl RawDialer {
         peer
     }
 
-    pub fn send_raw(&mut self, tag: u8, payload: &[u8]) -> Result<Vec<Asked<u32>>, PeerError> {
+    pub fn send_raw(&mut self, tag: u8, payload: &[u8]) -> Result<Vec<AcceptedEvent<u32>>, PeerError> {
         let mut bytes = Vec::new();
         append_frame(&mut bytes, tag, payload, Some(&mut self.seals.forward));
-        read_asked(&mut self.accepted, &mut bytes)
+        read_listener_events(&mut self.accepted, &mut bytes)
     }
 
-    pub fn send(&mut self, frame: &Frame) -> Result<Vec<Asked<u32>>, PeerError> {
+    pub fn send(&mut self, frame: &Frame) -> Result<Vec<AcceptedEvent<u32>>, PeerError> {
         let (tag, payload) = frame.render().expect("a frame");
         self.send_raw(tag, &payload)
     }
