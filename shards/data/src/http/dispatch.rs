@@ -21,7 +21,7 @@ use crate::{
         ignored::{ignored_members, ignored_parameters, ignored_value},
         preconditions,
         reference::OPENAPI,
-        reply::{Patience, Reply, reply_channel},
+        reply::{Reply, StopSignal, reply_channel},
         routes::{Route, RouteMatch, Surface, resolve},
     },
     shard::error::ApiError,
@@ -32,7 +32,7 @@ pub(crate) enum HandlerOutcome {
     /// The response is in [`ResponseBuffer`].
     Done,
     /// The response is still being made.
-    Later(PendingResponse),
+    Pending(PendingResponse),
     /// The signing key of the token is still being fetched. The request has to be handled again once `until` key
     /// fetches have ended.
     KeyPending { until: u64 },
@@ -43,7 +43,7 @@ impl HandlerOutcome {
     fn add_header_lines(&mut self, lines: &str, mark: Mark, out: &mut ResponseBuffer) {
         match self {
             Self::Done => out.add_header_lines(mark, lines),
-            Self::Later(pending) => pending.frame = pending.frame.with_header_lines(lines),
+            Self::Pending(pending) => pending.frame = pending.frame.with_header_lines(lines),
             Self::KeyPending { .. } => {}
         }
     }
@@ -90,8 +90,8 @@ impl Call<'_> {
     }
 
     /// A response that `work` produces. The work is completed even if the client disconnects.
-    pub(crate) fn later(&self, work: impl Into<Work>) -> HandlerOutcome {
-        HandlerOutcome::Later(PendingResponse {
+    pub(crate) fn pending(&self, work: impl Into<Work>) -> HandlerOutcome {
+        HandlerOutcome::Pending(PendingResponse {
             work: work.into(),
             frame: self.frame.clone(),
             waits: WaitKind::No,
@@ -103,19 +103,19 @@ impl Call<'_> {
     pub(crate) fn respond_with(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static) -> HandlerOutcome {
         let (sender, receiver) = reply_channel();
         rt::spawn_local(async move { sender.send(task.await.unwrap_or_else(Reply::from)) }).detach();
-        self.later(Work::Task(receiver))
+        self.pending(Work::Task(receiver))
     }
 
-    /// The same for a task that may take long. It has to respond soon once its [`Patience`] is over.
-    pub(crate) fn respond_with_patience<F>(&self, task: impl FnOnce(Patience) -> F) -> HandlerOutcome
+    /// The same for a task that may take long. It has to respond soon once its [`StopSignal`] is set.
+    pub(crate) fn respond_until_stopped<F>(&self, task: impl FnOnce(StopSignal) -> F) -> HandlerOutcome
     where
         F: Future<Output = Result<Reply, ApiError>> + 'static,
     {
         let (sender, receiver) = reply_channel();
-        let task = task(sender.patience());
+        let task = task(sender.stop_signal());
         rt::spawn_local(async move { sender.send(task.await.unwrap_or_else(Reply::from)) }).detach();
         let (work, frame) = (Work::Task(receiver), self.frame.clone());
-        HandlerOutcome::Later(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
+        HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
     }
 }
 

@@ -83,14 +83,14 @@ pub(crate) struct ReplySender(Rc<ReplySlot>);
 /// The connection's end of a reply channel. If it is dropped, the task still runs to its end, and its response is lost.
 pub(crate) struct ReplyReceiver(Rc<ReplySlot>);
 
-/// Tells a task how long its client waits.
-pub(crate) struct Patience(Rc<ReplySlot>);
+/// Tells a long task to stop and respond with what it has done so far.
+pub(crate) struct StopSignal(Rc<ReplySlot>);
 
 #[derive(Default)]
 struct ReplySlot {
     reply: Cell<Option<Reply>>,
     sent: Notify,
-    is_patience_over: Cell<bool>,
+    is_stop_set: Cell<bool>,
 }
 
 /// A channel for one response.
@@ -99,16 +99,16 @@ pub(crate) fn reply_channel() -> (ReplySender, ReplyReceiver) {
     (ReplySender(Rc::clone(&slot)), ReplyReceiver(slot))
 }
 
-impl Patience {
+impl StopSignal {
     /// Whether the client has disconnected or sent its last byte, or the node is stopping.
-    pub(crate) fn is_over(&self) -> bool {
-        self.0.is_patience_over.get()
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.is_stop_set.get()
     }
 }
 
 impl ReplySender {
-    pub(crate) fn patience(&self) -> Patience {
-        Patience(Rc::clone(&self.0))
+    pub(crate) fn stop_signal(&self) -> StopSignal {
+        StopSignal(Rc::clone(&self.0))
     }
 
     pub(crate) fn send(self, reply: Reply) {
@@ -119,13 +119,13 @@ impl ReplySender {
 
 impl Drop for ReplyReceiver {
     fn drop(&mut self) {
-        self.end_patience();
+        self.ask_to_stop();
     }
 }
 
 impl ReplyReceiver {
-    pub(crate) fn end_patience(&self) {
-        self.0.is_patience_over.set(true);
+    pub(crate) fn ask_to_stop(&self) {
+        self.0.is_stop_set.set(true);
     }
 
     pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<Reply> {

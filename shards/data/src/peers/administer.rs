@@ -1,5 +1,5 @@
 //! Operations on a whole queue, at the node that receives them: resets, dropped consumer groups, declarations and
-//! deletions, depths and listings. [`everybody`](super::everybody) sends them to all members.
+//! deletions, depths and listings. [`broadcast`](super::broadcast) sends them to all members.
 
 use std::rc::Rc;
 

@@ -5,8 +5,8 @@
 //!   the member owns over this link ([`request`]). At the other end, the shard that accepted the connection passes them
 //!   to the shard that owns the queue ([`serve`](mod@serve)).
 //! - When the members change, partitions move to their new owners ([`handover`]). A new owner defers requests until the
-//!   partition has arrived ([`hold`]).
-//! - Operations on a whole queue go to all members ([`everybody`]): resets, [`declarations`], and listings
+//!   partition has arrived ([`deferrals`]).
+//! - Operations on a whole queue go to all members ([`broadcast`]): resets, [`declarations`], and listings
 //!   ([`shares`]).
 //!
 //! Declarations pass through here on a single node as well. The HTTP handlers and the shard's pump call this layer
@@ -14,15 +14,14 @@
 
 mod acks;
 mod administer;
+mod broadcast;
 mod convert;
 mod declarations;
+mod deferrals;
 mod dial;
-mod everybody;
 mod handover;
-mod hold;
 mod inbox;
 mod intake;
-mod line;
 mod link;
 mod links;
 mod members;
@@ -31,6 +30,7 @@ mod placement;
 mod request;
 mod serve;
 mod shares;
+mod wait_lists;
 
 use std::{cell::Cell, ops::Deref, rc::Rc};
 
@@ -41,7 +41,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 #[cfg(test)]
 pub(crate) use self::convert::access_to;
 pub(crate) use self::{acks::AckOwner, inbox::InboxRequest, serve::serve, shares::ClusterTotal};
-use self::{declarations::Declarations, handover::Handover, hold::Deferrals, links::Links};
+use self::{declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links};
 use crate::shard::Shard;
 
 /// A shard's view of the cluster: its links to other nodes, and the partitions and declarations that move between them.

@@ -19,7 +19,7 @@ use queen_wire::peer::{Answer, Ask, Request};
 
 use super::{
     AckOwner, DEFAULT_PARTITION, Owner, convert,
-    hold::Barrier,
+    deferrals::Barrier,
     link::{ConnectionLost, Link, OutstandingRequest},
 };
 use crate::{

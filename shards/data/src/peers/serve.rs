@@ -2,7 +2,7 @@
 //!
 //! The HTTP layer calls [`serve`] when a peer has upgraded a connection. Each request is passed to the shard that owns
 //! the queue, and its reply goes back over the link. If the partition is still on its way to this node, the request is
-//! deferred first ([`hold`](super::hold)). The pieces of such partitions arrive over the link too, and are put together
+//! deferred first ([`deferrals`](super::deferrals)). The pieces of such partitions arrive over the link too, and are put together
 //! here. Operations on a whole queue are in [`administer`].
 
 use std::{
@@ -25,7 +25,9 @@ use queen_wire::{
     peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, LABEL, Limits, Read, Request},
 };
 
-use super::{DEFAULT_PARTITION, Owner, PATH, administer, convert, hold::Barrier, link::SILENCE_TIMEOUT, pipe::Pipe};
+use super::{
+    DEFAULT_PARTITION, Owner, PATH, administer, convert, deferrals::Barrier, link::SILENCE_TIMEOUT, pipe::Pipe,
+};
 use crate::{
     net::stream::Stream,
     peers::Peers,

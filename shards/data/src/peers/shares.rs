@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use queen_ids::TenantId;
 use queen_wire::peer::{Answer, Ask, DepthShare, QUEUES_MAX, QueueShare};
 
-use super::everybody::partial_failure;
+use super::broadcast::partial_failure;
 use crate::{
     peers::Peers,
     shard::{

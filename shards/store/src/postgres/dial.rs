@@ -14,11 +14,11 @@ use tokio_postgres::{
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
-    answered::WatchedSocket,
     config::{Host, PostgresConfig, SslMode, TcpConfig},
     session::error_text,
     socket::Socket,
     tls::{Connector, Encrypted},
+    watched_socket::WatchedSocket,
 };
 
 /// The name of a unix-domain socket, up to the port.

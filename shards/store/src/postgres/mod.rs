@@ -28,7 +28,6 @@
 
 mod access;
 mod admin;
-mod answered;
 mod append;
 mod bundles;
 mod certificate;
@@ -71,10 +70,11 @@ mod survey;
 mod tls;
 mod topics;
 mod traces;
-mod trial;
 mod usage;
 mod values;
 mod watch;
+mod watched_socket;
+mod write_check;
 
 use std::{
     cell::{Cell, RefCell},
@@ -497,7 +497,7 @@ impl Server {
         })?;
         self.had_schema.set(true);
         declarations::import(&session, &self.local_declarations).await.map_err(|error| error.to_string())?;
-        let written = trial::check_write(&session, self.failed_batch_bytes.get(), pooled.is_shared()).await;
+        let written = write_check::check_write(&session, self.failed_batch_bytes.get(), pooled.is_shared()).await;
         self.pool.add(&pooled);
         self.changer.pooled.replace(Some(pooled));
         Ok(written)

@@ -27,9 +27,9 @@ use tokio_rustls::{
 };
 
 use super::{
-    answered::WatchedSocket,
     certificate::{self, Trust, Verifier},
     config::{SslMode, TlsConfig, TlsVersion},
+    watched_socket::WatchedSocket,
 };
 
 /// What a handshake has to ask for if it begins without PostgreSQL's own request (ALPN).

@@ -12,6 +12,7 @@ mod commit;
 mod control;
 mod create;
 mod declarations;
+mod disk_space;
 mod filter;
 mod groups;
 #[cfg(test)]
@@ -23,7 +24,6 @@ mod load;
 mod messages;
 mod read;
 mod retain;
-mod room;
 mod summary;
 mod survey;
 pub(crate) mod threads;
@@ -112,7 +112,7 @@ impl Sqlite {
     pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<Declaration>), StoreError> {
         let path = dir.join(DATABASE_FILE);
         let failed = |source| StoreError::of(&path, source);
-        room::release_reserve_to_open(dir);
+        disk_space::release_reserve_to_open(dir);
         let mut connection = Connection::open(&path).map_err(failed)?;
         connection.busy_timeout(BUSY_TIMEOUT).map_err(failed)?;
         let (application_id, version, tables) = identity(&connection).map_err(failed)?;

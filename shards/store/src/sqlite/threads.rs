@@ -25,9 +25,9 @@ use super::{
     Sqlite, admin, bundles,
     checkpoint::{self, Schedule},
     clock::Clock,
-    commit, control, create, declarations, load, read, retain,
-    room::{self, DiskSpace},
-    survey, usage,
+    commit, control, create, declarations,
+    disk_space::{self, DiskSpace},
+    load, read, retain, survey, usage,
     wal_size::WalSize,
 };
 use crate::{
@@ -254,7 +254,7 @@ fn write_and_deliver(
 /// Removes some segments of deleted queues. Returns whether to go on with that.
 fn remove_dropped(connection: &mut Connection, space: &mut DiskSpace) -> bool {
     let mut has_more = retain::remove_dropped(connection);
-    if has_more.as_ref().is_err_and(room::is_disk_full) {
+    if has_more.as_ref().is_err_and(disk_space::is_disk_full) {
         let made_room = if space.is_low() { checkpoint::copy_wal(connection) } else { space.on_disk_full(connection) };
         has_more = made_room.and_then(|()| retain::remove_dropped(connection));
     }
@@ -289,7 +289,7 @@ fn write_jobs(
     if !space.is_low() {
         if space.has_room_for(jobs) {
             match write_all(connection, jobs, clock, outcomes) {
-                Err(error) if room::is_disk_full(&error) => {}
+                Err(error) if disk_space::is_disk_full(&error) => {}
                 result => return Ok((result?, Health::Connected)),
             }
         }
@@ -299,10 +299,10 @@ fn write_jobs(
     for job in jobs {
         match space.allow_growth_for(&job.1, connection).and_then(|()| write_single(connection, job, clock, outcomes)) {
             Ok(finished) => done.extend(finished),
-            Err(error) if room::is_disk_full(&error) => {
+            Err(error) if disk_space::is_disk_full(&error) => {
                 outcomes.count(StoreFault::Resources);
                 space.note_refusal(&job.1);
-                done.push((job.0, Err(unavailable(&error, room::full_disk_reason()))));
+                done.push((job.0, Err(unavailable(&error, disk_space::full_disk_reason()))));
             }
             Err(error) => done.push((job.0, Err(failure(&error, outcomes)))),
         }
@@ -341,7 +341,7 @@ fn write_all(
     clock: &Clock,
     outcomes: &Outcomes,
 ) -> rusqlite::Result<Vec<Outcome>> {
-    let appended_bytes = room::appended_bytes(jobs);
+    let appended_bytes = disk_space::appended_bytes(jobs);
     let mut refused: Vec<Outcome> = Vec::new();
     'attempt: loop {
         // Rolled back when dropped.

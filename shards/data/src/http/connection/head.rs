@@ -8,7 +8,7 @@ use queen_wire::http::Method;
 
 use super::{
     Connection, Next,
-    held::{KEY_POLL_INTERVAL, KEY_TIMEOUT, is_fetch_done, key_is_missing},
+    key_wait::{KEY_POLL_INTERVAL, KEY_TIMEOUT, is_fetch_done, key_is_missing},
     out::{Frame, ResponseBuffer},
     timeout::Activity,
 };

@@ -5,14 +5,14 @@
 //! own for three things only: an incomplete request, requests that it reads ahead while it waits for a response, and
 //! responses that the socket does not accept at once.
 
-mod ahead;
 mod end;
 mod exchange;
 mod head;
-mod held;
 mod input;
-mod later;
+mod key_wait;
 mod out;
+mod pending;
+mod read_ahead;
 mod timeout;
 mod unsent;
 
@@ -28,13 +28,13 @@ use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
 
 pub(crate) use self::{
     exchange::{Exchange, Part},
-    later::{PendingResponse, WaitKind, Work},
     out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
+    pending::{PendingResponse, WaitKind, Work},
 };
 use self::{
     head::HeadCheck,
-    held::UnverifiedRequest,
     input::Input,
+    key_wait::UnverifiedRequest,
     timeout::{Activity, Timer},
     unsent::Unsent,
 };
@@ -319,7 +319,7 @@ impl Connection {
                     let ended = Instant::now();
                     edge.metrics.observe_turn(route.name(), ended - started);
                     match handled {
-                        HandlerOutcome::Later(pending) => {
+                        HandlerOutcome::Pending(pending) => {
                             self.copies.resize(pending.memory_bytes(request.body.len()));
                             break Next::AwaitResponse(Box::new(pending));
                         }

@@ -61,12 +61,12 @@ impl Edge {
             rendered_bytes_max,
         };
         if fetch.max_wait_ms == 0 || fetch.min_bytes == 0 || self.node.is_stopping() {
-            return Ok(call.later(self.fetch_now(plan)?));
+            return Ok(call.pending(self.fetch_now(plan)?));
         }
         let request = Request::Fetch(plan.request(fetch.max_wait_ms, fetch.min_bytes));
         let work = self.ask_store_parked(request, Plan::Fetch(plan))?;
         let frame = Frame { route: Route::WaitingFetch, ..call.frame.clone() };
-        Ok(HandlerOutcome::Later(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() }))
+        Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() }))
     }
 
     /// Sends a fetch that does not wait.

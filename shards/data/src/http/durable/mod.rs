@@ -345,8 +345,8 @@ impl Edge {
         if let Request::Read(read @ (Read::Queues { .. } | Read::Summaries(_) | Read::Lags { .. })) = &request
             && let Some(list) = self.join_read(read)
         {
-            return Ok(call.later(self.store_work(Source::Shared(list), 0, plan, None)));
+            return Ok(call.pending(self.store_work(Source::Shared(list), 0, plan, None)));
         }
-        Ok(call.later(self.ask_store(request, plan)?))
+        Ok(call.pending(self.ask_store(request, plan)?))
     }
 }

@@ -80,7 +80,7 @@ impl Edge {
         }
         let work = self.ask_store_parked(Request::Pop(pop), Plan::Pop(plan))?;
         let frame = Frame { route: Route::DurableWaitingPop, ..call.frame.clone() };
-        Ok(HandlerOutcome::Later(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() }))
+        Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() }))
     }
 }
 

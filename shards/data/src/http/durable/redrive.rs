@@ -26,7 +26,7 @@ use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::{Patience, Reply},
+        reply::{Reply, StopSignal},
     },
     shard::error::{ApiError, Code},
 };
@@ -104,8 +104,8 @@ impl Edge {
             limit: request.limit.unwrap_or(u64::MAX),
             settled: 0,
         };
-        Ok(call.respond_with_patience(|patience| async move {
-            let remaining = settling.run(&patience).await.map_err(|error| settling.explain(error))?;
+        Ok(call.respond_until_stopped(|stop| async move {
+            let remaining = settling.run(&stop).await.map_err(|error| settling.explain(error))?;
             Ok(Reply::object(200, |body| {
                 member(body, "queue").text(&settling.selection.queue);
                 member(body, settling.action.word()).number(settling.settled);
@@ -240,12 +240,12 @@ struct Settling {
 }
 
 impl Settling {
-    /// Settles letters until there are no more, the limit is reached, or time or patience are over. Returns how many are
-    /// left, up to [`REMAINING_MAX`]. Letters that arrive meanwhile do not count: a message that fails again at once
-    /// would keep this busy.
-    async fn run(&mut self, patience: &Patience) -> Result<u64, ApiError> {
+    /// Settles letters until there are no more, the limit is reached, the time is up or `stop` is set. Returns how many
+    /// are left, up to [`REMAINING_MAX`]. Letters that arrive meanwhile do not count: a message that fails again at
+    /// once would keep this busy.
+    async fn run(&mut self, stop: &StopSignal) -> Result<u64, ApiError> {
         let started = Instant::now();
-        while self.settled < self.limit && started.elapsed() < TIME_MAX && !patience.is_over() {
+        while self.settled < self.limit && started.elapsed() < TIME_MAX && !stop.is_set() {
             let left = self.limit - self.settled;
             let page = match self.action {
                 Action::PutBack(_) => self.next_messages(left).await?,

@@ -21,7 +21,7 @@ impl Edge {
                 out.acked(&call.frame, &self.ack_here(call.now_ms, ask));
                 Ok(HandlerOutcome::Done)
             }
-            AckRoute::Forwarded(operation) => Ok(call.later(operation)),
+            AckRoute::Forwarded(operation) => Ok(call.pending(operation)),
         }
     }
 

@@ -76,7 +76,7 @@ impl Edge {
             part(self.pending_pop(call, pop))
         });
         let work = Work::Exchange(Box::new(Exchange::new(self, acks, pushes, pop)));
-        HandlerOutcome::Later(PendingResponse { work, frame: Frame { route, ..call.frame.clone() }, waits, queue })
+        HandlerOutcome::Pending(PendingResponse { work, frame: Frame { route, ..call.frame.clone() }, waits, queue })
     }
 }
 

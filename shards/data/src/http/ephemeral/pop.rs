@@ -36,7 +36,7 @@ impl Edge {
         let operation = self.pending_pop(call, pop)?;
         let route = if waits { Route::WaitingPop } else { Route::Pop };
         let waits = if waits { WaitKind::ForMessages } else { WaitKind::No };
-        Ok(HandlerOutcome::Later(PendingResponse {
+        Ok(HandlerOutcome::Pending(PendingResponse {
             work: operation.into(),
             frame: Frame { route, ..call.frame.clone() },
             waits,

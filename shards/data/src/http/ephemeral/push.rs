@@ -52,7 +52,7 @@ impl Edge {
                 out.pushed(&call.frame, messages);
                 Ok(HandlerOutcome::Done)
             }
-            PushProgress::Forwarded(operation) => Ok(call.later(operation)),
+            PushProgress::Forwarded(operation) => Ok(call.pending(operation)),
         }
     }
 

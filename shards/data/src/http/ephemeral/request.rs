@@ -64,7 +64,7 @@ impl Edge {
             }
         };
         let (frame, queue) = (call.frame.clone(), Box::default());
-        Ok(HandlerOutcome::Later(PendingResponse { work: operation.into(), frame, waits: WaitKind::ForReply, queue }))
+        Ok(HandlerOutcome::Pending(PendingResponse { work: operation.into(), frame, waits: WaitKind::ForReply, queue }))
     }
 }
 

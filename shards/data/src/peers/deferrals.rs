@@ -23,8 +23,8 @@ use queen_wire::peer::{Answer, Ask as PeerAsk};
 
 use super::{
     convert,
-    line::{Turn, WaitLists},
     link::OutstandingRequest,
+    wait_lists::{Turn, WaitLists},
 };
 use crate::{
     peers::Peers,

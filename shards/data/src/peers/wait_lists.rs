@@ -1,6 +1,6 @@
 //! Wait lists for deferred requests, one per partition.
 //!
-//! Only the first request of a partition finds out when the partition may be served ([`hold`](super::hold)). The others
+//! Only the first request of a partition finds out when the partition may be served ([`deferrals`](super::deferrals)). The others
 //! follow in the order in which they arrived.
 
 use std::{

@@ -85,7 +85,7 @@ impl PendingResponse {
                         None => self.waits = WaitKind::Ended,
                     },
                     Work::Task(receiver) => {
-                        receiver.end_patience();
+                        receiver.ask_to_stop();
                         self.waits = WaitKind::Ended;
                     }
                     Work::Operation(_) | Work::Exchange(_) => {}

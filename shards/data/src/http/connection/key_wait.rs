@@ -120,7 +120,7 @@ impl Connection {
             }
             match poll_fn(|cx| Poll::Ready(self.handle_again(cx, &unverified))).await? {
                 HandlerOutcome::Done => return Ok(()),
-                HandlerOutcome::Later(pending) => {
+                HandlerOutcome::Pending(pending) => {
                     self.copies.resize(pending.memory_bytes(unverified.body.len()));
                     self.next = Next::AwaitResponse(Box::new(pending));
                     return Ok(());
