@@ -33,7 +33,7 @@ use queen_fabric::{
 };
 use queen_ids::TenantId;
 use queen_log::{
-    engine::{Heard, Log, LogConfig, OpKey},
+    engine::{Log, LogConfig, OpKey, PeerHint},
     placement::placement_of,
     request::{Skipped, Start},
     store::StoreFailure,
@@ -318,25 +318,27 @@ impl Role {
     fn on_message(&mut self, message: Message) {
         match message {
             Message::Available(places) => {
-                self.on_remote_change(Heard::Available, places.into_iter().map(Place::queue_name));
+                self.on_remote_change(PeerHint::Available, places.into_iter().map(Place::queue_name));
             }
             Message::Dirty(candidates) => {
                 let queues = candidates.into_iter().map(|candidate| candidate.place.queue_name());
-                self.on_remote_change(Heard::Dirty, queues);
+                self.on_remote_change(PeerHint::Dirty, queues);
             }
-            Message::ConfigSet(queue) | Message::ConfigDelete(queue) => self.on_remote_change(Heard::Changed, [queue]),
+            Message::ConfigSet(queue) | Message::ConfigDelete(queue) => {
+                self.on_remote_change(PeerHint::Changed, [queue])
+            }
             Message::Maintenance(on) => self.on_remote_switch(Switch::PushMaintenance, on),
             Message::PopMaintenance(on) => self.on_remote_switch(Switch::PopMaintenance, on),
             Message::Heartbeat | Message::Leaving | Message::EphemeralAdmin(..) => {}
         }
     }
 
-    fn on_remote_change(&mut self, what: Heard, queues: impl IntoIterator<Item = QueueName>) {
+    fn on_remote_change(&mut self, hint: PeerHint, queues: impl IntoIterator<Item = QueueName>) {
         // A message without a tenant is about all tenants. Without tenancy, that is only the default one.
         let all = (!self.has_tenants).then_some(TenantId::DEFAULT);
         let named = queues.into_iter().map(|name| (name.tenant.or(all), Arc::from(name.queue)));
         let now_us = self.now_us();
-        self.log.heard(what, named, now_us);
+        self.log.on_peer_hint(hint, named, now_us);
     }
 
     /// Applies a switch that another broker has set. Brokers share switches only if they share the database.

@@ -23,14 +23,14 @@ const RETAIN_LIMIT: u32 = 1000;
 pub(super) struct Retention {
     interval_us: Option<u64>,
     due_us: u64,
-    under_way: bool,
+    in_flight: bool,
     /// Each step with the news for other brokers, if it removes messages.
     remaining: Vec<(Retain, News)>,
 }
 
 impl Retention {
     pub(super) fn due_us(&self) -> Option<u64> {
-        self.interval_us.filter(|_| !self.under_way).map(|_| self.due_us)
+        self.interval_us.filter(|_| !self.in_flight).map(|_| self.due_us)
     }
 
     pub(super) fn is_due(&self, mono_us: u64) -> bool {
@@ -134,7 +134,7 @@ impl<T: Copy> Log<T> {
         if !self.retention.is_due(self.mono_us) {
             return;
         }
-        self.retention.under_way = true;
+        self.retention.in_flight = true;
         self.prune();
     }
 
@@ -199,7 +199,7 @@ impl<T: Copy> Log<T> {
     /// Ends a round of retention, because it is complete or the store is unavailable. The next one starts after the
     /// interval.
     pub(super) fn end_retention_round(&mut self) {
-        self.retention.under_way = false;
+        self.retention.in_flight = false;
         self.retention.remaining.clear();
         self.retention.due_us = self.mono_us + self.retention.interval_us.unwrap_or_default();
     }

@@ -7,9 +7,9 @@ use hashbrown::HashMap;
 use super::{
     Job, JobId, Log, dedup,
     group::Position,
+    inflight::InflightAppend,
     op::OpKey,
     table::{GroupSlot, PartitionSlot},
-    underway::InflightAppend,
 };
 use crate::{
     id::{LeaseId, PartitionId},

@@ -37,7 +37,7 @@ const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// that begins the next transaction as soon as the last one is committed can keep another one from ever being in time.
 /// So after some commits in a row it pauses for long enough that the other one can read and commit.
 #[derive(Debug, Default)]
-pub(super) struct Courtesy {
+pub(super) struct ContentionBackoff {
     /// Until then, other brokers are taken to write the same rows.
     contended_until_us: u64,
     commits: u32,
@@ -52,7 +52,7 @@ const PAUSE_AFTER_COMMITS: u32 = 8;
 const PAUSE_COMMITS: u64 = 3;
 const PAUSE_MAX_US: u64 = 50_000;
 
-impl Courtesy {
+impl ContentionBackoff {
     /// When the next transaction may begin, if not now.
     pub(super) fn pause_until_us(&self, mono_us: u64) -> Option<u64> {
         (mono_us < self.pause_until_us).then_some(self.pause_until_us)
@@ -200,13 +200,13 @@ impl<T: Copy> Log<T> {
             Ok(Bundled { now_us, outcomes }) => {
                 self.read_clock(now_us);
                 self.counters.batches += 1;
-                self.courtesy.committed(self.mono_us, self.mono_us - self.current_job_started_us);
+                self.backoff.committed(self.mono_us, self.mono_us - self.current_job_started_us);
                 for (plan, outcome) in plans.into_iter().zip(outcomes) {
                     match outcome {
                         Ok(written) => self.bundle_written(job, plan, now_us, &written),
                         Err(part) => {
                             self.counters.conflicts += 1;
-                            self.courtesy.rejected(self.mono_us);
+                            self.backoff.rejected(self.mono_us);
                             self.bundle_rejected(plan, Some(part));
                         }
                     }

@@ -11,9 +11,9 @@ use queen_ids::TenantId;
 
 use super::{
     dedup::{ID_BYTES, Index},
-    room,
+    inflight::InflightAppends,
+    shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
-    underway::InflightAppends,
 };
 use crate::{
     id::{PartitionId, QueueId},
@@ -331,12 +331,12 @@ impl Cache {
     pub(super) fn drop_partition(&mut self, key: PartitionSlot) {
         let partition = self.partitions.remove(key);
         self.partition_ids.remove(&partition.id);
-        room::shrink_map(&mut self.partition_ids);
+        shrink::map(&mut self.partition_ids);
         if let Some(queue) = self.queues.get_mut(partition.queue)
             && queue.partitions.get(&partition.name) == Some(&key)
         {
             queue.partitions.remove(&partition.name);
-            room::shrink_map(&mut queue.partitions);
+            shrink::map(&mut queue.partitions);
         }
         for cached in partition.segments.values() {
             self.subtract(cached);

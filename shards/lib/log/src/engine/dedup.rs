@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashTable;
 
-use super::room;
+use super::shrink;
 
 /// The hashes of a partition's newest segments.
 #[derive(Debug, Default)]
@@ -121,10 +121,10 @@ impl Index {
     pub(super) fn forget_oldest(&mut self) -> Option<usize> {
         let oldest = self.segments.pop_front()?;
         self.remove(&oldest);
-        if let Some(capacity) = room::shrink_target(self.table.len(), self.table.capacity()) {
+        if let Some(capacity) = shrink::target_capacity(self.table.len(), self.table.capacity()) {
             self.table.shrink_to(capacity, |entry| entry.0);
         }
-        room::shrink_queue(&mut self.segments);
+        shrink::queue(&mut self.segments);
         let next = self.segments.front().map_or(oldest.base + oldest.hashes.len() as u64, |segment| segment.base);
         let (from, before_us) = match &mut self.gap {
             Some(gap) if oldest.base < gap.end => (&mut gap.from, &mut gap.before_us),

@@ -14,7 +14,7 @@ use hashbrown::HashMap;
 use super::{
     cache::{Partition, Queue},
     op::OpKey,
-    room,
+    shrink,
     table::{PartitionSlot, QueueSlot},
 };
 use crate::{
@@ -321,7 +321,7 @@ impl Group {
     pub(super) fn drop_partition(&mut self, key: PartitionSlot) -> VecDeque<OpKey> {
         self.update_candidate(key, Availability::Nothing);
         self.cursors.remove(&key);
-        room::shrink_map(&mut self.cursors);
+        shrink::map(&mut self.cursors);
         self.pinned.remove(&key).unwrap_or_default()
     }
 
@@ -329,7 +329,7 @@ impl Group {
     pub(super) fn sweep(&mut self) {
         let cursors = &self.cursors;
         self.ready.retain(|ready| cursors.contains_key(ready));
-        room::shrink_queue(&mut self.ready);
+        shrink::queue(&mut self.ready);
     }
 }
 

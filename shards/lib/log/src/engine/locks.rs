@@ -12,7 +12,7 @@ use queen_ids::TenantId;
 use super::{
     Log, keys,
     op::{OpKey, Wait},
-    room,
+    shrink,
 };
 use crate::{
     id::Uuid,
@@ -52,7 +52,7 @@ impl<T: Copy> Log<T> {
             self.locks.0.remove(&lock);
             self.wake(&Wait::Lock(lock));
         }
-        room::shrink_set(&mut self.locks.0);
+        shrink::set(&mut self.locks.0);
     }
 
     /// Tells the transactions that wait for these dead letters that they are gone. Otherwise each would need a commit of

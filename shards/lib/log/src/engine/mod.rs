@@ -32,26 +32,26 @@ mod first_read;
 mod forget;
 mod formats;
 mod group;
+mod hints;
 mod ids;
+mod inflight;
 mod keys;
 mod locks;
 mod members;
 mod op;
-mod others;
 mod pop;
 mod positions;
 mod produce;
 mod push;
 mod read;
 mod refresh;
-mod room;
 mod scan;
 mod settle;
+mod shrink;
 mod table;
 mod timers;
 mod topics;
 mod transaction;
-mod underway;
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -65,7 +65,7 @@ use slab::Slab;
 
 use self::{
     batch::{BatchBuilder, Bisection, Commit, Plan},
-    bundles::{BundlePlan, Courtesy},
+    bundles::{BundlePlan, ContentionBackoff},
     cache::Cache,
     changes::ChangeOp,
     clock::StoreClock,
@@ -80,8 +80,8 @@ use self::{
 };
 pub use self::{
     damage::DamagedSegment,
+    hints::{News, PeerHint},
     op::OpKey,
-    others::{Heard, News},
 };
 use crate::{
     delivery::DeliveryTimes,
@@ -146,7 +146,7 @@ pub struct Log<T> {
     /// The batch that is being built to follow a commit in flight.
     chained: Option<(JobId, BatchBuilder)>,
     next_bundles: Vec<BundlePlan>,
-    courtesy: Courtesy,
+    backoff: ContentionBackoff,
     /// Number of commits of bundles in flight.
     bundle_commits: usize,
     /// Reads of keys that have not started, and the number of those in flight.
@@ -296,7 +296,7 @@ impl<T: Copy> Log<T> {
             next_batch: BatchBuilder::default(),
             chained: None,
             next_bundles: Vec::new(),
-            courtesy: Courtesy::default(),
+            backoff: ContentionBackoff::default(),
             bundle_commits: 0,
             key_reads: VecDeque::new(),
             key_jobs: 0,

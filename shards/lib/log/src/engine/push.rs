@@ -8,9 +8,9 @@ use super::{
     batch::{AppendPlan, BatchBuilder, MessagePlan, PartPlan},
     cache::Partition,
     ids::{Lookup, time_of_id},
+    inflight::InflightAppend,
     op::{OpKey, PartState, PushOp, Wait},
     table::PartitionSlot,
-    underway::InflightAppend,
 };
 use crate::{
     record::{Records, decode},

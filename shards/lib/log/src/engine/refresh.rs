@@ -33,7 +33,7 @@ const GROUP_CHANGES_KEPT_US: i64 = 86_000_000_000;
 pub(super) struct Refresh {
     due_us: Option<u64>,
     interval_us: u64,
-    under_way: bool,
+    in_flight: bool,
     /// Another broker has reported a change: refresh at once.
     requested: bool,
     /// Whether the refresh in flight was due or requested. Otherwise it is only for `waiting_ops`.
@@ -50,7 +50,7 @@ pub(super) struct Refresh {
 
 impl Refresh {
     pub(super) fn due_us(&self) -> Option<u64> {
-        self.due_us.filter(|_| !self.under_way)
+        self.due_us.filter(|_| !self.in_flight)
     }
 
     /// Requests a refresh at once, because another broker has reported a change.
@@ -105,10 +105,10 @@ impl<T: Copy> Log<T> {
     pub(super) fn start_refresh(&mut self) {
         let refresh = &mut self.refresh;
         let for_all = refresh.requested || refresh.due_us.is_some_and(|due_us| due_us <= self.mono_us);
-        if refresh.under_way || !for_all && refresh.queued_ops.is_empty() {
+        if refresh.in_flight || !for_all && refresh.queued_ops.is_empty() {
             return;
         }
-        refresh.under_way = true;
+        refresh.in_flight = true;
         refresh.for_all = for_all;
         refresh.requested = false;
         self.refresh.waiting_ops = std::mem::take(&mut self.refresh.queued_ops);
@@ -223,7 +223,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn next_refresh(&mut self, found: bool) {
-        self.refresh.under_way = false;
+        self.refresh.in_flight = false;
         for key in std::mem::take(&mut self.refresh.waiting_ops) {
             if let Some(op) = self.op_mut(key) {
                 op.waits -= 1;

@@ -195,7 +195,7 @@ impl<T: Copy> Log<T> {
         }
         if !tx.was_rejected
             && tx.locks.is_empty()
-            && let Some(until_us) = self.courtesy.pause_until_us(self.mono_us)
+            && let Some(until_us) = self.backoff.pause_until_us(self.mono_us)
         {
             self.timers.wake_at(until_us, key);
             return StepResult::Pending;

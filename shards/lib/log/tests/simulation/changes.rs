@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use queen_log::{
-    engine::{Heard, News},
+    engine::{News, PeerHint},
     groups::{GroupAction, GroupChange, GroupChanged, SeekTarget},
     request::{AckRefusal, Answer, PopRequest, Request, Scope},
     row::QUEUE_MODE,
@@ -103,7 +103,7 @@ fn a_waiting_pop_gets_what_a_seek_makes_available() {
         move_back(&mut node, 0);
         let news = node.brokers[0].take_news();
         assert!(news.contains(&News::Configured { tenant: TENANT, queue: "q".into() }), "{news:?}");
-        node.brokers[1].heard(Heard::Changed, [(Some(TENANT), "q".into())], node.now_us);
+        node.brokers[1].on_peer_hint(PeerHint::Changed, [(Some(TENANT), "q".into())], node.now_us);
         node.run_until_idle();
         let Some(Answer::Popped(popped)) = node.answer(waiting) else { panic!("no answer at broker {waits_at}") };
         assert_eq!(payload(&popped), "a");

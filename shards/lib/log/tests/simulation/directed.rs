@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
-    engine::{Heard, Log, LogConfig, News},
+    engine::{Log, LogConfig, News, PeerHint},
     id::{PartitionId, Uuid},
     placement::placement_of,
     record::{Record, Records},
@@ -728,10 +728,10 @@ pub fn tell(node: &mut Node, from: usize, to: usize) -> Vec<News> {
     let news = node.brokers[from].take_news();
     for news in &news {
         let (what, tenant, queue) = match news {
-            News::Available { tenant, queue, .. } => (Heard::Available, tenant, queue),
-            News::Configured { tenant, queue } | News::Deleted { tenant, queue } => (Heard::Changed, tenant, queue),
+            News::Available { tenant, queue, .. } => (PeerHint::Available, tenant, queue),
+            News::Configured { tenant, queue } | News::Deleted { tenant, queue } => (PeerHint::Changed, tenant, queue),
         };
-        node.brokers[to].heard(what, [(Some(*tenant), queue.clone())], node.now_us);
+        node.brokers[to].on_peer_hint(what, [(Some(*tenant), queue.clone())], node.now_us);
     }
     node.run_until_idle();
     news
@@ -753,7 +753,7 @@ fn a_pop_on_another_broker_is_served_as_soon_as_news_arrives() {
         let waiting = node.start(1, pop(60_000, true));
         node.push(0, &["second"]);
         assert_eq!(messages(&mut node, waiting), None, "no news has arrived, and no time has passed");
-        node.brokers[1].heard(Heard::Available, [(tenant, "q".into())], node.now_us);
+        node.brokers[1].on_peer_hint(PeerHint::Available, [(tenant, "q".into())], node.now_us);
         node.run_until_idle();
         assert_eq!(messages(&mut node, waiting), is_meant.then_some(1), "{tenant:?}");
     }
@@ -790,7 +790,7 @@ fn news_during_a_refresh_starts_another_one() {
     let [(job, work)] = &node.brokers[1].take_work()[..] else { panic!("one refresh") };
     let answer = node.store.work(work, node.now_us as i64);
     node.push(0, &["second"]);
-    node.brokers[1].heard(Heard::Available, [(Some(TENANT), "q".into())], node.now_us);
+    node.brokers[1].on_peer_hint(PeerHint::Available, [(Some(TENANT), "q".into())], node.now_us);
     node.brokers[1].done(*job, Ok(answer), node.now_us);
     node.run_until_idle();
     assert_eq!(messages(&mut node, waiting), Some(1));
@@ -802,14 +802,14 @@ fn irrelevant_news_starts_no_refresh() {
     node.push(0, &["first"]);
     node.ask(1, pop(0, true));
     let before = node.work;
-    for what in [Heard::Available, Heard::Dirty, Heard::Changed] {
-        node.brokers[1].heard(what, [(Some(TENANT), "another".into())], node.now_us);
+    for what in [PeerHint::Available, PeerHint::Dirty, PeerHint::Changed] {
+        node.brokers[1].on_peer_hint(what, [(Some(TENANT), "another".into())], node.now_us);
     }
     // No operation waits.
-    node.brokers[1].heard(Heard::Available, [(Some(TENANT), "q".into())], node.now_us);
+    node.brokers[1].on_peer_hint(PeerHint::Available, [(Some(TENANT), "q".into())], node.now_us);
     node.run_until_idle();
     assert_eq!(node.work, before);
-    node.brokers[1].heard(Heard::Dirty, [(Some(TENANT), "q".into())], node.now_us);
+    node.brokers[1].on_peer_hint(PeerHint::Dirty, [(Some(TENANT), "q".into())], node.now_us);
     node.run_until_idle();
     assert_eq!(node.work, before + 1, "candidates are read before the next pop");
 }

@@ -43,7 +43,7 @@ pub enum News {
 
 /// What another broker has reported about a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum PeerHint {
     /// It has messages that can be popped. Only matters if an operation waits for them.
     Available,
     /// It may have messages that no broker has checked yet, so the cached rows are read again.
@@ -63,7 +63,12 @@ impl<T: Copy> Log<T> {
     /// means the queues of all tenants that have this name. Reads the changes from the store if they matter here.
     ///
     /// However many queues are named, the cache is only searched once.
-    pub fn heard(&mut self, what: Heard, named: impl IntoIterator<Item = (Option<TenantId>, Arc<str>)>, mono_us: u64) {
+    pub fn on_peer_hint(
+        &mut self,
+        hint: PeerHint,
+        named: impl IntoIterator<Item = (Option<TenantId>, Arc<str>)>,
+        mono_us: u64,
+    ) {
         self.mono_us = mono_us;
         let mut any_tenant = HashSet::new();
         let mut queues = HashSet::new();
@@ -78,7 +83,7 @@ impl<T: Copy> Log<T> {
             queues.extend(named.map(|(key, _)| key));
         }
         // Operations that wait for a queue that does not exist yet may be meant, whatever the name.
-        if self.is_relevant(what, &queues) || what == Heard::Available && !self.awaiting_creation.is_empty() {
+        if self.is_relevant(hint, &queues) || hint == PeerHint::Available && !self.awaiting_creation.is_empty() {
             self.look_again(mono_us);
         }
     }
@@ -90,12 +95,12 @@ impl<T: Copy> Log<T> {
     }
 
     /// Whether a report about these queues matters to an operation or a group here.
-    fn is_relevant(&self, what: Heard, queues: &HashSet<QueueSlot>) -> bool {
+    fn is_relevant(&self, hint: PeerHint, queues: &HashSet<QueueSlot>) -> bool {
         let groups = || queues.iter().flat_map(|&queue| self.cache.groups_of(queue)).map(|group| &self.groups[group]);
-        match what {
-            Heard::Changed => !queues.is_empty(),
-            Heard::Dirty => groups().next().is_some(),
-            Heard::Available => {
+        match hint {
+            PeerHint::Changed => !queues.is_empty(),
+            PeerHint::Dirty => groups().next().is_some(),
+            PeerHint::Available => {
                 let fetched = |partition: &PartitionSlot| queues.contains(&self.cache.partitions[*partition].queue);
                 groups().any(|group| !group.parked.is_empty() || !group.pinned.is_empty())
                     || self.fetchers.keys().any(fetched)

@@ -10,27 +10,27 @@ const SPARE_SLOTS: usize = 16;
 
 /// The capacity to shrink to, if more than three quarters of the slots are empty. Half of the new slots are free, so
 /// that the next resize only comes after as many more entries are added or removed.
-pub(super) fn shrink_target(len: usize, capacity: usize) -> Option<usize> {
+pub(super) fn target_capacity(len: usize, capacity: usize) -> Option<usize> {
     (capacity > 4 * len + SPARE_SLOTS).then_some(2 * len)
 }
 
 /// Shrinks a map after a removal, if that is worthwhile.
-pub(super) fn shrink_map<K: Eq + Hash, V>(map: &mut HashMap<K, V>) {
-    if let Some(capacity) = shrink_target(map.len(), map.capacity()) {
+pub(super) fn map<K: Eq + Hash, V>(map: &mut HashMap<K, V>) {
+    if let Some(capacity) = target_capacity(map.len(), map.capacity()) {
         map.shrink_to(capacity);
     }
 }
 
 /// Shrinks a set after a removal, if that is worthwhile.
-pub(super) fn shrink_set<K: Eq + Hash>(set: &mut HashSet<K>) {
-    if let Some(capacity) = shrink_target(set.len(), set.capacity()) {
+pub(super) fn set<K: Eq + Hash>(set: &mut HashSet<K>) {
+    if let Some(capacity) = target_capacity(set.len(), set.capacity()) {
         set.shrink_to(capacity);
     }
 }
 
 /// Shrinks a queue after a removal, if that is worthwhile.
-pub(super) fn shrink_queue<T>(queue: &mut VecDeque<T>) {
-    if let Some(capacity) = shrink_target(queue.len(), queue.capacity()) {
+pub(super) fn queue<T>(queue: &mut VecDeque<T>) {
+    if let Some(capacity) = target_capacity(queue.len(), queue.capacity()) {
         queue.shrink_to(capacity);
     }
 }
