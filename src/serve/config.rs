@@ -1,0 +1,92 @@
+//! The configuration of the data shards, their engines and the store, from the settings.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use queen_data::{DataConfig, KafkaConfig, RembusConfig};
+use queen_ephemeral::EngineConfig;
+use queen_runtime as rt;
+use queen_store::{Start, StoreConfig};
+
+use crate::settings::{Settings, SubscriptionMode};
+
+pub(super) fn data_config(
+    settings: &Settings,
+    listen: SocketAddr,
+    max_connections: u64,
+    rembus: RembusConfig,
+    kafka: Option<Arc<KafkaConfig>>,
+) -> DataConfig {
+    let (http, ephemeral) = (&settings.http, &settings.ephemeral);
+    DataConfig {
+        listen,
+        max_body_bytes: http.max_body_bytes,
+        max_buffered_bytes: http.max_buffered_bytes,
+        max_unsent_bytes: http.max_unsent_bytes,
+        min_read_rate: http.min_read_rate,
+        max_connections,
+        header_timeout_ms: http.header_timeout_ms,
+        idle_timeout_ms: http.idle_timeout_ms,
+        json_depth_max: saturated(http.json_depth_max),
+        tenancy_header: http.tenancy_header,
+        ephemeral_require_grant: settings.requires_grant(),
+        ephemeral_max_bytes: ephemeral.max_bytes,
+        ephemeral_max_queues: ephemeral.max_queues,
+        ephemeral_max_parked: ephemeral.max_parked,
+        ephemeral_rate: ephemeral.rate,
+        ephemeral_burst: ephemeral.burst(),
+        shutdown_grace_ms: settings.process.shutdown_grace_ms,
+        health_needs_store: settings.process.health_needs_store,
+        rembus,
+        kafka,
+    }
+}
+
+pub(super) fn engine_config(settings: &Settings, boot_epoch: u64) -> EngineConfig {
+    let ephemeral = &settings.ephemeral;
+    EngineConfig {
+        boot_epoch,
+        queue_max_bytes: ephemeral.queue_max_bytes,
+        queue_max_length: ephemeral.queue_max_length,
+        answer_max_bytes: settings.http.max_answer_bytes,
+        lease_ms: ephemeral.lease_s.saturating_mul(1000),
+        retry_limit: saturated(ephemeral.retry_limit),
+        implicit_idle_ms: ephemeral.implicit_idle_s.saturating_mul(1000),
+        group_idle_ms: ephemeral.group_idle_s.saturating_mul(1000),
+        keeps_declared_groups: ephemeral.keep_declared_groups,
+        max_partitions_per_queue: saturated(ephemeral.max_partitions_per_queue),
+        max_groups_per_queue: saturated(ephemeral.max_groups_per_queue),
+    }
+}
+
+pub(super) fn store_config(settings: &Settings) -> StoreConfig {
+    let storage = &settings.storage;
+    StoreConfig {
+        database: storage.config(),
+        cache_bytes: usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX),
+        requests_max: STORE_REQUESTS_MAX + usize::try_from(settings.ephemeral.max_parked).unwrap_or(usize::MAX),
+        request_timeout: STORE_TIMEOUT,
+        answer_bytes_max: usize::try_from(settings.http.max_answer_bytes).unwrap_or(usize::MAX),
+        refresh_interval_max: Duration::from_millis(storage.pop_wait_max_interval_ms),
+        retention_interval: Duration::from_millis(storage.retention_interval_ms),
+        reconcile_interval: Duration::from_millis(storage.cache_refresh_interval_ms),
+        has_tenants: settings.http.tenancy_header,
+        metrics_names_max: usize::try_from(storage.metrics_queues_max).unwrap_or(usize::MAX),
+        default_start: match storage.subscription_mode {
+            SubscriptionMode::New => Start::New,
+            SubscriptionMode::All => Start::All,
+        },
+        seed: rt::random::number(),
+    }
+}
+
+/// The maximum number of durable requests in flight, besides those that wait for messages. The lanes to the store have
+/// credits for this many.
+const STORE_REQUESTS_MAX: usize = 65_536;
+
+/// How long a durable request may wait for an answer from the database: less than clients wait.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Narrows a setting to 32 bits. Its range was checked when it was read.
+fn saturated(value: u64) -> u32 {
+    u32::try_from(value).unwrap_or(u32::MAX)
+}
