@@ -88,6 +88,30 @@ impl Above {
     }
 }
 
+impl Rembus {
+    /// Logs whether a broker above has let this one in, unless that is as before.
+    pub(super) fn log_join(&self, above: usize, outcome: Result<(), &'static str>) {
+        let urls = self.shard.node.config.rembus.links[above].join(",");
+        let before = self.hub().joined.borrow_mut().insert(above, outcome);
+        match outcome {
+            _ if before == Some(outcome) => {}
+            Ok(()) => tracing::info!("rembus: joined the broker above at {urls}"),
+            Err(why) => tracing::warn!("rembus: cannot join the broker above at {urls}, trying again: {why}"),
+        }
+    }
+
+    /// Notes that the link to a broker above has ended.
+    fn left(&self, above: usize) {
+        let joined = &self.hub().joined;
+        let was_in = joined.borrow().get(&above) == Some(&Ok(()));
+        if was_in {
+            joined.borrow_mut().remove(&above);
+            let urls = self.shard.node.config.rembus.links[above].join(",");
+            tracing::warn!("rembus: lost the link to the broker above at {urls}, dialling again");
+        }
+    }
+}
+
 /// Closes a link as soon as the first address can be reached again.
 async fn watch(first: Address, outbox: Rc<Outbox>) {
     loop {

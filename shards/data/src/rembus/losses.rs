@@ -1,4 +1,4 @@
-//! Logs and counts messages that are lost on their way between components and queues.
+//! Logs and counts messages that are lost on their way to a component or a queue.
 
 use std::fmt::Display;
 
@@ -8,6 +8,17 @@ use super::Rembus;
 use crate::shard::metrics::DropReason;
 
 impl Rembus {
+    pub(super) fn count_drops(&self, reason: DropReason, frames: u64) {
+        let count = &self.dropped[reason as usize];
+        count.set(count.get() + frames);
+    }
+
+    /// Reports a frame for which there was no memory.
+    pub(super) fn dropped_for_memory(&self) {
+        self.count_drops(DropReason::Memory, 1);
+        self.warn(format_args!("a frame was dropped: {NO_MEMORY}"));
+    }
+
     /// Reports what has become of a message whose value was not converted between JSON and CBOR.
     pub(super) fn value_lost(&self, what: impl Display, topic: &str, error: json::Error) {
         match error {

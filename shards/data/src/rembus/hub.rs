@@ -1,0 +1,263 @@
+//! The node's router, on the first shard: passes it the events of all links, runs its timers, and carries out its outputs.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+    time::Duration,
+};
+
+use queen_rembus::{
+    frame::Frame,
+    json,
+    router::{Config, LinkId, Output, Router},
+};
+use queen_runtime::{self as rt, Notify};
+
+use super::{
+    LINK_BITS, Rembus,
+    above::Above,
+    credentials::{Credentials, tenant_name},
+    host::RouterHost,
+    keeper::{self, Keeper},
+    queues::Queues,
+    relay::Relay,
+};
+use crate::shard::{AUDIT_TARGET, Shard, metrics::DropReason, protocol::LinkEvent};
+
+/// How often the router checks what is due. Its shortest time limit is half a second.
+const TURN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The limits of the router.
+const NAMES_MAX: usize = 100_000;
+const TOPICS_MAX: usize = 10_000;
+const CALLS_MAX: usize = 10_000;
+const UNACKED_MAX: usize = 10_000;
+
+/// The memory of its tables, and of what it keeps until peers answer, follows the budgets down to these sizes.
+const TABLES_BYTES_MIN: usize = 16 << 20;
+const HELD_BYTES_MIN: usize = 4 << 20;
+
+/// The longest frame that is logged, in characters.
+const LOGGED_CHARS_MAX: usize = 1000;
+
+/// Of a frame with more bytes than these, only the size is logged.
+const LOGGED_BYTES_MAX: usize = 64 << 10;
+
+/// The router of the node, and what belongs to it.
+pub(super) struct Hub {
+    pub(super) router: RefCell<Router<RouterHost>>,
+    pub(super) queues: Queues,
+    /// Set when the router has something to do later.
+    has_timers: Notify,
+    keeper: Keeper,
+    /// The brokers above that have let this one in, or why not.
+    pub(super) joined: RefCell<HashMap<usize, Result<(), &'static str>>>,
+    /// Whether all frames are logged.
+    is_debugging: Cell<bool>,
+    /// What waits to cross the lane to each shard.
+    pub(super) outputs: Vec<Rc<Relay<Output>>>,
+}
+
+impl Hub {
+    pub(super) fn new(shard: &Rc<Shard>) -> Self {
+        let settings = &shard.node.config.rembus;
+        let config = Config {
+            name: settings.name.as_str().into(),
+            version: shard.node.version,
+            port: shard.node.config.listen.port(),
+            policy: settings.policy,
+            overwrites: settings.overwrites,
+            needs_proof: settings.needs_proof,
+            relays: settings.relays,
+            above: settings.links.iter().map(|urls| urls[0].as_str().into()).collect(),
+            admins: settings.admins.iter().map(|name| name.as_str().into()).collect(),
+            names_max: NAMES_MAX,
+            topics_max: TOPICS_MAX,
+            tables_bytes_max: TABLES_BYTES_MIN.max(shard.node.config.max_buffered_bytes as usize),
+            held_bytes_max: HELD_BYTES_MIN.max(shard.node.config.max_unsent_bytes as usize / 4),
+            calls_max: CALLS_MAX,
+            unacked_max: UNACKED_MAX,
+            seed: shard.node.boot_epoch,
+        };
+        let queues = Queues::new(shard);
+        let host = RouterHost {
+            shard: Rc::clone(shard),
+            credentials: Credentials::new(&shard.node),
+            catalog: Rc::clone(&queues.catalog),
+        };
+        Self {
+            router: RefCell::new(Router::new(config, host, shard.now_ms())),
+            queues,
+            has_timers: Notify::new(),
+            keeper: Keeper::default(),
+            joined: RefCell::default(),
+            is_debugging: Cell::new(false),
+            outputs: (0..shard.lanes.shards()).map(|_| Rc::default()).collect(),
+        }
+    }
+
+    /// Logs a frame, if an administrator wants to see them. Pins are secrets.
+    fn log(&self, direction: &str, link: LinkId, message: &[u8]) {
+        if !self.is_debugging.get() {
+            return;
+        }
+        let text = match Frame::read(message) {
+            Ok(Frame::Register { name, .. }) => format!("a registration of {name}"),
+            Ok(_) if message.len() > LOGGED_BYTES_MAX => format!("a frame of {} bytes", message.len()),
+            _ => json::from_frame(message).unwrap_or_else(|_| format!("{} bytes that are no frame", message.len())),
+        };
+        let text: String = text.chars().take(LOGGED_CHARS_MAX).collect();
+        tracing::info!("rembus: {direction} link {:x}: {text}", link.0);
+    }
+}
+
+impl Rembus {
+    /// Restores what the router has to know, then has it do what is due, and stores what it wants to be kept.
+    pub(super) async fn run_router(self: Rc<Self>) {
+        let hub = self.hub();
+        for part in keeper::stored(&self.shard).await {
+            if hub.router.borrow_mut().restore(&part).is_err() {
+                tracing::error!("rembus: a stored key or private topic cannot be read, and is ignored");
+            }
+        }
+        let store = keeper::store_id(&self.shard).await;
+        hub.router.borrow_mut().set_store(&store);
+        self.start_queues();
+        self.shard.node.rembus_is_ready();
+        for (number, urls) in self.shard.node.config.rembus.links.iter().enumerate() {
+            let above = Above { number, urls: urls.clone() };
+            rt::spawn_local(above.keep(Rc::clone(&self))).detach();
+        }
+        let rembus = Rc::clone(&self);
+        rt::spawn_local(async move {
+            loop {
+                for (link, message) in rembus.hub().keeper.store(&rembus.shard).await {
+                    rembus.do_anywhere(Output::Send { link, message, is_droppable: false });
+                }
+            }
+        })
+        .detach();
+        loop {
+            hub.has_timers.wait().await;
+            while self.turn() {
+                rt::sleep(TURN_INTERVAL).await;
+            }
+        }
+    }
+
+    pub(super) fn hub(&self) -> &Hub {
+        self.hub.as_ref().expect("only the router's shard calls this")
+    }
+
+    /// Has the router do what is due. Returns whether there will be more to do.
+    fn turn(self: &Rc<Self>) -> bool {
+        let (router, now_ms) = (&self.hub().router, self.shard.now_ms());
+        let is_due = router.borrow().next_time_ms().is_some_and(|due_ms| due_ms <= now_ms);
+        if is_due {
+            router.borrow_mut().turn(now_ms);
+            self.do_outputs();
+        }
+        router.borrow().next_time_ms().is_some()
+    }
+
+    /// Tells the router of a new link to a broker above, of which this is the number.
+    pub(super) fn dialled(self: &Rc<Self>, link: LinkId, number: usize) {
+        self.hub().router.borrow_mut().dialled(link, number, self.shard.now_ms());
+        self.do_outputs();
+    }
+
+    /// Tells the router what has happened on a link.
+    pub(super) fn report(self: &Rc<Self>, event: LinkEvent) {
+        let Some(hub) = &self.hub else { return self.events.add(event) };
+        let (router, now_ms) = (&hub.router, self.shard.now_ms());
+        match event {
+            LinkEvent::Accepted(link, grant) => router.borrow_mut().accepted(link, grant, now_ms),
+            LinkEvent::Message(link, message) => {
+                hub.log("from", link, &message);
+                router.borrow_mut().receive(link, &message, now_ms);
+            }
+            LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms),
+            LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms),
+            LinkEvent::Pushed { tenant, topic, args } => {
+                let tenant = tenant_name(tenant);
+                let mut router = router.borrow_mut();
+                args.iter().for_each(|args| router.pushed(&tenant, &topic, args, now_ms));
+            }
+        }
+        self.do_outputs();
+    }
+
+    /// Does what the router wants to be done.
+    pub(super) fn do_outputs(self: &Rc<Self>) {
+        let hub = self.hub();
+        if hub.router.borrow().next_time_ms().is_some() {
+            hub.has_timers.notify();
+        }
+        let outputs = hub.router.borrow_mut().take_output();
+        for output in outputs {
+            match output {
+                Output::Keep { kept, link, response } => hub.keeper.keep(kept, link, response),
+                Output::Store(submission) => {
+                    if !hub.queues.submit(submission) {
+                        self.count_drops(DropReason::Store, 1);
+                    }
+                }
+                Output::Prepare { subscriptions, link, response } => {
+                    let (rembus, count) = (Rc::clone(self), subscriptions.len());
+                    rt::spawn_local(async move {
+                        Rc::clone(&rembus).prepare(subscriptions, link, response).await;
+                        rembus.hub().router.borrow_mut().all_prepared(link, count);
+                    })
+                    .detach();
+                }
+                Output::Unsubscribed { tenant, topic, name } => {
+                    if let Some(tenant) = hub.queues.catalog.tenant(&tenant) {
+                        let rembus = Rc::clone(self);
+                        rt::spawn_local(async move { rembus.forget_place(&(tenant, topic), &name).await }).detach();
+                    }
+                }
+                Output::Presence(name) => hub.queues.presence_changed(&name),
+                Output::Delivered { name, id } => hub.queues.delivered(&name, id),
+                Output::Joined { above, outcome } => self.log_join(above, outcome),
+                Output::Dropped => self.dropped_for_memory(),
+                Output::Warning(what) => self.warn(format_args!("{what}")),
+                Output::Debug(is_on) => hub.is_debugging.set(is_on),
+                Output::Audit { name, command, topic, is_allowed } => {
+                    let name = name.as_deref().unwrap_or("an anonymous component");
+                    let outcome = if is_allowed { "has used" } else { "was refused" };
+                    tracing::info!(target: AUDIT_TARGET, "rembus: {name} {outcome} the command {command} on {topic}");
+                }
+                // The process is told by a signal, as by an operator.
+                Output::Shutdown => {
+                    tracing::info!("rembus: an administrator stops the broker");
+                    let _sent = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
+                }
+                output => self.do_anywhere(output),
+            }
+        }
+    }
+
+    /// Does something on a link of any shard.
+    pub(super) fn do_anywhere(&self, output: Output) {
+        let hub = self.hub();
+        let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link) | Output::Proved(link)) =
+            output
+        else {
+            unreachable!("the router's shard does the others")
+        };
+        if let Output::Send { message, .. } = &output {
+            hub.log("to", link, message);
+        }
+        let shard = (link.0 >> LINK_BITS) as usize;
+        if shard == usize::from(self.shard.id()) {
+            return self.do_here(output);
+        }
+        let is_dropped = matches!(output, Output::Send { is_droppable: true, .. }) && hub.outputs[shard].is_full();
+        if is_dropped {
+            self.count_drops(DropReason::Lane, 1);
+        } else {
+            hub.outputs[shard].add(output);
+        }
+    }
+}
