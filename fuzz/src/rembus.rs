@@ -17,7 +17,7 @@ impl Host for AnyKey {
     fn is_queue(&self, _: &str, _: &str) -> bool {
         false
     }
-    fn note_wanted(&self, _: &str, _: &str) {}
+    fn note_subscribed(&self, _: &str, _: &str) {}
     fn grant(&self, _: &str) -> Result<Grant, Box<str>> {
         Ok(Grant::default())
     }
@@ -50,12 +50,12 @@ pub fn rembus(data: &[u8]) {
         overwrites: true,
         needs_proof: false,
         relays: true,
-        above: Vec::new(),
+        upstreams: Vec::new(),
         admins: BTreeSet::from(["a".into()]),
         names_max: 3,
         topics_max: 3,
         tables_bytes_max: 4096,
-        held_bytes_max: 4096,
+        reserved_bytes_max: 4096,
         calls_max: 3,
         unacked_max: 3,
         seed: 1,

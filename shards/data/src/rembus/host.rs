@@ -20,8 +20,8 @@ impl Host for RouterHost {
         self.catalog.may_be_queue(tenant, topic)
     }
 
-    fn note_wanted(&self, tenant: &str, topic: &str) {
-        self.catalog.note_wanted(tenant, topic);
+    fn note_subscribed(&self, tenant: &str, topic: &str) {
+        self.catalog.note_subscribed(tenant, topic);
     }
 
     fn grant(&self, pin: &str) -> Result<Grant, Box<str>> {

@@ -16,12 +16,12 @@ use queen_runtime::{self as rt, Notify};
 
 use super::{
     LINK_BITS, Rembus,
-    above::Above,
     credentials::{Credentials, tenant_name},
     host::RouterHost,
-    keeper::{self, Keeper},
+    persistence::{self, Persister},
     queues::Queues,
     relay::Relay,
+    upstream::Upstream,
 };
 use crate::shard::{AUDIT_TARGET, Shard, metrics::DropReason, protocol::LinkEvent};
 
@@ -36,7 +36,7 @@ const UNACKED_MAX: usize = 10_000;
 
 /// The memory of its tables, and of what it keeps until peers answer, follows the budgets down to these sizes.
 const TABLES_BYTES_MIN: usize = 16 << 20;
-const HELD_BYTES_MIN: usize = 4 << 20;
+const RESERVED_BYTES_MIN: usize = 4 << 20;
 
 /// The longest frame that is logged, in characters.
 const LOGGED_CHARS_MAX: usize = 1000;
@@ -50,7 +50,7 @@ pub(super) struct Hub {
     pub(super) queues: Queues,
     /// Set when the router has something to do later.
     has_timers: Notify,
-    keeper: Keeper,
+    persister: Persister,
     /// The brokers above that have let this one in, or why not.
     pub(super) joined: RefCell<HashMap<usize, Result<(), &'static str>>>,
     /// Whether all frames are logged.
@@ -70,12 +70,12 @@ impl Hub {
             overwrites: settings.overwrites,
             needs_proof: settings.needs_proof,
             relays: settings.relays,
-            above: settings.links.iter().map(|urls| urls[0].as_str().into()).collect(),
+            upstreams: settings.links.iter().map(|urls| urls[0].as_str().into()).collect(),
             admins: settings.admins.iter().map(|name| name.as_str().into()).collect(),
             names_max: NAMES_MAX,
             topics_max: TOPICS_MAX,
             tables_bytes_max: TABLES_BYTES_MIN.max(shard.node.config.max_buffered_bytes as usize),
-            held_bytes_max: HELD_BYTES_MIN.max(shard.node.config.max_unsent_bytes as usize / 4),
+            reserved_bytes_max: RESERVED_BYTES_MIN.max(shard.node.config.max_unsent_bytes as usize / 4),
             calls_max: CALLS_MAX,
             unacked_max: UNACKED_MAX,
             seed: shard.node.boot_epoch,
@@ -90,7 +90,7 @@ impl Hub {
             router: RefCell::new(Router::new(config, host, shard.now_ms())),
             queues,
             has_timers: Notify::new(),
-            keeper: Keeper::default(),
+            persister: Persister::default(),
             joined: RefCell::default(),
             is_debugging: Cell::new(false),
             outputs: (0..shard.lanes.shards()).map(|_| Rc::default()).collect(),
@@ -116,24 +116,24 @@ impl Rembus {
     /// Restores what the router has to know, then has it do what is due, and stores what it wants to be kept.
     pub(super) async fn run_router(self: Rc<Self>) {
         let hub = self.hub();
-        for part in keeper::stored(&self.shard).await {
+        for part in persistence::load(&self.shard).await {
             if hub.router.borrow_mut().restore(&part).is_err() {
                 tracing::error!("rembus: a stored key or private topic cannot be read, and is ignored");
             }
         }
-        let store = keeper::store_id(&self.shard).await;
+        let store = persistence::store_id(&self.shard).await;
         hub.router.borrow_mut().set_store(&store);
         self.start_queues();
         self.shard.node.rembus_is_ready();
         for (number, urls) in self.shard.node.config.rembus.links.iter().enumerate() {
-            let above = Above { number, urls: urls.clone() };
-            rt::spawn_local(above.keep(Rc::clone(&self))).detach();
+            let upstream = Upstream { number, urls: urls.clone() };
+            rt::spawn_local(upstream.run(Rc::clone(&self))).detach();
         }
         let rembus = Rc::clone(&self);
         rt::spawn_local(async move {
             loop {
-                for (link, message) in rembus.hub().keeper.store(&rembus.shard).await {
-                    rembus.do_anywhere(Output::Send { link, message, is_droppable: false });
+                for (link, message) in rembus.hub().persister.store(&rembus.shard).await {
+                    rembus.apply_to_link(Output::Send { link, message, is_droppable: false });
                 }
             }
         })
@@ -156,7 +156,7 @@ impl Rembus {
         let is_due = router.borrow().next_time_ms().is_some_and(|due_ms| due_ms <= now_ms);
         if is_due {
             router.borrow_mut().turn(now_ms);
-            self.do_outputs();
+            self.apply_outputs();
         }
         router.borrow().next_time_ms().is_some()
     }
@@ -164,7 +164,7 @@ impl Rembus {
     /// Tells the router of a new link to a broker above, of which this is the number.
     pub(super) fn dialled(self: &Rc<Self>, link: LinkId, number: usize) {
         self.hub().router.borrow_mut().dialled(link, number, self.shard.now_ms());
-        self.do_outputs();
+        self.apply_outputs();
     }
 
     /// Tells the router what has happened on a link.
@@ -185,11 +185,11 @@ impl Rembus {
                 args.iter().for_each(|args| router.pushed(&tenant, &topic, args, now_ms));
             }
         }
-        self.do_outputs();
+        self.apply_outputs();
     }
 
     /// Does what the router wants to be done.
-    pub(super) fn do_outputs(self: &Rc<Self>) {
+    pub(super) fn apply_outputs(self: &Rc<Self>) {
         let hub = self.hub();
         if hub.router.borrow().next_time_ms().is_some() {
             hub.has_timers.notify();
@@ -197,7 +197,7 @@ impl Rembus {
         let outputs = hub.router.borrow_mut().take_output();
         for output in outputs {
             match output {
-                Output::Keep { kept, link, response } => hub.keeper.keep(kept, link, response),
+                Output::Persist { parts, link, response } => hub.persister.persist(parts, link, response),
                 Output::Store(submission) => {
                     if !hub.queues.submit(submission) {
                         self.count_drops(DropReason::Store, 1);
@@ -214,12 +214,13 @@ impl Rembus {
                 Output::Unsubscribed { tenant, topic, name } => {
                     if let Some(tenant) = hub.queues.catalog.tenant(&tenant) {
                         let rembus = Rc::clone(self);
-                        rt::spawn_local(async move { rembus.forget_place(&(tenant, topic), &name).await }).detach();
+                        rt::spawn_local(async move { rembus.delete_subscription(&(tenant, topic), &name).await })
+                            .detach();
                     }
                 }
                 Output::Presence(name) => hub.queues.presence_changed(&name),
                 Output::Delivered { name, id } => hub.queues.delivered(&name, id),
-                Output::Joined { above, outcome } => self.log_join(above, outcome),
+                Output::Joined { upstream, outcome } => self.log_join(upstream, outcome),
                 Output::Dropped => self.dropped_for_memory(),
                 Output::Warning(what) => self.warn(format_args!("{what}")),
                 Output::Debug(is_on) => hub.is_debugging.set(is_on),
@@ -233,13 +234,13 @@ impl Rembus {
                     tracing::info!("rembus: an administrator stops the broker");
                     let _sent = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
                 }
-                output => self.do_anywhere(output),
+                output => self.apply_to_link(output),
             }
         }
     }
 
     /// Does something on a link of any shard.
-    pub(super) fn do_anywhere(&self, output: Output) {
+    pub(super) fn apply_to_link(&self, output: Output) {
         let hub = self.hub();
         let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link) | Output::Proved(link)) =
             output
@@ -251,7 +252,7 @@ impl Rembus {
         }
         let shard = (link.0 >> LINK_BITS) as usize;
         if shard == usize::from(self.shard.id()) {
-            return self.do_here(output);
+            return self.apply_to_local_link(output);
         }
         let is_dropped = matches!(output, Output::Send { is_droppable: true, .. }) && hub.outputs[shard].is_full();
         if is_dropped {

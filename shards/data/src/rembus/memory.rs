@@ -11,7 +11,7 @@ use queen_rembus::router::LARGE_BYTES;
 use crate::{net::budget::Charge, shard::node::Node};
 
 /// Memory that is charged to one of the budgets until this is dropped.
-pub(super) enum Room {
+pub(super) enum Reservation {
     Unsent { _charge: Charge },
     Buffered { _charge: Buffered },
 }
@@ -43,7 +43,7 @@ impl Drop for Buffered {
     }
 }
 
-impl Room {
+impl Reservation {
     /// Room for something that waits to be sent, if either budget has it.
     pub(super) fn take(node: &Node, bytes: usize) -> Option<Self> {
         Self::unsent(node, bytes).or_else(|| {
@@ -60,13 +60,13 @@ impl Room {
 
     /// A message that has this room for as long as it exists.
     pub(super) fn holding(self, bytes: Vec<u8>) -> Bytes {
-        Bytes::from_owner(Charged { bytes, _room: self })
+        Bytes::from_owner(Charged { bytes, _reservation: self })
     }
 }
 
 struct Charged {
     bytes: Vec<u8>,
-    _room: Room,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for Charged {
@@ -77,7 +77,11 @@ impl AsRef<[u8]> for Charged {
 
 /// Makes a message of about this size. `None` if it is large and there is no room for it.
 pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
-    if bytes < LARGE_BYTES { Some(make().into()) } else { Room::take(node, bytes).map(|room| room.holding(make())) }
+    if bytes < LARGE_BYTES {
+        Some(make().into())
+    } else {
+        Reservation::take(node, bytes).map(|reservation| reservation.holding(make()))
+    }
 }
 
 /// A frame for names with a place in a queue, which exists beside its arguments. It is charged even if there is no room,
@@ -86,12 +90,12 @@ pub(super) fn charged_anyway(node: &Node, frame: Vec<u8>) -> Bytes {
     if frame.len() < LARGE_BYTES {
         return frame.into();
     }
-    Room::Unsent { _charge: node.unsent.charge_anyway(2 * frame.len()) }.holding(frame)
+    Reservation::Unsent { _charge: node.unsent.charge_anyway(2 * frame.len()) }.holding(frame)
 }
 
-/// Adds room for a large result to `rooms`. Returns false if there is none.
-pub(super) fn add_room(node: &Node, bytes: usize, rooms: &mut Vec<Room>) -> bool {
-    bytes < LARGE_BYTES || Room::take(node, bytes).map(|room| rooms.push(room)).is_some()
+/// Adds room for a large result to `reservations`. Returns false if there is none.
+pub(super) fn reserve_into(node: &Node, bytes: usize, reservations: &mut Vec<Reservation>) -> bool {
+    bytes < LARGE_BYTES || Reservation::take(node, bytes).map(|reservation| reservations.push(reservation)).is_some()
 }
 
 /// Translates a message. `translate` says how large the result will be, and is told whether there is room for that.
@@ -99,16 +103,16 @@ pub(super) fn translated<E>(
     node: &Node,
     translate: impl FnOnce(&mut dyn FnMut(usize) -> bool) -> Result<Vec<u8>, E>,
 ) -> Result<Bytes, E> {
-    let mut room = None;
+    let mut reservation = None;
     let bytes = translate(&mut |bytes| {
-        room = None;
+        reservation = None;
         if bytes >= LARGE_BYTES {
-            room = Room::take(node, bytes);
+            reservation = Reservation::take(node, bytes);
         }
-        bytes < LARGE_BYTES || room.is_some()
+        bytes < LARGE_BYTES || reservation.is_some()
     })?;
-    Ok(match room {
-        Some(room) => room.holding(bytes),
+    Ok(match reservation {
+        Some(reservation) => reservation.holding(bytes),
         None => bytes.into(),
     })
 }

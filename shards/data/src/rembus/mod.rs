@@ -4,19 +4,19 @@
 //! shard. What arrives on a link of another shard crosses a [lane](relay) to it, and what the router sends comes back the
 //! same way, both in batches and in order.
 
-mod above;
 mod credentials;
 pub(crate) mod handshake;
 mod host;
 mod hub;
-mod keeper;
 mod link;
 mod log_limit;
 mod losses;
 mod memory;
+mod persistence;
 mod queues;
 mod relay;
-mod texts;
+mod translations;
+mod upstream;
 
 use std::{
     cell::{Cell, RefCell},
@@ -44,7 +44,7 @@ use self::{
     link::{Close, Outbox},
     log_limit::LogLimit,
     relay::Relay,
-    texts::Texts,
+    translations::Translations,
 };
 use crate::{
     peers::Peers,
@@ -80,7 +80,7 @@ pub(crate) struct Rembus {
     /// Frames that were dropped, by [`DropReason`].
     dropped: [Cell<u64>; DropReason::ALL.len()],
     log_limit: LogLimit,
-    texts: Texts,
+    translations: Translations,
 }
 
 impl Rembus {
@@ -92,7 +92,7 @@ impl Rembus {
             events: Rc::default(),
             dropped: Default::default(),
             log_limit: LogLimit::default(),
-            texts: Texts::default(),
+            translations: Translations::default(),
             shard,
         })
     }
@@ -165,7 +165,7 @@ impl Rembus {
     pub(crate) fn take(self: &Rc<Self>, batch: RelayBatch) {
         match batch {
             RelayBatch::Events(events) => events.into_iter().for_each(|event| self.report(event)),
-            RelayBatch::Outputs(outputs) => outputs.into_iter().for_each(|output| self.do_here(output)),
+            RelayBatch::Outputs(outputs) => outputs.into_iter().for_each(|output| self.apply_to_local_link(output)),
         }
     }
 
@@ -211,7 +211,7 @@ impl Rembus {
     }
 
     /// Does something on a link of this shard. The link may have ended meanwhile.
-    fn do_here(&self, output: Output) {
+    fn apply_to_local_link(&self, output: Output) {
         let links = self.links.borrow();
         let outbox = |link| links.get(&link);
         match output {

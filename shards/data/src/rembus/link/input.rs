@@ -10,7 +10,7 @@ use queen_wire::websocket::{self, Fault};
 use super::{
     super::{
         Rembus,
-        memory::{self, Buffered, Room},
+        memory::{self, Buffered, Reservation},
     },
     Close,
 };
@@ -62,11 +62,13 @@ impl Input {
         if bytes.len() < LARGE_BYTES {
             return Ok(Some(Bytes::copy_from_slice(&bytes)));
         }
-        let room = match charge {
-            Some(charge) => Room::unsent(node, bytes.capacity()).unwrap_or(Room::Buffered { _charge: charge }),
-            None => Room::take(node, bytes.capacity()).ok_or_else(Close::no_memory)?,
+        let reservation = match charge {
+            Some(charge) => {
+                Reservation::unsent(node, bytes.capacity()).unwrap_or(Reservation::Buffered { _charge: charge })
+            }
+            None => Reservation::take(node, bytes.capacity()).ok_or_else(Close::no_memory)?,
         };
-        Ok(Some(room.holding(bytes)))
+        Ok(Some(reservation.holding(bytes)))
     }
 
     /// The buffer grows with what has arrived. What the peer has announced only keeps it from growing too far.

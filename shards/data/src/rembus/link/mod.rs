@@ -43,7 +43,7 @@ pub(super) enum Side {
     /// A component, or a broker below.
     Peer,
     /// This broker. The other side is the broker above with this number.
-    Above(usize),
+    Upstream(usize),
 }
 
 /// Serves a link that a component has opened, until either side ends it. `early` has arrived already.
@@ -113,7 +113,7 @@ impl Link<'_> {
             if self.input.charged_bytes() == 0 {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            self.outbox.give_up(Close::new(websocket::POLICY_VIOLATION, "a large message arrives too slowly"));
+            self.outbox.abort(Close::new(websocket::POLICY_VIOLATION, "a large message arrives too slowly"));
         }
         for _ in 0..READS_PER_TURN {
             if self.outbox.close.get().is_some() {
@@ -185,7 +185,7 @@ impl Link<'_> {
                     }
                     self.has_peer_closed = true;
                     // It waits for nothing but the answer.
-                    self.outbox.give_up(Close::new(code, ""));
+                    self.outbox.abort(Close::new(code, ""));
                 }
             }
         }

@@ -11,7 +11,7 @@ use queen_rembus::router::NO_MEMORY;
 use queen_runtime::Notify;
 use queen_wire::websocket;
 
-use super::super::memory::{self, Room};
+use super::super::memory::{self, Reservation};
 use crate::shard::node::Node;
 
 /// Beyond this many unsent bytes, publications that need no ack are dropped. Beyond twice as many, the link is closed.
@@ -61,7 +61,7 @@ pub(in crate::rembus) struct Outbox {
     /// Their size, and the part of their memory that `steps` has to cover.
     bytes: Cell<usize>,
     uncharged_bytes: Cell<usize>,
-    steps: RefCell<Vec<Room>>,
+    steps: RefCell<Vec<Reservation>>,
     /// Whether a ping is to be sent. One answers for any number.
     pub(super) wants_ping: Cell<bool>,
     pub(super) close: OnceCell<Close>,
@@ -90,15 +90,16 @@ impl Outbox {
         if bytes > 2 * UNSENT_BYTES_MAX {
             let reason =
                 format!("it has not read {} MiB of messages, which is the limit", (2 * UNSENT_BYTES_MAX) >> 20);
-            self.give_up(Close::new(websocket::POLICY_VIOLATION, reason));
+            self.abort(Close::new(websocket::POLICY_VIOLATION, reason));
             return false;
         }
         let uncharged_bytes = self.uncharged_bytes.get() + memory::uncharged_bytes::<Entry>(&message);
         if uncharged_bytes / STEP_BYTES > self.steps.borrow().len() {
-            let step = if is_droppable { Room::unsent(node, STEP_BYTES) } else { Room::take(node, STEP_BYTES) };
+            let step =
+                if is_droppable { Reservation::unsent(node, STEP_BYTES) } else { Reservation::take(node, STEP_BYTES) };
             let Some(step) = step else {
                 if !is_droppable {
-                    self.give_up(Close::no_memory());
+                    self.abort(Close::no_memory());
                 }
                 return false;
             };
@@ -163,7 +164,7 @@ impl Outbox {
             && memory::is_short(node)
         {
             let reason = "it reads nothing, and unread messages hold half of QUEEN_HTTP_MAX_UNSENT_BYTES";
-            self.give_up(Close::new(websocket::POLICY_VIOLATION, reason));
+            self.abort(Close::new(websocket::POLICY_VIOLATION, reason));
         }
     }
 
@@ -174,7 +175,7 @@ impl Outbox {
     }
 
     /// Closes the link without sending what waits.
-    pub(super) fn give_up(&self, close: Close) {
+    pub(super) fn abort(&self, close: Close) {
         while self.take().is_some() {}
         self.close(close);
     }

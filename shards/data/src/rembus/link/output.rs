@@ -11,7 +11,7 @@ use queen_rembus::{frame::Frame, json};
 use queen_wire::websocket::{self, Opcode};
 
 use super::{
-    super::{Rembus, handshake, memory, texts::Translation},
+    super::{Rembus, handshake, memory, translations::Translation},
     Close, Outbox,
 };
 use crate::{net::stream::Stream, shard::metrics::DropReason};
@@ -124,7 +124,7 @@ impl Output {
                     continue;
                 }
                 Some(Err(json::Error::NoRoom)) => {
-                    outbox.give_up(Close::no_memory());
+                    outbox.abort(Close::no_memory());
                     break;
                 }
                 Some(Err(error)) => {
@@ -179,7 +179,7 @@ impl Rembus {
     fn text_of(&self, frame: &Bytes) -> Result<(Bytes, Option<Rc<Translation>>), json::Error> {
         let translate =
             |has_room: &mut dyn FnMut(usize) -> bool| json::from_frame_within(frame, has_room).map(String::into_bytes);
-        let translation = self.texts.of(frame, || memory::translated(&self.shard.node, translate));
+        let translation = self.translations.get(frame, || memory::translated(&self.shard.node, translate));
         Ok((translation.text.clone()?, Some(translation)))
     }
 }

@@ -8,7 +8,7 @@ use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 use queen_ids::{QueueKey, TenantId};
 use queen_log::{
     read::{ChangedEntry, Read, ReadAnswer},
-    request::{Answer as Stored, Request},
+    request::{Answer as StoreAnswer, Request},
 };
 use queen_rembus::router::NO_TENANT;
 
@@ -118,7 +118,7 @@ impl Catalog {
     }
 
     /// Notes that somebody wants a topic, for those who push to an ephemeral queue of that name.
-    pub(crate) fn note_wanted(&self, tenant: &str, topic: &str) {
+    pub(crate) fn note_subscribed(&self, tenant: &str, topic: &str) {
         if let Some(tenant) = self.tenant(tenant) {
             self.shard.node.rembus_topics.insert(QueueKey { tenant, queue: topic.to_owned() }, ());
         }
@@ -158,7 +158,8 @@ impl Catalog {
                 let entry = |queue| ChangedEntry { queue, since_us: Some(i64::MAX), after: 0, limit: 1 };
                 let entries = topics.iter().cloned().map(entry).collect();
                 let request = Request::Read(Read::Changed { tenant, entries });
-                let Ok(Stored::Read(ReadAnswer::Changed { entries, .. })) = self.shard.store.request(request).await
+                let Ok(StoreAnswer::Read(ReadAnswer::Changed { entries, .. })) =
+                    self.shard.store.request(request).await
                 else {
                     continue;
                 };

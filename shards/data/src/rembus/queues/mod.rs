@@ -1,11 +1,11 @@
 //! Topics that are durable queues.
 //!
 //! A publication to a queue's name is a push, and a push is a publication. The [`Catalog`] knows which topics are queues.
-//! What is pushed reaches subscribers through a [`Tail`], or through their own [`Place`] in the queue.
+//! What is pushed reaches subscribers through a [`Tail`], or through their own [`DurableSubscription`] in the queue.
 
 mod catalog;
+mod durable;
 mod message;
-mod place;
 mod tail;
 
 use std::{
@@ -39,14 +39,14 @@ use queen_runtime::{self as rt, Notify};
 pub(super) use self::catalog::Catalog;
 use self::{
     catalog::{Kind, QueueName},
+    durable::DurableSubscription,
     message::{Message, SharedMessages},
-    place::Place,
     tail::Tail,
 };
 use super::{
-    Rembus, keeper,
-    memory::{self, Room},
-    tenant_name,
+    Rembus,
+    memory::{self, Reservation},
+    persistence, tenant_name,
 };
 use crate::{
     peers::DEFAULT_PARTITION,
@@ -64,7 +64,7 @@ pub(super) struct Queues {
     last_looked_up: RefCell<Option<QueueKey>>,
     tails: RefCell<HashMap<QueueName, Rc<Tail>>>,
     /// By the name that they belong to.
-    places: RefCell<HashMap<Arc<str>, Vec<Rc<Place>>>>,
+    durables: RefCell<HashMap<Arc<str>, Vec<Rc<DurableSubscription>>>>,
     messages: SharedMessages,
 }
 
@@ -87,13 +87,13 @@ const SUBMITTED_BYTES_MAX: usize = 64 << 20;
 const LOGGED_ID_BYTES_MAX: usize = 255;
 
 /// The most wanted topics that are looked up at once.
-const TOPICS_PER_LOOK: usize = 5000;
+const TOPICS_PER_LOOK_UP: usize = 5000;
 
 /// How often the wanted topics are looked up, in case they have become queues.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the response to a subscription waits for a tail to find its place.
-const PLACE_TIMEOUT: Duration = Duration::from_secs(5);
+const TAIL_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Queues {
     pub(super) fn new(shard: &Rc<Shard>) -> Self {
@@ -104,7 +104,7 @@ impl Queues {
             submitted_bytes: Cell::new(0),
             last_looked_up: RefCell::default(),
             tails: RefCell::default(),
-            places: RefCell::default(),
+            durables: RefCell::default(),
             messages: SharedMessages::default(),
         }
     }
@@ -128,31 +128,31 @@ impl Queues {
             tail.is_over.set(true);
             tail.changed.notify();
         }
-        for place in self.places.borrow().values().flatten() {
-            place.is_over.set(true);
-            place.changed.notify();
+        for durable in self.durables.borrow().values().flatten() {
+            durable.is_over.set(true);
+            durable.changed.notify();
         }
     }
 
     /// Notes that a name takes publications now, or no more.
     pub(super) fn presence_changed(&self, name: &str) {
-        self.places.borrow().get(name).into_iter().flatten().for_each(|place| place.changed.notify());
+        self.durables.borrow().get(name).into_iter().flatten().for_each(|durable| durable.changed.notify());
     }
 
     /// Notes that a name has acked a publication from its place.
     pub(super) fn delivered(&self, name: &str, id: FrameId) {
-        for place in self.places.borrow().get(name).into_iter().flatten() {
-            place.delivered.borrow_mut().insert(id);
-            place.changed.notify();
+        for durable in self.durables.borrow().get(name).into_iter().flatten() {
+            durable.delivered.borrow_mut().insert(id);
+            durable.changed.notify();
         }
     }
 
     /// Ends the place of a name in a queue.
-    fn end_place(&self, name: &str, queue: &QueueName) {
-        if let Some(places) = self.places.borrow_mut().get_mut(name) {
-            for place in places.extract_if(.., |place| place.queue == *queue) {
-                place.is_over.set(true);
-                place.changed.notify();
+    fn end_durable(&self, name: &str, queue: &QueueName) {
+        if let Some(durables) = self.durables.borrow_mut().get_mut(name) {
+            for durable in durables.extract_if(.., |durable| durable.queue == *queue) {
+                durable.is_over.set(true);
+                durable.changed.notify();
             }
         }
     }
@@ -198,16 +198,16 @@ impl Rembus {
         let named: Vec<_> = named.collect();
         queues.catalog.look_up(named.iter().map(|(name, _)| name.clone())).await;
         let mut by_tenant: HashMap<TenantId, Batch> = HashMap::new();
-        let (mut converted_bytes, mut rooms) = (0, Vec::new());
+        let (mut converted_bytes, mut reservations) = (0, Vec::new());
         for (name, submission) in named {
             match queues.catalog.kind(&name) {
                 Some(Kind::DurableQueue) => {
                     converted_bytes +=
-                        self.convert(&name, submission, by_tenant.entry(name.0).or_default(), &mut rooms);
+                        self.convert(&name, submission, by_tenant.entry(name.0).or_default(), &mut reservations);
                     if converted_bytes >= CONVERTED_BYTES_MAX {
                         self.store_all(mem::take(&mut by_tenant)).await;
                         converted_bytes = 0;
-                        rooms.clear();
+                        reservations.clear();
                     }
                     continue;
                 }
@@ -216,18 +216,24 @@ impl Rembus {
             }
             self.hub().router.borrow_mut().publish(&submission, self.shard.now_ms());
             queues.catalog.done(&name);
-            self.do_outputs();
+            self.apply_outputs();
         }
         self.store_all(by_tenant).await;
     }
 
     /// Adds a publication to a batch, and returns the size of its payload. One that cannot be a payload gets no ack.
-    fn convert(&self, name: &QueueName, submission: Submission, batch: &mut Batch, rooms: &mut Vec<Room>) -> usize {
+    fn convert(
+        &self,
+        name: &QueueName,
+        submission: Submission,
+        batch: &mut Batch,
+        reservations: &mut Vec<Reservation>,
+    ) -> usize {
         let (submissions, records) = batch.entry(Arc::clone(&name.1)).or_default();
         let node = &self.shard.node;
         // Whoever reads the message later holds it whole, several times over.
         let bytes_max = node.config.max_body_bytes.max(node.config.max_buffered_bytes / 3);
-        let mut has_room = |bytes: usize| bytes as u64 <= bytes_max && memory::add_room(node, bytes, rooms);
+        let mut has_room = |bytes: usize| bytes as u64 <= bytes_max && memory::reserve_into(node, bytes, reservations);
         match message::append(&submission, records, &mut has_room) {
             Ok(bytes) => {
                 submissions.push(submission);
@@ -259,8 +265,10 @@ impl Rembus {
     /// Pushes a publication to the ephemeral queue of its name. Subscribers get it whatever becomes of that.
     async fn push(&self, tenant: TenantId, submission: &Submission) {
         let (queue, what) = (&submission.topic, "a publication was not pushed to the ephemeral queue");
-        let mut rooms = Vec::new();
-        match message::payload(submission, &mut |bytes| memory::add_room(&self.shard.node, bytes, &mut rooms)) {
+        let mut reservations = Vec::new();
+        match message::payload(submission, &mut |bytes| {
+            memory::reserve_into(&self.shard.node, bytes, &mut reservations)
+        }) {
             Ok(payload) => {
                 if let Err(error) = self.try_push(tenant, queue, payload).await {
                     self.lost(DropReason::Store, what, queue, error);
@@ -287,8 +295,8 @@ impl Rembus {
     async fn store(self: &Rc<Self>, tenant: TenantId, batch: Batch) {
         let (mut parts, mut topics) = (Vec::with_capacity(batch.len()), HashMap::with_capacity(batch.len()));
         for (topic, (submissions, records)) in batch {
-            let is_wanted = self.hub().router.borrow().is_wanted(&submissions[0].tenant, &topic);
-            if is_wanted {
+            let has_live_subscribers = self.hub().router.borrow().has_live_subscribers(&submissions[0].tenant, &topic);
+            if has_live_subscribers {
                 self.follow(&submissions[0].tenant, &(tenant, Arc::clone(&topic)), false).await;
             }
             parts.push(PushPart { queue: Arc::clone(&topic), partition: DEFAULT_PARTITION.into(), records });
@@ -327,7 +335,7 @@ impl Rembus {
                 tracing::warn!("rembus: publications were not stored, of which {lost} are lost: {error}");
             }
         }
-        self.do_outputs();
+        self.apply_outputs();
     }
 
     /// Follows a queue. Returns once nothing that is pushed from now on is missed.
@@ -338,7 +346,7 @@ impl Rembus {
             let tail = Rc::new(Tail {
                 tenant,
                 queue: queue.clone(),
-                has_place: Cell::new(false),
+                has_offsets: Cell::new(false),
                 changed: Notify::new(),
                 is_over: Cell::new(false),
             });
@@ -346,12 +354,12 @@ impl Rembus {
             rt::spawn_local(Rc::clone(&tail).follow(Rc::clone(self), from_start)).detach();
             tail
         });
-        let has_place = async {
-            while !tail.has_place.get() {
+        let has_offsets = async {
+            while !tail.has_offsets.get() {
                 rt::sleep(Duration::from_millis(1)).await;
             }
         };
-        let _in_time = rt::timeout(PLACE_TIMEOUT, has_place).await;
+        let _in_time = rt::timeout(TAIL_START_TIMEOUT, has_offsets).await;
     }
 
     /// Follows the queues among the wanted topics that have been made since the last look. Looks at a limited number of
@@ -363,10 +371,10 @@ impl Rembus {
             let router = self.hub().router.borrow();
             let after = last_looked_up.take().map_or(Bound::Unbounded, Bound::Excluded);
             let mut last = None;
-            for entry in self.shard.node.rembus_topics.range((after, Bound::Unbounded)).take(TOPICS_PER_LOOK) {
+            for entry in self.shard.node.rembus_topics.range((after, Bound::Unbounded)).take(TOPICS_PER_LOOK_UP) {
                 let QueueKey { tenant, queue } = entry.key();
                 let name = tenant_name(*tenant);
-                if router.is_wanted(&name, queue) {
+                if router.has_live_subscribers(&name, queue) {
                     wanted.push(((*tenant, Arc::from(queue.as_str())), name));
                 } else {
                     entry.remove();
@@ -397,24 +405,26 @@ impl Rembus {
             self.prepare_one(&queue, &subscription).await;
             self.hub().router.borrow_mut().prepared(&subscription);
         }
-        self.do_anywhere(Output::Send { link, message, is_droppable: false });
+        self.apply_to_link(Output::Send { link, message, is_droppable: false });
     }
 
     async fn prepare_one(self: &Rc<Self>, queue: &QueueName, subscription: &Subscription) {
         let Subscription { tenant, topic, name, since } = subscription;
         let is_queue = self.hub().queues.catalog.is_durable(queue);
-        let missed = match (name, since) {
+        let subscriber = match (name, since) {
             (Some(name), Since::Missed(ns)) => Some((name, start_at(*ns))),
-            (Some(name), Since::AsBefore) if is_queue && keeper::has_place(&self.shard, queue, name).await => {
+            (Some(name), Since::AsBefore)
+                if is_queue && persistence::has_subscription(&self.shard, queue, name).await =>
+            {
                 Some((name, Start::All))
             }
-            (Some(name), Since::Now) if is_queue && keeper::has_place(&self.shard, queue, name).await => {
-                self.forget_place(queue, name).await;
+            (Some(name), Since::Now) if is_queue && persistence::has_subscription(&self.shard, queue, name).await => {
+                self.delete_subscription(queue, name).await;
                 None
             }
             _ => None,
         };
-        let Some((name, start)) = missed else {
+        let Some((name, start)) = subscriber else {
             if is_queue {
                 self.follow(tenant, queue, false).await;
             }
@@ -424,13 +434,13 @@ impl Rembus {
             return;
         }
         if *since != Since::AsBefore {
-            keeper::note_place(&self.shard, queue, name, true).await;
+            persistence::set_subscription(&self.shard, queue, name, true).await;
         }
-        self.hub().router.borrow_mut().gets_missed(name, topic, *since != Since::AsBefore);
-        let mut places = self.hub().queues.places.borrow_mut();
-        let places = places.entry(Arc::clone(name)).or_default();
-        if places.iter().all(|place| place.queue != *queue) {
-            let place = Rc::new(Place {
+        self.hub().router.borrow_mut().add_durable_subscription(name, topic, *since != Since::AsBefore);
+        let mut durables = self.hub().queues.durables.borrow_mut();
+        let durables = durables.entry(Arc::clone(name)).or_default();
+        if durables.iter().all(|durable| durable.queue != *queue) {
+            let durable = Rc::new(DurableSubscription {
                 queue: queue.clone(),
                 name: Arc::clone(name),
                 start,
@@ -438,8 +448,8 @@ impl Rembus {
                 delivered: RefCell::default(),
                 is_over: Cell::new(false),
             });
-            rt::spawn_local(Rc::clone(&place).serve(Rc::clone(self))).detach();
-            places.push(place);
+            rt::spawn_local(Rc::clone(&durable).serve(Rc::clone(self))).detach();
+            durables.push(durable);
         }
     }
 
@@ -466,9 +476,9 @@ impl Rembus {
     }
 
     /// Ends the place of a name in a queue, and its consumer group.
-    pub(super) async fn forget_place(&self, queue: &QueueName, name: &Arc<str>) {
-        self.hub().queues.end_place(name, queue);
-        keeper::note_place(&self.shard, queue, name, false).await;
+    pub(super) async fn delete_subscription(&self, queue: &QueueName, name: &Arc<str>) {
+        self.hub().queues.end_durable(name, queue);
+        persistence::set_subscription(&self.shard, queue, name, false).await;
         let action = GroupAction::Delete { registration: true };
         let (tenant, topic) = queue.clone();
         let change = GroupChange { tenant, group: Arc::clone(name), queue: Some(topic), action };
@@ -479,14 +489,14 @@ impl Rembus {
 }
 
 /// Waits for the result of some work, unless a change makes it useless.
-async fn unless<T>(is_useless: impl Fn() -> bool, changed: &Notify, work: impl Future<Output = T>) -> Option<T> {
+async fn cancellable<T>(is_cancelled: impl Fn() -> bool, changed: &Notify, work: impl Future<Output = T>) -> Option<T> {
     let mut work = pin!(work);
     poll_fn(|cx| {
         if let Poll::Ready(result) = work.as_mut().poll(cx) {
             return Poll::Ready(Some(result));
         }
         while changed.poll_wait(cx).is_ready() {}
-        if is_useless() { Poll::Ready(None) } else { Poll::Pending }
+        if is_cancelled() { Poll::Ready(None) } else { Poll::Pending }
     })
     .await
 }

@@ -13,9 +13,9 @@ use queen_runtime::{self as rt, Notify};
 
 use super::{
     super::Rembus,
+    cancellable,
     catalog::{Kind, QueueName},
     message::{self, Message},
-    unless,
 };
 
 /// One queue that is being followed.
@@ -24,7 +24,7 @@ pub(super) struct Tail {
     pub(super) tenant: Arc<str>,
     pub(super) queue: QueueName,
     /// Whether it has found its place. From then on it misses nothing.
-    pub(super) has_place: Cell<bool>,
+    pub(super) has_offsets: Cell<bool>,
     /// Notified when the broker stops, and when something was pushed here.
     pub(super) changed: Notify,
     pub(super) is_over: Cell<bool>,
@@ -45,7 +45,7 @@ const EMPTY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The partitions of a queue, with the next offset to read of each.
 #[derive(Default)]
-struct Places {
+struct Offsets {
     next: BTreeMap<Arc<str>, u64>,
     /// The highest number among them.
     last: u64,
@@ -55,16 +55,16 @@ impl Tail {
     /// Follows the queue until nobody wants it any more, or it is deleted. `from_start` is whether everything in it is
     /// new.
     pub(super) async fn follow(self: Rc<Self>, rembus: Rc<Rembus>, from_start: bool) {
-        let mut places = Places::default();
+        let mut offsets = Offsets::default();
         let mut is_new = !from_start;
         let mut pause = RETRY_INTERVAL;
         loop {
-            match self.find_partitions(&rembus, places.last).await {
+            match self.find_partitions(&rembus, offsets.last).await {
                 Ok(None) => break rembus.hub().queues.catalog.note(&self.queue, Kind::Topic),
                 Ok(Some(rows)) => {
                     for row in rows {
-                        places.last = row.number;
-                        places.next.insert(row.name, if is_new { row.next } else { row.log_start });
+                        offsets.last = row.number;
+                        offsets.next.insert(row.name, if is_new { row.next } else { row.log_start });
                     }
                 }
                 Err(()) => {
@@ -73,25 +73,25 @@ impl Tail {
                 }
             }
             is_new = false;
-            self.has_place.set(true);
-            if self.is_over.get() || !rembus.hub().router.borrow().is_wanted(&self.tenant, &self.queue.1) {
+            self.has_offsets.set(true);
+            if self.is_over.get() || !rembus.hub().router.borrow().has_live_subscribers(&self.tenant, &self.queue.1) {
                 break;
             }
-            if places.next.is_empty() {
+            if offsets.next.is_empty() {
                 let _changed = rt::timeout(pause, self.changed.wait()).await;
                 pause = (pause * 2).min(EMPTY_INTERVAL_MAX);
                 continue;
             }
             let since_ms = rembus.shard.now_ms();
             while rembus.shard.now_ms() < since_ms + WAIT_MS {
-                if !self.read(&rembus, &mut places).await {
+                if !self.read(&rembus, &mut offsets).await {
                     rt::sleep(RETRY_INTERVAL).await;
                     break;
                 }
             }
         }
         // A tail that could not find its place must not keep others waiting.
-        self.has_place.set(true);
+        self.has_offsets.set(true);
         rembus.hub().queues.tails.borrow_mut().remove(&self.queue);
     }
 
@@ -106,9 +106,9 @@ impl Tail {
     }
 
     /// Waits for messages, and delivers them. Returns false if that failed.
-    async fn read(&self, rembus: &Rc<Rembus>, places: &mut Places) -> bool {
+    async fn read(&self, rembus: &Rc<Rembus>, offsets: &mut Offsets) -> bool {
         let (tenant, queue) = &self.queue;
-        let entries = places.next.iter().map(|(partition, offset)| FetchEntry {
+        let entries = offsets.next.iter().map(|(partition, offset)| FetchEntry {
             queue: Arc::clone(queue),
             partition: Arc::clone(partition),
             offset: *offset,
@@ -122,11 +122,12 @@ impl Tail {
             min_bytes: 1,
         };
         let fetched = rembus.shard.store.request(Request::Fetch(request));
-        let Some(Ok(Answer::Fetched(fetched))) = unless(|| self.is_over.get(), &self.changed, fetched).await else {
+        let Some(Ok(Answer::Fetched(fetched))) = cancellable(|| self.is_over.get(), &self.changed, fetched).await
+        else {
             return false;
         };
         let mut gone = Vec::new();
-        for ((partition, next), fetched) in places.next.iter_mut().zip(fetched) {
+        for ((partition, next), fetched) in offsets.next.iter_mut().zip(fetched) {
             match fetched.error {
                 Some(FetchError::Unknown) => gone.push(Arc::clone(partition)),
                 // Retention was faster, or the queue was reset.
@@ -137,7 +138,7 @@ impl Tail {
                 }
             }
         }
-        places.next.retain(|partition, _| !gone.contains(partition));
+        offsets.next.retain(|partition, _| !gone.contains(partition));
         gone.is_empty()
     }
 
@@ -150,6 +151,6 @@ impl Tail {
                 Err(error) => rembus.message_lost(&self.queue.1, &message, error),
             }
         }
-        rembus.do_outputs();
+        rembus.apply_outputs();
     }
 }

@@ -26,14 +26,14 @@ pub(super) enum Numbers {
 pub(super) struct Measured<'a> {
     item: &'a [u8],
     numbers: Numbers,
-    opaque_maps: Places,
+    opaque_maps: OffsetSet,
     pub(super) bytes: usize,
 }
 
 impl<'a> Measured<'a> {
     /// Measures an item that was read with [`Reader::item`], which limits its depth.
     pub(super) fn new(item: &'a [u8], numbers: Numbers) -> Result<Self, Error> {
-        let (mut counter, mut opaque_maps) = (Counter::default(), Places::default());
+        let (mut counter, mut opaque_maps) = (Counter::default(), OffsetSet::default());
         Converter { item, reader: Reader::new(item), numbers, opaque_maps: &mut opaque_maps, out: &mut counter }
             .value()?;
         Ok(Self { item, numbers, opaque_maps, bytes: counter.position() })
@@ -48,9 +48,9 @@ impl<'a> Measured<'a> {
 
 /// Offsets in an item, with a bit for each.
 #[derive(Debug, Default)]
-struct Places(Vec<u8>);
+struct OffsetSet(Vec<u8>);
 
-impl Places {
+impl OffsetSet {
     fn insert(&mut self, offset: usize) {
         self.0.resize(self.0.len().max(offset / 8 + 1), 0);
         self.0[offset / 8] |= 1 << (offset % 8);
@@ -67,7 +67,7 @@ struct Converter<'a, 'o, S> {
     numbers: Numbers,
     /// The maps that are no objects. Their last key may be the one that shows it, so the first pass notes them, and the
     /// second one writes nothing in vain.
-    opaque_maps: &'o mut Places,
+    opaque_maps: &'o mut OffsetSet,
     out: &'o mut S,
 }
 

@@ -31,14 +31,14 @@ pub(super) fn append(json: Json<'_>, depth: u32, out: &mut Vec<u8>, has_room: Ha
 
 /// An array or object whose length does not fit into its first byte: the bytes of the text after its opening bracket, and
 /// its length.
-type Long = (usize, u64);
+type LongContainer = (usize, u64);
 
 struct Converter<'a, 'o, S> {
     tokens: Tokens<'a>,
     out: &'o mut S,
     /// What the first pass has found, with the next one at the end.
-    long: Vec<Long>,
-    found: Vec<Long>,
+    long: Vec<LongContainer>,
+    found: Vec<LongContainer>,
 }
 
 impl<S: Sink> Converter<'_, '_, S> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::{Host, LinkId, Output, PeerKey, Router, kept::Kept};
+use super::{Host, LinkId, Output, PeerKey, Router, persistent::StatePart};
 use crate::frame::{self, FrameId, Status};
 
 /// A topic's tenant and name.
@@ -75,10 +75,10 @@ impl<H: Host> Router<H> {
         }
         let peer = &self.peers[key];
         // What comes from a broker above comes under our own name.
-        let name = if peer.above.is_some() { Some(&self.config.name) } else { peer.name.as_ref() };
+        let name = if peer.upstream.is_some() { Some(&self.config.name) } else { peer.name.as_ref() };
         let subject = peer.link.and_then(|link| self.links.get(&link)?.grant.subject.as_ref());
         // The bearer of a token may take any name that has no key. Then only the token says who it is.
-        let is_known = !self.config.needs_proof || peer.above.is_some() || peer.is_proved || subject.is_none();
+        let is_known = !self.config.needs_proof || peer.upstream.is_some() || peer.is_proved || subject.is_none();
         let name = name.filter(|_| is_known);
         let names = self.access.private.get(&(Arc::clone(&peer.tenant), topic.into()));
         names.is_none_or(|names| [name, subject].into_iter().flatten().any(|name| names.contains(name)))
@@ -102,22 +102,22 @@ impl<H: Host> Router<H> {
     /// Changes who may use a topic, and answers once that is kept.
     pub(super) fn change_access(&mut self, link: LinkId, id: FrameId, topic: &str, command: AccessCommand<'_>) {
         let private = &mut self.access.private;
-        let place = (Arc::clone(&self.peers[self.links[&link].peer].tenant), Arc::from(topic));
-        if !private.contains_key(&place) && private.len() >= self.config.names_max {
+        let topic_key = (Arc::clone(&self.peers[self.links[&link].peer].tenant), Arc::from(topic));
+        if !private.contains_key(&topic_key) && private.len() >= self.config.names_max {
             return self.answer_with_text(link, id, Status::REFUSED, "too many private topics");
         }
         match command {
-            AccessCommand::MakePrivate => drop(private.entry(place.clone()).or_default()),
-            AccessCommand::MakePublic => drop(private.remove(&place)),
-            AccessCommand::Authorize(name) => drop(private.entry(place.clone()).or_default().insert(name.into())),
+            AccessCommand::MakePrivate => drop(private.entry(topic_key.clone()).or_default()),
+            AccessCommand::MakePublic => drop(private.remove(&topic_key)),
+            AccessCommand::Authorize(name) => drop(private.entry(topic_key.clone()).or_default().insert(name.into())),
             AccessCommand::Unauthorize(name) => {
-                if let Some(names) = private.get_mut(&place) {
+                if let Some(names) = private.get_mut(&topic_key) {
                     names.remove(name);
                 }
             }
         }
-        let kept = Kept::topic(&place, private.get(&place));
-        self.keep(vec![kept], link, frame::response(id, Status::OK, &[]));
+        let part = StatePart::topic(&topic_key, private.get(&topic_key));
+        self.persist(vec![part], link, frame::response(id, Status::OK, &[]));
     }
 
     /// The private topics of a tenant with their names, in order.
@@ -153,9 +153,9 @@ impl<H: Host> Router<H> {
             Ok(_) if keys.len() >= self.config.names_max => "too many keys".into(),
             Ok(grant) => {
                 let registration = Registration { key: key.to_vec(), grant };
-                let kept = Kept::key(name, Some(&registration));
+                let part = StatePart::key(name, Some(&registration));
                 keys.insert(name.into(), registration);
-                return self.keep(vec![kept], link, frame::response(id, Status::OK, &[]));
+                return self.persist(vec![part], link, frame::response(id, Status::OK, &[]));
             }
         };
         self.answer_with_text(link, id, Status::REFUSED, &refusal);
@@ -166,14 +166,14 @@ impl<H: Host> Router<H> {
         let peer = &self.peers[self.links[&link].peer];
         let name = peer.name.clone().filter(|_| peer.is_proved);
         match name.filter(|name| self.access.keys.remove(name).is_some()) {
-            Some(name) => self.keep(vec![Kept::key(&name, None)], link, frame::response(id, Status::OK, &[])),
+            Some(name) => self.persist(vec![StatePart::key(&name, None)], link, frame::response(id, Status::OK, &[])),
             None => self.answer_with_text(link, id, Status::REFUSED, "only the owner of a key can remove it"),
         }
     }
 
     /// Has something kept, and then a response sent.
-    pub(super) fn keep(&mut self, kept: Vec<Kept>, link: LinkId, response: Vec<u8>) {
-        self.output.push(Output::Keep { kept, link, response: Bytes::from(response) });
+    pub(super) fn persist(&mut self, parts: Vec<StatePart>, link: LinkId, response: Vec<u8>) {
+        self.output.push(Output::Persist { parts, link, response: Bytes::from(response) });
     }
 }
 

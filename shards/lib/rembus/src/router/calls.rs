@@ -8,7 +8,7 @@ use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, NO_MEMORY, PeerKey, Policy, Router, held::Held, tables::Topic};
+use super::{Host, LinkId, NO_MEMORY, PeerKey, Policy, Router, memory::Reservation, tables::Topic};
 use crate::frame::{self, FrameId, Status};
 
 /// A call that somebody is to answer.
@@ -19,7 +19,7 @@ pub(super) struct Call {
     topic: Arc<str>,
     /// The frame, until it is sent. After that it is kept only to ask another broker, and only if there is room.
     message: Option<Bytes>,
-    held: Option<Held>,
+    reservation: Option<Reservation>,
     /// Whether the caller has named who is to answer.
     is_direct: bool,
     /// Brokers that could not reach anybody.
@@ -45,12 +45,16 @@ impl<H: Host> Router<H> {
         }
         let target = target.filter(|target| **target != *self.config.name);
         let is_direct = target.is_some();
-        let message =
-            if is_direct { self.make(message.len(), || frame::call(id, topic, args)) } else { Some(message.clone()) };
+        let message = if is_direct {
+            self.make_message(message.len(), || frame::call(id, topic, args))
+        } else {
+            Some(message.clone())
+        };
         if message.is_none() {
             return self.answer_with_text(link, id, Status::REFUSED, NO_MEMORY);
         }
-        let call = Call { caller: link, id, topic: topic.into(), message, held: None, is_direct, tried: Vec::new() };
+        let call =
+            Call { caller: link, id, topic: topic.into(), message, reservation: None, is_direct, tried: Vec::new() };
         if let Some(target) = target {
             return self.call_directly(call, target);
         }
@@ -58,7 +62,7 @@ impl<H: Host> Router<H> {
             return self.answer_with_text(link, id, Status::OK, &result);
         }
         // It has gone round a circle of brokers, whose tables are behind the times.
-        if self.peers[caller].is_broker && self.is_under_way(&call) {
+        if self.peers[caller].is_broker && self.is_forwarded_already(&call) {
             return self.fail(&call, Status::UNAVAILABLE);
         }
         self.route(call);
@@ -75,7 +79,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Whether the same call is on its way to another broker.
-    fn is_under_way(&self, call: &Call) -> bool {
+    fn is_forwarded_already(&self, call: &Call) -> bool {
         let at = |peer: &PeerKey| self.peers[*peer].calls.get(&call.id);
         self.brokers.iter().filter_map(at).flatten().any(|other| other.topic == call.topic)
     }
@@ -89,10 +93,10 @@ impl<H: Host> Router<H> {
     /// Passes a call on to one of those who implement its topic.
     fn route(&mut self, call: Call) {
         let Some(caller) = self.links.get(&call.caller).map(|link| link.peer) else { return };
-        let Some(row) = self.topics.get(&call.topic).filter(|row| !row.implementors.is_empty()) else {
+        let Some(row) = self.topics.get(&call.topic).filter(|row| !row.exposers.is_empty()) else {
             return self.fail(&call, if call.tried.is_empty() { Status::UNKNOWN_METHOD } else { Status::UNAVAILABLE });
         };
-        if *row.implementors == [caller] {
+        if *row.exposers == [caller] {
             return self.fail(&call, Status::ONLY_CALLER);
         }
         let may_answer = |peer: PeerKey| {
@@ -106,12 +110,12 @@ impl<H: Host> Router<H> {
         let picked = self.pick(row, may_answer);
         let Some((peer, turn)) = picked else { return self.fail(&call, Status::UNAVAILABLE) };
         self.topics.get_mut(&call.topic).expect("it has an implementor").turn = turn;
-        self.hand_over(peer, call);
+        self.forward(peer, call);
     }
 
     /// Picks one of those who implement a topic, and says whose turn it is next.
     fn pick(&self, row: &Topic, may_answer: impl Fn(PeerKey) -> bool) -> Option<(PeerKey, usize)> {
-        let peers = &row.implementors;
+        let peers = &row.exposers;
         let first = if self.config.policy == Policy::RoundRobin { row.turn } else { 0 };
         let mut candidates =
             (first..first + peers.len()).map(|at| at % peers.len()).filter(|at| may_answer(peers[*at]));
@@ -125,7 +129,7 @@ impl<H: Host> Router<H> {
     /// Passes a call on to the component that the caller has named. A name stands for all that begin with it and an `@`.
     fn call_directly(&mut self, call: Call, target: &str) {
         let tenant = &self.peers[self.links[&call.caller].peer].tenant;
-        let meant: Vec<PeerKey> = match self.names.get(target) {
+        let targets: Vec<PeerKey> = match self.names.get(target) {
             Some(peer) => vec![*peer],
             None => {
                 let prefix = format!("{target}@");
@@ -133,17 +137,17 @@ impl<H: Host> Router<H> {
                 from_prefix.take_while(|name| name.starts_with(&prefix)).map(|name| self.names[name]).collect()
             }
         };
-        let meant: Vec<_> = meant.into_iter().filter(|peer| self.peers[*peer].tenant == *tenant).collect();
-        let reachable = meant.iter().copied().filter(|peer| self.peers[*peer].link.is_some());
+        let targets: Vec<_> = targets.into_iter().filter(|peer| self.peers[*peer].tenant == *tenant).collect();
+        let reachable = targets.iter().copied().filter(|peer| self.peers[*peer].link.is_some());
         match reachable.min_by_key(|peer| (self.peers[*peer].calls.len(), *peer)) {
-            Some(peer) => self.hand_over(peer, call),
-            None => self.fail(&call, if meant.is_empty() { Status::UNKNOWN_TARGET } else { Status::TARGET_AWAY }),
+            Some(peer) => self.forward(peer, call),
+            None => self.fail(&call, if targets.is_empty() { Status::UNKNOWN_TARGET } else { Status::TARGET_AWAY }),
         }
     }
 
     /// Sends a call to a peer that can be reached.
-    fn hand_over(&mut self, key: PeerKey, mut call: Call) {
-        call.held = None;
+    fn forward(&mut self, key: PeerKey, mut call: Call) {
+        call.reservation = None;
         let peer = &mut self.peers[key];
         let link = peer.link.expect("it can be reached");
         let waiting = peer.calls.get(&call.id).map_or(0, Vec::len);
@@ -156,13 +160,13 @@ impl<H: Host> Router<H> {
         let message = call.message.take().expect("a call that is routed has its frame");
         let is_first = waiting == 0 || !self.peers[key].calls.contains_key(&call.id);
         if !is_first || self.peers[key].is_broker && !call.is_direct {
-            call.held = self.hold(key, message.len());
-            call.message = call.held.is_some().then(|| message.clone());
+            call.reservation = self.reserve(key, message.len());
+            call.message = call.reservation.is_some().then(|| message.clone());
         }
-        if is_first && call.held.is_none() {
-            call.held = self.hold(key, call.topic.len());
+        if is_first && call.reservation.is_none() {
+            call.reservation = self.reserve(key, call.topic.len());
         }
-        if call.held.is_none() {
+        if call.reservation.is_none() {
             self.sweep(key);
             if self.links.contains_key(&call.caller) {
                 self.answer_with_text(call.caller, call.id, Status::REFUSED, NO_MEMORY);
@@ -200,8 +204,8 @@ impl<H: Host> Router<H> {
             Some(next) => self.send(link, next),
             None => drop(self.peers[peer].calls.remove(&id)),
         }
-        let nobody_there = [Status::UNKNOWN_METHOD, Status::UNAVAILABLE, Status::ONLY_CALLER].contains(&status);
-        if nobody_there && self.peers[peer].is_broker && !call.is_direct {
+        let is_unreachable = [Status::UNKNOWN_METHOD, Status::UNAVAILABLE, Status::ONLY_CALLER].contains(&status);
+        if is_unreachable && self.peers[peer].is_broker && !call.is_direct {
             // Nothing has run yet, so another one can be asked.
             call.tried.push(peer);
             if call.message.is_some() { self.route(call) } else { self.fail(&call, Status::UNAVAILABLE) }

@@ -46,7 +46,7 @@ impl<H: Host> Router<H> {
             return self.answer_with_text(link, id, Status::REFUSED, "`cmd` must be the name of a command");
         };
         let open = &self.links[&link];
-        if open.preparing > PREPARING_MAX + 2 * self.peers[open.peer].wants.len()
+        if open.preparing > PREPARING_MAX + 2 * self.peers[open.peer].subscribed.len()
             && ["setup", "reactive", "subscribe"].contains(&command)
         {
             return self.answer_with_text(link, id, Status::REFUSED, "too many subscriptions wait for their answers");
@@ -86,22 +86,22 @@ impl<H: Host> Router<H> {
         let Some(since) = members.get("msg_from").map_or(Some(Since::Now), Since::read) else {
             return self.answer_with_text(link, id, Status::REFUSED, "`msg_from` must be a number of nanoseconds");
         };
-        if self.is_marked(members) {
+        if self.has_own_mark(members) {
             return self.answer(link, id, Status::OK, &[]);
         }
         let topic: Arc<str> = topic.into();
-        let has_changed = if change.is_entry {
+        let has_changed = if change.is_addition {
             if let Err(why) = self.make_room_for(peer, change.role, &topic) {
                 self.warn_of_refusal(peer, &why);
                 return self.answer_with_text(link, id, Status::REFUSED, &why);
             }
-            self.enter(peer, change.role, &topic)
+            self.add_to_table(peer, change.role, &topic)
         } else {
-            self.leave(peer, change.role, &topic)
+            self.remove_from_table(peer, change.role, &topic)
         };
         let response = frame::response(id, Status::OK, &[]);
         match change {
-            Change { role: Role::Wants, is_entry: true } => {
+            Change { role: Role::Subscriber, is_addition: true } => {
                 self.prepare(link, &[(Arc::clone(&topic), since)], response)
             }
             _ => self.send(link, response),
@@ -122,11 +122,11 @@ impl<H: Host> Router<H> {
         let may_use = self.may_use(link);
         let is_allowed = |router: &Self, topic: &str| may_use && router.is_allowed(peer, topic);
         let mut outcome = Ok(());
-        for (role, name) in [(Role::Implements, "exposers"), (Role::Wants, "subscribers")] {
+        for (role, name) in [(Role::Exposer, "exposers"), (Role::Subscriber, "subscribers")] {
             if is_complete {
                 self.withdraw_unlisted(peer, role, members.get(name), is_allowed);
             }
-            outcome = outcome.and(self.enter_listed(peer, role, members.get(name), is_allowed));
+            outcome = outcome.and(self.add_listed(peer, role, members.get(name), is_allowed));
         }
         self.set_reactive_to(peer, true);
         let response = match outcome {
@@ -156,7 +156,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Enters a peer for the topics in a list that are allowed, up to the first that a limit refuses.
-    pub(super) fn enter_listed(
+    pub(super) fn add_listed(
         &mut self,
         peer: PeerKey,
         role: Role,
@@ -166,7 +166,7 @@ impl<H: Host> Router<H> {
         for topic in texts(list) {
             if is_allowed(self, topic) {
                 self.make_room_for(peer, role, topic).inspect_err(|why| self.warn_of_refusal(peer, why))?;
-                self.enter_and_flood(peer, role, topic);
+                self.add_and_flood(peer, role, topic);
             }
         }
         Ok(())
@@ -192,13 +192,13 @@ impl<H: Host> Router<H> {
     /// Answers a command once the queues among the topics that a peer wants are prepared. A broker lists those of which
     /// somebody behind it wants what was missed.
     fn prepare_all(&mut self, link: LinkId, response: Vec<u8>, members: Members<'_>) {
-        let wants = &self.peers[self.links[&link].peer].wants;
+        let subscribed = &self.peers[self.links[&link].peer].subscribed;
         // The list may be long. Collecting it would hold all of it before the repetitions go.
-        let mut missed = BTreeSet::new();
-        missed.extend(texts(members.get("missed")).filter(|topic| wants.contains(*topic)));
-        let since = |topic: &str| if missed.contains(topic) { Since::Missed(None) } else { Since::AsBefore };
-        let wanted: Vec<_> = wants.iter().map(|topic| (Arc::clone(topic), since(topic))).collect();
-        self.prepare(link, &wanted, response);
+        let mut durable = BTreeSet::new();
+        durable.extend(texts(members.get("missed")).filter(|topic| subscribed.contains(*topic)));
+        let since = |topic: &str| if durable.contains(topic) { Since::Missed(None) } else { Since::AsBefore };
+        let topics: Vec<_> = subscribed.iter().map(|topic| (Arc::clone(topic), since(topic))).collect();
+        self.prepare(link, &topics, response);
     }
 
     /// Notes which database a broker uses, if it says so.
@@ -254,14 +254,14 @@ impl<H: Host> Router<H> {
 
     fn save_config(&mut self, link: LinkId, id: FrameId, tenant: &Arc<str>) {
         match self.save_tables(tenant) {
-            Some(kept) => self.keep(vec![kept], link, frame::response(id, Status::OK, &[])),
+            Some(part) => self.persist(vec![part], link, frame::response(id, Status::OK, &[])),
             None => self.answer_with_text(link, id, Status::REFUSED, "the tables are too large to be saved"),
         }
     }
 
     fn load_config(&mut self, link: LinkId, id: FrameId, tenant: &Arc<str>) {
         match self.load_tables(tenant) {
-            Some(kept) => self.keep(kept, link, frame::response(id, Status::OK, &[])),
+            Some(parts) => self.persist(parts, link, frame::response(id, Status::OK, &[])),
             None => self.answer_with_text(link, id, Status::REFUSED, "nothing was saved"),
         }
     }
@@ -270,7 +270,7 @@ impl<H: Host> Router<H> {
     fn broker_config(&self, tenant: &str) -> Vec<u8> {
         let mut data = Vec::new();
         append_head(Major::Map, 2, &mut data);
-        for (role, name) in [(Role::Implements, "exposers"), (Role::Wants, "subscribers")] {
+        for (role, name) in [(Role::Exposer, "exposers"), (Role::Subscriber, "subscribers")] {
             let mut topics: BTreeMap<Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
             for (_, peer) in &self.peers {
                 let Some(name) = peer.name.as_ref().filter(|_| *peer.tenant == *tenant) else { continue };

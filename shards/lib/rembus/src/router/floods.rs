@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The links of brokers to which a change was sent, in order.
-pub(super) type Told = Vec<LinkId>;
+pub(super) type FloodedLinks = Vec<LinkId>;
 
 /// The most names of other brokers that one broker adds to `touch`. They only save messages where neighbours are linked
 /// with each other.
@@ -34,15 +34,15 @@ const REFUSAL_CHARS_MAX: usize = 200;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) role: Role,
-    pub(super) is_entry: bool,
+    pub(super) is_addition: bool,
 }
 
 impl Change {
     const ALL: [(&str, Self); 4] = [
-        ("expose", Self { role: Role::Implements, is_entry: true }),
-        ("unexpose", Self { role: Role::Implements, is_entry: false }),
-        ("subscribe", Self { role: Role::Wants, is_entry: true }),
-        ("unsubscribe", Self { role: Role::Wants, is_entry: false }),
+        ("expose", Self { role: Role::Exposer, is_addition: true }),
+        ("unexpose", Self { role: Role::Exposer, is_addition: false }),
+        ("subscribe", Self { role: Role::Subscriber, is_addition: true }),
+        ("unsubscribe", Self { role: Role::Subscriber, is_addition: false }),
     ];
 
     /// The change that a command makes, if it makes one.
@@ -57,22 +57,23 @@ impl Change {
 
 impl<H: Host> Router<H> {
     /// Enters a peer for a topic, and tells the neighbours.
-    pub(super) fn enter_and_flood(&mut self, peer: PeerKey, role: Role, topic: &str) {
-        if self.enter(peer, role, topic) {
-            self.flood_own(peer, Change { role, is_entry: true }, topic, FROM_NOW);
+    pub(super) fn add_and_flood(&mut self, peer: PeerKey, role: Role, topic: &str) {
+        if self.add_to_table(peer, role, topic) {
+            self.flood_own(peer, Change { role, is_addition: true }, topic, FROM_NOW);
         }
     }
 
     /// Removes a peer from a topic, and tells the neighbours.
     pub(super) fn withdraw(&mut self, peer: PeerKey, role: Role, topic: &Arc<str>) {
-        if self.leave(peer, role, topic) {
-            self.flood_own(peer, Change { role, is_entry: false }, topic, FROM_NOW);
+        if self.remove_from_table(peer, role, topic) {
+            self.flood_own(peer, Change { role, is_addition: false }, topic, FROM_NOW);
         }
     }
 
     /// Floods a change that began here. `msg_from` is from when on publications are wanted, if they are.
     pub(super) fn flood_own(&mut self, peer: PeerKey, change: Change, topic: &str, msg_from: &[u8]) {
-        let (mut members, is_subscription) = (Vec::new(), change == Change { role: Role::Wants, is_entry: true });
+        let (mut members, is_subscription) =
+            (Vec::new(), change == Change { role: Role::Subscriber, is_addition: true });
         append_head(Major::Map, 1 + u64::from(is_subscription), &mut members);
         append_text("cmd", &mut members);
         append_text(change.word(), &mut members);
@@ -103,18 +104,18 @@ impl<H: Host> Router<H> {
         for key in self.brokers.difference(&had_it).copied().collect::<Vec<_>>() {
             let peer = &self.peers[key];
             let Some(link) = peer.link.filter(|_| peer.tenant == self.peers[from].tenant) else { continue };
-            if !change.is_entry && self.stands_behind_us(change.role, topic, key) {
+            if !change.is_addition && self.is_reachable_for(change.role, topic, key) {
                 continue;
             }
-            if let Some(told) = self.told.insert(self.now_ms, id, vec![link]) {
-                let Err(at) = told.binary_search(&link) else { continue };
-                told.insert(at, link);
+            if let Some(flooded_to) = self.flooded_to.insert(self.now_ms, id, vec![link]) {
+                let Err(at) = flooded_to.binary_search(&link) else { continue };
+                flooded_to.insert(at, link);
             }
             touched.truncate(TOUCHED_MAX);
             // Towards a broker above, the name is our own: by that it knows where the command came from.
             touched.push(Arc::clone(peer.name.as_ref().unwrap_or(&self.config.name)));
             let before = members.get("touch");
-            match self.flooded(id, topic, members, before, &touched) {
+            match self.flood_command(id, topic, members, before, &touched) {
                 Some(message) => self.send(link, message),
                 // Its next link begins with the whole tables. This one is forgotten when its end is reported.
                 None => self.output.push(Output::Close { link, code: close_code::NO_MEMORY, reason: NO_MEMORY }),
@@ -146,7 +147,7 @@ impl<H: Host> Router<H> {
         if links.peek().is_none() {
             return;
         }
-        match (self.output.len() < OUTPUTS_MAX).then(|| self.flooded(id, topic, members, None, &[])).flatten() {
+        match (self.output.len() < OUTPUTS_MAX).then(|| self.flood_command(id, topic, members, None, &[])).flatten() {
             Some(message) => {
                 let send = |link| Output::Send { link, message: message.clone(), is_droppable: false };
                 self.output.extend(links.map(send));
@@ -157,7 +158,7 @@ impl<H: Host> Router<H> {
 
     /// The same command with one more number in `rmark`, and in `touch` the list `before` and these names. All other
     /// members stay as they came.
-    fn flooded(
+    fn flood_command(
         &self,
         id: FrameId,
         topic: &str,
@@ -165,20 +166,20 @@ impl<H: Host> Router<H> {
         before: Option<&[u8]>,
         touched: &[Arc<str>],
     ) -> Option<Bytes> {
-        let mut marks = longer(members.get("rmark"), 1);
+        let mut marks = extended_list(members.get("rmark"), 1);
         append_head(Major::Unsigned, self.number, &mut marks);
-        let mut names = longer(before, touched.len());
+        let mut names = extended_list(before, touched.len());
         touched.iter().for_each(|name| append_text(name, &mut names));
-        let kept = members.iter().into_iter().flatten().filter(|(name, _)| !["rmark", "touch"].contains(name));
-        let all: Vec<_> = kept.chain([("rmark", &marks[..]), ("touch", &names[..])]).collect();
+        let unchanged = members.iter().into_iter().flatten().filter(|(name, _)| !["rmark", "touch"].contains(name));
+        let all: Vec<_> = unchanged.chain([("rmark", &marks[..]), ("touch", &names[..])]).collect();
         let command = frame::command(id, topic, &all);
-        self.make(command.len(), || command)
+        self.make_message(command.len(), || command)
     }
 
     /// Takes a broker's response that nobody waits for. If it refuses a change, whoever has made that change has been
     /// told yes already, so only the log is left.
     pub(super) fn change_answered(&mut self, link: LinkId, id: FrameId, status: Status, data: Option<&[u8]>) {
-        if status != Status::OK && self.told.get(&id).is_some_and(|told| told.contains(&link)) {
+        if status != Status::OK && self.flooded_to.get(&id).is_some_and(|flooded_to| flooded_to.contains(&link)) {
             let why = data.and_then(|data| Reader::new(data).text().ok()).unwrap_or("it does not say why");
             let why: String = why.chars().take(REFUSAL_CHARS_MAX).collect();
             let name = self.label(self.links[&link].peer);
@@ -187,7 +188,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Whether a command has been here.
-    pub(super) fn is_marked(&self, members: Members<'_>) -> bool {
+    pub(super) fn has_own_mark(&self, members: Members<'_>) -> bool {
         let own = |item: &[u8]| Reader::new(item).unsigned() == Ok(self.number);
         items(members.get("rmark")).any(own)
     }
@@ -197,14 +198,14 @@ impl<H: Host> Router<H> {
 const FROM_NOW: &[u8] = &[0xfb, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// The time of subscriptions that want all that was missed: infinity.
-pub(super) const EVERYTHING: &[u8] = &[0xfb, 0x7f, 0xf0, 0, 0, 0, 0, 0, 0];
+pub(super) const FROM_THE_START: &[u8] = &[0xfb, 0x7f, 0xf0, 0, 0, 0, 0, 0, 0];
 
 /// The elements of a list, in one that has this many more. Those follow.
-fn longer(list: Option<&[u8]>, more: usize) -> Vec<u8> {
-    let mut longer = Vec::new();
-    append_head(Major::Array, (items(list).count() + more) as u64, &mut longer);
-    items(list).for_each(|item| longer.extend_from_slice(item));
-    longer
+fn extended_list(list: Option<&[u8]>, more: usize) -> Vec<u8> {
+    let mut extended_list = Vec::new();
+    append_head(Major::Array, (items(list).count() + more) as u64, &mut extended_list);
+    items(list).for_each(|item| extended_list.extend_from_slice(item));
+    extended_list
 }
 
 /// The elements of a list, as they came. Without a list, there are none.

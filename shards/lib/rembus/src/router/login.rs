@@ -45,16 +45,16 @@ pub(super) struct Claim {
 }
 
 /// How long a peer may take to prove its name where that is required.
-const PROOF_MS: u64 = 3_000;
+const PROOF_TIMEOUT_MS: u64 = 3_000;
 
 /// How long an old link may take to answer a ping before it loses its name.
-const RIVAL_MS: u64 = 1_000;
+const PING_TIMEOUT_MS: u64 = 1_000;
 
 /// How long the broker above may take to begin, if we have a key.
-const BEGIN_MS: u64 = 500;
+const CHALLENGE_WAIT_MS: u64 = 500;
 
 /// How long it may take to answer.
-const ANSWER_MS: u64 = 10_000;
+const LOGIN_TIMEOUT_MS: u64 = 10_000;
 
 impl<H: Host> Router<H> {
     /// Reports a new link to this broker. With a grant, the peer is served without a proof of its name.
@@ -69,7 +69,7 @@ impl<H: Host> Router<H> {
         }
         if needs_proof {
             let challenge = self.challenge(link, FIRST_CHALLENGE);
-            self.await_login(link, Login::Required { challenge }, PROOF_MS);
+            self.await_login(link, Login::Required { challenge }, PROOF_TIMEOUT_MS);
         }
     }
 
@@ -84,21 +84,21 @@ impl<H: Host> Router<H> {
     }
 
     /// Reports a new link to a broker above, of which this is the place in the configuration.
-    pub fn dialled(&mut self, link: LinkId, above: usize, now_ms: u64) {
+    pub fn dialled(&mut self, link: LinkId, upstream: usize, now_ms: u64) {
         self.now_ms = now_ms;
-        let peer = self.above.get(&above).copied().unwrap_or_else(|| {
+        let peer = self.upstreams.get(&upstream).copied().unwrap_or_else(|| {
             let peer = self.add_peer();
-            self.above.insert(above, peer);
+            self.upstreams.insert(upstream, peer);
             peer
         });
-        self.peers[peer].above = Some(above);
+        self.peers[peer].upstream = Some(upstream);
         self.peers[peer].is_broker = true;
         self.brokers.insert(peer);
         self.peers[peer].tenant = tenant_of(&self.config.name);
         self.peers[peer].link = Some(link);
         self.links.insert(link, Link::new(peer, true));
         if self.host.can_sign() {
-            self.await_login(link, Login::Waiting, BEGIN_MS);
+            self.await_login(link, Login::Waiting, CHALLENGE_WAIT_MS);
         } else {
             self.send_identity(link);
         }
@@ -116,13 +116,13 @@ impl<H: Host> Router<H> {
     }
 
     /// Whether a frame may come now. Where a proof is required, nothing may come before it but what leads to it.
-    pub(super) fn is_welcome(&self, link: LinkId, frame: &Frame<'_>) -> bool {
+    pub(super) fn is_allowed_now(&self, link: LinkId, frame: &Frame<'_>) -> bool {
         let is_proof = matches!(frame, Frame::Register { .. } | Frame::Attestation { id: FIRST_CHALLENGE, .. });
         is_proof || !matches!(self.links[&link].login, Login::Required { .. })
     }
 
     fn challenge(&mut self, link: LinkId, id: FrameId) -> Vec<u8> {
-        let challenge = self.draw().to_le_bytes().to_vec();
+        let challenge = self.next_random().to_le_bytes().to_vec();
         let mut data = Vec::new();
         append_bytes(&challenge, &mut data);
         self.answer(link, id, Status::CHALLENGE, &data);
@@ -132,7 +132,7 @@ impl<H: Host> Router<H> {
     pub(super) fn identify(&mut self, link: LinkId, id: FrameId, name: &str, is_broker: bool) {
         let name = name_of(name);
         // A broker above is known by its place in the configuration.
-        if name.is_empty() || *name == *self.config.name || self.peers[self.links[&link].peer].above.is_some() {
+        if name.is_empty() || *name == *self.config.name || self.peers[self.links[&link].peer].upstream.is_some() {
             return self.answer_with_text(link, id, Status::REFUSED, "the name cannot be used");
         }
         let claim = Claim { id, name: name.into(), is_broker, proved: None };
@@ -192,7 +192,7 @@ impl<H: Host> Router<H> {
         // then never works again.
         self.links.get_mut(&holder).expect("it is open").rival = Some(link);
         self.output.push(Output::Ping(holder));
-        self.await_login(link, Login::Contested { claim }, RIVAL_MS);
+        self.await_login(link, Login::Contested { claim }, PING_TIMEOUT_MS);
     }
 
     /// Gives a contested name to the link that waits for it.
@@ -239,7 +239,7 @@ impl<H: Host> Router<H> {
             if self.peers[before].name.is_none() {
                 self.move_topics(before, peer);
             }
-            if self.peers[before].name.is_none() || self.peers[before].has_nothing() {
+            if self.peers[before].name.is_none() || self.peers[before].has_no_topics() {
                 self.forget(before);
             }
         }
@@ -250,8 +250,8 @@ impl<H: Host> Router<H> {
         self.report_presence(peer);
         if claim.is_broker {
             // Otherwise a Python broker keeps the publications of its components to itself.
-            let (id, store, missed) = (self.new_id(), self.own_store(), self.missed_behind_us(peer));
-            let members = [("cmd", &b"\x68reactive"[..]), ("status", &[0xf5]), ("store", &store), ("missed", &missed)];
+            let (id, store, durable) = (self.new_id(), self.own_store(), self.reachable_durable_topics(peer));
+            let members = [("cmd", &b"\x68reactive"[..]), ("status", &[0xf5]), ("store", &store), ("missed", &durable)];
             self.send_command(link, id, &members);
         }
     }
@@ -259,7 +259,7 @@ impl<H: Host> Router<H> {
     /// Sends a command with lists of topics, or closes the link if there is no memory for it.
     fn send_command(&mut self, link: LinkId, id: FrameId, members: &[(&str, &[u8])]) {
         let bytes = members.iter().map(|(_, item)| item.len()).sum();
-        match self.make(bytes, || frame::command(id, "__config__", members)) {
+        match self.make_message(bytes, || frame::command(id, "__config__", members)) {
             Some(command) => self.send(link, command),
             None => self.close(link, close_code::NO_MEMORY, NO_MEMORY),
         }
@@ -267,9 +267,9 @@ impl<H: Host> Router<H> {
 
     /// Enters a peer for everything that another one implements and wants.
     fn move_topics(&mut self, from: PeerKey, to: PeerKey) {
-        for role in [Role::Implements, Role::Wants] {
+        for role in [Role::Exposer, Role::Subscriber] {
             for topic in self.peers[from].topics(role).clone() {
-                self.enter_and_flood(to, role, &topic);
+                self.add_and_flood(to, role, &topic);
             }
         }
     }
@@ -311,7 +311,7 @@ impl<H: Host> Router<H> {
     fn send_identity(&mut self, link: LinkId) {
         let id = self.new_id();
         self.send(link, frame::identity(id, &self.config.name, Some(self.config.port)));
-        self.await_login(link, Login::Sent { id }, ANSWER_MS);
+        self.await_login(link, Login::Sent { id }, LOGIN_TIMEOUT_MS);
     }
 
     /// Takes the broker above's answer to our login. Returns whether it was one.
@@ -343,8 +343,8 @@ impl<H: Host> Router<H> {
     }
 
     fn report_join(&mut self, link: LinkId, outcome: Result<(), &'static str>) {
-        if let Some(above) = self.peers[self.links[&link].peer].above {
-            self.output.push(Output::Joined { above, outcome });
+        if let Some(upstream) = self.peers[self.links[&link].peer].upstream {
+            self.output.push(Output::Joined { upstream, outcome });
         }
     }
 
@@ -356,7 +356,7 @@ impl<H: Host> Router<H> {
             return self.give_up(link, "it wants a proof of our name, and QUEEN_REMBUS_KEY is not set");
         };
         self.send(link, frame::attestation(id, &name, &signature, Some(self.config.port)));
-        self.await_login(link, Login::Sent { id }, ANSWER_MS);
+        self.await_login(link, Login::Sent { id }, LOGIN_TIMEOUT_MS);
     }
 
     /// Takes what is reachable through the broker above in place of what it had before, and tells it what is reachable
@@ -364,16 +364,16 @@ impl<H: Host> Router<H> {
     fn joined(&mut self, link: LinkId, tables: &[u8]) {
         let peer = self.links[&link].peer;
         let mut lists = super::floods::items(Some(tables));
-        for role in [Role::Implements, Role::Wants] {
+        for role in [Role::Exposer, Role::Subscriber] {
             let list = lists.next();
             self.withdraw_unlisted(peer, role, list, |_, _| true);
-            let _logged = self.enter_listed(peer, role, list, |_, _| true);
+            let _logged = self.add_listed(peer, role, list, |_, _| true);
         }
         let mut lists = [Vec::new(), Vec::new()];
-        for (role, list) in [Role::Implements, Role::Wants].into_iter().zip(&mut lists) {
-            append_topics(&self.topics_behind_us(role, peer), list);
+        for (role, list) in [Role::Exposer, Role::Subscriber].into_iter().zip(&mut lists) {
+            append_topics(&self.reachable_topics(role, peer), list);
         }
-        let (id, store, missed) = (self.new_id(), self.own_store(), self.missed_behind_us(peer));
+        let (id, store, durable) = (self.new_id(), self.own_store(), self.reachable_durable_topics(peer));
         let members: [(&str, &[u8]); 6] = [
             ("cmd", b"\x65setup"),
             ("exposers", &lists[0]),
@@ -381,10 +381,10 @@ impl<H: Host> Router<H> {
             // A broker of our kind forgets what is not in the lists.
             ("complete", &[0xf5]),
             ("store", &store),
-            ("missed", &missed),
+            ("missed", &durable),
         ];
         self.set_reactive_to(peer, true);
-        self.await_login(link, Login::SettingUp { id }, ANSWER_MS);
+        self.await_login(link, Login::SettingUp { id }, LOGIN_TIMEOUT_MS);
         self.send_command(link, id, &members);
     }
 

@@ -8,9 +8,9 @@ mod access;
 mod calls;
 mod commands;
 mod floods;
-mod held;
-mod kept;
 mod login;
+mod memory;
+mod persistent;
 mod publications;
 mod queues;
 mod tables;
@@ -26,12 +26,13 @@ use hashbrown::{DefaultHashBuilder, HashMap};
 use slab::Slab;
 
 use self::{
-    access::Access, calls::Call, floods::Told, held::Tally, login::Login, publications::Unacked, tables::Topics,
+    access::Access, calls::Call, floods::FloodedLinks, login::Login, memory::ByteCounter, publications::Unacked,
+    tables::Topics,
 };
 pub use self::{
     access::{Grant, Level},
-    held::LARGE_BYTES,
-    kept::Kept,
+    memory::LARGE_BYTES,
+    persistent::StatePart,
     queues::{Sent, Since, StoredPublication, Submission, Subscription},
 };
 use crate::{
@@ -47,8 +48,8 @@ pub struct LinkId(pub u64);
 pub trait Host {
     /// Whether a topic of a tenant is a queue, or may be one.
     fn is_queue(&self, tenant: &str, topic: &str) -> bool;
-    /// Notes that somebody wants a topic from now on. [`Router::is_wanted`] says whether that is still so.
-    fn note_wanted(&self, tenant: &str, topic: &str);
+    /// Notes that somebody wants a topic from now on. [`Router::has_live_subscribers`] says whether that is still so.
+    fn note_subscribed(&self, tenant: &str, topic: &str);
     /// What the pin of a registration allows: a token, or a secret that both sides know. An error says why it allows
     /// nothing.
     fn grant(&self, pin: &str) -> Result<Grant, Box<str>>;
@@ -101,7 +102,7 @@ pub struct Config {
     /// Whether anything is passed on from one link to another.
     pub relays: bool,
     /// The brokers above, each with a name for its places in queues.
-    pub above: Vec<Arc<str>>,
+    pub upstreams: Vec<Arc<str>>,
     /// The names that may use the administrator's commands.
     pub admins: BTreeSet<Arc<str>>,
     /// The most names, keys, and private topics, of each.
@@ -111,7 +112,7 @@ pub struct Config {
     /// The most memory of the two tables, in bytes.
     pub tables_bytes_max: usize,
     /// The most memory of unanswered calls and unacked publications, in bytes, without their large messages.
-    pub held_bytes_max: usize,
+    pub reserved_bytes_max: usize,
     /// The most calls that a peer has not answered.
     pub calls_max: usize,
     /// The most publications that a peer has not acked.
@@ -150,9 +151,9 @@ pub enum Output {
     /// Ping a link, and report the answer with [`Router::answered`].
     Ping(LinkId),
     /// Store something for good, then send the response.
-    Keep {
+    Persist {
         /// What to store.
-        kept: Vec<Kept>,
+        parts: Vec<StatePart>,
         /// The link that waits for the response.
         link: LinkId,
         /// A frame in CBOR.
@@ -181,7 +182,7 @@ pub enum Output {
     },
     /// A name that wants what it missed takes publications from now on, or no more.
     Presence(Arc<str>),
-    /// A name has acked what was sent to it with [`Router::send_missed`].
+    /// A name has acked what was sent to it with [`Router::send_durable`].
     Delivered {
         /// The name.
         name: Arc<str>,
@@ -191,7 +192,7 @@ pub enum Output {
     /// This broker has joined the one above with this place in the configuration, or was not let in, for this reason.
     Joined {
         /// The broker above.
-        above: usize,
+        upstream: usize,
         /// Why it was not let in.
         outcome: Result<(), &'static str>,
     },
@@ -265,25 +266,25 @@ pub struct Router<H> {
     /// The peers that are brokers.
     brokers: BTreeSet<PeerKey>,
     /// Those above this one, by their place in the configuration.
-    above: BTreeMap<usize, PeerKey>,
+    upstreams: BTreeMap<usize, PeerKey>,
     topics: Topics,
     access: Access,
     /// Names the database that this broker uses.
     store: Option<Box<str>>,
     /// The tables that administrators have saved, by tenant.
     saved: HashMap<Arc<str>, Vec<u8>>,
-    told: Recent<FrameId, Told>,
+    flooded_to: Recent<FrameId, FloodedLinks>,
     /// Publications that were here, by id and the hash of their topic.
     seen: Recent<(FrameId, u64), ()>,
     hasher: DefaultHashBuilder,
-    /// What counts against [`Config::held_bytes_max`].
-    held: Tally,
+    /// What counts against [`Config::reserved_bytes_max`].
+    reserved: ByteCounter,
     /// The links of publications that are being stored.
     publishers: Recent<FrameId, LinkId>,
     /// Number of messages that were received.
     received: u64,
     /// Number of publications that were sent and had to be acked.
-    tracked: u64,
+    tracked_count: u64,
     output: Vec<Output>,
     timers: BTreeSet<(u64, Timer)>,
 }
@@ -330,17 +331,17 @@ struct Peer {
     link: Option<LinkId>,
     is_broker: bool,
     /// Its place among the brokers above.
-    above: Option<usize>,
+    upstream: Option<usize>,
     /// Whether it wants publications now.
     is_reactive: bool,
     /// The number of messages that the router had received by then.
     reactive_since: u64,
     /// Whether it has proved its name.
     is_proved: bool,
-    implements: BTreeSet<Arc<str>>,
-    wants: BTreeSet<Arc<str>>,
+    exposed: BTreeSet<Arc<str>>,
+    subscribed: BTreeSet<Arc<str>>,
     /// The topics among them of which it also wants what it missed. They are queues.
-    missed: BTreeSet<Arc<str>>,
+    durable: BTreeSet<Arc<str>>,
     /// The topics among them of which it is not known yet whether it wants what it missed.
     unprepared: BTreeSet<Arc<str>>,
     /// Names the database that a broker uses. One that uses ours has its own access to the queues.
@@ -350,7 +351,7 @@ struct Peer {
     /// When those whose callers are gone may be looked for again.
     sweep_due_ms: u64,
     /// The size of the calls and publications that are kept for it.
-    held: Tally,
+    reserved: ByteCounter,
     unacked: HashMap<FrameId, Unacked>,
     /// Those among them that it has not acked at all, by their number.
     waiting: BTreeMap<u64, FrameId>,
@@ -358,7 +359,7 @@ struct Peer {
     /// When its last link has ended.
     left_ms: u64,
     /// Publications from it that must not be delivered twice, until it has seen our ack.
-    once: Recent<FrameId, ()>,
+    exactly_once_ids: Recent<FrameId, ()>,
 }
 
 /// What happens at a certain time.
@@ -395,24 +396,24 @@ impl<H: Host> Router<H> {
             present: BTreeSet::new(),
             away: BTreeSet::new(),
             brokers: BTreeSet::new(),
-            above: BTreeMap::new(),
+            upstreams: BTreeMap::new(),
             topics: Topics::default(),
             access: Access::default(),
             store: None,
             saved: HashMap::new(),
-            told: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
+            flooded_to: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             seen: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             hasher: DefaultHashBuilder::default(),
-            held: Tally::default(),
+            reserved: ByteCounter::default(),
             publishers: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             received: 0,
-            tracked: 0,
+            tracked_count: 0,
             output: Vec::new(),
             timers: BTreeSet::new(),
             host,
             config,
         };
-        router.number = router.draw() >> 11;
+        router.number = router.next_random() >> 11;
         router
     }
 
@@ -424,7 +425,7 @@ impl<H: Host> Router<H> {
             return;
         }
         let Ok(frame) = Frame::read(message) else { return self.close(link, close_code::NO_FRAME, NO_FRAME_REASON) };
-        if !self.is_welcome(link, &frame) {
+        if !self.is_allowed_now(link, &frame) {
             return self.close(link, close_code::NORMAL, "nothing is served before the proof of a name");
         }
         match frame {
@@ -439,7 +440,7 @@ impl<H: Host> Router<H> {
             Frame::Ack(id) => self.acked(link, id),
             Frame::Ack2(id) => {
                 let peer = self.links[&link].peer;
-                self.peers[peer].once.remove(&id);
+                self.peers[peer].exactly_once_ids.remove(&id);
             }
         }
     }
@@ -500,17 +501,17 @@ impl<H: Host> Router<H> {
 
     /// Answers with data that may be large. Returns false if there is no memory for that, and nothing was sent.
     fn try_answer(&mut self, link: LinkId, id: FrameId, data: &[u8]) -> bool {
-        let response = self.make(data.len(), || frame::response(id, Status::OK, data));
+        let response = self.make_message(data.len(), || frame::response(id, Status::OK, data));
         response.map(|response| self.send(link, response)).is_some()
     }
 
     /// What a log calls a peer.
     fn label(&self, peer: PeerKey) -> &str {
-        self.place_name(peer).map_or("an anonymous component", |name| name)
+        self.subscriber_name(peer).map_or("an anonymous component", |name| name)
     }
 
     /// Remembers a publication. Returns whether it has been here.
-    fn see(&mut self, id: FrameId, topic: &str) -> bool {
+    fn mark_seen(&mut self, id: FrameId, topic: &str) -> bool {
         self.seen.insert(self.now_ms, (id, self.hasher.hash_one(topic)), ()).is_some()
     }
 
@@ -525,7 +526,7 @@ impl<H: Host> Router<H> {
         let Some(Link { peer, rival, .. }) = self.links.remove(&link) else { return };
         // Its name may have gone to another link.
         if self.peers.get(peer).is_some_and(|peer| peer.link == Some(link)) {
-            self.part(peer);
+            self.disconnect(peer);
         }
         if let Some(rival) = rival {
             self.admit_rival(rival);
@@ -533,17 +534,17 @@ impl<H: Host> Router<H> {
     }
 
     /// Notes that a peer has no link any more.
-    fn part(&mut self, key: PeerKey) {
+    fn disconnect(&mut self, key: PeerKey) {
         self.unlink(key);
         let peer = &mut self.peers[key];
         peer.is_reactive = false;
         peer.unacked.clear();
         peer.waiting.clear();
-        peer.once = publications::once();
+        peer.exactly_once_ids = publications::exactly_once_ids();
         self.report_presence(key);
         let peer = &mut self.peers[key];
         let calls: Vec<_> = peer.calls.drain().map(|(_, calls)| calls).collect();
-        if peer.above.is_none() && (peer.name.is_none() || peer.has_nothing()) {
+        if peer.upstream.is_none() && (peer.name.is_none() || peer.has_no_topics()) {
             self.forget(key);
         }
         for calls in calls {
@@ -564,8 +565,8 @@ impl<H: Host> Router<H> {
 
     /// Removes a peer without a link from all tables.
     fn forget(&mut self, key: PeerKey) {
-        let (implements, wants) = (self.peers[key].implements.clone(), self.peers[key].wants.clone());
-        for (role, topics) in [(tables::Role::Implements, implements), (tables::Role::Wants, wants)] {
+        let (exposed, subscribed) = (self.peers[key].exposed.clone(), self.peers[key].subscribed.clone());
+        for (role, topics) in [(tables::Role::Exposer, exposed), (tables::Role::Subscriber, subscribed)] {
             for topic in topics {
                 self.withdraw(key, role, &topic);
             }
@@ -593,28 +594,28 @@ impl<H: Host> Router<H> {
             tenant: NO_TENANT.into(),
             link: None,
             is_broker: false,
-            above: None,
+            upstream: None,
             is_reactive: false,
             reactive_since: 0,
             is_proved: false,
-            implements: BTreeSet::new(),
-            wants: BTreeSet::new(),
-            missed: BTreeSet::new(),
+            exposed: BTreeSet::new(),
+            subscribed: BTreeSet::new(),
+            durable: BTreeSet::new(),
             unprepared: BTreeSet::new(),
             store: None,
             calls: HashMap::new(),
             sweep_due_ms: 0,
-            held: Tally::default(),
+            reserved: ByteCounter::default(),
             unacked: HashMap::new(),
             waiting: BTreeMap::new(),
             last_ack_ms: 0,
             left_ms: 0,
-            once: publications::once(),
+            exactly_once_ids: publications::exactly_once_ids(),
         })
     }
 
     /// Draws a random number (xorshift64*).
-    fn draw(&mut self) -> u64 {
+    fn next_random(&mut self) -> u64 {
         self.random ^= self.random >> 12;
         self.random ^= self.random << 25;
         self.random ^= self.random >> 27;
@@ -622,7 +623,7 @@ impl<H: Host> Router<H> {
     }
 
     fn new_id(&mut self) -> FrameId {
-        FrameId(self.draw().to_le_bytes())
+        FrameId(self.next_random().to_le_bytes())
     }
 }
 

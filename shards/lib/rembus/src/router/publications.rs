@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer, held::Held};
+use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer, memory::Reservation};
 use crate::{
     frame::{self, Flags, FrameId, Publication},
     pattern,
@@ -19,33 +19,33 @@ use crate::{
 pub(super) struct Unacked {
     /// The frame, if there is room to keep it. Otherwise it is not sent again: its link loses nothing while it lasts.
     message: Option<Bytes>,
-    _held: Option<Held>,
+    _reservation: Option<Reservation>,
     /// Publications are numbered in the order in which they are sent.
     number: u64,
     is_once: bool,
     /// Whether it comes from the peer's own place in a queue.
-    is_missed: bool,
+    is_durable: bool,
     /// How often it was sent, and how often acked.
-    times: u32,
+    sends: u32,
     acks: u32,
     /// How often it would have been sent again, if its frame had been kept.
-    waits: u32,
+    skipped_resends: u32,
     /// Whether the peer's place has moved behind it.
-    has_passed: bool,
+    is_committed: bool,
 }
 
 /// How long a peer may take to ack a publication before it is sent again.
-const ACK_MS: u64 = 2_000;
+const ACK_TIMEOUT_MS: u64 = 2_000;
 
 /// How often a publication is sent.
-const TIMES_MAX: u32 = 11;
+const SENDS_MAX: u32 = 11;
 
 /// The most publications of a peer that are recognised when they are repeated.
-const ONCE_MAX: usize = 10_000;
+const EXACTLY_ONCE_IDS_MAX: usize = 10_000;
 
 /// What a peer has sent that must not be delivered twice. It says when it is done with each.
-pub(super) fn once() -> Recent<FrameId, ()> {
-    Recent::new(u64::MAX / 2, ONCE_MAX)
+pub(super) fn exactly_once_ids() -> Recent<FrameId, ()> {
+    Recent::new(u64::MAX / 2, EXACTLY_ONCE_IDS_MAX)
 }
 
 /// Where a publication comes from.
@@ -99,9 +99,9 @@ impl<H: Host> Router<H> {
             if publication.flags.is_acked() {
                 self.send(link, frame::ack(id));
             }
-            let is_repeated =
-                publication.flags.is_once() && self.peers[publisher].once.insert(self.now_ms, id, ()).is_some();
-            let was_here = is_unique(publication) && self.see(id, publication.topic);
+            let is_repeated = publication.flags.is_once()
+                && self.peers[publisher].exactly_once_ids.insert(self.now_ms, id, ()).is_some();
+            let was_here = is_unique(publication) && self.mark_seen(id, publication.topic);
             if is_repeated || was_here && self.peers[publisher].is_broker {
                 return;
             }
@@ -141,7 +141,7 @@ impl<H: Host> Router<H> {
                         continue;
                     }
                     let message = matched.get_or_insert_with(|| {
-                        self.make(pattern.len() + message.len(), || {
+                        self.make_message(pattern.len() + message.len(), || {
                             frame::matched_publication(&pattern, topic, publication.args)
                         })
                     });
@@ -173,7 +173,8 @@ impl<H: Host> Router<H> {
 
     /// Writes a publication. If there is no memory for it, it is dropped.
     pub(super) fn make_publication(&mut self, publication: &Publication<'_>) -> Option<Bytes> {
-        let message = self.make(publication.topic.len() + publication.args.len(), || frame::publication(publication));
+        let message =
+            self.make_message(publication.topic.len() + publication.args.len(), || frame::publication(publication));
         if message.is_none() {
             self.output.push(Output::Dropped);
         }
@@ -190,7 +191,7 @@ impl<H: Host> Router<H> {
                 && to.reactive_since <= origin.received
                 && to.tenant == *origin.tenant
                 && self.config.relays
-                && !(origin.is_stored && (to.unprepared.contains(topic) || self.has_own_place(*peer, topic)))
+                && !(origin.is_stored && (to.unprepared.contains(topic) || self.reads_queue_itself(*peer, topic)))
                 && (origin.publisher.is_none() || to.name.as_deref() != origin.publisher)
                 && self.is_allowed(*peer, topic)
         };
@@ -204,7 +205,7 @@ impl<H: Host> Router<H> {
         if publication.id == Some(id) {
             return (id, flags);
         }
-        self.see(id, publication.topic);
+        self.mark_seen(id, publication.topic);
         (id, Flags(flags.0 | Flags::WITH_ID))
     }
 
@@ -223,51 +224,51 @@ impl<H: Host> Router<H> {
     fn deliver_to(&mut self, peer: PeerKey, id: Option<FrameId>, flags: Flags, message: Bytes) {
         let tracked = id.filter(|_| flags.is_acked() && self.peers[peer].unacked.len() < self.config.unacked_max);
         if let Some(id) = tracked {
-            let held = self.hold(peer, message.len());
+            let reservation = self.reserve(peer, message.len());
             // Without its message, it is of use only for the ack2.
-            if held.is_some() || flags.is_once() && self.hold(peer, 0).is_some() {
-                return self.send_tracked(peer, id, flags, message, held, false);
+            if reservation.is_some() || flags.is_once() && self.reserve(peer, 0).is_some() {
+                return self.send_tracked(peer, id, flags, message, reservation, false);
             }
         }
         let link = self.peers[peer].link.expect("it can be reached");
         self.output.push(Output::Send { link, message, is_droppable: !flags.is_acked() });
     }
 
-    /// Sends a publication, and waits for its ack. One that is `held` is repeated until then.
+    /// Sends a publication, and waits for its ack. One that is `reservation` is repeated until then.
     pub(super) fn send_tracked(
         &mut self,
         peer: PeerKey,
         id: FrameId,
         flags: Flags,
         message: Bytes,
-        held: Option<Held>,
-        is_missed: bool,
+        reservation: Option<Reservation>,
+        is_durable: bool,
     ) {
-        self.tracked += 1;
-        let kept = held.is_some().then(|| message.clone());
-        let held = held.or_else(|| self.hold(peer, 0));
+        self.tracked_count += 1;
+        let retained = reservation.is_some().then(|| message.clone());
+        let reservation = reservation.or_else(|| self.reserve(peer, 0));
         let row = &mut self.peers[peer];
         let link = row.link.expect("it can be reached");
         let before = row.unacked.remove(&id);
         if let Some(before) = &before {
             row.waiting.remove(&before.number);
         }
-        let (times, acks) = before.map_or((1, 0), |before| (before.times + 1, before.acks));
+        let (sends, acks) = before.map_or((1, 0), |before| (before.sends + 1, before.acks));
         let is_once = flags.is_once();
         let unacked = Unacked {
-            message: kept,
-            _held: held,
-            number: self.tracked,
+            message: retained,
+            _reservation: reservation,
+            number: self.tracked_count,
             is_once,
-            is_missed,
-            times,
+            is_durable,
+            sends,
             acks,
-            waits: 0,
-            has_passed: false,
+            skipped_resends: 0,
+            is_committed: false,
         };
         row.unacked.insert(id, unacked);
-        row.waiting.insert(self.tracked, id);
-        self.timers.insert((self.now_ms + ACK_MS, Timer::Resend(link, id)));
+        row.waiting.insert(self.tracked_count, id);
+        self.timers.insert((self.now_ms + ACK_TIMEOUT_MS, Timer::Resend(link, id)));
         self.send(link, message);
     }
 
@@ -277,16 +278,16 @@ impl<H: Host> Router<H> {
         peer.last_ack_ms = self.now_ms;
         let Some(unacked) = peer.unacked.get_mut(&id) else { return };
         unacked.acks += 1;
-        let (is_first, is_missed) = (unacked.acks == 1, unacked.is_missed);
+        let (is_first, is_durable) = (unacked.acks == 1, unacked.is_durable);
         // The peer recognises a copy until it has the ack2, which may overtake a copy in its queue. A place in a queue moves
         // first, because the publication comes again otherwise.
-        let is_over = !unacked.is_once || unacked.acks >= unacked.times && (!is_missed || unacked.has_passed);
+        let is_over = !unacked.is_once || unacked.acks >= unacked.sends && (!is_durable || unacked.is_committed);
         let needs_ack2 = unacked.is_once && is_over;
         peer.waiting.remove(&unacked.number);
         if is_over {
             peer.unacked.remove(&id);
         }
-        if let Some(name) = self.place_name(key).filter(|_| is_first && is_missed).cloned() {
+        if let Some(name) = self.subscriber_name(key).filter(|_| is_first && is_durable).cloned() {
             self.output.push(Output::Delivered { name, id });
         }
         if needs_ack2 {
@@ -295,11 +296,11 @@ impl<H: Host> Router<H> {
     }
 
     /// Notes that the place of a peer has moved behind a publication that it has acked.
-    pub(super) fn has_passed(&mut self, link: LinkId, id: FrameId) {
+    pub(super) fn mark_committed(&mut self, link: LinkId, id: FrameId) {
         let peer = self.links[&link].peer;
         let unacked = &mut self.peers[peer].unacked;
         match unacked.get_mut(&id) {
-            Some(waiting) if waiting.acks < waiting.times => waiting.has_passed = true,
+            Some(waiting) if waiting.acks < waiting.sends => waiting.is_committed = true,
             _ => {
                 unacked.remove(&id);
                 self.send(link, frame::ack2(id));
@@ -314,38 +315,38 @@ impl<H: Host> Router<H> {
         let peer = &mut self.peers[key];
         let Some(unacked) = peer.unacked.get_mut(&id) else { return };
         let is_first = peer.waiting.first_key_value().is_some_and(|(number, _)| *number == unacked.number);
-        let due_ms = peer.last_ack_ms + ACK_MS;
+        let due_ms = peer.last_ack_ms + ACK_TIMEOUT_MS;
         if unacked.acks > 0 && due_ms <= self.now_ms {
             // No more acks of copies will come.
-            unacked.acks = unacked.times;
-            if !unacked.is_missed || unacked.has_passed {
+            unacked.acks = unacked.sends;
+            if !unacked.is_durable || unacked.is_committed {
                 peer.unacked.remove(&id);
                 self.send(link, frame::ack2(id));
             }
             return;
         }
         if unacked.acks > 0 || !is_first || due_ms > self.now_ms {
-            let next_ms = due_ms.max(self.now_ms + if is_first { 1 } else { ACK_MS });
+            let next_ms = due_ms.max(self.now_ms + if is_first { 1 } else { ACK_TIMEOUT_MS });
             self.timers.insert((next_ms, Timer::Resend(link, id)));
             return;
         }
         let Some(message) = unacked.message.clone() else {
-            unacked.waits += 1;
-            if unacked.waits < TIMES_MAX {
-                self.timers.insert((self.now_ms + ACK_MS, Timer::Resend(link, id)));
+            unacked.skipped_resends += 1;
+            if unacked.skipped_resends < SENDS_MAX {
+                self.timers.insert((self.now_ms + ACK_TIMEOUT_MS, Timer::Resend(link, id)));
             } else {
                 peer.waiting.remove(&unacked.number);
                 peer.unacked.remove(&id);
             }
             return;
         };
-        if unacked.times == TIMES_MAX {
+        if unacked.sends == SENDS_MAX {
             peer.waiting.remove(&unacked.number);
             peer.unacked.remove(&id);
             return;
         }
-        unacked.times += 1;
-        self.timers.insert((self.now_ms + ACK_MS, Timer::Resend(link, id)));
+        unacked.sends += 1;
+        self.timers.insert((self.now_ms + ACK_TIMEOUT_MS, Timer::Resend(link, id)));
         self.send(link, message);
     }
 }

@@ -3,7 +3,7 @@
 //! A publication to such a topic is stored first, and subscribers get it from the queue, as they get messages that others
 //! have pushed there. Two kinds of subscribers get it in two ways. Most get what comes while they are there:
 //! [`Router::deliver_stored`]. A name that wants what it missed has a place of its own in the queue, which moves with its
-//! acks: [`Router::send_missed`].
+//! acks: [`Router::send_durable`].
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{
     Host, LinkId, Output, PeerKey, Router,
-    floods::{Change, EVERYTHING},
+    floods::{Change, FROM_THE_START},
     publications::Origin,
     tables::{Role, append_topics},
 };
@@ -180,18 +180,18 @@ impl<H: Host> Router<H> {
 
     /// Whether anybody wants a topic, other than those that have a place of their own in its queue.
     #[must_use]
-    pub fn is_wanted(&self, tenant: &str, topic: &str) -> bool {
+    pub fn has_live_subscribers(&self, tenant: &str, topic: &str) -> bool {
         let wants = |topic: &str| {
             let peers = self.topics.get(topic).map_or(&[][..], |row| &row.subscribers);
-            peers.iter().any(|peer| *self.peers[*peer].tenant == *tenant && !self.has_own_place(*peer, topic))
+            peers.iter().any(|peer| *self.peers[*peer].tenant == *tenant && !self.reads_queue_itself(*peer, topic))
         };
         wants(topic) || self.topics.patterns.matching(topic).iter().any(|pattern| wants(pattern))
     }
 
     /// Whether a peer gets a stored topic in another way than through [`deliver_stored`](Self::deliver_stored).
-    pub(super) fn has_own_place(&self, peer: PeerKey, topic: &str) -> bool {
+    pub(super) fn reads_queue_itself(&self, peer: PeerKey, topic: &str) -> bool {
         let peer = &self.peers[peer];
-        peer.missed.contains(topic) || peer.store.is_some() && peer.store == self.store
+        peer.durable.contains(topic) || peer.store.is_some() && peer.store == self.store
     }
 
     /// Delivers a message of a queue to all who want it now.
@@ -209,20 +209,20 @@ impl<H: Host> Router<H> {
 
     /// The name under which a peer has places in queues. A broker above never tells its own, so it has that of the
     /// configuration.
-    pub(super) fn place_name(&self, peer: PeerKey) -> Option<&Arc<str>> {
+    pub(super) fn subscriber_name(&self, peer: PeerKey) -> Option<&Arc<str>> {
         let peer = &self.peers[peer];
-        peer.name.as_ref().or_else(|| self.config.above.get(peer.above?))
+        peer.name.as_ref().or_else(|| self.config.upstreams.get(peer.upstream?))
     }
 
     /// The peer with places under a name.
-    fn peer_of_place(&self, name: &str) -> Option<PeerKey> {
-        let above = || self.above.get(&self.config.above.iter().position(|above| **above == *name)?);
-        self.names.get(name).or_else(above).copied()
+    fn peer_of_subscriber(&self, name: &str) -> Option<PeerKey> {
+        let upstream = || self.upstreams.get(&self.config.upstreams.iter().position(|upstream| **upstream == *name)?);
+        self.names.get(name).or_else(upstream).copied()
     }
 
     /// Reports that a subscription is prepared. From now on, the name gets what is pushed.
     pub fn prepared(&mut self, subscription: &Subscription) {
-        if let Some(peer) = subscription.name.as_ref().and_then(|name| self.peer_of_place(name)) {
+        if let Some(peer) = subscription.name.as_ref().and_then(|name| self.peer_of_subscriber(name)) {
             self.peers[peer].unprepared.remove(&subscription.topic);
         }
     }
@@ -236,35 +236,36 @@ impl<H: Host> Router<H> {
 
     /// Notes that a name has a place of its own in a topic's queue. `is_known` is whether the neighbours know that, because
     /// the subscription said so.
-    pub fn gets_missed(&mut self, name: &str, topic: &Arc<str>, is_known: bool) {
-        let Some(peer) = self.peer_of_place(name) else { return };
-        let is_new = self.peers[peer].wants.contains(topic) && self.peers[peer].missed.insert(Arc::clone(topic));
+    pub fn add_durable_subscription(&mut self, name: &str, topic: &Arc<str>, is_known: bool) {
+        let Some(peer) = self.peer_of_subscriber(name) else { return };
+        let is_new = self.peers[peer].subscribed.contains(topic) && self.peers[peer].durable.insert(Arc::clone(topic));
         if is_new && !is_known {
-            self.flood_own(peer, Change { role: Role::Wants, is_entry: true }, topic, EVERYTHING);
+            self.flood_own(peer, Change { role: Role::Subscriber, is_addition: true }, topic, FROM_THE_START);
         }
     }
 
     /// Whether a name takes publications now.
     #[must_use]
     pub fn is_present(&self, name: &str) -> bool {
-        self.peer_of_place(name).is_some_and(|peer| self.peers[peer].link.is_some() && self.peers[peer].is_reactive)
+        self.peer_of_subscriber(name)
+            .is_some_and(|peer| self.peers[peer].link.is_some() && self.peers[peer].is_reactive)
     }
 
     /// Reports that the place of a name has moved behind a publication that it has acked.
-    pub fn passed(&mut self, name: &str, stored: &StoredPublication<'_>) {
-        let link = self.peer_of_place(name).and_then(|peer| self.peers[peer].link);
+    pub fn committed(&mut self, name: &str, stored: &StoredPublication<'_>) {
+        let link = self.peer_of_subscriber(name).and_then(|peer| self.peers[peer].link);
         if let Some(link) = link.filter(|_| stored.flags.is_once()) {
-            self.has_passed(link, stored.id);
+            self.mark_committed(link, stored.id);
         }
     }
 
     /// Sends a name a message from its place in a queue. It acks the message, whatever the publisher wanted. `frame` is
     /// its [`acked_frame`](StoredPublication::acked_frame), which names may share.
-    pub fn send_missed(&mut self, name: &str, stored: &StoredPublication<'_>, frame: &Bytes, now_ms: u64) -> Sent {
+    pub fn send_durable(&mut self, name: &str, stored: &StoredPublication<'_>, frame: &Bytes, now_ms: u64) -> Sent {
         self.now_ms = now_ms;
-        let Some(peer) = self.peer_of_place(name).filter(|_| self.is_present(name)) else { return Sent::Away };
-        let has_other_way = self.peers[peer].store.is_some() && self.peers[peer].store == self.store;
-        if stored.publisher == Some(name) || has_other_way || !self.is_allowed(peer, stored.topic) {
+        let Some(peer) = self.peer_of_subscriber(name).filter(|_| self.is_present(name)) else { return Sent::Away };
+        let shares_store = self.peers[peer].store.is_some() && self.peers[peer].store == self.store;
+        if stored.publisher == Some(name) || shares_store || !self.is_allowed(peer, stored.topic) {
             return Sent::Skipped;
         }
         self.send_tracked(peer, stored.id, Flags(stored.flags.0 | Flags::ACKED), frame.clone(), None, true);
@@ -272,10 +273,10 @@ impl<H: Host> Router<H> {
     }
 
     /// The topics that somebody behind this broker wants with what was missed, seen from a neighbour, as a list.
-    pub(super) fn missed_behind_us(&self, neighbour: PeerKey) -> Vec<u8> {
+    pub(super) fn reachable_durable_topics(&self, neighbour: PeerKey) -> Vec<u8> {
         let peers =
             self.peers.iter().filter(|(key, peer)| *key != neighbour && peer.tenant == self.peers[neighbour].tenant);
-        let topics: BTreeSet<_> = peers.flat_map(|(_, peer)| &peer.missed).cloned().collect();
+        let topics: BTreeSet<_> = peers.flat_map(|(_, peer)| &peer.durable).cloned().collect();
         let mut list = Vec::new();
         append_topics(&topics.into_iter().collect::<Vec<_>>(), &mut list);
         list
@@ -286,16 +287,16 @@ impl<H: Host> Router<H> {
         let key = self.links[&link].peer;
         if !self.peers[key].is_broker {
             for (topic, _) in topics.iter().filter(|(_, since)| *since == Since::Now) {
-                self.peers[key].missed.remove(topic);
+                self.peers[key].durable.remove(topic);
             }
         }
         let peer = &self.peers[key];
-        let (tenant, name) = (&peer.tenant, self.place_name(key));
-        let has_other_way = peer.store.is_some() && peer.store == self.store;
+        let (tenant, name) = (&peer.tenant, self.subscriber_name(key));
+        let shares_store = peer.store.is_some() && peer.store == self.store;
         // A broker speaks for all behind it, of whom others may still want what they missed.
         let since_of = |since: &Since| if peer.is_broker && *since == Since::Now { Since::AsBefore } else { *since };
         let needs_queue = |topic: &str, since: &Since| {
-            !has_other_way
+            !shares_store
                 && !pattern::is_pattern(topic)
                 && (matches!(since, Since::Missed(_)) && name.is_some() || self.host.is_queue(tenant, topic))
         };
@@ -322,11 +323,11 @@ impl<H: Host> Router<H> {
     }
 
     /// Notes that a peer does not want a topic any more.
-    pub(super) fn forget_missed(&mut self, peer: PeerKey, topic: &Arc<str>) {
-        let name = self.place_name(peer).cloned();
+    pub(super) fn end_durable_subscription(&mut self, peer: PeerKey, topic: &Arc<str>) {
+        let name = self.subscriber_name(peer).cloned();
         let peer = &mut self.peers[peer];
         if let Some(name) = name
-            && peer.missed.remove(topic)
+            && peer.durable.remove(topic)
         {
             let (tenant, topic) = (Arc::clone(&peer.tenant), Arc::clone(topic));
             self.output.push(Output::Unsubscribed { tenant, topic, name });
@@ -335,7 +336,7 @@ impl<H: Host> Router<H> {
 
     /// Reports that a peer takes publications from now on, or no more.
     pub(super) fn report_presence(&mut self, peer: PeerKey) {
-        if let Some(name) = self.place_name(peer).filter(|_| !self.peers[peer].missed.is_empty()).cloned() {
+        if let Some(name) = self.subscriber_name(peer).filter(|_| !self.peers[peer].durable.is_empty()).cloned() {
             self.output.push(Output::Presence(name));
         }
     }

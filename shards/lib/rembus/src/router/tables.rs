@@ -15,15 +15,15 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// It answers calls.
-    Implements,
+    Exposer,
     /// It gets publications.
-    Wants,
+    Subscriber,
 }
 
 /// The peers of one topic, in the order in which they came.
 #[derive(Debug, Default)]
 pub(super) struct Topic {
-    pub(super) implementors: Vec<PeerKey>,
+    pub(super) exposers: Vec<PeerKey>,
     pub(super) subscribers: Vec<PeerKey>,
     /// Whose turn it is to get a call.
     pub(super) turn: usize,
@@ -32,15 +32,15 @@ pub(super) struct Topic {
 impl Topic {
     fn peers(&self, role: Role) -> &Vec<PeerKey> {
         match role {
-            Role::Implements => &self.implementors,
-            Role::Wants => &self.subscribers,
+            Role::Exposer => &self.exposers,
+            Role::Subscriber => &self.subscribers,
         }
     }
 
     fn peers_mut(&mut self, role: Role) -> &mut Vec<PeerKey> {
         match role {
-            Role::Implements => &mut self.implementors,
-            Role::Wants => &mut self.subscribers,
+            Role::Exposer => &mut self.exposers,
+            Role::Subscriber => &mut self.subscribers,
         }
     }
 }
@@ -88,7 +88,7 @@ impl Topics {
         let topic = known.unwrap_or_else(|| topic.into());
         let peers = self.rows.entry(Arc::clone(&topic)).or_default().peers_mut(role);
         peers.push(peer);
-        if role == Role::Wants && peers.len() == 1 && pattern::is_pattern(&topic) {
+        if role == Role::Subscriber && peers.len() == 1 && pattern::is_pattern(&topic) {
             self.patterns.insert(&topic);
         }
         topic
@@ -98,10 +98,10 @@ impl Topics {
         let Some(row) = self.rows.get_mut(topic) else { return };
         row.peers_mut(role).retain(|other| *other != peer);
         self.bytes -= ENTRY_BYTES;
-        if role == Role::Wants && row.subscribers.is_empty() && pattern::is_pattern(topic) {
+        if role == Role::Subscriber && row.subscribers.is_empty() && pattern::is_pattern(topic) {
             self.patterns.remove(topic);
         }
-        if row.implementors.is_empty() && row.subscribers.is_empty() {
+        if row.exposers.is_empty() && row.subscribers.is_empty() {
             self.rows.remove(topic);
             self.bytes -= row_bytes(topic);
         }
@@ -124,7 +124,7 @@ impl<H: Host> Router<H> {
 
     /// Forgets the name that has been away for the longest time and misses nothing. Returns whether there was one.
     fn forget_oldest(&mut self) -> bool {
-        let oldest = self.away.iter().map(|(_, peer)| *peer).find(|peer| self.peers[*peer].missed.is_empty());
+        let oldest = self.away.iter().map(|(_, peer)| *peer).find(|peer| self.peers[*peer].durable.is_empty());
         oldest.map(|oldest| self.forget(oldest)).is_some()
     }
 
@@ -179,32 +179,32 @@ impl<H: Host> Router<H> {
     }
 
     /// Adds a peer to a topic. Returns whether that is new.
-    pub(super) fn enter(&mut self, peer: PeerKey, role: Role, topic: &str) -> bool {
+    pub(super) fn add_to_table(&mut self, peer: PeerKey, role: Role, topic: &str) -> bool {
         let is_new = !self.peers[peer].topics(role).contains(topic);
         if is_new {
             let shared = self.topics.add(role, topic, peer);
             self.peers[peer].topics_mut(role).insert(shared);
-            if role == Role::Wants && !pattern::is_pattern(topic) {
-                self.host.note_wanted(&self.peers[peer].tenant, topic);
+            if role == Role::Subscriber && !pattern::is_pattern(topic) {
+                self.host.note_subscribed(&self.peers[peer].tenant, topic);
             }
         }
         is_new
     }
 
     /// Removes a peer from a topic. Returns whether it was there.
-    pub(super) fn leave(&mut self, peer: PeerKey, role: Role, topic: &Arc<str>) -> bool {
+    pub(super) fn remove_from_table(&mut self, peer: PeerKey, role: Role, topic: &Arc<str>) -> bool {
         let was_there = self.peers[peer].topics_mut(role).remove(topic);
         if was_there {
             self.topics.remove(role, topic, peer);
-            if role == Role::Wants {
-                self.forget_missed(peer, topic);
+            if role == Role::Subscriber {
+                self.end_durable_subscription(peer, topic);
             }
         }
         was_there
     }
 
     /// Whether a topic is reachable through this broker, seen from a neighbour: by anybody else in the same tenant.
-    pub(super) fn stands_behind_us(&self, role: Role, topic: &str, neighbour: PeerKey) -> bool {
+    pub(super) fn is_reachable_for(&self, role: Role, topic: &str, neighbour: PeerKey) -> bool {
         self.others(role, topic, neighbour).next().is_some()
     }
 
@@ -216,9 +216,9 @@ impl<H: Host> Router<H> {
     }
 
     /// All topics that are reachable through this broker, seen from a neighbour.
-    pub(super) fn topics_behind_us(&self, role: Role, neighbour: PeerKey) -> Vec<Arc<str>> {
+    pub(super) fn reachable_topics(&self, role: Role, neighbour: PeerKey) -> Vec<Arc<str>> {
         let rows = self.topics.rows(role).map(|(topic, _)| topic);
-        let mut topics: Vec<_> = rows.filter(|topic| self.stands_behind_us(role, topic, neighbour)).cloned().collect();
+        let mut topics: Vec<_> = rows.filter(|topic| self.is_reachable_for(role, topic, neighbour)).cloned().collect();
         topics.sort_unstable();
         topics
     }
@@ -227,8 +227,8 @@ impl<H: Host> Router<H> {
     pub(super) fn tables_for(&self, peer: PeerKey) -> Vec<u8> {
         let mut data = Vec::new();
         append_head(Major::Array, 2, &mut data);
-        for role in [Role::Implements, Role::Wants] {
-            append_topics(&self.topics_behind_us(role, peer), &mut data);
+        for role in [Role::Exposer, Role::Subscriber] {
+            append_topics(&self.reachable_topics(role, peer), &mut data);
         }
         data
     }
@@ -243,20 +243,20 @@ pub(super) fn append_topics(topics: &[Arc<str>], out: &mut Vec<u8>) {
 impl super::Peer {
     pub(super) fn topics(&self, role: Role) -> &BTreeSet<Arc<str>> {
         match role {
-            Role::Implements => &self.implements,
-            Role::Wants => &self.wants,
+            Role::Exposer => &self.exposed,
+            Role::Subscriber => &self.subscribed,
         }
     }
 
     /// Whether it is in no table.
-    pub(super) fn has_nothing(&self) -> bool {
-        self.implements.is_empty() && self.wants.is_empty()
+    pub(super) fn has_no_topics(&self) -> bool {
+        self.exposed.is_empty() && self.subscribed.is_empty()
     }
 
     fn topics_mut(&mut self, role: Role) -> &mut BTreeSet<Arc<str>> {
         match role {
-            Role::Implements => &mut self.implements,
-            Role::Wants => &mut self.wants,
+            Role::Exposer => &mut self.exposed,
+            Role::Subscriber => &mut self.subscribed,
         }
     }
 }

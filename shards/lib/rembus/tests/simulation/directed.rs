@@ -23,7 +23,7 @@ impl Host for Passwords {
     fn is_queue(&self, _: &str, _: &str) -> bool {
         false
     }
-    fn note_wanted(&self, _: &str, _: &str) {}
+    fn note_subscribed(&self, _: &str, _: &str) {}
     fn grant(&self, pin: &str) -> Result<Grant, Box<str>> {
         let (level, tenant) = match pin {
             "11" => (Level::Use, None),
@@ -114,11 +114,11 @@ impl<K: Host> Broker<K> {
     /// Takes the output, and keeps what is to be kept.
     fn collect(&mut self) {
         for output in self.router.take_output() {
-            let Output::Keep { kept, link, response } = output else {
+            let Output::Persist { parts, link, response } = output else {
                 self.output.push(output);
                 continue;
             };
-            for row in kept {
+            for row in parts {
                 match row.value {
                     Some(value) => drop(self.kept.insert(row.name, value)),
                     None => drop(self.kept.remove(&row.name)),

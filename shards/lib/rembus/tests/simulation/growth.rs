@@ -153,7 +153,7 @@ fn a_topic_that_another_broker_refuses_is_logged() {
 
 #[test]
 fn calls_that_wait_behind_the_same_id_have_a_limit() {
-    let mut broker = Broker::new(Config { held_bytes_max: 100_000, ..config("broker", 1) });
+    let mut broker = Broker::new(Config { reserved_bytes_max: 100_000, ..config("broker", 1) });
     let (server, caller, id) = (broker.join("server", None), broker.join("caller", None), broker.id());
     broker.command(server, "expose", "m", &[]);
     let mut args = Vec::new();
@@ -178,7 +178,7 @@ fn a_call_that_a_component_has_got_is_not_kept() {
 
 #[test]
 fn publications_that_are_never_acked_are_delivered_and_only_some_are_kept() {
-    let mut broker = Broker::new(Config { held_bytes_max: 100_000, ..config("broker", 1) });
+    let mut broker = Broker::new(Config { reserved_bytes_max: 100_000, ..config("broker", 1) });
     let (subscriber, publisher) = (broker.join("subscriber", None), broker.join("publisher", None));
     broker.command(subscriber, "setup", "", &[("subscribers", &list(&["t".into()]))]);
     let args = text(&"x".repeat(1000));

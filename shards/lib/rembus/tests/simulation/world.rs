@@ -23,7 +23,7 @@ impl Host for NoKeys {
     fn is_queue(&self, _: &str, _: &str) -> bool {
         false
     }
-    fn note_wanted(&self, _: &str, _: &str) {}
+    fn note_subscribed(&self, _: &str, _: &str) {}
     fn grant(&self, _: &str) -> Result<Grant, Box<str>> {
         Err("no pin is valid".into())
     }
@@ -50,12 +50,12 @@ pub fn config(name: &str, seed: u64) -> Config {
         overwrites: false,
         needs_proof: false,
         relays: true,
-        above: Vec::new(),
+        upstreams: Vec::new(),
         admins: BTreeSet::from(["admin".into()]),
         names_max: 1000,
         topics_max: 1000,
         tables_bytes_max: 1 << 20,
-        held_bytes_max: 1 << 20,
+        reserved_bytes_max: 1 << 20,
         calls_max: 1000,
         unacked_max: 1000,
         seed,

@@ -32,10 +32,10 @@ pub(super) struct Translation {
 
 /// The translations that a shard has made lately.
 #[derive(Default)]
-pub(super) struct Texts(Rc<RefCell<Kept>>);
+pub(super) struct Translations(Rc<RefCell<Entries>>);
 
 #[derive(Default)]
-struct Kept {
+struct Entries {
     /// By the address and length of the frame.
     by_frame: HashMap<(usize, usize), Weak<Translation>>,
     recent: Vec<Rc<Translation>>,
@@ -44,38 +44,38 @@ struct Kept {
     has_timer: bool,
 }
 
-impl Kept {
-    fn let_go(&mut self) {
+impl Entries {
+    fn release_recent(&mut self) {
         (self.recent, self.recent_bytes) = (Vec::new(), 0);
         self.by_frame.retain(|_, translation| translation.strong_count() > 0);
         self.by_frame.shrink_to_fit();
     }
 }
 
-impl Texts {
+impl Translations {
     /// The translation of a frame. `translate` is called unless another link has just had it.
-    pub(super) fn of(&self, frame: &Bytes, translate: impl FnOnce() -> Result<Bytes, json::Error>) -> Rc<Translation> {
+    pub(super) fn get(&self, frame: &Bytes, translate: impl FnOnce() -> Result<Bytes, json::Error>) -> Rc<Translation> {
         if frame.is_unique() {
             return Rc::new(Translation { text: translate(), _frame: Bytes::new() });
         }
-        let (mut kept, key) = (self.0.borrow_mut(), (frame.as_ptr().addr(), frame.len()));
-        if let Some(translation) = kept.by_frame.get(&key).and_then(Weak::upgrade) {
+        let (mut entries, key) = (self.0.borrow_mut(), (frame.as_ptr().addr(), frame.len()));
+        if let Some(translation) = entries.by_frame.get(&key).and_then(Weak::upgrade) {
             return translation;
         }
-        if kept.recent_bytes >= KEPT_BYTES_MAX {
-            kept.let_go();
+        if entries.recent_bytes >= KEPT_BYTES_MAX {
+            entries.release_recent();
         }
         let translation = Rc::new(Translation { text: translate(), _frame: frame.clone() });
-        kept.recent_bytes += ENTRY_BYTES + frame.len() + translation.text.as_ref().map_or(0, Bytes::len);
-        kept.recent.push(Rc::clone(&translation));
-        kept.by_frame.insert(key, Rc::downgrade(&translation));
-        if !std::mem::replace(&mut kept.has_timer, true) {
-            let kept = Rc::clone(&self.0);
+        entries.recent_bytes += ENTRY_BYTES + frame.len() + translation.text.as_ref().map_or(0, Bytes::len);
+        entries.recent.push(Rc::clone(&translation));
+        entries.by_frame.insert(key, Rc::downgrade(&translation));
+        if !std::mem::replace(&mut entries.has_timer, true) {
+            let entries = Rc::clone(&self.0);
             rt::spawn_local(async move {
                 rt::sleep(KEPT_FOR).await;
-                let mut kept = kept.borrow_mut();
-                kept.has_timer = false;
-                kept.let_go();
+                let mut entries = entries.borrow_mut();
+                entries.has_timer = false;
+                entries.release_recent();
             })
             .detach();
         }
@@ -94,11 +94,11 @@ mod tests {
     #[test]
     fn a_frame_is_translated_once_for_all_links_and_then_let_go() {
         let test = || async {
-            let (texts, translated) = (Texts::default(), Cell::new(0));
+            let (translations, translated) = (Translations::default(), Cell::new(0));
             let frames = [1, 2].map(|byte| Bytes::from(vec![byte; 10]));
             // Each link has its own handle of the frame.
             let for_a_link = |frame: &Bytes| {
-                texts.of(&frame.clone(), || {
+                translations.get(&frame.clone(), || {
                     translated.set(translated.get() + 1);
                     Ok(Bytes::copy_from_slice(frame))
                 })

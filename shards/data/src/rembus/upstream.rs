@@ -26,19 +26,19 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a link to another address than the first checks whether the first is back.
-const FIRST_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const FAILBACK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A link to a broker above, which has one address or several.
-pub(super) struct Above {
+pub(super) struct Upstream {
     /// Its place in the configuration.
     pub(super) number: usize,
     /// As they are written in the configuration.
     pub(super) urls: Vec<String>,
 }
 
-impl Above {
+impl Upstream {
     /// Dials the addresses in turn, and serves the link while there is one.
-    pub(super) async fn keep(self, rembus: Rc<Rembus>) {
+    pub(super) async fn run(self, rembus: Rc<Rembus>) {
         let mut is_reported = false;
         while !rembus.shard.node.is_stopping() {
             let since = Instant::now();
@@ -46,7 +46,7 @@ impl Above {
                 Ok((at, mut stream, early)) => {
                     is_reported = false;
                     self.serve(&rembus, at, &mut stream, early).await;
-                    rembus.left(self.number);
+                    rembus.log_link_lost(self.number);
                 }
                 Err(error) if !std::mem::replace(&mut is_reported, true) => {
                     tracing::warn!("rembus: cannot reach the broker above, trying again: {error}");
@@ -77,10 +77,10 @@ impl Above {
     }
 
     async fn serve(&self, rembus: &Rc<Rembus>, at: usize, stream: &mut Stream, early: Vec<u8>) {
-        let side = Side::Above(self.number);
+        let side = Side::Upstream(self.number);
         let (id, outbox) = rembus.add_link();
         rembus.dialled(id, self.number);
-        let watch = (at > 0).then(|| rt::spawn_local(watch(self.address(0), Rc::clone(&outbox))));
+        let watch = (at > 0).then(|| rt::spawn_local(fail_back(self.address(0), Rc::clone(&outbox))));
         super::link::run(rembus, id, outbox, side, stream, early).await;
         if let Some(watch) = watch {
             watch.cancel().await;
@@ -90,9 +90,9 @@ impl Above {
 
 impl Rembus {
     /// Logs whether a broker above has let this one in, unless that is as before.
-    pub(super) fn log_join(&self, above: usize, outcome: Result<(), &'static str>) {
-        let urls = self.shard.node.config.rembus.links[above].join(",");
-        let before = self.hub().joined.borrow_mut().insert(above, outcome);
+    pub(super) fn log_join(&self, upstream: usize, outcome: Result<(), &'static str>) {
+        let urls = self.shard.node.config.rembus.links[upstream].join(",");
+        let before = self.hub().joined.borrow_mut().insert(upstream, outcome);
         match outcome {
             _ if before == Some(outcome) => {}
             Ok(()) => tracing::info!("rembus: joined the broker above at {urls}"),
@@ -101,21 +101,21 @@ impl Rembus {
     }
 
     /// Notes that the link to a broker above has ended.
-    fn left(&self, above: usize) {
+    fn log_link_lost(&self, upstream: usize) {
         let joined = &self.hub().joined;
-        let was_in = joined.borrow().get(&above) == Some(&Ok(()));
+        let was_in = joined.borrow().get(&upstream) == Some(&Ok(()));
         if was_in {
-            joined.borrow_mut().remove(&above);
-            let urls = self.shard.node.config.rembus.links[above].join(",");
+            joined.borrow_mut().remove(&upstream);
+            let urls = self.shard.node.config.rembus.links[upstream].join(",");
             tracing::warn!("rembus: lost the link to the broker above at {urls}, dialling again");
         }
     }
 }
 
 /// Closes a link as soon as the first address can be reached again.
-async fn watch(first: Address, outbox: Rc<Outbox>) {
+async fn fail_back(first: Address, outbox: Rc<Outbox>) {
     loop {
-        rt::sleep(FIRST_CHECK_INTERVAL).await;
+        rt::sleep(FAILBACK_INTERVAL).await;
         if let Some(Ok(_)) = rt::timeout(DIAL_TIMEOUT, first.connect()).await {
             return outbox.close(Close::GOING_AWAY);
         }

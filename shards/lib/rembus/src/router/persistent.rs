@@ -14,7 +14,7 @@ use crate::cbor::{Invalid, Major, NULL, Reader, append_bytes, append_head, appen
 
 /// A part of the router's state that has to outlive the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct StatePart {
     /// Its name: text of at most some 2 KiB.
     pub name: String,
     /// Its content for [`Router::restore`]. `None` if there is nothing to keep any more.
@@ -30,7 +30,7 @@ const LEVELS: [Level; 3] = [Level::Publish, Level::Use, Level::Administer];
 /// The largest tables that can be saved, in bytes.
 const TABLES_BYTES_MAX: usize = 4 << 20;
 
-impl Kept {
+impl StatePart {
     pub(super) fn key(name: &str, registration: Option<&Registration>) -> Self {
         let value = registration.map(|Registration { key, grant }| {
             let mut value = begin(KEY, 5);
@@ -44,8 +44,8 @@ impl Kept {
         Self { name: format!("key/{name}"), value }
     }
 
-    pub(super) fn topic(place: &TopicKey, names: Option<&BTreeSet<Arc<str>>>) -> Self {
-        let (tenant, topic) = place;
+    pub(super) fn topic(topic_key: &TopicKey, names: Option<&BTreeSet<Arc<str>>>) -> Self {
+        let (tenant, topic) = topic_key;
         let value = names.map(|names| {
             let mut value = begin(TOPIC, 3);
             append_text(tenant, &mut value);
@@ -99,8 +99,8 @@ impl<H: Host> Router<H> {
                 self.access.keys.insert(name, Registration { key, grant });
             }
             TOPIC => {
-                let place = (Arc::from(reader.text()?), Arc::from(reader.text()?));
-                self.access.private.insert(place, read_texts(&mut reader)?.into_iter().collect());
+                let topic_key = (Arc::from(reader.text()?), Arc::from(reader.text()?));
+                self.access.private.insert(topic_key, read_texts(&mut reader)?.into_iter().collect());
             }
             TABLES => drop(self.saved.insert(reader.text()?.into(), value.to_vec())),
             _ => return Err(Invalid),
@@ -109,7 +109,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Saves who implements and wants what in a tenant, and its private topics. `None` if that is too much.
-    pub(super) fn save_tables(&mut self, tenant: &Arc<str>) -> Option<Kept> {
+    pub(super) fn save_tables(&mut self, tenant: &Arc<str>) -> Option<StatePart> {
         let mut value = begin(TABLES, 3);
         append_text(tenant, &mut value);
         let named = self.peers.iter().filter_map(|(_, peer)| Some((peer.name.as_ref()?, peer)));
@@ -118,7 +118,7 @@ impl<H: Host> Router<H> {
         for (name, peer) in named {
             append_head(Major::Array, 3, &mut value);
             append_text(name, &mut value);
-            for role in [Role::Implements, Role::Wants] {
+            for role in [Role::Exposer, Role::Subscriber] {
                 append_topics(&peer.topics(role).iter().cloned().collect::<Vec<_>>(), &mut value);
             }
         }
@@ -133,12 +133,12 @@ impl<H: Host> Router<H> {
             return None;
         }
         self.saved.insert(Arc::clone(tenant), value.clone());
-        Some(Kept { name: format!("tables/{tenant}"), value: Some(value) })
+        Some(StatePart { name: format!("tables/{tenant}"), value: Some(value) })
     }
 
     /// Brings back what a tenant has saved. Whoever has come since stays. Returns what has to be kept of it, or `None` if
     /// nothing was saved.
-    pub(super) fn load_tables(&mut self, tenant: &Arc<str>) -> Option<Vec<Kept>> {
+    pub(super) fn load_tables(&mut self, tenant: &Arc<str>) -> Option<Vec<StatePart>> {
         let value = self.saved.get(tenant)?.clone();
         let mut reader = Reader::new(&value);
         reader.array().ok()?;
@@ -149,9 +149,9 @@ impl<H: Host> Router<H> {
             row.array().ok()?;
             let name: Arc<str> = row.text().ok()?.into();
             let Some(peer) = self.peer_named(&name) else { continue };
-            for role in [Role::Implements, Role::Wants] {
+            for role in [Role::Exposer, Role::Subscriber] {
                 for topic in read_texts(&mut row).ok()? {
-                    self.enter_and_flood(peer, role, &topic);
+                    self.add_and_flood(peer, role, &topic);
                 }
             }
         }
@@ -163,11 +163,16 @@ impl<H: Host> Router<H> {
         });
         let saved: Vec<(TopicKey, BTreeSet<Arc<str>>)> = saved.collect();
         let private = &mut self.access.private;
-        let gone: Vec<_> = private.keys().filter(|place| place.0 == *tenant).cloned().collect();
-        gone.iter().for_each(|place| drop(private.remove(place)));
-        let mut kept: Vec<_> = saved.iter().map(|(place, names)| Kept::topic(place, Some(names))).collect();
+        let gone: Vec<_> = private.keys().filter(|topic_key| topic_key.0 == *tenant).cloned().collect();
+        gone.iter().for_each(|topic_key| drop(private.remove(topic_key)));
+        let mut parts: Vec<_> =
+            saved.iter().map(|(topic_key, names)| StatePart::topic(topic_key, Some(names))).collect();
         private.extend(saved);
-        kept.extend(gone.iter().filter(|place| !private.contains_key(*place)).map(|place| Kept::topic(place, None)));
-        Some(kept)
+        parts.extend(
+            gone.iter()
+                .filter(|topic_key| !private.contains_key(*topic_key))
+                .map(|topic_key| StatePart::topic(topic_key, None)),
+        );
+        Some(parts)
     }
 }

@@ -13,14 +13,14 @@ use queen_log::{
     request::{Answer, Failure, Request},
     transaction::{TransactionOutcome, TransactionRequest},
 };
-use queen_rembus::router::{Kept, LinkId};
+use queen_rembus::router::{LinkId, StatePart};
 use queen_runtime::{self as rt, Notify};
 
 use crate::shard::Shard;
 
 /// What is to be stored, and who waits for it.
 #[derive(Default)]
-pub(super) struct Keeper {
+pub(super) struct Persister {
     /// The latest content of each part.
     parts: RefCell<BTreeMap<String, Option<Vec<u8>>>>,
     responses: RefCell<Vec<(LinkId, Bytes)>>,
@@ -39,10 +39,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Every key begins like this.
 const PREFIX: &str = "kept/";
 
-impl Keeper {
+impl Persister {
     /// Has something stored, and then a response sent.
-    pub(super) fn keep(&self, kept: Vec<Kept>, link: LinkId, response: Bytes) {
-        self.parts.borrow_mut().extend(kept.into_iter().map(|part| (part.name, part.value)));
+    pub(super) fn persist(&self, parts: Vec<StatePart>, link: LinkId, response: Bytes) {
+        self.parts.borrow_mut().extend(parts.into_iter().map(|part| (part.name, part.value)));
         let mut responses = self.responses.borrow_mut();
         if responses.len() < RESPONSES_MAX {
             responses.push((link, response));
@@ -71,19 +71,19 @@ impl Keeper {
                 let name = KeyName { namespace: Arc::clone(&namespace), key: format!("{PREFIX}{name}").into() };
                 KeyOp::Write { name, change, required: false }
             });
-            until_done(shard, &ops.collect::<Vec<_>>()).await;
+            run_with_retries(shard, &ops.collect::<Vec<_>>()).await;
         }
         responses
     }
 }
 
 /// Reads all parts. Waits for as long as the store cannot be reached.
-pub(super) async fn stored(shard: &Shard) -> Vec<Vec<u8>> {
+pub(super) async fn load(shard: &Shard) -> Vec<Vec<u8>> {
     let (mut parts, mut after) = (Vec::new(), None);
     loop {
         let limit = PARTS_AT_ONCE as u32;
         let range = KeyRange { namespace: namespace(shard), prefix: PREFIX.into(), after, limit, keys_only: false };
-        let results = until_done(shard, &[KeyOp::GetPrefix(range)]).await;
+        let results = run_with_retries(shard, &[KeyOp::GetPrefix(range)]).await;
         let Some(KeyResult::Page { rows, next_after, .. }) = results.into_iter().next() else {
             unreachable!("asked for a page")
         };
@@ -96,7 +96,7 @@ pub(super) async fn stored(shard: &Shard) -> Vec<Vec<u8>> {
 }
 
 /// Runs operations until the store has done them.
-async fn until_done(shard: &Shard, ops: &[KeyOp]) -> Vec<KeyResult> {
+async fn run_with_retries(shard: &Shard, ops: &[KeyOp]) -> Vec<KeyResult> {
     let mut is_reported = false;
     loop {
         match run(shard, ops.to_vec()).await {
@@ -127,31 +127,31 @@ pub(super) async fn store_id(shard: &Shard) -> String {
     let value = format!("\"{:016x}\"", shard.node.boot_epoch).into_bytes().into();
     let change = Change::Put { value, expiry: Expiry::Never, expect: Some(0) };
     let ops = [KeyOp::Write { name: name.clone(), change, required: false }, KeyOp::Get(name)];
-    match until_done(shard, &ops).await.pop() {
+    match run_with_retries(shard, &ops).await.pop() {
         Some(KeyResult::Found(Some(row))) => String::from_utf8_lossy(&row.value).into_owned(),
         other => unreachable!("the key was just written, found {other:?}"),
     }
 }
 
 /// The key that says that a name has a place of its own in a queue.
-fn place_key((tenant, queue): &(TenantId, Arc<str>), name: &str) -> KeyName {
+fn subscription_key((tenant, queue): &(TenantId, Arc<str>), name: &str) -> KeyName {
     KeyName { namespace: SHARED.into(), key: format!("place/{tenant}/{}/{queue}/{name}", queue.len()).into() }
 }
 
 /// Whether a name has a place of its own in a queue. While the store cannot be reached, nobody has.
-pub(super) async fn has_place(shard: &Shard, queue: &(TenantId, Arc<str>), name: &str) -> bool {
-    let found = run(shard, vec![KeyOp::Get(place_key(queue, name))]).await;
+pub(super) async fn has_subscription(shard: &Shard, queue: &(TenantId, Arc<str>), name: &str) -> bool {
+    let found = run(shard, vec![KeyOp::Get(subscription_key(queue, name))]).await;
     matches!(found.as_deref(), Ok([KeyResult::Found(Some(_))]))
 }
 
 /// Notes whether a name has a place of its own in a queue.
-pub(super) async fn note_place(shard: &Shard, queue: &(TenantId, Arc<str>), name: &str, has_place: bool) {
-    let change = if has_place {
+pub(super) async fn set_subscription(shard: &Shard, queue: &(TenantId, Arc<str>), name: &str, is_subscribed: bool) {
+    let change = if is_subscribed {
         Change::Put { value: b"true"[..].into(), expiry: Expiry::Never, expect: None }
     } else {
         Change::Delete { expect: None }
     };
-    until_done(shard, &[KeyOp::Write { name: place_key(queue, name), change, required: false }]).await;
+    run_with_retries(shard, &[KeyOp::Write { name: subscription_key(queue, name), change, required: false }]).await;
 }
 
 fn namespace(shard: &Shard) -> Arc<str> {

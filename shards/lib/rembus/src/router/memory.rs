@@ -21,37 +21,37 @@ const ENTRY_BYTES: usize = 256;
 
 /// A number of bytes that are kept.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tally(Rc<Cell<usize>>);
+pub(super) struct ByteCounter(Rc<Cell<usize>>);
 
 /// What a call or a publication adds to the tallies of its peer and of the router, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Held([(Tally, usize); 2]);
+pub(super) struct Reservation([(ByteCounter, usize); 2]);
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.0.iter().for_each(|(Tally(tally), bytes)| tally.set(tally.get() - bytes));
+        self.0.iter().for_each(|(ByteCounter(counter), bytes)| counter.set(counter.get() - bytes));
     }
 }
 
 impl<H: Host> Router<H> {
     /// Counts a message of this size that is kept until a peer answers. `None` if there is no room for it.
-    pub(super) fn hold(&self, peer: PeerKey, message_bytes: usize) -> Option<Held> {
-        let (of_peer, is_large) = (&self.peers[peer].held, message_bytes >= LARGE_BYTES);
+    pub(super) fn reserve(&self, peer: PeerKey, message_bytes: usize) -> Option<Reservation> {
+        let (of_peer, is_large) = (&self.peers[peer].reserved, message_bytes >= LARGE_BYTES);
         let bytes = ENTRY_BYTES + message_bytes;
         let uncharged = if is_large { ENTRY_BYTES } else { bytes };
         let has_room = || {
-            self.held.0.get() + uncharged <= self.config.held_bytes_max
+            self.reserved.0.get() + uncharged <= self.config.reserved_bytes_max
                 && (!is_large || of_peer.0.get() < PEER_BYTES_MAX && !self.host.is_short_of_memory())
         };
         (of_peer.0.get() + bytes <= PEER_BYTES_MIN || has_room()).then(|| {
-            let held = Held([(of_peer.clone(), bytes), (self.held.clone(), uncharged)]);
-            held.0.iter().for_each(|(Tally(tally), bytes)| tally.set(tally.get() + bytes));
-            held
+            let reservation = Reservation([(of_peer.clone(), bytes), (self.reserved.clone(), uncharged)]);
+            reservation.0.iter().for_each(|(ByteCounter(counter), bytes)| counter.set(counter.get() + bytes));
+            reservation
         })
     }
 
     /// Makes a message of about this size. `None` if it is large and the host has no memory for it.
-    pub(super) fn make(&self, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
+    pub(super) fn make_message(&self, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
         if bytes < LARGE_BYTES { Some(make().into()) } else { self.host.charged(bytes, make) }
     }
 }

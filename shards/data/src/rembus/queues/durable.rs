@@ -16,13 +16,13 @@ use queen_runtime::{self as rt, Notify};
 
 use super::{
     super::{Rembus, memory},
+    cancellable,
     catalog::QueueName,
     message::{self, Message},
-    unless,
 };
 
 /// The place of a name in a queue.
-pub(super) struct Place {
+pub(super) struct DurableSubscription {
     pub(super) queue: QueueName,
     pub(super) name: Arc<str>,
     /// Where the group starts if it is new.
@@ -51,7 +51,7 @@ const EXTENSIONS_MAX: u32 = 7;
 /// The pause after a failure, and while memory is short.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Place {
+impl DurableSubscription {
     /// Serves the name while it is there, until it unsubscribes.
     pub(super) async fn serve(self: Rc<Self>, rembus: Rc<Rembus>) {
         while !self.is_over.get() {
@@ -64,7 +64,7 @@ impl Place {
                 continue;
             }
             let is_gone = || self.is_over.get() || !rembus.hub().router.borrow().is_present(&self.name);
-            let Some(popped) = unless(is_gone, &self.changed, self.pop(&rembus)).await else { continue };
+            let Some(popped) = cancellable(is_gone, &self.changed, self.pop(&rembus)).await else { continue };
             match popped {
                 Some(popped) if !popped.runs.is_empty() => self.deliver(&rembus, &popped).await,
                 Some(_) => {}
@@ -99,7 +99,7 @@ impl Place {
             Ok(publication) => {
                 let make = || memory::charged_anyway(&rembus.shard.node, publication.acked_frame());
                 let frame = message.acked_frame.get_or_init(make);
-                rembus.hub().router.borrow_mut().send_missed(&self.name, &publication, frame, rembus.shard.now_ms())
+                rembus.hub().router.borrow_mut().send_durable(&self.name, &publication, frame, rembus.shard.now_ms())
             }
             Err(error) => {
                 rembus.message_lost(&self.queue.1, message, error);
@@ -127,7 +127,7 @@ impl Place {
                 sent.push((run.partition_id, message));
             }
         }
-        rembus.do_outputs();
+        rembus.apply_outputs();
         let is_done = || sent.iter().all(|(_, message)| self.delivered.borrow().contains(&message.id()));
         let is_over = || !is_present || is_done() || !rembus.hub().router.borrow().is_present(&self.name);
         for _ in 0..EXTENSIONS_MAX {
@@ -161,9 +161,9 @@ impl Place {
             if rembus.shard.store.request(Request::Ack(request)).await.is_ok() {
                 let mut router = rembus.hub().router.borrow_mut();
                 let publications = acked.iter().filter_map(|(_, message)| message.publication(&self.queue.1).ok());
-                publications.for_each(|publication| router.passed(&self.name, &publication));
+                publications.for_each(|publication| router.committed(&self.name, &publication));
             }
-            rembus.do_outputs();
+            rembus.apply_outputs();
         }
         if !is_complete {
             let partitions = popped.runs.iter().map(|run| run.partition_id).collect();
