@@ -1,4 +1,4 @@
-//! Host and tokens of Rembus components.
+//! Keys, pins and tokens of Rembus components.
 
 use std::{
     cell::RefCell,
@@ -16,7 +16,7 @@ use crate::shard::{
     node::{Auth, Node},
 };
 
-/// Checks what components show, and proves this broker's own name.
+/// Verifies the credentials of components, and signs with this broker's own key.
 pub(super) struct Credentials {
     /// Verifies the tokens with which keys are registered.
     authenticator: Option<RefCell<Authenticator>>,
@@ -25,7 +25,7 @@ pub(super) struct Credentials {
     has_tenants: bool,
 }
 
-/// The signatures that the other implementations know.
+/// The signature schemes that other Rembus implementations support.
 const SCHEMES: [SignatureScheme; 2] = [SignatureScheme::RSA_PKCS1_SHA256, SignatureScheme::ECDSA_NISTP256_SHA256];
 
 impl Credentials {
@@ -40,7 +40,7 @@ impl Credentials {
 }
 
 impl Credentials {
-    /// What the pin of a registration allows. An error says why it allows nothing.
+    /// Checks the pin of a registration, and returns what it grants. An error says why it is refused.
     pub(super) fn grant(&self, pin: &str) -> Result<Grant, Box<str>> {
         if self.pin.is_some_and(|own| own == PinDigest::of(pin)) {
             return Ok(Grant { tenant: self.has_tenants.then(|| tenant_name(TenantId::DEFAULT)), ..Grant::default() });
@@ -78,7 +78,7 @@ fn public_key(key: &[u8]) -> Option<PublicKey> {
     PublicKey::from_der(key).or_else(|| PublicKey::from_pem(std::str::from_utf8(key).ok()?))
 }
 
-/// What the bearer of a token may do. An error says why that is nothing.
+/// The grant of a token. An error says why the token grants nothing.
 pub(crate) fn grant_of(identity: &Identity, has_tenants: bool) -> Result<Grant, Box<str>> {
     let level = [(Access::Admin, Level::Administer), (Access::ReadWrite, Level::Use), (Access::Push, Level::Publish)]
         .into_iter()

@@ -1,4 +1,4 @@
-//! The node's router, on the first shard: passes it the events of all links, runs its timers, and carries out its outputs.
+//! The node's router, on the first shard: passes it the events of all links, runs its timers, and applies its outputs.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::shard::{AUDIT_TARGET, Shard, metrics::DropReason, protocol::LinkEvent};
 
-/// How often the router checks what is due. Its shortest time limit is half a second.
+/// How often the router's timers are checked. Its shortest timeout is half a second.
 const TURN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The limits of the router.
@@ -34,28 +34,29 @@ const TOPICS_MAX: usize = 10_000;
 const CALLS_MAX: usize = 10_000;
 const UNACKED_MAX: usize = 10_000;
 
-/// The memory of its tables, and of what it keeps until peers answer, follows the budgets down to these sizes.
+/// The memory limits of its routing tables and of unanswered messages follow the node's budgets, but are at least
+/// these.
 const TABLES_BYTES_MIN: usize = 16 << 20;
 const RESERVED_BYTES_MIN: usize = 4 << 20;
 
 /// The longest frame that is logged, in characters.
 const LOGGED_CHARS_MAX: usize = 1000;
 
-/// Of a frame with more bytes than these, only the size is logged.
+/// A larger frame is logged by its size only.
 const LOGGED_BYTES_MAX: usize = 64 << 10;
 
 /// The router of the node, and what belongs to it.
 pub(super) struct Hub {
     pub(super) router: RefCell<Router<RouterHost>>,
     pub(super) queues: Queues,
-    /// Set when the router has something to do later.
+    /// Notified when the router has a timer.
     has_timers: Notify,
     persister: Persister,
-    /// The brokers above that have let this one in, or why not.
+    /// The result of the latest login at each upstream broker.
     pub(super) joined: RefCell<HashMap<usize, Result<(), &'static str>>>,
     /// Whether all frames are logged.
     is_debugging: Cell<bool>,
-    /// What waits to cross the lane to each shard.
+    /// The outputs that wait to be sent to each shard.
     pub(super) outputs: Vec<Rc<Relay<Output>>>,
 }
 
@@ -113,7 +114,7 @@ impl Hub {
 }
 
 impl Rembus {
-    /// Restores what the router has to know, then has it do what is due, and stores what it wants to be kept.
+    /// Restores the router's state, starts the tasks around it, and then runs its timers.
     pub(super) async fn run_router(self: Rc<Self>) {
         let hub = self.hub();
         for part in persistence::load(&self.shard).await {
@@ -150,7 +151,7 @@ impl Rembus {
         self.hub.as_ref().expect("only the router's shard calls this")
     }
 
-    /// Has the router do what is due. Returns whether there will be more to do.
+    /// Runs the router's timers that are due. Returns whether it has more.
     fn turn(self: &Rc<Self>) -> bool {
         let (router, now_ms) = (&self.hub().router, self.shard.now_ms());
         let is_due = router.borrow().next_time_ms().is_some_and(|due_ms| due_ms <= now_ms);
@@ -161,7 +162,7 @@ impl Rembus {
         router.borrow().next_time_ms().is_some()
     }
 
-    /// Tells the router of a new link to a broker above, of which this is the number.
+    /// Reports a new link to the upstream broker with this index.
     pub(super) fn dialled(self: &Rc<Self>, link: LinkId, number: usize) {
         self.hub().router.borrow_mut().dialled(link, number, self.shard.now_ms());
         self.apply_outputs();
@@ -188,7 +189,7 @@ impl Rembus {
         self.apply_outputs();
     }
 
-    /// Does what the router wants to be done.
+    /// Takes the router's outputs and applies them.
     pub(super) fn apply_outputs(self: &Rc<Self>) {
         let hub = self.hub();
         if hub.router.borrow().next_time_ms().is_some() {
@@ -229,7 +230,7 @@ impl Rembus {
                     let outcome = if is_allowed { "has used" } else { "was refused" };
                     tracing::info!(target: AUDIT_TARGET, "rembus: {name} {outcome} the command {command} on {topic}");
                 }
-                // The process is told by a signal, as by an operator.
+                // Stop the way an operator would: by a signal.
                 Output::Shutdown => {
                     tracing::info!("rembus: an administrator stops the broker");
                     let _sent = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
@@ -239,7 +240,7 @@ impl Rembus {
         }
     }
 
-    /// Does something on a link of any shard.
+    /// Applies an output to its link, or relays it to the link's shard.
     pub(super) fn apply_to_link(&self, output: Output) {
         let hub = self.hub();
         let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link) | Output::Proved(link)) =

@@ -1,4 +1,4 @@
-//! Keeps what peers can cause at will from flooding the log.
+//! Limits the rate of warnings that peers can cause, so that they cannot flood the log.
 
 use std::{cell::Cell, fmt};
 

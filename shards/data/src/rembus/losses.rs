@@ -19,7 +19,7 @@ impl Rembus {
         self.warn(format_args!("a frame was dropped: {NO_MEMORY}"));
     }
 
-    /// Reports what has become of a message whose value was not converted between JSON and CBOR.
+    /// Reports a message that is lost because its value could not be converted between JSON and CBOR.
     pub(super) fn value_lost(&self, what: impl Display, topic: &str, error: json::Error) {
         match error {
             json::Error::NoRoom => self.lost(DropReason::Memory, what, topic, NO_MEMORY),

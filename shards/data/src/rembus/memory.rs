@@ -30,7 +30,7 @@ impl Buffered {
     /// Charges this many bytes in all. Returns false if the budget does not have them.
     pub(super) fn grow_to(&mut self, bytes: usize) -> bool {
         let missing = (bytes as u64).saturating_sub(self.bytes);
-        // Nothing is taken for a moment only, because that would refuse others.
+        // Check first: taking a part and giving it back could get other connections refused meanwhile.
         let taken = if missing <= self.pool.free() { self.pool.take(missing) } else { 0 };
         self.bytes += taken;
         taken == missing
@@ -44,7 +44,7 @@ impl Drop for Buffered {
 }
 
 impl Reservation {
-    /// Room for something that waits to be sent, if either budget has it.
+    /// Reserves memory for an outgoing message, from whichever budget has it.
     pub(super) fn take(node: &Node, bytes: usize) -> Option<Self> {
         Self::unsent(node, bytes).or_else(|| {
             let mut buffered = Buffered::new(node);
@@ -58,7 +58,7 @@ impl Reservation {
         fits.then(|| node.unsent.charge(bytes)).flatten().map(|charge| Self::Unsent { _charge: charge })
     }
 
-    /// A message that has this room for as long as it exists.
+    /// Attaches the reservation to a message, until the message is dropped.
     pub(super) fn holding(self, bytes: Vec<u8>) -> Bytes {
         Bytes::from_owner(Charged { bytes, _reservation: self })
     }
@@ -84,8 +84,8 @@ pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>)
     }
 }
 
-/// A frame for names with a place in a queue, which exists beside its arguments. It is charged even if there is no room,
-/// because it must not be lost. Places wait while memory [is short](is_short) instead.
+/// Charges a frame for durable subscribers, twice, because its arguments stay in memory beside it. It must not be lost,
+/// so it may exceed the budget. Durable subscriptions pause while memory [is short](is_short) instead.
 pub(super) fn charged_anyway(node: &Node, frame: Vec<u8>) -> Bytes {
     if frame.len() < LARGE_BYTES {
         return frame.into();
@@ -93,12 +93,13 @@ pub(super) fn charged_anyway(node: &Node, frame: Vec<u8>) -> Bytes {
     Reservation::Unsent { _charge: node.unsent.charge_anyway(2 * frame.len()) }.holding(frame)
 }
 
-/// Adds room for a large result to `reservations`. Returns false if there is none.
+/// Reserves memory for a large result, and adds it to `reservations`. Returns false if there is none.
 pub(super) fn reserve_into(node: &Node, bytes: usize, reservations: &mut Vec<Reservation>) -> bool {
     bytes < LARGE_BYTES || Reservation::take(node, bytes).map(|reservation| reservations.push(reservation)).is_some()
 }
 
-/// Translates a message. `translate` says how large the result will be, and is told whether there is room for that.
+/// Translates a message, and charges the result if it is large. `translate` gets a callback that reserves a size, and
+/// returns whether that succeeded.
 pub(super) fn translated<E>(
     node: &Node,
     translate: impl FnOnce(&mut dyn FnMut(usize) -> bool) -> Result<Vec<u8>, E>,
@@ -117,12 +118,12 @@ pub(super) fn translated<E>(
     })
 }
 
-/// What a message takes in a list, beside what it has charged itself.
+/// The memory of a list's entry for a message, without what a large message has charged itself.
 pub(super) fn uncharged_bytes<Entry>(message: &[u8]) -> usize {
     size_of::<Entry>() + if message.len() < LARGE_BYTES { message.len() } else { 0 }
 }
 
-/// Whether half of the budget for unsent responses is used. The other half is not for those who are behind.
+/// Whether half of the budget for unsent responses is used. Receivers that lag may not use the other half.
 pub(super) fn is_short(node: &Node) -> bool {
     node.unsent.used() > node.config.max_unsent_bytes / 2
 }

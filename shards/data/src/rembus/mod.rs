@@ -1,8 +1,8 @@
 //! Rembus on the data shards.
 //!
-//! A link belongs to the shard to which the kernel gave its connection. The [router](hub) of the node lives on the first
-//! shard. What arrives on a link of another shard crosses a [lane](relay) to it, and what the router sends comes back the
-//! same way, both in batches and in order.
+//! A link belongs to the shard that accepted its connection. The node's [router](hub) runs on the first shard. Other
+//! shards send it the events of their links over a [lane](relay), and get its outputs back the same way, both in
+//! batches and in order.
 
 mod credentials;
 pub(crate) mod handshake;
@@ -57,7 +57,7 @@ use crate::{
 /// How often every link is checked for a sign of life.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How many bits of a link's number count the links of a shard. The others are the shard.
+/// The low bits of a link's id, which count the links of a shard. The high bits are the shard's number.
 const LINK_BITS: u32 = 48;
 
 /// How long a stopping broker waits for logins, and how often it looks.
@@ -75,7 +75,7 @@ pub(crate) struct Rembus {
     last_link: Cell<u64>,
     /// On the first shard only.
     hub: Option<Hub>,
-    /// What waits to cross the lane to the router.
+    /// The events that wait to be sent to the router's shard.
     events: Rc<Relay<LinkEvent>>,
     /// Frames that were dropped, by [`DropReason`].
     dropped: [Cell<u64>; DropReason::ALL.len()],
@@ -97,12 +97,12 @@ impl Rembus {
         })
     }
 
-    /// Whether a request asks for a link, rightly or not.
+    /// Whether a request tries to open a WebSocket. The handshake may still be invalid.
     pub(crate) fn is_link(&self, request: &Request<'_>) -> bool {
         handshake::is_attempt(request) && !self.shard.node.is_stopping()
     }
 
-    /// Starts what runs beside the links.
+    /// Starts the background tasks.
     pub(crate) fn start(self: &Rc<Self>) {
         if let Some(hub) = &self.hub {
             rt::spawn_local(Rc::clone(self).run_router()).detach();
@@ -123,7 +123,7 @@ impl Rembus {
         .detach();
     }
 
-    /// Waits until links can be accepted, or for two seconds. The first components would be sent away otherwise.
+    /// Waits until links can be accepted, for at most two seconds. Otherwise the first components would be refused.
     pub(crate) async fn until_ready(&self) {
         let ready = async {
             while !self.shard.node.is_rembus_ready() {
@@ -133,13 +133,13 @@ impl Rembus {
         let _in_time = rt::timeout(READY_TIMEOUT, ready).await;
     }
 
-    /// Ready while the lane to the router has room. Otherwise links read no more.
+    /// Ready while the lane to the router has room. Links stop reading while it has none.
     fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.hub.is_some() { Poll::Ready(()) } else { self.events.poll_room(cx, &self.shard.node) }
     }
 
-    /// Closes all links. Their components dial again at once, so no new connection may be accepted any more. A component
-    /// whose login fails gives up for good, so those that are logging in get their answer first.
+    /// Closes all links. Call it once no new connections are accepted, because components reconnect at once. A
+    /// component whose login fails never retries, so those that are logging in get their response first.
     pub(crate) async fn end_links(&self) {
         let until_ms = self.shard.now_ms() + LOGIN_MS_MAX;
         loop {
@@ -161,7 +161,7 @@ impl Rembus {
         }
     }
 
-    /// Takes a batch from another shard.
+    /// Handles a batch from another shard.
     pub(crate) fn take(self: &Rc<Self>, batch: RelayBatch) {
         match batch {
             RelayBatch::Events(events) => events.into_iter().for_each(|event| self.report(event)),
@@ -169,7 +169,7 @@ impl Rembus {
         }
     }
 
-    /// Tells the router what somebody pushes to an ephemeral queue, if it is a topic that is wanted.
+    /// Passes a push to an ephemeral queue on to the router, if a topic of that name has subscribers.
     pub(crate) fn pushed<'p>(self: &Rc<Self>, tenant: TenantId, queue: &str, payloads: impl Iterator<Item = &'p [u8]>) {
         let wanted = &self.shard.node.rembus_topics;
         if !wanted.is_empty() && wanted.contains_key(&QueueKey { tenant, queue: queue.to_owned() }) {
@@ -187,7 +187,7 @@ impl Rembus {
         }
     }
 
-    /// Logs something that a peer can cause as often as it likes.
+    /// Logs a warning that a peer can cause at will, within a rate limit.
     fn warn(&self, what: fmt::Arguments<'_>) {
         self.log_limit.warn(what);
     }
@@ -210,7 +210,7 @@ impl Rembus {
         self.report(LinkEvent::Closed(link));
     }
 
-    /// Does something on a link of this shard. The link may have ended meanwhile.
+    /// Applies an output to a link of this shard. The link may have ended meanwhile.
     fn apply_to_local_link(&self, output: Output) {
         let links = self.links.borrow();
         let outbox = |link| links.get(&link);

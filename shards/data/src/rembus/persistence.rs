@@ -1,4 +1,4 @@
-//! Stores what the router has to know after a restart.
+//! Stores the state that survives a restart: the router's, and which durable subscriptions exist.
 //!
 //! Each part is a key in a namespace that no client can name. Several brokers may share the store, so the namespace
 //! contains the broker's name.
@@ -18,7 +18,7 @@ use queen_runtime::{self as rt, Notify};
 
 use crate::shard::Shard;
 
-/// What is to be stored, and who waits for it.
+/// The parts that wait to be stored, and the responses to send afterwards.
 #[derive(Default)]
 pub(super) struct Persister {
     /// The latest content of each part.
@@ -27,7 +27,7 @@ pub(super) struct Persister {
     changed: Notify,
 }
 
-/// The most responses that wait. Beyond this, the callers get none, and their own time limits end the wait.
+/// The maximum number of waiting responses. Further callers get none, and time out.
 const RESPONSES_MAX: usize = 1000;
 
 /// Parts that are written or read together.
@@ -40,7 +40,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PREFIX: &str = "kept/";
 
 impl Persister {
-    /// Has something stored, and then a response sent.
+    /// Queues parts to be stored, and a response to send afterwards.
     pub(super) fn persist(&self, parts: Vec<StatePart>, link: LinkId, response: Bytes) {
         self.parts.borrow_mut().extend(parts.into_iter().map(|part| (part.name, part.value)));
         let mut responses = self.responses.borrow_mut();
@@ -50,7 +50,7 @@ impl Persister {
         self.changed.notify();
     }
 
-    /// Stores what there is. Returns the responses that were waiting for it.
+    /// Waits for queued parts and stores them. Returns the responses that can be sent now.
     pub(super) async fn store(&self, shard: &Shard) -> Vec<(LinkId, Bytes)> {
         while self.parts.borrow().is_empty() && self.responses.borrow().is_empty() {
             self.changed.wait().await;
@@ -95,7 +95,7 @@ pub(super) async fn load(shard: &Shard) -> Vec<Vec<u8>> {
     }
 }
 
-/// Runs operations until the store has done them.
+/// Runs operations, and retries until the store has committed them.
 async fn run_with_retries(shard: &Shard, ops: &[KeyOp]) -> Vec<KeyResult> {
     let mut is_reported = false;
     loop {
@@ -118,10 +118,10 @@ async fn run(shard: &Shard, keys: Vec<KeyOp>) -> Result<Vec<KeyResult>, Failure>
     }
 }
 
-/// What all brokers on the store have in common.
+/// The namespace that all brokers on the store share.
 const SHARED: &str = "$rembus";
 
-/// The name of the database. The first broker that uses it has drawn it.
+/// The id of the database. The first broker that uses the database chooses it.
 pub(super) async fn store_id(shard: &Shard) -> String {
     let name = KeyName { namespace: SHARED.into(), key: "store".into() };
     let value = format!("\"{:016x}\"", shard.node.boot_epoch).into_bytes().into();
@@ -133,18 +133,18 @@ pub(super) async fn store_id(shard: &Shard) -> String {
     }
 }
 
-/// The key that says that a name has a place of its own in a queue.
+/// The key that marks a durable subscription. Its prefix `place/` is part of the stored format.
 fn subscription_key((tenant, queue): &(TenantId, Arc<str>), name: &str) -> KeyName {
     KeyName { namespace: SHARED.into(), key: format!("place/{tenant}/{}/{queue}/{name}", queue.len()).into() }
 }
 
-/// Whether a name has a place of its own in a queue. While the store cannot be reached, nobody has.
+/// Whether a name has a durable subscription to a queue. False while the store cannot be reached.
 pub(super) async fn has_subscription(shard: &Shard, queue: &(TenantId, Arc<str>), name: &str) -> bool {
     let found = run(shard, vec![KeyOp::Get(subscription_key(queue, name))]).await;
     matches!(found.as_deref(), Ok([KeyResult::Found(Some(_))]))
 }
 
-/// Notes whether a name has a place of its own in a queue.
+/// Stores whether a name has a durable subscription to a queue.
 pub(super) async fn set_subscription(shard: &Shard, queue: &(TenantId, Arc<str>), name: &str, is_subscribed: bool) {
     let change = if is_subscribed {
         Change::Put { value: b"true"[..].into(), expiry: Expiry::Never, expect: None }

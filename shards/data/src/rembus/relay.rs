@@ -1,4 +1,4 @@
-//! What crosses the lanes between the shards of links and the shard of the router.
+//! Relays batches of events and outputs between the shards of links and the router's shard.
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,7 +18,7 @@ use crate::shard::{
     protocol::{Ask, LinkEvent, RelayBatch},
 };
 
-/// The batch for another shard that is being gathered while the one before is on its way.
+/// Collects the next batch for another shard while the previous one is in flight.
 pub(super) struct Relay<T> {
     waiting: RefCell<Vec<T>>,
     /// Size of the messages in it.
@@ -30,7 +30,7 @@ pub(super) struct Relay<T> {
 
 /// Something that crosses a lane in batches.
 pub(super) trait Relayed: Sized {
-    /// What it counts for, in bytes.
+    /// Its size for the relay's limit, in bytes.
     fn bytes(&self) -> usize;
 
     fn batch(items: Vec<Self>) -> RelayBatch;
@@ -53,7 +53,7 @@ impl Relayed for LinkEvent {
 
 impl Relayed for Output {
     fn bytes(&self) -> usize {
-        // A large message may be there for many links.
+        // A large message is shared by many links, and charged once.
         memory::uncharged_bytes::<Self>(if let Self::Send { message, .. } = self { message } else { &[] })
     }
 

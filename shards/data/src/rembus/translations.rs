@@ -1,4 +1,4 @@
-//! Frames as text messages, for peers that write JSON.
+//! Caches the translations of frames to text messages, for peers that speak JSON.
 //!
 //! The router gives all subscribers of a publication the same buffer. A shard translates it once, and its links share the
 //! text.
@@ -17,7 +17,7 @@ use queen_runtime as rt;
 /// How long a text is kept for links that have not had their turn. One that a link is still writing is kept for longer.
 const KEPT_FOR: Duration = Duration::from_millis(10);
 
-/// With this many bytes of frames and texts, they are let go before the next one is translated.
+/// At this many bytes of frames and texts, the recent entries are released before the next translation.
 const KEPT_BYTES_MAX: usize = 8 << 20;
 
 /// What an entry takes besides its frame and its text.
@@ -26,7 +26,7 @@ const ENTRY_BYTES: usize = 128;
 /// The text of a frame, or why it has none.
 pub(super) struct Translation {
     pub(super) text: Result<Bytes, json::Error>,
-    /// No other frame can have its address while this exists.
+    /// Keeps the frame alive, so that no other frame gets its address, which is the cache's key.
     _frame: Bytes,
 }
 
@@ -40,7 +40,7 @@ struct Entries {
     by_frame: HashMap<(usize, usize), Weak<Translation>>,
     recent: Vec<Rc<Translation>>,
     recent_bytes: usize,
-    /// Whether a task is going to let go of the recent ones.
+    /// Whether a timer is running that releases the recent entries.
     has_timer: bool,
 }
 

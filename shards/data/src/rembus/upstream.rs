@@ -1,4 +1,4 @@
-//! Links to brokers above. Each is dialled again for as long as the shard runs.
+//! Links to upstream brokers. A link that ends is dialled again for as long as the shard runs.
 
 use std::{
     io,
@@ -25,12 +25,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an attempt may take.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a link to another address than the first checks whether the first is back.
+/// While a fallback address is in use, how often the first address is tried.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// A link to a broker above, which has one address or several.
+/// An upstream broker, which has one address or several.
 pub(super) struct Upstream {
-    /// Its place in the configuration.
+    /// Its index in the configuration.
     pub(super) number: usize,
     /// As they are written in the configuration.
     pub(super) urls: Vec<String>,
@@ -89,7 +89,7 @@ impl Upstream {
 }
 
 impl Rembus {
-    /// Logs whether a broker above has let this one in, unless that is as before.
+    /// Logs the result of a login at an upstream broker, unless it is the same as last time.
     pub(super) fn log_join(&self, upstream: usize, outcome: Result<(), &'static str>) {
         let urls = self.shard.node.config.rembus.links[upstream].join(",");
         let before = self.hub().joined.borrow_mut().insert(upstream, outcome);
@@ -100,7 +100,7 @@ impl Rembus {
         }
     }
 
-    /// Notes that the link to a broker above has ended.
+    /// Logs that the link to an upstream broker has ended, if the login had succeeded.
     fn log_link_lost(&self, upstream: usize) {
         let joined = &self.hub().joined;
         let was_in = joined.borrow().get(&upstream) == Some(&Ok(()));

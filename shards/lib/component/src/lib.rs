@@ -49,7 +49,7 @@ use self::values::{arguments, item, list_item, value_of};
 /// How long a broker may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The broker's address if nothing else is said.
+/// The broker's address if neither the URL nor `REMBUS_BASE_URL` has one.
 const DEFAULT_URL: &str = "ws://127.0.0.1:8338";
 
 /// Why a component could not do something.
@@ -80,12 +80,12 @@ pub enum Error {
     },
 }
 
-/// From when on a subscriber wants publications.
+/// Where a subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Since {
-    /// From now on, while the component is there.
+    /// From now on, while the component is connected.
     Now,
-    /// Also those that it missed while it was away. Only a component with a name can miss any.
+    /// Durable: also delivers what was published while the component was disconnected. The component needs a name.
     Missed,
 }
 
@@ -102,7 +102,7 @@ pub enum Quality {
 type Method = Box<dyn FnMut(&[Value]) -> Result<Value, String> + Send>;
 type Subscriber = Box<dyn FnMut(&[Value]) + Send>;
 
-/// A link to a broker. It ends with the value.
+/// A connection to a broker. Dropping it closes the connection.
 pub struct Component {
     link: Arc<Link>,
 }
@@ -111,7 +111,7 @@ struct Link {
     stream: TcpStream,
     session: Mutex<Session>,
     last_id: AtomicU64,
-    /// Who waits for a response or an ack.
+    /// The threads that wait for a response or an ack, by the id of their frame.
     waiting: Mutex<HashMap<FrameId, Sender<Answer>>>,
     methods: Mutex<HashMap<String, Method>>,
     subscribers: Mutex<HashMap<String, Subscriber>>,
@@ -170,7 +170,7 @@ impl Component {
         Ok(component)
     }
 
-    /// Calls a method of whoever has it, and returns its result.
+    /// Calls a method on any component that exposes it, and returns its result.
     ///
     /// # Errors
     ///
@@ -214,7 +214,7 @@ impl Component {
         self.command(method, "expose", &[])
     }
 
-    /// Takes a method back.
+    /// Stops exposing a method.
     ///
     /// # Errors
     ///
@@ -224,7 +224,7 @@ impl Component {
         self.command(method, "unexpose", &[])
     }
 
-    /// Gets the publications of a topic from now on.
+    /// Subscribes to a topic. `on` is called with the arguments of each publication.
     ///
     /// # Errors
     ///
@@ -241,7 +241,7 @@ impl Component {
         self.command("__config__", "reactive", &[("status", &[0xf5])])
     }
 
-    /// Gets no more publications of a topic.
+    /// Unsubscribes from a topic.
     ///
     /// # Errors
     ///
@@ -251,8 +251,8 @@ impl Component {
         self.command(topic, "unsubscribe", &[])
     }
 
-    /// Closes a topic to all whom an administrator does not [authorize](Self::authorize). Only an administrator may call
-    /// this and the next methods.
+    /// Makes a topic private: only [authorized](Self::authorize) components may use it. This method and the following
+    /// ones are for administrators.
     ///
     /// # Errors
     ///
@@ -279,7 +279,7 @@ impl Component {
         self.command(topic, "authorize", &[("cid", &text(component))])
     }
 
-    /// Does not let it use the topic any more.
+    /// Withdraws a component's right to use a private topic.
     ///
     /// # Errors
     ///
@@ -288,7 +288,7 @@ impl Component {
         self.command(topic, "unauthorize", &[("cid", &text(component))])
     }
 
-    /// Any other command of an administrator that needs no topic, such as `broker_config`, `save_config` or `shutdown`.
+    /// Sends an administrator's command that needs no topic, such as `broker_config`, `save_config` or `shutdown`.
     ///
     /// # Errors
     ///
@@ -321,7 +321,7 @@ impl Link {
     fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         let _closed_or_gone = self.stream.shutdown(std::net::Shutdown::Both);
-        // Whoever waits is told by the end of its channel.
+        // Dropping the senders wakes the threads that wait.
         lock(&self.waiting).clear();
     }
 
@@ -336,7 +336,7 @@ impl Link {
         Ok((&self.stream).write_all(&out)?)
     }
 
-    /// Sends a frame with a new id, and waits for what answers it.
+    /// Sends a frame with a new id, and waits for its response or ack.
     fn ask(&self, frame: impl FnOnce(FrameId) -> Vec<u8>) -> Result<Value, Error> {
         let id = FrameId(self.last_id.fetch_add(1, Ordering::Relaxed).to_le_bytes());
         let (sender, receiver): (_, Receiver<Answer>) = channel();
@@ -380,7 +380,7 @@ impl Link {
         self.close();
     }
 
-    /// Handles a frame. Returns what answers it.
+    /// Handles a frame. Returns the response or ack to send, if any.
     fn take(&self, message: &[u8]) -> Option<Vec<u8>> {
         match Frame::read(message).ok()? {
             Frame::Response { id, status, data } => {
@@ -406,7 +406,7 @@ impl Link {
                 }
                 return id.filter(|_| flags.is_acked()).map(frame::ack);
             }
-            // The broker tells what others have. Nobody here needs to know.
+            // The broker announces other peers' topics. This component has no use for them.
             Frame::Command { id, .. } => return Some(frame::response(id, Status::OK, &[])),
             _ => {}
         }

@@ -5,7 +5,7 @@ use std::mem;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use queen_wire::websocket::{self, Decoder, Opcode};
 
-/// The largest message, in bytes. That of all brokers is the same.
+/// The largest message, in bytes. All Rembus brokers have this limit.
 const MESSAGE_BYTES_MAX: usize = 60 << 20;
 
 /// The largest response to the upgrade request, in bytes.
@@ -115,7 +115,7 @@ impl Session {
             websocket::Event::Binary(frame) => on(Event::Frame(frame)),
             websocket::Event::Pong => on(Event::Pong),
             websocket::Event::Ping(payload) => on(Event::Ping(payload)),
-            // Brokers answer in the form in which they are asked.
+            // A broker answers CBOR with CBOR, so a text message is an error.
             websocket::Event::Text(_) | websocket::Event::Close(_) => on(Event::Closed),
         });
         let consumed = decoded.map_err(|fault| Refused(format!("it {fault}")))?;

@@ -1,6 +1,6 @@
 //! Reads and writes CBOR in place, as far as frames need it.
 //!
-//! Payloads are checked but not decoded: [`Reader::skip`] finds their end, and their bytes are passed on as they came.
+//! Payloads are checked but not decoded: [`Reader::item`] finds their end, and their bytes are passed on as they came.
 
 /// How deep a payload may be nested.
 pub const DEPTH_MAX: u32 = 256;

@@ -20,7 +20,7 @@ impl fmt::Debug for FrameId {
     }
 }
 
-/// The id of the challenge with which a broker begins where keys are required.
+/// The id of the challenge that a broker sends first if it requires keys.
 pub const FIRST_CHALLENGE: FrameId = FrameId([0xef, 0xbe, 0xad, 0xde, 0x78, 0x56, 0x34, 0x12]);
 
 /// The longest name of a topic or of a peer, in bytes.
@@ -37,7 +37,7 @@ impl Flags {
     pub const ONCE: u8 = 0x30;
     /// The publisher has put a number into the first four bytes of its id.
     pub const SLOT: u8 = 0x40;
-    /// Without a meaning to the peers. We set it to give a publication an id that has none.
+    /// Peers ignore it. This broker sets it to add an id to a publication that has none.
     pub const WITH_ID: u8 = 0x80;
 
     /// Whether the receiver sends an ack.
@@ -66,11 +66,11 @@ impl Status {
     pub const CHALLENGE: Self = Self(11);
     /// The method raised an error.
     pub const FAILED: Self = Self(40);
-    /// Nobody implements the method.
+    /// Nobody exposes the method.
     pub const UNKNOWN_METHOD: Self = Self(42);
-    /// Nobody who implements the method can be reached.
+    /// Nobody who exposes the method can be reached.
     pub const UNAVAILABLE: Self = Self(43);
-    /// Only the caller implements the method.
+    /// Only the caller exposes the method.
     pub const ONLY_CALLER: Self = Self(44);
     /// The target is not known.
     pub const UNKNOWN_TARGET: Self = Self(45);

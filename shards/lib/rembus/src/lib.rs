@@ -5,10 +5,19 @@
 //!
 //! ```text
 //! component ── link ──► Router ── link ──► component
-//!                         │ a link to another broker is one like any other: calls and publications walk from
+//!                         │ a link to another broker is one like any other: calls and publications go from
 //!                         ▼ broker to broker by the same rules
 //!                       Router
 //! ```
+//!
+//! | term | meaning |
+//! |---|---|
+//! | link | a WebSocket connection |
+//! | peer | the component or broker at the other end of a link |
+//! | upstream broker | one that this broker dials (`QUEEN_REMBUS_LINKS`); the log and the manual say "broker above" |
+//! | exposer | a peer that answers the calls of a topic |
+//! | live subscription | gets what is published while the subscriber is connected |
+//! | durable subscription | also gets what the subscriber missed, through a consumer group with its name |
 
 pub mod cbor;
 pub mod frame;

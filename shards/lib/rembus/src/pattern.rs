@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(matching("x/y/r"), [false, false, true]);
     }
 
-    /// The definition, word for word.
+    /// A naive matcher that follows the definition, as the reference for the fast ones.
     fn slowly(pattern: &[u8], topic: &[u8]) -> bool {
         match pattern {
             [] => topic.is_empty(),

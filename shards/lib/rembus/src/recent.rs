@@ -1,4 +1,4 @@
-//! Remembers keys for a while, and no more of them than a limit allows.
+//! A map whose entries expire, with a limit on their number.
 
 use std::{collections::VecDeque, hash::Hash};
 

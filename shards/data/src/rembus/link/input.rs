@@ -1,4 +1,4 @@
-//! The message that is arriving on a link, and its way to a frame in CBOR.
+//! Assembles a link's incoming message, and converts it to a frame in CBOR.
 
 use bytes::Bytes;
 use queen_rembus::{
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::shard::{metrics::DropReason, node::Node};
 
-/// The largest message, in bytes. That of the other implementations is the same.
+/// The largest message, in bytes. The other Rembus implementations have the same limit.
 pub(super) const MESSAGE_BYTES_MAX: usize = 60 << 20;
 
 /// The largest message of a peer that has yet to prove its name. A registration with a token and a key fits.
@@ -71,7 +71,7 @@ impl Input {
         Ok(Some(reservation.holding(bytes)))
     }
 
-    /// The buffer grows with what has arrived. What the peer has announced only keeps it from growing too far.
+    /// The buffer grows by what has arrived. The length that the peer has declared is only an upper bound.
     fn append(&mut self, node: &Node, part: &[u8], missing: Option<usize>) -> Result<(), Close> {
         let needed = self.bytes.len() + part.len();
         if needed > self.bytes.capacity() {

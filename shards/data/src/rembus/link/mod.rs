@@ -40,9 +40,9 @@ const STOPPING_LINGER_IDLE: Duration = Duration::from_millis(100);
 /// Who has dialled a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
-    /// A component, or a broker below.
+    /// A component, or a downstream broker.
     Peer,
-    /// This broker. The other side is the broker above with this number.
+    /// This broker. The other side is the upstream broker with this index.
     Upstream(usize),
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn run(
     link.read(&mut early);
     drop(early);
     let served = poll_fn(|cx| link.poll(cx, stream)).await;
-    // Whatever ends it, the router is told.
+    // The router has to learn of the end, whatever caused it.
     rembus.remove_link(id);
     if served.is_ok() {
         link.close(stream).await;
@@ -101,7 +101,7 @@ struct Link<'a> {
     alive_at_bytes: usize,
     output: Output,
     has_peer_closed: bool,
-    /// Whether the peer has begun a message that no broker takes.
+    /// Whether the peer has begun a message above the size limit of all brokers.
     is_beyond_limit: bool,
 }
 
@@ -120,7 +120,7 @@ impl Link<'_> {
                 return Poll::Ready(Ok(()));
             }
             let _is_written = self.output.poll_write(cx, stream, self.rembus, &self.outbox)?;
-            // Whoever does not read what it gets is not read from either.
+            // Backpressure: stop reading from a peer that does not read its own messages.
             if self.outbox.is_full() || self.rembus.poll_room(cx).is_pending() {
                 return Poll::Pending;
             }
@@ -184,7 +184,7 @@ impl Link<'_> {
                         self.rembus.warn(format_args!("the broker above has closed the link with {code}: {reason}"));
                     }
                     self.has_peer_closed = true;
-                    // It waits for nothing but the answer.
+                    // The peer expects only the close frame now.
                     self.outbox.abort(Close::new(code, ""));
                 }
             }
@@ -209,7 +209,7 @@ impl Link<'_> {
                 _ => return stream.abandon(),
             }
         }
-        // It is for the server to end the connection.
+        // RFC 6455 has the server close the TCP connection first.
         if self.side == Side::Peer {
             stream.finish();
         }
@@ -228,7 +228,7 @@ impl Link<'_> {
         while Instant::now() < until {
             let idle = if shard.node.is_stopping() { STOPPING_LINGER_IDLE } else { LINGER_IDLE };
             if self.is_beyond_limit {
-                // Its send is to fail, once it has had time to read why.
+                // Give the peer time to read the close frame, then let its send fail.
                 return rt::sleep(idle).await;
             }
             let read = poll_fn(|cx| stream.poll_read_raw(cx, &mut shard.scratch.borrow_mut()));

@@ -1,4 +1,4 @@
-//! What is to be sent on a link, and whether the link is to end. The router's side fills it, and the link empties it.
+//! A link's outgoing messages, and the request to close it. The router's side fills it, and the link empties it.
 
 use std::{
     borrow::Cow,
@@ -17,7 +17,7 @@ use crate::shard::node::Node;
 /// Beyond this many unsent bytes, publications that need no ack are dropped. Beyond twice as many, the link is closed.
 const UNSENT_BYTES_MAX: usize = 64 << 20;
 
-/// With more unsent bytes than these, a link is behind. While memory is short, it is the first to go without.
+/// Above this many unsent bytes, a link is behind. While memory is short, such links lose messages first.
 const BEHIND_BYTES: usize = 1 << 20;
 
 /// Small messages are charged to the node's budget in steps of this many bytes. The first step is free.
@@ -26,7 +26,7 @@ const STEP_BYTES: usize = 64 << 10;
 /// The most entries for which an empty outbox keeps memory.
 const KEPT_ENTRIES_MAX: usize = 1024;
 
-/// After this many checks without a sign of life, a link is pinged, and after these it ends.
+/// After how many checks without a sign of life a link is pinged, and after how many it is closed.
 const PING_AFTER_CHECKS: u32 = 3;
 const END_AFTER_CHECKS: u32 = 5;
 
@@ -62,7 +62,7 @@ pub(in crate::rembus) struct Outbox {
     bytes: Cell<usize>,
     uncharged_bytes: Cell<usize>,
     steps: RefCell<Vec<Reservation>>,
-    /// Whether a ping is to be sent. One answers for any number.
+    /// Whether a ping is to be sent. Several requests result in one ping.
     pub(super) wants_ping: Cell<bool>,
     pub(super) close: OnceCell<Close>,
     /// Whether the peer has yet to prove its name.
@@ -78,7 +78,7 @@ pub(in crate::rembus) struct Outbox {
 }
 
 impl Outbox {
-    /// Has a message sent. Returns false if it is dropped, because the peer does not read fast enough.
+    /// Queues a message. Returns false if it is dropped, because the peer does not read fast enough.
     pub(in crate::rembus) fn send(&self, node: &Node, message: Bytes, is_droppable: bool) -> bool {
         if self.close.get().is_some() {
             return true;
@@ -128,7 +128,7 @@ impl Outbox {
         Some(entry)
     }
 
-    /// Whether the peer has so much to read that it is not read from.
+    /// Whether so much is unsent that the link stops reading from the peer.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.get() > UNSENT_BYTES_MAX
     }

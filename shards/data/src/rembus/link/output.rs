@@ -175,7 +175,7 @@ impl Output {
 }
 
 impl Rembus {
-    /// A frame as a text message, which other links find again for as long as the translation is kept.
+    /// A frame as a text message. Other links reuse the translation for as long as it is held.
     fn text_of(&self, frame: &Bytes) -> Result<(Bytes, Option<Rc<Translation>>), json::Error> {
         let translate =
             |has_room: &mut dyn FnMut(usize) -> bool| json::from_frame_within(frame, has_room).map(String::into_bytes);
@@ -184,7 +184,7 @@ impl Rembus {
     }
 }
 
-/// What the log calls a frame.
+/// Describes a frame for the log.
 fn kind_of(frame: &[u8]) -> String {
     match Frame::read(frame) {
         Ok(Frame::Publication(publication)) => format!("a publication to {}", publication.topic),

@@ -1,7 +1,7 @@
 //! Which topics are queues.
 //!
-//! Most topics are none, and a publication must not ask the database. So the answer is remembered for a while, whether it
-//! is yes or no.
+//! Most topics are not, and a publication must not cost a query of the database. So both positive and negative results
+//! are cached.
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 
@@ -27,7 +27,7 @@ pub(crate) struct Catalog {
     waiting: RefCell<HashMap<QueueName, usize>>,
 }
 
-/// What a topic is besides.
+/// Which kind of queue has a topic's name, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Topic,
@@ -70,15 +70,15 @@ impl Catalog {
         }
     }
 
-    /// Whether a topic is a queue, or may be one. While the database cannot be reached, a topic that was not looked up
-    /// before is none, so that it works as ever.
+    /// Whether a topic is a queue, or may be one. While the database cannot be reached, a topic that is not cached
+    /// counts as a plain topic, so that publishing keeps working.
     pub(crate) fn may_be_queue(&self, tenant: &str, topic: &str) -> bool {
         let Some(tenant) = self.tenant(tenant) else { return false };
         if topic.is_empty() || topic.contains('\0') {
             return false;
         }
         if !self.waiting.borrow().is_empty() && self.waiting.borrow().contains_key(&(tenant, topic.into())) {
-            // What comes later must not overtake it.
+            // An earlier publication to the topic is waiting, and this one must not overtake it.
             return true;
         }
         let topics = self.topics.borrow();
@@ -117,7 +117,7 @@ impl Catalog {
         self.kind(name) == Some(Kind::DurableQueue)
     }
 
-    /// Notes that somebody wants a topic, for those who push to an ephemeral queue of that name.
+    /// Notes that a topic has a subscriber, so that pushes to an ephemeral queue of that name reach the router.
     pub(crate) fn note_subscribed(&self, tenant: &str, topic: &str) {
         if let Some(tenant) = self.tenant(tenant) {
             self.shard.node.rembus_topics.insert(QueueKey { tenant, queue: topic.to_owned() }, ());
@@ -137,8 +137,8 @@ impl Catalog {
         topics.insert(Arc::clone(topic), Entry { kind, checked_ms: now_ms });
     }
 
-    /// Looks up the topics that are not known, or not for sure. Returns those that have become durable queues
-    /// since they were last looked up. What cannot be looked up is as before.
+    /// Looks up the topics whose entries are missing or stale. Returns those that have become durable queues since
+    /// their last lookup. If a lookup fails, the entry stays as it was.
     pub(super) async fn look_up(&self, names: impl IntoIterator<Item = QueueName>) -> Vec<QueueName> {
         let mut asked: HashMap<TenantId, Vec<Arc<str>>> = HashMap::new();
         let now_ms = self.shard.now_ms();
@@ -154,7 +154,7 @@ impl Catalog {
             topics.sort_unstable();
             topics.dedup();
             for topics in topics.chunks(TOPICS_AT_ONCE) {
-                // Only whether they exist.
+                // This only asks whether the queues exist.
                 let entry = |queue| ChangedEntry { queue, since_us: Some(i64::MAX), after: 0, limit: 1 };
                 let entries = topics.iter().cloned().map(entry).collect();
                 let request = Request::Read(Read::Changed { tenant, entries });

@@ -1,4 +1,4 @@
-//! Names that want what they missed have a place of their own in a queue: the consumer group of that name.
+//! Durable subscriptions. Each is a consumer group with the subscriber's name.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,30 +21,30 @@ use super::{
     message::{self, Message},
 };
 
-/// The place of a name in a queue.
+/// One subscriber's durable subscription to one queue.
 pub(super) struct DurableSubscription {
     pub(super) queue: QueueName,
     pub(super) name: Arc<str>,
     /// Where the group starts if it is new.
     pub(super) start: Start,
-    /// Set when something has changed for the name.
+    /// Notified when the subscriber connects, disconnects, acks or unsubscribes.
     pub(super) changed: Notify,
-    /// Publications that the name has acked.
+    /// The publications that the subscriber has acked.
     pub(super) delivered: RefCell<HashSet<FrameId>>,
-    /// The name does not want them any more.
+    /// Set when the subscription ends, or the broker stops.
     pub(super) is_over: Cell<bool>,
 }
 
 /// How long one request waits for messages.
 const WAIT_MS: u64 = 5000;
 
-/// Messages that are on their way to a name at once.
+/// The maximum number of messages in flight to a subscriber.
 const BATCH: u32 = 200;
 
 /// The lease on them. If the broker is killed, they are delivered again once it has expired.
 const LEASE_S: u64 = 10;
 
-/// How often the lease is extended while the name takes its time, and how many times.
+/// How often the lease is extended while acks are outstanding, and how many times.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(4);
 const EXTENSIONS_MAX: u32 = 7;
 
@@ -52,7 +52,7 @@ const EXTENSIONS_MAX: u32 = 7;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl DurableSubscription {
-    /// Serves the name while it is there, until it unsubscribes.
+    /// Delivers messages whenever the subscriber is connected, until it unsubscribes.
     pub(super) async fn serve(self: Rc<Self>, rembus: Rc<Rembus>) {
         while !self.is_over.get() {
             if !rembus.hub().router.borrow().is_present(&self.name) {
@@ -93,7 +93,7 @@ impl DurableSubscription {
         }
     }
 
-    /// Sends one message. One that cannot be a publication is skipped, so that the place moves behind it.
+    /// Sends one message. One that cannot be converted to a publication is skipped, so that the group moves past it.
     fn send(&self, rembus: &Rembus, message: &Message) -> Sent {
         match message.publication(&self.queue.1) {
             Ok(publication) => {
@@ -108,7 +108,7 @@ impl DurableSubscription {
         }
     }
 
-    /// Sends messages to the name, and moves its place behind those that it has acked.
+    /// Sends messages to the subscriber, and commits those that it acks.
     async fn deliver(&self, rembus: &Rc<Rembus>, popped: &Popped) {
         let Some(lease) = popped.lease else { return };
         let (mut sent, mut is_present) = (Vec::new(), true);
@@ -143,7 +143,7 @@ impl DurableSubscription {
             // If this fails, the messages are delivered again.
             let _extended = rembus.shard.store.request(Request::Extend(request)).await;
         }
-        // What comes after the first one that was not acked is delivered again, so that the order stays.
+        // To keep the order, everything from the first unacked message on is delivered again.
         let is_acked = |(_, message): &&(_, Rc<Message>)| self.delivered.borrow().contains(&message.id());
         let acked = &sent[..sent.iter().take_while(is_acked).count()];
         let acks = acked.iter().map(|(partition, message)| Ack {
@@ -167,7 +167,7 @@ impl DurableSubscription {
         }
         if !is_complete {
             let partitions = popped.runs.iter().map(|run| run.partition_id).collect();
-            // A message that was sent and not acked may be what has ended the component.
+            // A message that was sent and not acked may have crashed the component, so the attempt counts.
             let request = if acked.len() < sent.len() {
                 Request::Abandon { tenant, group, lease, partitions }
             } else {

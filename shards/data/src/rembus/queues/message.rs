@@ -1,7 +1,7 @@
 //! Publications as messages of a queue.
 //!
-//! The payload is JSON, for all who read the queue. What else belongs to a publication is in a header that Kafka clients
-//! see, too.
+//! The payload is JSON, so that every consumer of the queue can read it. The publication's flags and publisher are in a
+//! record header, which Kafka clients see, too.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -122,7 +122,7 @@ pub(super) struct Message {
     flags: Flags,
     publisher: Option<String>,
     args: Result<Vec<u8>, json::Error>,
-    /// The frame for names that have a place in the queue.
+    /// The frame for durable subscribers.
     pub(super) acked_frame: OnceCell<Bytes>,
 }
 
@@ -182,8 +182,8 @@ impl Message {
     }
 }
 
-/// The messages that are on their way to names with a place. Each name pops for itself, but those that have a message at
-/// the same time share one conversion and one frame.
+/// The messages in flight to durable subscribers. Each subscription pops on its own, but those that have the same
+/// message at the same time share one conversion and one frame.
 #[derive(Default)]
 pub(super) struct SharedMessages {
     by_id: RefCell<HashMap<[u8; 16], Weak<Message>>>,

@@ -1,7 +1,8 @@
 //! Topics that are durable queues.
 //!
-//! A publication to a queue's name is a push, and a push is a publication. The [`Catalog`] knows which topics are queues.
-//! What is pushed reaches subscribers through a [`Tail`], or through their own [`DurableSubscription`] in the queue.
+//! A publication to a queue's name is a push, and a push is a publication. The [`Catalog`] knows which topics are
+//! queues. Messages reach live subscribers through the queue's [`Tail`], and durable ones through a
+//! [`DurableSubscription`] each.
 
 mod catalog;
 mod durable;
@@ -53,7 +54,7 @@ use crate::{
     shard::{Shard, error::ApiError, metrics::DropReason, pending::Outcome, protocol::PushAsk},
 };
 
-/// What the router's shard does with queues.
+/// The state of queues on the router's shard.
 pub(super) struct Queues {
     pub(super) catalog: Rc<Catalog>,
     submissions: RefCell<Vec<Submission>>,
@@ -63,7 +64,7 @@ pub(super) struct Queues {
     /// The last topic that was looked up in case it has become a queue.
     last_looked_up: RefCell<Option<QueueKey>>,
     tails: RefCell<HashMap<QueueName, Rc<Tail>>>,
-    /// By the name that they belong to.
+    /// The durable subscriptions, by the subscriber's name.
     durables: RefCell<HashMap<Arc<str>, Vec<Rc<DurableSubscription>>>>,
     messages: SharedMessages,
 }
@@ -71,7 +72,7 @@ pub(super) struct Queues {
 /// Publications that are stored together, by topic, each with its record.
 type Batch = HashMap<Arc<str>, (Vec<Submission>, Records)>;
 
-/// How long a queue keeps its messages that was made by a subscription.
+/// The retention of a queue that a subscription has created.
 const RETENTION_S: i64 = 3600;
 
 /// The most publications that are stored together.
@@ -80,19 +81,20 @@ const SUBMISSIONS_AT_ONCE: usize = 1000;
 /// With this many bytes of payloads, no more are converted until they are stored. JSON may be much longer than its CBOR.
 const CONVERTED_BYTES_MAX: usize = 16 << 20;
 
-/// The most bytes of publications that wait to be stored. Those beyond are dropped, and come again if they want an ack.
+/// The maximum size of the publications that wait to be stored. Further ones are dropped; publishers that expect an ack
+/// resend them.
 const SUBMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// How much of a transaction id is logged.
 const LOGGED_ID_BYTES_MAX: usize = 255;
 
-/// The most wanted topics that are looked up at once.
+/// The maximum number of subscribed topics that are looked up at once.
 const TOPICS_PER_LOOK_UP: usize = 5000;
 
-/// How often the wanted topics are looked up, in case they have become queues.
+/// How often the subscribed topics are looked up, in case they have become queues.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the response to a subscription waits for a tail to find its place.
+/// How long the response to a subscription waits for a tail to find its starting offsets.
 const TAIL_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Queues {
@@ -109,7 +111,7 @@ impl Queues {
         }
     }
 
-    /// Has a publication stored, if its topic is a queue. Returns false if too many are waiting.
+    /// Queues a publication to be stored if its topic is a queue. Returns false if too many are waiting.
     pub(super) fn submit(&self, submission: Submission) -> bool {
         let bytes = self.submitted_bytes.get() + submission.message.len();
         if bytes > SUBMITTED_BYTES_MAX {
@@ -134,12 +136,12 @@ impl Queues {
         }
     }
 
-    /// Notes that a name takes publications now, or no more.
+    /// Wakes a subscriber's durable subscriptions when it starts or stops accepting publications.
     pub(super) fn presence_changed(&self, name: &str) {
         self.durables.borrow().get(name).into_iter().flatten().for_each(|durable| durable.changed.notify());
     }
 
-    /// Notes that a name has acked a publication from its place.
+    /// Notes that a durable subscriber has acked a publication.
     pub(super) fn delivered(&self, name: &str, id: FrameId) {
         for durable in self.durables.borrow().get(name).into_iter().flatten() {
             durable.delivered.borrow_mut().insert(id);
@@ -147,7 +149,7 @@ impl Queues {
         }
     }
 
-    /// Ends the place of a name in a queue.
+    /// Stops the task of a durable subscription.
     fn end_durable(&self, name: &str, queue: &QueueName) {
         if let Some(durables) = self.durables.borrow_mut().get_mut(name) {
             for durable in durables.extract_if(.., |durable| durable.queue == *queue) {
@@ -159,7 +161,7 @@ impl Queues {
 }
 
 impl Rembus {
-    /// Starts what stores publications, and what finds new queues.
+    /// Starts the tasks that store publications and find new queues.
     pub(super) fn start_queues(self: &Rc<Self>) {
         let rembus = Rc::clone(self);
         rt::spawn_local(async move {
@@ -231,7 +233,7 @@ impl Rembus {
     ) -> usize {
         let (submissions, records) = batch.entry(Arc::clone(&name.1)).or_default();
         let node = &self.shard.node;
-        // Whoever reads the message later holds it whole, several times over.
+        // A later reader needs several times the message's size in memory.
         let bytes_max = node.config.max_body_bytes.max(node.config.max_buffered_bytes / 3);
         let mut has_room = |bytes: usize| bytes as u64 <= bytes_max && memory::reserve_into(node, bytes, reservations);
         match message::append(&submission, records, &mut has_room) {
@@ -262,7 +264,7 @@ impl Rembus {
         self.value_lost(format_args!("the pushed message {id:?} was not delivered"), queue, error);
     }
 
-    /// Pushes a publication to the ephemeral queue of its name. Subscribers get it whatever becomes of that.
+    /// Pushes a publication to the ephemeral queue of its name. Subscribers get it even if the push fails.
     async fn push(&self, tenant: TenantId, submission: &Submission) {
         let (queue, what) = (&submission.topic, "a publication was not pushed to the ephemeral queue");
         let mut reservations = Vec::new();
@@ -317,7 +319,7 @@ impl Rembus {
         };
         for name in &names {
             topics[&name.1].iter().for_each(|_| self.hub().queues.catalog.done(name));
-            // A queue that was empty is looked at rarely.
+            // Wake the tail, which polls a queue without partitions only rarely.
             if let Some(tail) = self.hub().queues.tails.borrow().get(name) {
                 tail.changed.notify();
             }
@@ -338,7 +340,7 @@ impl Rembus {
         self.apply_outputs();
     }
 
-    /// Follows a queue. Returns once nothing that is pushed from now on is missed.
+    /// Starts a tail of the queue if there is none. Returns once it is sure to see every later push.
     async fn follow(self: &Rc<Self>, tenant: &Arc<str>, queue: &QueueName, from_start: bool) {
         let known = self.hub().queues.tails.borrow().get(queue).cloned();
         let tail = known.unwrap_or_else(|| {
@@ -362,8 +364,8 @@ impl Rembus {
         let _in_time = rt::timeout(TAIL_START_TIMEOUT, has_offsets).await;
     }
 
-    /// Follows the queues among the wanted topics that have been made since the last look. Looks at a limited number of
-    /// topics, and continues there the next time.
+    /// Starts tails for the subscribed topics that have become queues. Each call checks a limited number of topics, and
+    /// the next one continues from there.
     async fn find_new_queues(self: &Rc<Self>) {
         let Queues { catalog, last_looked_up, .. } = &self.hub().queues;
         let mut wanted = Vec::new();
@@ -387,7 +389,7 @@ impl Rembus {
             catalog.look_up(wanted.iter().map(|(queue, _)| queue.clone())).await.into_iter().collect();
         for (queue, tenant) in wanted {
             if catalog.is_durable(&queue) {
-                // All messages of a new queue have been pushed since somebody wants them.
+                // A new queue is younger than the subscription, so all its messages are delivered.
                 self.follow(&tenant, &queue, new.contains(&queue)).await;
             }
         }
@@ -453,7 +455,7 @@ impl Rembus {
         }
     }
 
-    /// Makes a queue that keeps its messages for an hour. Returns whether there is one now.
+    /// Creates a queue that keeps its messages for an hour. Returns whether the queue exists now.
     async fn make_queue(&self, queue: &QueueName) -> bool {
         let patch = OptionsPatch {
             retention_enabled: Change::Set(true),
@@ -475,7 +477,7 @@ impl Rembus {
         }
     }
 
-    /// Ends the place of a name in a queue, and its consumer group.
+    /// Ends a durable subscription, and deletes its consumer group.
     pub(super) async fn delete_subscription(&self, queue: &QueueName, name: &Arc<str>) {
         self.hub().queues.end_durable(name, queue);
         persistence::set_subscription(&self.shard, queue, name, false).await;
@@ -488,7 +490,7 @@ impl Rembus {
     }
 }
 
-/// Waits for the result of some work, unless a change makes it useless.
+/// Awaits `work`. Returns `None` if `is_cancelled`, which is checked whenever `changed` is notified.
 async fn cancellable<T>(is_cancelled: impl Fn() -> bool, changed: &Notify, work: impl Future<Output = T>) -> Option<T> {
     let mut work = pin!(work);
     poll_fn(|cx| {
@@ -501,7 +503,7 @@ async fn cancellable<T>(is_cancelled: impl Fn() -> bool, changed: &Notify, work:
     .await
 }
 
-/// Where a name begins that wants the publications of the last `ns` nanoseconds, or all.
+/// The start of a durable subscription: `ns` nanoseconds ago, or at the oldest message.
 fn start_at(ns: Option<u64>) -> Start {
     let Some(ns) = ns else { return Start::All };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Follows the queues whose messages somebody wants as they come.
+//! Follows the queues that have live subscribers.
 //!
-//! A tail reads all partitions of a queue from the place where it began. It has no consumer group, so nothing of it is
-//! stored.
+//! A tail reads all partitions of a queue, from the offsets at which it started. It has no consumer group, and stores
+//! nothing.
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use super::{
 
 /// One queue that is being followed.
 pub(super) struct Tail {
-    /// The tenant as names of components have it.
+    /// The tenant as it appears in the names of components.
     pub(super) tenant: Arc<str>,
     pub(super) queue: QueueName,
-    /// Whether it has found its place. From then on it misses nothing.
+    /// Whether it knows its starting offsets. From then on it misses nothing.
     pub(super) has_offsets: Cell<bool>,
     /// Notified when the broker stops, and when something was pushed here.
     pub(super) changed: Notify,
@@ -52,8 +52,8 @@ struct Offsets {
 }
 
 impl Tail {
-    /// Follows the queue until nobody wants it any more, or it is deleted. `from_start` is whether everything in it is
-    /// new.
+    /// Follows the queue until it has no live subscribers or is deleted. With `from_start`, the messages that it has
+    /// already are delivered, too.
     pub(super) async fn follow(self: Rc<Self>, rembus: Rc<Rembus>, from_start: bool) {
         let mut offsets = Offsets::default();
         let mut is_new = !from_start;
@@ -90,7 +90,7 @@ impl Tail {
                 }
             }
         }
-        // A tail that could not find its place must not keep others waiting.
+        // A tail that ends without offsets must not keep subscriptions waiting.
         self.has_offsets.set(true);
         rembus.hub().queues.tails.borrow_mut().remove(&self.queue);
     }

@@ -65,8 +65,8 @@ struct Converter<'a, 'o, S> {
     item: &'a [u8],
     reader: Reader<'a>,
     numbers: Numbers,
-    /// The maps that are no objects. Their last key may be the one that shows it, so the first pass notes them, and the
-    /// second one writes nothing in vain.
+    /// The maps that cannot be JSON objects. That may show only at their last key, so the first pass records them, and
+    /// the second pass never has to rewind.
     opaque_maps: &'o mut OffsetSet,
     out: &'o mut S,
 }
@@ -143,7 +143,7 @@ impl<S: Sink> Converter<'_, '_, S> {
         Ok(())
     }
 
-    /// Writes a number if there is one that the reader can take, or else what was read since `start` as it is.
+    /// Writes the number if the reader can parse it, or else the CBOR since `start` as an opaque item.
     fn long_number(&mut self, number: Option<String>, start: usize) {
         let fits = |number: &String| self.numbers == Numbers::All || number.parse().is_ok_and(f64::is_finite);
         match number.filter(fits) {
@@ -152,7 +152,7 @@ impl<S: Sink> Converter<'_, '_, S> {
         }
     }
 
-    /// Writes the object that stands for what was read since `start`.
+    /// Writes the CBOR since `start` as an opaque item: `{"$cbor": …}`.
     fn opaque(&mut self, start: usize) {
         for part in ["{\"", OPAQUE, "\":\""] {
             self.out.put(part.as_bytes());
@@ -162,7 +162,7 @@ impl<S: Sink> Converter<'_, '_, S> {
     }
 }
 
-/// Whether a map, as an object, would be taken for one that stands for an item. `reader` is at its first key.
+/// Whether a map, written as an object, would be mistaken for an opaque item. `reader` is at its first key.
 #[must_use]
 pub fn looks_opaque(mut reader: Reader<'_>, mut length: Length) -> bool {
     length.has_more(&mut reader) == Ok(true)

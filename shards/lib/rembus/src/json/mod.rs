@@ -73,8 +73,8 @@ pub enum Error {
     NoRoom,
 }
 
-/// Is told the size of a result before that is allocated, and says whether there is room for it. It may be asked again
-/// with a larger size, which then replaces the one before.
+/// A callback that gets the size of a result before it is allocated, and returns whether there is memory for it. A
+/// later call with a larger size replaces the earlier one.
 pub type HasRoom<'a> = &'a mut dyn FnMut(usize) -> bool;
 
 impl Error {
@@ -91,7 +91,8 @@ impl From<Invalid> for Error {
     }
 }
 
-/// The item in the text of an [`OPAQUE`] member. Anything but one whole item would break the frame, and stays an object.
+/// Decodes the text of an [`OPAQUE`] member. `None` unless it is exactly one CBOR item: anything else would break the
+/// frame, so it stays an object.
 fn opaque_item(text: &str) -> Option<Vec<u8>> {
     let bytes = STANDARD.decode(text).ok()?;
     Reader::new(&bytes).item().is_ok_and(|item| item.len() == bytes.len()).then_some(bytes)

@@ -36,7 +36,7 @@ type LongContainer = (usize, u64);
 struct Converter<'a, 'o, S> {
     tokens: Tokens<'a>,
     out: &'o mut S,
-    /// What the first pass has found, with the next one at the end.
+    /// The long containers that the first pass has found, the next one last.
     long: Vec<LongContainer>,
     found: Vec<LongContainer>,
 }
@@ -64,7 +64,7 @@ impl<S: Sink> Converter<'_, '_, S> {
         Ok(())
     }
 
-    /// Takes the rest of an object, if that stands for an item.
+    /// Reads the rest of an object if it is an opaque item, and returns its CBOR.
     fn opaque(&mut self) -> Option<Vec<u8>> {
         let mut ahead = self.tokens.clone();
         let Token::String(name) = ahead.next()? else { return None };

@@ -1,4 +1,4 @@
-//! Splits a text into tokens that is known to be JSON.
+//! Splits validated JSON into tokens.
 
 use std::borrow::Cow;
 

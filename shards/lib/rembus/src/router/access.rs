@@ -20,7 +20,7 @@ const KEY_BYTES_MAX: usize = 8 << 10;
 pub enum Level {
     /// Publish, and nothing else.
     Publish,
-    /// Call, implement and subscribe, too.
+    /// Call, expose and subscribe, too.
     #[default]
     Use,
     /// Use the administrator's commands, too.
@@ -34,7 +34,7 @@ pub struct Grant {
     pub level: Level,
     /// The only tenant that its name may have. `None` allows any, and commands that concern the whole broker.
     pub tenant: Option<Arc<str>>,
-    /// The subject of the token. Private topics can be opened to it as to a name.
+    /// The subject of the token. A private topic's list may have it in place of a name.
     pub subject: Option<Arc<str>>,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Access {
 pub(super) enum AccessCommand<'a> {
     /// Only those that are on the list may use the topic.
     MakePrivate,
-    /// Everybody may.
+    /// Every peer may use the topic.
     MakePublic,
     /// This name may use the topic.
     Authorize(&'a str),
@@ -74,10 +74,10 @@ impl<H: Host> Router<H> {
             return true;
         }
         let peer = &self.peers[key];
-        // What comes from a broker above comes under our own name.
+        // An upstream broker has the rights of this broker's own name.
         let name = if peer.upstream.is_some() { Some(&self.config.name) } else { peer.name.as_ref() };
         let subject = peer.link.and_then(|link| self.links.get(&link)?.grant.subject.as_ref());
-        // The bearer of a token may take any name that has no key. Then only the token says who it is.
+        // The bearer of a token may take any name that has no key. Then only the token's subject identifies it.
         let is_known = !self.config.needs_proof || peer.upstream.is_some() || peer.is_proved || subject.is_none();
         let name = name.filter(|_| is_known);
         let names = self.access.private.get(&(Arc::clone(&peer.tenant), topic.into()));
@@ -99,7 +99,7 @@ impl<H: Host> Router<H> {
             || peer.name.as_ref().filter(is_listed).is_some_and(|name| peer.is_proved || !needs_proof(name))
     }
 
-    /// Changes who may use a topic, and answers once that is kept.
+    /// Changes who may use a topic, and responds once the change is stored.
     pub(super) fn change_access(&mut self, link: LinkId, id: FrameId, topic: &str, command: AccessCommand<'_>) {
         let private = &mut self.access.private;
         let topic_key = (Arc::clone(&self.peers[self.links[&link].peer].tenant), Arc::from(topic));
@@ -129,7 +129,7 @@ impl<H: Host> Router<H> {
         topics
     }
 
-    /// Reports an administrator's command to whoever keeps the audit log.
+    /// Reports an administrator's command for the audit log.
     pub(super) fn audit(&mut self, link: LinkId, command: &str, topic: &str, is_allowed: bool) {
         let name = self.peers[self.links[&link].peer].name.clone();
         self.output.push(Output::Audit { name, command: command.into(), topic: topic.into(), is_allowed });
@@ -171,14 +171,14 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Has something kept, and then a response sent.
+    /// Asks the caller to store these parts, and then to send the response.
     pub(super) fn persist(&mut self, parts: Vec<StatePart>, link: LinkId, response: Vec<u8>) {
         self.output.push(Output::Persist { parts, link, response: Bytes::from(response) });
     }
 }
 
 impl Grant {
-    /// Whether it is for a name with this tenant.
+    /// Whether it covers the tenant of this name.
     pub(super) fn is_for(&self, name: &str) -> bool {
         self.tenant.as_ref().is_none_or(|tenant| *tenant == super::tenant_of(name))
     }

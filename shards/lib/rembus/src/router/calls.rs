@@ -1,8 +1,8 @@
 //! Calls of methods.
 //!
-//! A call goes to one of those who implement its topic, which may be another broker. The response comes back by the same
-//! links. The id stays the same on the whole way, and two callers may use the same one: then the second call waits until
-//! the component has answered the first.
+//! A call goes to one exposer of its topic, which may be another broker. The response returns over the same links. The
+//! id stays the same on the whole way. If two callers use the same id, the second call waits until the component has
+//! answered the first.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -11,22 +11,23 @@ use bytes::Bytes;
 use super::{Host, LinkId, NO_MEMORY, PeerKey, Policy, Router, memory::Reservation, tables::Topic};
 use crate::frame::{self, FrameId, Status};
 
-/// A call that somebody is to answer.
+/// A call that is waiting for its response.
 #[derive(Debug)]
 pub(super) struct Call {
     caller: LinkId,
     id: FrameId,
     topic: Arc<str>,
-    /// The frame, until it is sent. After that it is kept only to ask another broker, and only if there is room.
+    /// The frame, until it is sent. After that it is kept only for a retry at another broker, and only if there is
+    /// memory.
     message: Option<Bytes>,
     reservation: Option<Reservation>,
-    /// Whether the caller has named who is to answer.
+    /// Whether the caller has named a target.
     is_direct: bool,
-    /// Brokers that could not reach anybody.
+    /// The brokers that have answered that they reach no exposer.
     tried: Vec<PeerKey>,
 }
 
-/// How often a peer that has too many calls is searched for those whose callers are gone.
+/// The minimum interval between two sweeps of a peer that has too many calls.
 const SWEEP_INTERVAL_MS: u64 = 100;
 
 impl<H: Host> Router<H> {
@@ -61,7 +62,7 @@ impl<H: Host> Router<H> {
         if let Some(result) = self.own_method(topic) {
             return self.answer_with_text(link, id, Status::OK, &result);
         }
-        // It has gone round a circle of brokers, whose tables are behind the times.
+        // The call has looped through brokers whose routing tables are stale.
         if self.peers[caller].is_broker && self.is_forwarded_already(&call) {
             return self.fail(&call, Status::UNAVAILABLE);
         }
@@ -90,7 +91,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Passes a call on to one of those who implement its topic.
+    /// Forwards a call to one of the exposers of its topic.
     fn route(&mut self, call: Call) {
         let Some(caller) = self.links.get(&call.caller).map(|link| link.peer) else { return };
         let Some(row) = self.topics.get(&call.topic).filter(|row| !row.exposers.is_empty()) else {
@@ -113,7 +114,7 @@ impl<H: Host> Router<H> {
         self.forward(peer, call);
     }
 
-    /// Picks one of those who implement a topic, and says whose turn it is next.
+    /// Picks an exposer by the policy. Also returns where the next round-robin turn starts.
     fn pick(&self, row: &Topic, may_answer: impl Fn(PeerKey) -> bool) -> Option<(PeerKey, usize)> {
         let peers = &row.exposers;
         let first = if self.config.policy == Policy::RoundRobin { row.turn } else { 0 };
@@ -126,7 +127,8 @@ impl<H: Host> Router<H> {
         Some((peers[at], at + 1))
     }
 
-    /// Passes a call on to the component that the caller has named. A name stands for all that begin with it and an `@`.
+    /// Forwards a call to the target that the caller has named. If no peer has the name `target`, any `target@…` will
+    /// do.
     fn call_directly(&mut self, call: Call, target: &str) {
         let tenant = &self.peers[self.links[&call.caller].peer].tenant;
         let targets: Vec<PeerKey> = match self.names.get(target) {
@@ -145,7 +147,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Sends a call to a peer that can be reached.
+    /// Sends a call to a connected peer.
     fn forward(&mut self, key: PeerKey, mut call: Call) {
         call.reservation = None;
         let peer = &mut self.peers[key];
@@ -180,7 +182,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Forgets the calls of a peer whose callers are gone. They were perhaps never answered.
+    /// Drops a peer's calls whose callers have disconnected. The peer may never answer them.
     fn sweep(&mut self, peer: PeerKey) {
         let (peer, links) = (&mut self.peers[peer], &self.links);
         if self.now_ms >= peer.sweep_due_ms {
@@ -189,13 +191,13 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Passes a response on to the caller.
+    /// Forwards a response to the caller.
     pub(super) fn respond(&mut self, link: LinkId, id: FrameId, status: Status, data: Option<&[u8]>, message: &Bytes) {
         if self.login_answered(link, id, status, data) {
             return;
         }
         let peer = self.links[&link].peer;
-        // Neighbours answer commands too, for which nobody waits.
+        // Neighbours also respond to flooded commands, which have no caller.
         let Some(calls) = self.peers[peer].calls.get_mut(&id) else {
             return self.change_answered(link, id, status, data);
         };
@@ -206,7 +208,7 @@ impl<H: Host> Router<H> {
         }
         let is_unreachable = [Status::UNKNOWN_METHOD, Status::UNAVAILABLE, Status::ONLY_CALLER].contains(&status);
         if is_unreachable && self.peers[peer].is_broker && !call.is_direct {
-            // Nothing has run yet, so another one can be asked.
+            // The method has not run, so it is safe to try another exposer.
             call.tried.push(peer);
             if call.message.is_some() { self.route(call) } else { self.fail(&call, Status::UNAVAILABLE) }
         } else if self.links.contains_key(&call.caller) {
@@ -214,11 +216,11 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Handles the calls with one id that a peer was to answer when its link ended.
+    /// Fails or reroutes the calls with one id that a peer had not answered when its link ended.
     pub(super) fn abandon(&mut self, calls: Vec<Call>) {
         let mut calls = calls.into_iter();
         if let Some(call) = calls.next() {
-            // It may have run.
+            // The first one was sent and may have run, so it is not retried.
             self.fail(&call, Status::UNAVAILABLE);
         }
         for call in calls {

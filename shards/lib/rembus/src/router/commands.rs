@@ -1,4 +1,4 @@
-//! Commands: changes of the tables, and what administrators ask for.
+//! Commands: changes of the routing tables, and administration.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,13 +31,13 @@ const ADMINISTRATION: [&str; 11] = [
     "shutdown",
 ];
 
-/// Those that concern all tenants.
+/// The administrators' commands that affect all tenants.
 const FOR_ALL_TENANTS: [&str; 3] = ["enable_debug", "disable_debug", "shutdown"];
 
 /// The largest change of the tables, in bytes. Each neighbour gets a copy of it.
 const CHANGE_BYTES_MAX: usize = 256 << 10;
 
-/// How many subscriptions of a link may wait to be prepared, beside two for each topic that it wants.
+/// How many subscriptions of a link may wait to be prepared, in addition to two per subscribed topic.
 const PREPARING_MAX: usize = 1000;
 
 impl<H: Host> Router<H> {
@@ -67,7 +67,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// A change of the tables, from a component or on its way through the mesh.
+    /// Applies a change of the routing tables, from a component or flooded by a broker.
     fn change_tables(&mut self, link: LinkId, id: FrameId, change: Change, topic: &str, members: Members<'_>) {
         let peer = self.links[&link].peer;
         if !self.may_use(link) || !self.is_allowed(peer, topic) {
@@ -106,15 +106,15 @@ impl<H: Host> Router<H> {
             }
             _ => self.send(link, response),
         }
-        // Also if nothing has changed here: a broker may not know yet.
+        // Flood it even if nothing has changed here: another broker may not have it yet.
         self.tell_brokers(peer, change, id, &topic, members);
         if has_changed {
             self.tell_components(peer, change, id, &topic, members);
         }
     }
 
-    /// What a peer has, in one command after a reconnect. From a component it is everything, and from a broker only if it
-    /// says so.
+    /// Handles `setup`, which lists a peer's topics after a reconnect. A component's lists replace its entries in the
+    /// tables. A broker's lists do so only with `complete`; otherwise they are added.
     fn set_up(&mut self, link: LinkId, id: FrameId, members: Members<'_>) {
         let peer = self.links[&link].peer;
         self.note_store(peer, members);
@@ -130,7 +130,7 @@ impl<H: Host> Router<H> {
         }
         self.set_reactive_to(peer, true);
         let response = match outcome {
-            // A broker would end the link, with all the topics that have found room.
+            // After a refusal, a broker would close the link and lose the topics that were accepted, too.
             Err(why) if !self.peers[peer].is_broker => frame::text_response(id, Status::REFUSED, &why),
             _ => frame::response(id, Status::OK, &[]),
         };
@@ -155,7 +155,7 @@ impl<H: Host> Router<H> {
         gone.iter().for_each(|topic| self.withdraw(peer, role, topic));
     }
 
-    /// Enters a peer for the topics in a list that are allowed, up to the first that a limit refuses.
+    /// Adds a peer to the allowed topics in a list. Stops at the first one that exceeds a limit.
     pub(super) fn add_listed(
         &mut self,
         peer: PeerKey,
@@ -189,11 +189,11 @@ impl<H: Host> Router<H> {
         self.report_presence(peer);
     }
 
-    /// Answers a command once the queues among the topics that a peer wants are prepared. A broker lists those of which
-    /// somebody behind it wants what was missed.
+    /// Responds to a command once all of a peer's subscriptions to queues are prepared. A broker lists in `missed` the
+    /// topics that have a durable subscriber behind it.
     fn prepare_all(&mut self, link: LinkId, response: Vec<u8>, members: Members<'_>) {
         let subscribed = &self.peers[self.links[&link].peer].subscribed;
-        // The list may be long. Collecting it would hold all of it before the repetitions go.
+        // The list may be long. `collect` would buffer all of it before it removes duplicates.
         let mut durable = BTreeSet::new();
         durable.extend(texts(members.get("missed")).filter(|topic| subscribed.contains(*topic)));
         let since = |topic: &str| if durable.contains(topic) { Since::Missed(None) } else { Since::AsBefore };
@@ -266,7 +266,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// A tenant's topics with the names of those who implement and want them.
+    /// A tenant's topics with the names of their exposers and subscribers.
     fn broker_config(&self, tenant: &str) -> Vec<u8> {
         let mut data = Vec::new();
         append_head(Major::Map, 2, &mut data);

@@ -1,11 +1,11 @@
-//! Changes of the tables, which flood the mesh.
+//! Floods changes of the routing tables through the mesh.
 //!
-//! Two lists travel in the command: `rmark` has the numbers of the brokers that have seen it, and `touch` names of brokers
-//! that it was sent to. Beside them, a broker remembers which brokers it has told. So each of them gets a change once, also
-//! when it comes by several ways, and all of these ways are entered as spares.
+//! The command carries two lists: `rmark` has the numbers of the brokers that have seen it, and `touch` the names of
+//! brokers that it was sent to. A broker also remembers to which neighbours it has sent a change. So it sends each of
+//! them a change once, even if the change arrives by several routes, and it enters all these routes as fallbacks.
 //!
-//! A component passes nothing on, and needs no spares. It is told only if a topic becomes reachable for it or ceases to be,
-//! and all components get the same small message.
+//! A component forwards nothing and needs no fallback routes. It is notified only when a topic becomes reachable or
+//! unreachable for it, and all components get the same small message.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,8 +20,8 @@ use crate::{
 /// The links of brokers to which a change was sent, in order.
 pub(super) type FloodedLinks = Vec<LinkId>;
 
-/// The most names of other brokers that one broker adds to `touch`. They only save messages where neighbours are linked
-/// with each other.
+/// The maximum number of other brokers' names that one broker adds to `touch`. They only save messages where neighbours
+/// are linked with each other.
 const TOUCHED_MAX: usize = 16;
 
 /// While this many outputs wait to be taken, components are not told of changes. One `setup` may make thousands.
@@ -56,7 +56,7 @@ impl Change {
 }
 
 impl<H: Host> Router<H> {
-    /// Enters a peer for a topic, and tells the neighbours.
+    /// Adds a peer to a topic, and tells the neighbours.
     pub(super) fn add_and_flood(&mut self, peer: PeerKey, role: Role, topic: &str) {
         if self.add_to_table(peer, role, topic) {
             self.flood_own(peer, Change { role, is_addition: true }, topic, FROM_NOW);
@@ -70,7 +70,8 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Floods a change that began here. `msg_from` is from when on publications are wanted, if they are.
+    /// Floods a change that originates at this broker. `msg_from` is the start of a subscription; other changes ignore
+    /// it.
     pub(super) fn flood_own(&mut self, peer: PeerKey, change: Change, topic: &str, msg_from: &[u8]) {
         let (mut members, is_subscription) =
             (Vec::new(), change == Change { role: Role::Subscriber, is_addition: true });
@@ -86,7 +87,7 @@ impl<H: Host> Router<H> {
         self.tell_components(peer, change, id, topic, Members(&members));
     }
 
-    /// Passes a change on to all brokers that have not had it, except for the one that it came from.
+    /// Forwards a change to all brokers that have not received it, except its sender.
     pub(super) fn tell_brokers(
         &mut self,
         from: PeerKey,
@@ -112,18 +113,18 @@ impl<H: Host> Router<H> {
                 flooded_to.insert(at, link);
             }
             touched.truncate(TOUCHED_MAX);
-            // Towards a broker above, the name is our own: by that it knows where the command came from.
+            // An upstream broker has no name here, so ours is listed: it tells that broker where the command came from.
             touched.push(Arc::clone(peer.name.as_ref().unwrap_or(&self.config.name)));
             let before = members.get("touch");
             match self.flood_command(id, topic, members, before, &touched) {
                 Some(message) => self.send(link, message),
-                // Its next link begins with the whole tables. This one is forgotten when its end is reported.
+                // The broker gets the whole tables when it reconnects. This link is removed when its end is reported.
                 None => self.output.push(Output::Close { link, code: close_code::NO_MEMORY, reason: NO_MEMORY }),
             }
         }
     }
 
-    /// Tells the named components for which an entry was the first one of its topic, or a withdrawal the last.
+    /// Notifies the named components for which the change makes the topic reachable or unreachable.
     pub(super) fn tell_components(
         &mut self,
         from: PeerKey,
@@ -156,8 +157,8 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// The same command with one more number in `rmark`, and in `touch` the list `before` and these names. All other
-    /// members stay as they came.
+    /// The command to forward: this broker's number is added to `rmark`, and `touch` is `before` plus `touched`. All
+    /// other members are unchanged.
     fn flood_command(
         &self,
         id: FrameId,
@@ -176,8 +177,8 @@ impl<H: Host> Router<H> {
         self.make_message(command.len(), || command)
     }
 
-    /// Takes a broker's response that nobody waits for. If it refuses a change, whoever has made that change has been
-    /// told yes already, so only the log is left.
+    /// Handles a broker's response to a flooded change. A refusal can only be logged, because the peer that made the
+    /// change already has its response.
     pub(super) fn change_answered(&mut self, link: LinkId, id: FrameId, status: Status, data: Option<&[u8]>) {
         if status != Status::OK && self.flooded_to.get(&id).is_some_and(|flooded_to| flooded_to.contains(&link)) {
             let why = data.and_then(|data| Reader::new(data).text().ok()).unwrap_or("it does not say why");
@@ -187,20 +188,20 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Whether a command has been here.
+    /// Whether `rmark` shows that a command has passed this broker before.
     pub(super) fn has_own_mark(&self, members: Members<'_>) -> bool {
         let own = |item: &[u8]| Reader::new(item).unsigned() == Ok(self.number);
         items(members.get("rmark")).any(own)
     }
 }
 
-/// The time of subscriptions that begin now: 0 as a float, as the peers write it.
+/// The `msg_from` of a live subscription: 0 as a float, as other implementations write it.
 const FROM_NOW: &[u8] = &[0xfb, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// The time of subscriptions that want all that was missed: infinity.
+/// The `msg_from` of a durable subscription to everything that is stored: infinity.
 pub(super) const FROM_THE_START: &[u8] = &[0xfb, 0x7f, 0xf0, 0, 0, 0, 0, 0, 0];
 
-/// The elements of a list, in one that has this many more. Those follow.
+/// Copies a list under a head that counts `more` additional elements. The caller appends them.
 fn extended_list(list: Option<&[u8]>, more: usize) -> Vec<u8> {
     let mut extended_list = Vec::new();
     append_head(Major::Array, (items(list).count() + more) as u64, &mut extended_list);
@@ -208,7 +209,7 @@ fn extended_list(list: Option<&[u8]>, more: usize) -> Vec<u8> {
     extended_list
 }
 
-/// The elements of a list, as they came. Without a list, there are none.
+/// The encoded elements of a list. None if there is no list.
 pub(super) fn items(list: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
     let mut reader = Reader::new(list.unwrap_or_default());
     let count = reader.array().unwrap_or(0);

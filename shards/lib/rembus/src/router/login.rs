@@ -1,7 +1,7 @@
-//! Who is at the other end of a link.
+//! Logins: identifies the peer of a link.
 //!
-//! A component that sends no identity stays anonymous. One with a name gets it at once, unless the name has a key, or
-//! another link has the name already. A broker above is the other way round: there we are the one that logs in.
+//! A component that sends no identity stays anonymous. One that asks for a name gets it at once, unless the name has a
+//! key or another link has it. On a link to an upstream broker the roles are reversed: this broker logs in.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
     frame::{self, FIRST_CHALLENGE, Frame, FrameId, Status},
 };
 
-/// How far the login on a link has come.
+/// The state of a link's login.
 #[derive(Debug)]
 pub(super) enum Login {
     /// The peer is known, or anonymous and served as such.
@@ -26,11 +26,11 @@ pub(super) enum Login {
     Challenged { claim: Claim, challenge: Vec<u8> },
     /// Another link has the name that the peer wants, and was pinged.
     Contested { claim: Claim },
-    /// We have a key, and wait for a moment whether the broker above begins.
+    /// We have a key, and wait briefly to see whether the upstream broker sends a challenge first.
     Waiting,
-    /// Our identity is on its way to the broker above.
+    /// We have sent our identity or its proof to the upstream broker.
     Sent { id: FrameId },
-    /// What is reachable through us is on its way to the broker above.
+    /// We have sent `setup` with our topics to the upstream broker.
     SettingUp { id: FrameId },
 }
 
@@ -50,10 +50,10 @@ const PROOF_TIMEOUT_MS: u64 = 3_000;
 /// How long an old link may take to answer a ping before it loses its name.
 const PING_TIMEOUT_MS: u64 = 1_000;
 
-/// How long the broker above may take to begin, if we have a key.
+/// How long we wait for the upstream broker's first challenge, if we have a key.
 const CHALLENGE_WAIT_MS: u64 = 500;
 
-/// How long it may take to answer.
+/// How long the upstream broker may take to answer a step of our login.
 const LOGIN_TIMEOUT_MS: u64 = 10_000;
 
 impl<H: Host> Router<H> {
@@ -83,7 +83,7 @@ impl<H: Host> Router<H> {
         open.grant = grant;
     }
 
-    /// Reports a new link to a broker above, of which this is the place in the configuration.
+    /// Reports a new link to the upstream broker with this index in the configuration.
     pub fn dialled(&mut self, link: LinkId, upstream: usize, now_ms: u64) {
         self.now_ms = now_ms;
         let peer = self.upstreams.get(&upstream).copied().unwrap_or_else(|| {
@@ -115,7 +115,8 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Whether a frame may come now. Where a proof is required, nothing may come before it but what leads to it.
+    /// Whether the login's state allows this frame. While a proof is required, only a registration or the proof is
+    /// allowed.
     pub(super) fn is_allowed_now(&self, link: LinkId, frame: &Frame<'_>) -> bool {
         let is_proof = matches!(frame, Frame::Register { .. } | Frame::Attestation { id: FIRST_CHALLENGE, .. });
         is_proof || !matches!(self.links[&link].login, Login::Required { .. })
@@ -131,7 +132,7 @@ impl<H: Host> Router<H> {
 
     pub(super) fn identify(&mut self, link: LinkId, id: FrameId, name: &str, is_broker: bool) {
         let name = name_of(name);
-        // A broker above is known by its place in the configuration.
+        // An upstream broker is identified by the configuration, and cannot take a name.
         if name.is_empty() || *name == *self.config.name || self.peers[self.links[&link].peer].upstream.is_some() {
             return self.answer_with_text(link, id, Status::REFUSED, "the name cannot be used");
         }
@@ -188,8 +189,8 @@ impl<H: Host> Router<H> {
         if self.links[&holder].rival.is_some_and(|rival| self.links.contains_key(&rival)) {
             return self.answer_with_text(link, claim.id, Status::REFUSED, "the name is in use");
         }
-        // A machine that lost its network comes back while its old link still looks open. A component that is refused
-        // then never works again.
+        // A machine that lost its network reconnects while its old link still looks open. A component that is refused
+        // does not recover, so the old link is pinged first.
         self.links.get_mut(&holder).expect("it is open").rival = Some(link);
         self.output.push(Output::Ping(holder));
         self.await_login(link, Login::Contested { claim }, PING_TIMEOUT_MS);
@@ -222,7 +223,7 @@ impl<H: Host> Router<H> {
         row.link = Some(link);
         row.is_broker = claim.is_broker;
         row.is_proved = claim.proved.is_some();
-        // A broker never says that it wants publications.
+        // A broker never sends `reactive`, and always accepts publications.
         row.is_reactive = claim.is_broker;
         if claim.is_broker {
             self.brokers.insert(peer);
@@ -265,7 +266,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Enters a peer for everything that another one implements and wants.
+    /// Adds a peer to all topics that another one exposes or subscribes to.
     fn move_topics(&mut self, from: PeerKey, to: PeerKey) {
         for role in [Role::Exposer, Role::Subscriber] {
             for topic in self.peers[from].topics(role).clone() {
@@ -278,7 +279,7 @@ impl<H: Host> Router<H> {
         self.links.get_mut(&link).expect("it is open").login = login;
     }
 
-    /// Notes how far a login has come, and how long the next step may take.
+    /// Sets the state of a login, and the timeout of its next step.
     fn await_login(&mut self, link: LinkId, login: Login, within_ms: u64) {
         let open = self.links.get_mut(&link).expect("it is open");
         open.login = login;
@@ -287,7 +288,7 @@ impl<H: Host> Router<H> {
     }
 
     pub(super) fn login_timed_out(&mut self, link: LinkId) {
-        // Each step has its own time, and the timers of those before are still there.
+        // Each step has its own deadline, and the timers of earlier steps are not cancelled.
         let Some(open) = self.links.get(&link).filter(|open| open.login_due_ms <= self.now_ms) else { return };
         match open.login {
             Login::Done | Login::Challenged { .. } => {}
@@ -301,7 +302,7 @@ impl<H: Host> Router<H> {
                     Some(holder) => {
                         self.close(holder, close_code::NORMAL, "it does not answer, and a newer link wants its name")
                     }
-                    // It has another name by now.
+                    // The old link has taken another name meanwhile.
                     None => self.admit_rival(link),
                 }
             }
@@ -314,12 +315,12 @@ impl<H: Host> Router<H> {
         self.await_login(link, Login::Sent { id }, LOGIN_TIMEOUT_MS);
     }
 
-    /// Takes the broker above's answer to our login. Returns whether it was one.
+    /// Handles the upstream broker's response to our login. Returns false if the frame is not such a response.
     pub(super) fn login_answered(&mut self, link: LinkId, id: FrameId, status: Status, data: Option<&[u8]>) -> bool {
         match self.links[&link].login {
             Login::Waiting if id == FIRST_CHALLENGE => {}
             Login::Sent { id: own } | Login::SettingUp { id: own } if own == id => {}
-            // It has begun after all, while our identity was on its way.
+            // Its first challenge has crossed our identity.
             Login::Sent { .. } if id == FIRST_CHALLENGE => {}
             _ => return false,
         }
@@ -336,7 +337,7 @@ impl<H: Host> Router<H> {
         true
     }
 
-    /// Ends a link to a broker above that does not let us in.
+    /// Closes the link to an upstream broker after our login has failed.
     fn give_up(&mut self, link: LinkId, why: &'static str) {
         self.report_join(link, Err(why));
         self.close(link, close_code::NORMAL, "");
@@ -348,7 +349,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Signs a challenge of the broker above. Without a key, the link ends.
+    /// Signs the upstream broker's challenge. Without a key, the link is closed.
     fn attest(&mut self, link: LinkId, id: FrameId, data: &[u8]) {
         let name = Arc::clone(&self.config.name);
         let signature = Reader::new(data).bytes().ok().and_then(|challenge| self.host.sign(&signed(challenge, &name)));
@@ -359,8 +360,7 @@ impl<H: Host> Router<H> {
         self.await_login(link, Login::Sent { id }, LOGIN_TIMEOUT_MS);
     }
 
-    /// Takes what is reachable through the broker above in place of what it had before, and tells it what is reachable
-    /// through us.
+    /// Replaces the upstream broker's entries in our tables with the topics that it has sent, and sends it ours.
     fn joined(&mut self, link: LinkId, tables: &[u8]) {
         let peer = self.links[&link].peer;
         let mut lists = super::floods::items(Some(tables));
@@ -378,7 +378,7 @@ impl<H: Host> Router<H> {
             ("cmd", b"\x65setup"),
             ("exposers", &lists[0]),
             ("subscribers", &lists[1]),
-            // A broker of our kind forgets what is not in the lists.
+            // Makes a Queen broker withdraw the topics that are not in the lists.
             ("complete", &[0xf5]),
             ("store", &store),
             ("missed", &durable),
@@ -388,7 +388,7 @@ impl<H: Host> Router<H> {
         self.send_command(link, id, &members);
     }
 
-    /// The name of this broker's database as an item, or null.
+    /// The id of this broker's database as a CBOR item, or null.
     fn own_store(&self) -> Vec<u8> {
         let mut item = Vec::new();
         match &self.store {

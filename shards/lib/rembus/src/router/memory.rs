@@ -1,7 +1,7 @@
-//! The memory of messages that the router makes or keeps.
+//! Accounts for the memory of messages that the router builds or keeps.
 //!
-//! A large message is charged to the host's budget once, however many links and tables refer to it, and the charge ends
-//! with the last of them. That would cost too much for each small one, so whoever keeps small ones counts them.
+//! A large message is charged to the host's budget once, however many links and tables refer to it, until the last
+//! reference is dropped. That is too expensive for small messages, so each place that keeps them counts their bytes.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -12,18 +12,18 @@ use super::{Host, PeerKey, Router};
 /// The size from which a message is large, in bytes.
 pub const LARGE_BYTES: usize = 4096;
 
-/// What a peer may have the router keep in any case, and beyond what no large message is kept for it, in bytes.
+/// A peer may always reserve the minimum, in bytes. Above the maximum, no large message is kept for it.
 const PEER_BYTES_MIN: usize = 16 << 10;
 const PEER_BYTES_MAX: usize = 64 << 20;
 
-/// What the tables take for a call or a publication that they keep, beside its message, in bytes.
+/// The overhead of a call or a publication that is kept, in bytes.
 const ENTRY_BYTES: usize = 256;
 
-/// A number of bytes that are kept.
+/// A shared count of reserved bytes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ByteCounter(Rc<Cell<usize>>);
 
-/// What a call or a publication adds to the tallies of its peer and of the router, until it is dropped.
+/// The bytes that a call or a publication adds to the counters of its peer and of the router, until it is dropped.
 #[derive(Debug)]
 pub(super) struct Reservation([(ByteCounter, usize); 2]);
 
@@ -34,7 +34,7 @@ impl Drop for Reservation {
 }
 
 impl<H: Host> Router<H> {
-    /// Counts a message of this size that is kept until a peer answers. `None` if there is no room for it.
+    /// Reserves memory for a message that is kept until a peer answers. `None` if that would exceed a limit.
     pub(super) fn reserve(&self, peer: PeerKey, message_bytes: usize) -> Option<Reservation> {
         let (of_peer, is_large) = (&self.peers[peer].reserved, message_bytes >= LARGE_BYTES);
         let bytes = ENTRY_BYTES + message_bytes;
@@ -50,7 +50,7 @@ impl<H: Host> Router<H> {
         })
     }
 
-    /// Makes a message of about this size. `None` if it is large and the host has no memory for it.
+    /// Builds a message of about this size. `None` if it is large and the host has no memory for it.
     pub(super) fn make_message(&self, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
         if bytes < LARGE_BYTES { Some(make().into()) } else { self.host.charged(bytes, make) }
     }

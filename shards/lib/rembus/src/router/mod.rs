@@ -1,8 +1,7 @@
 //! The broker's side of all links.
 //!
-//! Two tables say through whom a topic is reachable: who implements it, and who wants its publications. Both refer to
-//! [peers](Peer): components and other brokers. A peer with a name outlives its link, so that it is served as before when
-//! it comes back.
+//! Two routing tables map each topic to peers, which are components and other brokers: one to its exposers, one
+//! to its subscribers. A named peer outlives its link, so that it keeps its topics when it reconnects.
 
 mod access;
 mod calls;
@@ -44,29 +43,29 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
-/// What the router asks those around it. It knows nothing about the kinds of keys, and nothing about queues.
+/// The router's callbacks. They keep key formats, queues and memory budgets out of this crate.
 pub trait Host {
     /// Whether a topic of a tenant is a queue, or may be one.
     fn is_queue(&self, tenant: &str, topic: &str) -> bool;
-    /// Notes that somebody wants a topic from now on. [`Router::has_live_subscribers`] says whether that is still so.
+    /// Called when a topic gets a subscriber. [`Router::has_live_subscribers`] says whether it still has one.
     fn note_subscribed(&self, tenant: &str, topic: &str);
-    /// What the pin of a registration allows: a token, or a secret that both sides know. An error says why it allows
-    /// nothing.
+    /// Checks the pin of a registration, which is a token or a shared secret, and returns what it grants. An error says
+    /// why the pin is refused.
     fn grant(&self, pin: &str) -> Result<Grant, Box<str>>;
     /// Whether this is a public key that can be used.
     fn is_key(&self, key: &[u8]) -> bool;
-    /// Whether a signature of this message was made with the private part of a key.
+    /// Verifies the signature of a message with a public key.
     fn has_signed(&self, key: &[u8], message: &[u8], signature: &[u8]) -> bool;
     /// Whether the broker has a key of its own.
     fn can_sign(&self) -> bool;
     /// The broker's own signature of a message. `None` if it has no key.
     fn sign(&self, message: &[u8]) -> Option<Vec<u8>>;
-    /// Makes a message of about this size, and charges it to a budget for as long as it exists. `None` if there is no
-    /// room for it.
+    /// Builds a message of about this size, and charges it to a budget until it is dropped. `None` if the budget is
+    /// used up.
     fn charged(&self, _bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
         Some(make().into())
     }
-    /// Whether so little of that budget is left that large messages should not be kept without need.
+    /// Whether that budget is so low that large messages should be kept only where necessary.
     fn is_short_of_memory(&self) -> bool {
         false
     }
@@ -75,12 +74,12 @@ pub trait Host {
 /// Which of several components gets a call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
-    /// The one that has exposed the method first and can be reached.
+    /// The first one that exposed the method and is connected.
     #[default]
     FirstUp,
     /// Each in turn.
     RoundRobin,
-    /// The one with the fewest calls under way.
+    /// The one with the fewest calls in flight.
     LessBusy,
 }
 
@@ -91,37 +90,38 @@ pub struct Config {
     pub name: Arc<str>,
     /// What the method `version` returns.
     pub version: &'static str,
-    /// The port on which it listens, for brokers above.
+    /// The port on which it listens. Upstream brokers are told it.
     pub port: u16,
     /// Which of several components gets a call.
     pub policy: Policy,
-    /// Whether a new link takes a name from an open one.
+    /// Whether a new link replaces an open one with the same name.
     pub overwrites: bool,
     /// Whether every peer has to prove its name.
     pub needs_proof: bool,
-    /// Whether anything is passed on from one link to another.
+    /// Whether calls, publications and table changes are forwarded between links.
     pub relays: bool,
-    /// The brokers above, each with a name for its places in queues.
+    /// The upstream brokers, each by the name that its durable subscriptions use.
     pub upstreams: Vec<Arc<str>>,
     /// The names that may use the administrator's commands.
     pub admins: BTreeSet<Arc<str>>,
-    /// The most names, keys, and private topics, of each.
+    /// The maximum number of names. The same limit applies to keys, and to private topics.
     pub names_max: usize,
-    /// The most topics that a component implements or wants. A broker speaks for many, and has no limit of its own.
+    /// The maximum number of topics that a component exposes, and that it subscribes to. It does not apply to brokers,
+    /// which stand for many components.
     pub topics_max: usize,
-    /// The most memory of the two tables, in bytes.
+    /// The memory limit of the routing tables, in bytes.
     pub tables_bytes_max: usize,
-    /// The most memory of unanswered calls and unacked publications, in bytes, without their large messages.
+    /// The memory limit of unanswered calls and unacked publications, in bytes. Large messages do not count.
     pub reserved_bytes_max: usize,
-    /// The most calls that a peer has not answered.
+    /// The maximum number of unanswered calls per peer.
     pub calls_max: usize,
-    /// The most publications that a peer has not acked.
+    /// The maximum number of unacked publications per peer.
     pub unacked_max: usize,
     /// Random seed for ids. It has to be a different one for every start.
     pub seed: u64,
 }
 
-/// What the router wants to be done.
+/// An action that the router's caller has to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send a message.
@@ -139,18 +139,18 @@ pub enum Output {
         link: LinkId,
         /// The code.
         code: u16,
-        /// Why, for the peer and for the log. Empty if the log is told in another way.
+        /// The reason, for the peer and for the log. Empty if another output reports it.
         reason: &'static str,
     },
-    /// The peer has proved its name, as it had to before it is served.
+    /// The peer has passed the required proof of its name.
     Proved(LinkId),
     /// A frame was not sent, because there is no memory for it.
     Dropped,
-    /// Something has gone wrong that its peer cannot be told, and an operator should know.
+    /// Log a problem that cannot be reported to the peer that it affects.
     Warning(Box<str>),
     /// Ping a link, and report the answer with [`Router::answered`].
     Ping(LinkId),
-    /// Store something for good, then send the response.
+    /// Store parts of the router's state durably, then send the response.
     Persist {
         /// What to store.
         parts: Vec<StatePart>,
@@ -171,7 +171,7 @@ pub enum Output {
         /// A frame in CBOR.
         response: Bytes,
     },
-    /// A name does not want any more what it missed of a topic.
+    /// A durable subscription has ended.
     Unsubscribed {
         /// The tenant.
         tenant: Arc<str>,
@@ -180,20 +180,20 @@ pub enum Output {
         /// The name.
         name: Arc<str>,
     },
-    /// A name that wants what it missed takes publications from now on, or no more.
+    /// A durable subscriber has started or stopped accepting publications.
     Presence(Arc<str>),
-    /// A name has acked what was sent to it with [`Router::send_durable`].
+    /// A durable subscriber has acked a publication from [`Router::send_durable`].
     Delivered {
         /// The name.
         name: Arc<str>,
         /// The publication.
         id: FrameId,
     },
-    /// This broker has joined the one above with this place in the configuration, or was not let in, for this reason.
+    /// The login at an upstream broker has succeeded or failed.
     Joined {
-        /// The broker above.
+        /// Its index in [`Config::upstreams`].
         upstream: usize,
-        /// Why it was not let in.
+        /// The reason if the login has failed.
         outcome: Result<(), &'static str>,
     },
     /// An administrator has asked the broker to stop.
@@ -213,14 +213,14 @@ pub enum Output {
     },
 }
 
-/// What a router has to do with at a moment.
+/// The sizes of a router's tables, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     /// Open links.
     pub links: u64,
     /// Names that it knows, of components and brokers.
     pub names: u64,
-    /// Topics that somebody implements or wants.
+    /// Topics that have an exposer or a subscriber.
     pub topics: u64,
     /// Calls that were not answered yet.
     pub calls: u64,
@@ -232,7 +232,7 @@ pub mod close_code {
     pub const NORMAL: u16 = 1000;
     /// The peer has sent a message that is no frame.
     pub const NO_FRAME: u16 = 1007;
-    /// The broker has no memory for what the peer has to be told.
+    /// The broker has no memory for a message that the peer must not miss.
     pub const NO_MEMORY: u16 = 1013;
     /// A newer link has the peer's name. A component does not come back after this code.
     pub const REPLACED: u16 = 4000;
@@ -242,7 +242,7 @@ pub mod close_code {
 pub const NO_FRAME_REASON: &str =
     "the message is no Rembus frame, is nested too deeply, or has a topic or a name of more than 1024 bytes";
 
-/// Why something is refused for which the host has no memory.
+/// The reason of a refusal when the host has no memory.
 pub const NO_MEMORY: &str = "messages that wait for their receivers have used up QUEEN_HTTP_MAX_UNSENT_BYTES";
 
 /// The broker's side of all links.
@@ -257,24 +257,24 @@ pub struct Router<H> {
     links: HashMap<LinkId, Link>,
     peers: Slab<Peer>,
     names: HashMap<Arc<str>, PeerKey>,
-    /// The names with an `@`, in order: a direct call may mean all that begin alike.
+    /// The names with an `@`, sorted: a direct call to `name` may go to any `name@…`.
     group_members: BTreeSet<Arc<str>>,
     /// The components that have a name and a link, by tenant.
     present: BTreeSet<(Arc<str>, PeerKey)>,
-    /// The names that have no link, by the time at which they left.
+    /// The named peers without a link, by the time at which they disconnected.
     away: BTreeSet<(u64, PeerKey)>,
     /// The peers that are brokers.
     brokers: BTreeSet<PeerKey>,
-    /// Those above this one, by their place in the configuration.
+    /// The upstream brokers, by their index in the configuration.
     upstreams: BTreeMap<usize, PeerKey>,
     topics: Topics,
     access: Access,
-    /// Names the database that this broker uses.
+    /// The id of the database that this broker uses.
     store: Option<Box<str>>,
     /// The tables that administrators have saved, by tenant.
     saved: HashMap<Arc<str>, Vec<u8>>,
     flooded_to: Recent<FrameId, FloodedLinks>,
-    /// Publications that were here, by id and the hash of their topic.
+    /// Recent publications, by id and the hash of their topic, to detect loops between brokers.
     seen: Recent<(FrameId, u64), ()>,
     hasher: DefaultHashBuilder,
     /// What counts against [`Config::reserved_bytes_max`].
@@ -289,7 +289,7 @@ pub struct Router<H> {
     timers: BTreeSet<(u64, Timer)>,
 }
 
-/// A peer's place in [`Router::peers`].
+/// A peer's index in [`Router::peers`].
 type PeerKey = usize;
 
 /// An open connection.
@@ -300,11 +300,11 @@ struct Link {
     /// Whether it is served without a proof of its name.
     is_exempt: bool,
     login: Login,
-    /// When the login has taken too long.
+    /// The deadline of the current step of the login.
     login_due_ms: u64,
     /// A link that waits for the answer to a ping of this one, because it wants the same name.
     rival: Option<LinkId>,
-    /// Its subscriptions that are being prepared.
+    /// How many of its subscriptions are being prepared.
     preparing: usize,
 }
 
@@ -330,39 +330,39 @@ struct Peer {
     tenant: Arc<str>,
     link: Option<LinkId>,
     is_broker: bool,
-    /// Its place among the brokers above.
+    /// Its index in [`Config::upstreams`], if it is an upstream broker.
     upstream: Option<usize>,
-    /// Whether it wants publications now.
+    /// Whether it accepts publications now.
     is_reactive: bool,
-    /// The number of messages that the router had received by then.
+    /// The value of [`Router::received`] when it became reactive.
     reactive_since: u64,
     /// Whether it has proved its name.
     is_proved: bool,
     exposed: BTreeSet<Arc<str>>,
     subscribed: BTreeSet<Arc<str>>,
-    /// The topics among them of which it also wants what it missed. They are queues.
+    /// The subscribed topics whose subscription is durable. They are queues.
     durable: BTreeSet<Arc<str>>,
-    /// The topics among them of which it is not known yet whether it wants what it missed.
+    /// The subscribed topics whose subscription may still turn out to be durable.
     unprepared: BTreeSet<Arc<str>>,
-    /// Names the database that a broker uses. One that uses ours has its own access to the queues.
+    /// The id of a broker's database. A broker that shares ours reads the queues itself.
     store: Option<Box<str>>,
     /// The calls that it has not answered. Those with the same id wait for each other.
     calls: HashMap<FrameId, Vec<Call>>,
-    /// When those whose callers are gone may be looked for again.
+    /// The earliest time of the next sweep for calls whose callers have disconnected.
     sweep_due_ms: u64,
     /// The size of the calls and publications that are kept for it.
     reserved: ByteCounter,
     unacked: HashMap<FrameId, Unacked>,
-    /// Those among them that it has not acked at all, by their number.
+    /// The publications in `unacked` that have no ack at all, by their number.
     waiting: BTreeMap<u64, FrameId>,
     last_ack_ms: u64,
     /// When its last link has ended.
     left_ms: u64,
-    /// Publications from it that must not be delivered twice, until it has seen our ack.
+    /// The ids of its exactly-once publications for which it has not sent `ack2` yet.
     exactly_once_ids: Recent<FrameId, ()>,
 }
 
-/// What happens at a certain time.
+/// A timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     /// A login has taken too long.
@@ -374,7 +374,7 @@ enum Timer {
 /// How long publications and floods are remembered.
 const REMEMBERED_MS: u64 = 30_000;
 
-/// The most of them.
+/// The maximum number of each that are remembered.
 const REMEMBERED_MAX: usize = 100_000;
 
 /// The tenant of names without a dot.
@@ -451,7 +451,7 @@ impl<H: Host> Router<H> {
         self.end_link(link);
     }
 
-    /// Does what is due.
+    /// Handles the timers that are due.
     pub fn turn(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         while let Some(&(due_ms, timer)) = self.timers.first()
@@ -471,7 +471,7 @@ impl<H: Host> Router<H> {
         self.timers.first().map(|(due_ms, _)| *due_ms)
     }
 
-    /// Counts what there is.
+    /// Counts links, names, topics and calls.
     #[must_use]
     pub fn load(&self) -> Load {
         Load {
@@ -482,7 +482,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Takes what is to be done, in order.
+    /// Takes the outputs. They have to be carried out in order.
     pub fn take_output(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.output)
     }
@@ -505,12 +505,12 @@ impl<H: Host> Router<H> {
         response.map(|response| self.send(link, response)).is_some()
     }
 
-    /// What a log calls a peer.
+    /// A peer's name for the log.
     fn label(&self, peer: PeerKey) -> &str {
         self.subscriber_name(peer).map_or("an anonymous component", |name| name)
     }
 
-    /// Remembers a publication. Returns whether it has been here.
+    /// Remembers a publication. Returns whether it was seen before.
     fn mark_seen(&mut self, id: FrameId, topic: &str) -> bool {
         self.seen.insert(self.now_ms, (id, self.hasher.hash_one(topic)), ()).is_some()
     }
@@ -533,7 +533,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Notes that a peer has no link any more.
+    /// Cleans up after a peer's link has ended.
     fn disconnect(&mut self, key: PeerKey) {
         self.unlink(key);
         let peer = &mut self.peers[key];
@@ -552,7 +552,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Takes its link from a peer.
+    /// Detaches a peer from its link.
     fn unlink(&mut self, key: PeerKey) {
         let peer = &mut self.peers[key];
         peer.link = None;

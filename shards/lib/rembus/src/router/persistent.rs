@@ -1,4 +1,4 @@
-//! What outlives the process: keys, private topics, and the tables that an administrator has saved.
+//! The state that survives a restart: keys, private topics, and the tables that an administrator has saved.
 //!
 //! The caller stores each part under its name and knows nothing of its content.
 
@@ -15,9 +15,9 @@ use crate::cbor::{Invalid, Major, NULL, Reader, append_bytes, append_head, appen
 /// A part of the router's state that has to outlive the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatePart {
-    /// Its name: text of at most some 2 KiB.
+    /// Its name, of at most about 2 KiB.
     pub name: String,
-    /// Its content for [`Router::restore`]. `None` if there is nothing to keep any more.
+    /// Its content, for [`Router::restore`]. `None` deletes the part.
     pub value: Option<Vec<u8>>,
 }
 
@@ -53,7 +53,7 @@ impl StatePart {
             append_topics(&names.iter().cloned().collect::<Vec<_>>(), &mut value);
             value
         });
-        // With its length, no tenant can be taken for the beginning of a topic.
+        // The tenant's length keeps the name unambiguous: tenants and topics may contain slashes.
         Self { name: format!("topic/{}/{tenant}/{topic}", tenant.len()), value }
     }
 }
@@ -83,7 +83,7 @@ fn read_texts(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, Invalid> {
 }
 
 impl<H: Host> Router<H> {
-    /// Takes back a part that was kept. Call it before there are links.
+    /// Restores a stored part. Call it before there are links.
     ///
     /// # Errors
     ///
@@ -108,7 +108,7 @@ impl<H: Host> Router<H> {
         Ok(())
     }
 
-    /// Saves who implements and wants what in a tenant, and its private topics. `None` if that is too much.
+    /// Saves a tenant's exposers, subscribers and private topics. `None` if they are too large.
     pub(super) fn save_tables(&mut self, tenant: &Arc<str>) -> Option<StatePart> {
         let mut value = begin(TABLES, 3);
         append_text(tenant, &mut value);
@@ -136,8 +136,8 @@ impl<H: Host> Router<H> {
         Some(StatePart { name: format!("tables/{tenant}"), value: Some(value) })
     }
 
-    /// Brings back what a tenant has saved. Whoever has come since stays. Returns what has to be kept of it, or `None` if
-    /// nothing was saved.
+    /// Loads a tenant's saved tables. Routes that were added since stay; private topics are replaced. Returns the parts
+    /// to store, or `None` if nothing was saved.
     pub(super) fn load_tables(&mut self, tenant: &Arc<str>) -> Option<Vec<StatePart>> {
         let value = self.saved.get(tenant)?.clone();
         let mut reader = Reader::new(&value);

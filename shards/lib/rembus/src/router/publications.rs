@@ -1,7 +1,7 @@
 //! Publications.
 //!
-//! A publication goes to every peer that wants its topic, except for the publisher. Each link has its own quality of
-//! service: an ack says that the next peer has the publication, and nothing about subscribers.
+//! A publication goes to every subscriber of its topic, except the publisher. Quality of service applies per link: an
+//! ack says that the next peer has the publication, not that the subscribers have.
 
 use std::sync::Arc;
 
@@ -17,33 +17,34 @@ use crate::{
 /// A publication that was sent and not acked.
 #[derive(Debug)]
 pub(super) struct Unacked {
-    /// The frame, if there is room to keep it. Otherwise it is not sent again: its link loses nothing while it lasts.
+    /// The frame, if there is memory to keep it. Otherwise it is not sent again, which is safe: an open link loses
+    /// nothing.
     message: Option<Bytes>,
     _reservation: Option<Reservation>,
     /// Publications are numbered in the order in which they are sent.
     number: u64,
     is_once: bool,
-    /// Whether it comes from the peer's own place in a queue.
+    /// Whether it comes from a durable subscription.
     is_durable: bool,
     /// How often it was sent, and how often acked.
     sends: u32,
     acks: u32,
     /// How often it would have been sent again, if its frame had been kept.
     skipped_resends: u32,
-    /// Whether the peer's place has moved behind it.
+    /// Whether the durable subscription's consumer group has committed it.
     is_committed: bool,
 }
 
 /// How long a peer may take to ack a publication before it is sent again.
 const ACK_TIMEOUT_MS: u64 = 2_000;
 
-/// How often a publication is sent.
+/// How often a publication is sent at most.
 const SENDS_MAX: u32 = 11;
 
-/// The most publications of a peer that are recognised when they are repeated.
+/// How many exactly-once publications per peer are remembered to detect duplicates.
 const EXACTLY_ONCE_IDS_MAX: usize = 10_000;
 
-/// What a peer has sent that must not be delivered twice. It says when it is done with each.
+/// An empty set for the ids of a peer's exactly-once publications. They do not expire: the peer's `ack2` removes each.
 pub(super) fn exactly_once_ids() -> Recent<FrameId, ()> {
     Recent::new(u64::MAX / 2, EXACTLY_ONCE_IDS_MAX)
 }
@@ -58,7 +59,7 @@ pub(super) struct Origin<'a> {
     pub(super) tenant: &'a Arc<str>,
     /// Whether it comes from a queue.
     pub(super) is_stored: bool,
-    /// How many messages the router had received by then. Who wants publications since a later one does not get it.
+    /// The value of [`Router::received`] when it arrived. Peers that became reactive later do not get it.
     pub(super) received: u64,
 }
 
@@ -110,8 +111,8 @@ impl<H: Host> Router<H> {
         self.deliver(&origin, publication, message, None);
     }
 
-    /// Delivers a publication to all who want it. `message` is its frame. To other brokers it goes with a unique id, which
-    /// is `unique` or a new one.
+    /// Delivers a publication to all subscribers. `message` is its frame. Other brokers get it with a unique id:
+    /// `unique`, or a new one.
     pub(super) fn deliver(
         &mut self,
         origin: &Origin<'_>,
@@ -136,7 +137,7 @@ impl<H: Host> Router<H> {
                         continue;
                     }
                     if self.peers[peer].is_broker {
-                        // It gets the publication as it was, and matches for itself.
+                        // A broker gets the publication unchanged, and matches the patterns itself.
                         brokers.push(peer);
                         continue;
                     }
@@ -181,7 +182,7 @@ impl<H: Host> Router<H> {
         message
     }
 
-    /// The peers that want a topic and can have a publication now.
+    /// The subscribers of a topic that can receive this publication now.
     fn subscribers(&self, origin: &Origin<'_>, topic: &str) -> Vec<PeerKey> {
         let wants = |peer: &PeerKey| {
             let to = &self.peers[*peer];
@@ -198,7 +199,7 @@ impl<H: Host> Router<H> {
         self.topics.get(topic).map_or_else(Vec::new, |row| row.subscribers.iter().copied().filter(wants).collect())
     }
 
-    /// The id with which a publication goes to other brokers. They recognise by it what comes in a circle, so it has to be
+    /// The id and flags with which a publication goes to other brokers. They detect loops by the id, so it has to be
     /// unique.
     fn with_unique_id(&mut self, publication: &Publication<'_>) -> (FrameId, Flags) {
         let (id, flags) = (self.unique_id(publication), publication.flags);
@@ -225,7 +226,7 @@ impl<H: Host> Router<H> {
         let tracked = id.filter(|_| flags.is_acked() && self.peers[peer].unacked.len() < self.config.unacked_max);
         if let Some(id) = tracked {
             let reservation = self.reserve(peer, message.len());
-            // Without its message, it is of use only for the ack2.
+            // Without its frame, the publication is only worth tracking in order to send `ack2`.
             if reservation.is_some() || flags.is_once() && self.reserve(peer, 0).is_some() {
                 return self.send_tracked(peer, id, flags, message, reservation, false);
             }
@@ -234,7 +235,7 @@ impl<H: Host> Router<H> {
         self.output.push(Output::Send { link, message, is_droppable: !flags.is_acked() });
     }
 
-    /// Sends a publication, and waits for its ack. One that is `reservation` is repeated until then.
+    /// Sends a publication and tracks its ack. With a reservation, it is resent until the ack arrives.
     pub(super) fn send_tracked(
         &mut self,
         peer: PeerKey,
@@ -279,8 +280,9 @@ impl<H: Host> Router<H> {
         let Some(unacked) = peer.unacked.get_mut(&id) else { return };
         unacked.acks += 1;
         let (is_first, is_durable) = (unacked.acks == 1, unacked.is_durable);
-        // The peer recognises a copy until it has the ack2, which may overtake a copy in its queue. A place in a queue moves
-        // first, because the publication comes again otherwise.
+        // The peer detects duplicates only until it gets `ack2`, which may overtake a duplicate in its queue. So every
+        // copy has to be acked first. A durable subscription also has to commit first, or the publication could be
+        // redelivered.
         let is_over = !unacked.is_once || unacked.acks >= unacked.sends && (!is_durable || unacked.is_committed);
         let needs_ack2 = unacked.is_once && is_over;
         peer.waiting.remove(&unacked.number);
@@ -295,7 +297,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Notes that the place of a peer has moved behind a publication that it has acked.
+    /// Notes that a durable subscription has committed a publication that the peer has acked.
     pub(super) fn mark_committed(&mut self, link: LinkId, id: FrameId) {
         let peer = self.links[&link].peer;
         let unacked = &mut self.peers[peer].unacked;
@@ -308,8 +310,8 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Sends a publication again that was not acked, or gives it up. A component acks one after the other, so only the
-    /// first one that waits is sent again, and only if the component acks nothing else.
+    /// Resends an unacked publication, or gives up on it. A component acks in order, so only the oldest one is resent,
+    /// and only if the component has acked nothing for a while.
     pub(super) fn resend(&mut self, link: LinkId, id: FrameId) {
         let Some(key) = self.links.get(&link).map(|link| link.peer) else { return };
         let peer = &mut self.peers[key];
@@ -351,7 +353,7 @@ impl<H: Host> Router<H> {
     }
 }
 
-/// Whether no other publication has this one's id. With a slot and without acks, half of it is zero.
+/// Whether the id is unique. With a slot and without acks it is not: its second half is zero.
 fn is_unique(publication: &Publication<'_>) -> bool {
     publication.id.is_some_and(|id| publication.flags.is_acked() || id.0[4..] != [0; 4])
 }

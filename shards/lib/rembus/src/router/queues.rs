@@ -1,9 +1,9 @@
 //! Topics that are queues.
 //!
-//! A publication to such a topic is stored first, and subscribers get it from the queue, as they get messages that others
-//! have pushed there. Two kinds of subscribers get it in two ways. Most get what comes while they are there:
-//! [`Router::deliver_stored`]. A name that wants what it missed has a place of its own in the queue, which moves with its
-//! acks: [`Router::send_durable`].
+//! A publication to such a topic is stored first. Subscribers get it from the queue, like the messages that other
+//! clients push there. A live subscription gets what arrives while its peer is connected ([`Router::deliver_stored`]).
+//! A durable subscription is a consumer group with the subscriber's name, which advances with its acks
+//! ([`Router::send_durable`]).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -32,7 +32,7 @@ pub struct Submission {
     pub publisher: Option<Arc<str>>,
     /// The link that it came by.
     pub link: LinkId,
-    /// How many messages the router had received by then.
+    /// How many messages the router had received when it arrived.
     pub received: u64,
     /// An id that no other publication has.
     pub id: FrameId,
@@ -64,29 +64,29 @@ pub struct Subscription {
     pub topic: Arc<str>,
     /// The subscriber's name, if it has one.
     pub name: Option<Arc<str>>,
-    /// From when on it wants publications.
+    /// Where the subscription starts.
     pub since: Since,
 }
 
-/// From when on a subscriber wants publications.
+/// Where a subscription starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// From now on, and only while it is there.
+    /// Live: from now on, and only while the subscriber is connected.
     Now,
-    /// Also those that it missed. A new subscriber gets those of this many nanoseconds, or all that are kept.
+    /// Durable. A new subscription starts this many nanoseconds in the past, or at the oldest stored message.
     Missed(Option<u64>),
-    /// As it said in an earlier subscription.
+    /// Live or durable, like the subscriber's previous subscription.
     AsBefore,
 }
 
-/// What has become of a publication that was to be sent to a name.
+/// The result of [`Router::send_durable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// It is on its way. [`Output::Delivered`] follows, unless the link ends.
     Yes,
-    /// The name may not have it, or has published it itself.
+    /// The subscriber is not allowed to get it, has published it, or reads the queue itself.
     Skipped,
-    /// The name is away, or takes nothing now.
+    /// The subscriber is disconnected, or does not accept publications now.
     Away,
 }
 
@@ -111,7 +111,7 @@ impl Since {
     }
 }
 
-/// A number of 16 bits, as far as it matters here: zero, infinity, or something between.
+/// Decodes a half-precision float, roughly: negative numbers become zero, and NaN becomes infinity.
 fn half(bits: u16) -> f64 {
     match (bits >> 15, bits >> 10 & 31, bits & 1023) {
         (1, ..) | (_, 0, 0) => 0.0,
@@ -128,7 +128,7 @@ impl StoredPublication<'_> {
         frame::publication(&Publication { id: Some(self.id), flags, topic: self.topic, args: self.args })
     }
 
-    /// The publication as it came.
+    /// The publication as its publisher sent it.
     fn original(&self) -> Publication<'_> {
         let Flags(flags) = self.flags;
         let id = match flags {
@@ -144,7 +144,7 @@ impl StoredPublication<'_> {
 }
 
 impl<H: Host> Router<H> {
-    /// Says which database this broker uses. Brokers with the same one have their own access to its queues.
+    /// Sets the id of this broker's database. Brokers with the same id read its queues themselves.
     pub fn set_store(&mut self, store: &str) {
         self.store = Some(store.into());
     }
@@ -168,7 +168,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Delivers a message that somebody has pushed to a queue that is not stored.
+    /// Delivers a message that was pushed to an ephemeral queue.
     pub fn pushed(&mut self, tenant: &Arc<str>, topic: &str, args: &[u8], now_ms: u64) {
         self.now_ms = now_ms;
         let origin = Origin { peer: None, publisher: None, tenant, is_stored: false, received: u64::MAX };
@@ -178,7 +178,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Whether anybody wants a topic, other than those that have a place of their own in its queue.
+    /// Whether a topic has a subscriber that depends on [`deliver_stored`](Self::deliver_stored).
     #[must_use]
     pub fn has_live_subscribers(&self, tenant: &str, topic: &str) -> bool {
         let wants = |topic: &str| {
@@ -188,13 +188,14 @@ impl<H: Host> Router<H> {
         wants(topic) || self.topics.patterns.matching(topic).iter().any(|pattern| wants(pattern))
     }
 
-    /// Whether a peer gets a stored topic in another way than through [`deliver_stored`](Self::deliver_stored).
+    /// Whether a peer does not need [`deliver_stored`](Self::deliver_stored) for a topic: its subscription is durable,
+    /// or it is a broker that shares our database.
     pub(super) fn reads_queue_itself(&self, peer: PeerKey, topic: &str) -> bool {
         let peer = &self.peers[peer];
         peer.durable.contains(topic) || peer.store.is_some() && peer.store == self.store
     }
 
-    /// Delivers a message of a queue to all who want it now.
+    /// Delivers a message of a queue to its live subscribers.
     pub fn deliver_stored(&mut self, tenant: &Arc<str>, stored: &StoredPublication<'_>, now_ms: u64) {
         self.now_ms = now_ms;
         // An anonymous publisher is known by its link only.
@@ -207,20 +208,20 @@ impl<H: Host> Router<H> {
         self.deliver(&origin, &publication, &message, Some((stored.id, flags)));
     }
 
-    /// The name under which a peer has places in queues. A broker above never tells its own, so it has that of the
-    /// configuration.
+    /// The name of a peer's durable subscriptions. An upstream broker never sends its name, so the configuration gives
+    /// it one.
     pub(super) fn subscriber_name(&self, peer: PeerKey) -> Option<&Arc<str>> {
         let peer = &self.peers[peer];
         peer.name.as_ref().or_else(|| self.config.upstreams.get(peer.upstream?))
     }
 
-    /// The peer with places under a name.
+    /// The peer whose durable subscriptions have this name.
     fn peer_of_subscriber(&self, name: &str) -> Option<PeerKey> {
         let upstream = || self.upstreams.get(&self.config.upstreams.iter().position(|upstream| **upstream == *name)?);
         self.names.get(name).or_else(upstream).copied()
     }
 
-    /// Reports that a subscription is prepared. From now on, the name gets what is pushed.
+    /// Reports that a subscription is prepared. From now on, the subscriber gets what is pushed.
     pub fn prepared(&mut self, subscription: &Subscription) {
         if let Some(peer) = subscription.name.as_ref().and_then(|name| self.peer_of_subscriber(name)) {
             self.peers[peer].unprepared.remove(&subscription.topic);
@@ -234,8 +235,8 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Notes that a name has a place of its own in a topic's queue. `is_known` is whether the neighbours know that, because
-    /// the subscription said so.
+    /// Notes that a subscription is durable. `is_known` is whether the neighbours have learned that from the
+    /// `subscribe` command. If not, they are told.
     pub fn add_durable_subscription(&mut self, name: &str, topic: &Arc<str>, is_known: bool) {
         let Some(peer) = self.peer_of_subscriber(name) else { return };
         let is_new = self.peers[peer].subscribed.contains(topic) && self.peers[peer].durable.insert(Arc::clone(topic));
@@ -244,14 +245,14 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Whether a name takes publications now.
+    /// Whether a durable subscriber accepts publications now.
     #[must_use]
     pub fn is_present(&self, name: &str) -> bool {
         self.peer_of_subscriber(name)
             .is_some_and(|peer| self.peers[peer].link.is_some() && self.peers[peer].is_reactive)
     }
 
-    /// Reports that the place of a name has moved behind a publication that it has acked.
+    /// Reports that a durable subscription has committed a publication that the subscriber has acked.
     pub fn committed(&mut self, name: &str, stored: &StoredPublication<'_>) {
         let link = self.peer_of_subscriber(name).and_then(|peer| self.peers[peer].link);
         if let Some(link) = link.filter(|_| stored.flags.is_once()) {
@@ -259,8 +260,8 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Sends a name a message from its place in a queue. It acks the message, whatever the publisher wanted. `frame` is
-    /// its [`acked_frame`](StoredPublication::acked_frame), which names may share.
+    /// Sends a message to a durable subscriber, which has to ack it whatever the publisher's flags are. `frame` is its
+    /// [`acked_frame`](StoredPublication::acked_frame), which subscribers may share.
     pub fn send_durable(&mut self, name: &str, stored: &StoredPublication<'_>, frame: &Bytes, now_ms: u64) -> Sent {
         self.now_ms = now_ms;
         let Some(peer) = self.peer_of_subscriber(name).filter(|_| self.is_present(name)) else { return Sent::Away };
@@ -272,7 +273,7 @@ impl<H: Host> Router<H> {
         Sent::Yes
     }
 
-    /// The topics that somebody behind this broker wants with what was missed, seen from a neighbour, as a list.
+    /// The topics to which other peers of a neighbour's tenant subscribe durably, as a CBOR list.
     pub(super) fn reachable_durable_topics(&self, neighbour: PeerKey) -> Vec<u8> {
         let peers =
             self.peers.iter().filter(|(key, peer)| *key != neighbour && peer.tenant == self.peers[neighbour].tenant);
@@ -282,7 +283,7 @@ impl<H: Host> Router<H> {
         list
     }
 
-    /// Answers a subscription, or all of a component, once the queues among its topics are prepared.
+    /// Responds to a command that subscribes to these topics, once the queues among them are prepared.
     pub(super) fn prepare(&mut self, link: LinkId, topics: &[(Arc<str>, Since)], response: Vec<u8>) {
         let key = self.links[&link].peer;
         if !self.peers[key].is_broker {
@@ -293,7 +294,7 @@ impl<H: Host> Router<H> {
         let peer = &self.peers[key];
         let (tenant, name) = (&peer.tenant, self.subscriber_name(key));
         let shares_store = peer.store.is_some() && peer.store == self.store;
-        // A broker speaks for all behind it, of whom others may still want what they missed.
+        // A broker stands for all its components, and others among them may still subscribe durably.
         let since_of = |since: &Since| if peer.is_broker && *since == Since::Now { Since::AsBefore } else { *since };
         let needs_queue = |topic: &str, since: &Since| {
             !shares_store
@@ -314,7 +315,7 @@ impl<H: Host> Router<H> {
             return self.send(link, response);
         }
         if name.is_some() {
-            // Otherwise it could get the same message from here and from its place.
+            // Otherwise it could get a message twice: live, and from its durable subscription.
             let topics = subscriptions.iter().map(|subscription| Arc::clone(&subscription.topic));
             self.peers[key].unprepared.extend(topics);
         }
@@ -322,7 +323,7 @@ impl<H: Host> Router<H> {
         self.output.push(Output::Prepare { subscriptions, link, response: response.into() });
     }
 
-    /// Notes that a peer does not want a topic any more.
+    /// Ends a peer's durable subscription to a topic, if it has one.
     pub(super) fn end_durable_subscription(&mut self, peer: PeerKey, topic: &Arc<str>) {
         let name = self.subscriber_name(peer).cloned();
         let peer = &mut self.peers[peer];
@@ -334,7 +335,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Reports that a peer takes publications from now on, or no more.
+    /// Reports that a durable subscriber has started or stopped accepting publications.
     pub(super) fn report_presence(&mut self, peer: PeerKey) {
         if let Some(name) = self.subscriber_name(peer).filter(|_| !self.peers[peer].durable.is_empty()).cloned() {
             self.output.push(Output::Presence(name));

@@ -1,4 +1,4 @@
-//! The two tables: who implements a topic, and who wants its publications.
+//! The routing tables: the exposers and the subscribers of each topic.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +11,7 @@ use crate::{
     pattern::{self, Patterns},
 };
 
-/// What a peer is to a topic.
+/// A peer's role for a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// It answers calls.
@@ -45,11 +45,11 @@ impl Topic {
     }
 }
 
-/// All topics that somebody implements or wants.
+/// All topics that have an exposer or a subscriber.
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     rows: HashMap<Arc<str>, Topic>,
-    /// Those that are patterns and wanted.
+    /// The patterns that have a subscriber.
     pub(super) patterns: Patterns,
     /// About how much memory all of this takes, here and at the host.
     bytes: usize,
@@ -113,8 +113,7 @@ impl Topics {
 }
 
 impl<H: Host> Router<H> {
-    /// Whether there may be one more name. If not, the one that has been away for the longest time is forgotten, unless it
-    /// wants what it misses.
+    /// Whether there is room for another name. At the limit, this makes room by [`forget_oldest`](Self::forget_oldest).
     pub(super) fn has_room_for_name(&mut self) -> bool {
         if self.names.len() < self.config.names_max {
             return true;
@@ -122,7 +121,8 @@ impl<H: Host> Router<H> {
         self.forget_oldest()
     }
 
-    /// Forgets the name that has been away for the longest time and misses nothing. Returns whether there was one.
+    /// Forgets the peer that has been disconnected the longest and has no durable subscription. Returns whether there
+    /// was one.
     fn forget_oldest(&mut self) -> bool {
         let oldest = self.away.iter().map(|(_, peer)| *peer).find(|peer| self.peers[*peer].durable.is_empty());
         oldest.map(|oldest| self.forget(oldest)).is_some()
@@ -138,7 +138,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// The peer with a name, which may be away. `None` if there are too many names.
+    /// Finds the peer with a name, or adds it as disconnected. `None` if there are too many names.
     pub(super) fn peer_named(&mut self, name: &Arc<str>) -> Option<PeerKey> {
         if let Some(peer) = self.names.get(name) {
             return Some(*peer);
@@ -152,8 +152,8 @@ impl<H: Host> Router<H> {
         Some(peer)
     }
 
-    /// Checks that the limits allow a peer one more topic, unless it has that one. If the tables are full, names that
-    /// are away make room.
+    /// Checks that the limits allow adding a peer to a topic. If the tables are full, disconnected peers are forgotten
+    /// to make room.
     pub(super) fn make_room_for(&mut self, peer: PeerKey, role: Role, topic: &str) -> Result<(), String> {
         let (topics, topics_max) = (self.peers[peer].topics(role), self.config.topics_max);
         if topics.contains(topic) {
@@ -203,7 +203,8 @@ impl<H: Host> Router<H> {
         was_there
     }
 
-    /// Whether a topic is reachable through this broker, seen from a neighbour: by anybody else in the same tenant.
+    /// Whether a neighbour can reach a topic through this broker: another peer of its tenant has this role for the
+    /// topic.
     pub(super) fn is_reachable_for(&self, role: Role, topic: &str, neighbour: PeerKey) -> bool {
         self.others(role, topic, neighbour).next().is_some()
     }
@@ -215,7 +216,7 @@ impl<H: Host> Router<H> {
         peers.filter(move |peer| *peer != one && self.peers[*peer].tenant == *tenant)
     }
 
-    /// All topics that are reachable through this broker, seen from a neighbour.
+    /// All topics that a neighbour can reach through this broker.
     pub(super) fn reachable_topics(&self, role: Role, neighbour: PeerKey) -> Vec<Arc<str>> {
         let rows = self.topics.rows(role).map(|(topic, _)| topic);
         let mut topics: Vec<_> = rows.filter(|topic| self.is_reachable_for(role, topic, neighbour)).cloned().collect();
@@ -223,7 +224,7 @@ impl<H: Host> Router<H> {
         topics
     }
 
-    /// What a new link is told: the topics that others implement, and those that others want.
+    /// The data of a login's response: the topics that other peers expose, and those that they subscribe to.
     pub(super) fn tables_for(&self, peer: PeerKey) -> Vec<u8> {
         let mut data = Vec::new();
         append_head(Major::Array, 2, &mut data);
