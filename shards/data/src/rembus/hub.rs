@@ -15,7 +15,7 @@ use queen_rembus::{
 use queen_runtime::{self as rt, Notify};
 
 use super::{
-    LINK_BITS, Rembus,
+    AUDIT_TARGET, LINK_BITS, Rembus, Shard,
     credentials::{Credentials, tenant_name},
     host::RouterHost,
     persistence::{self, Persister},
@@ -23,7 +23,7 @@ use super::{
     relay::Relay,
     upstream::Upstream,
 };
-use crate::shard::{AUDIT_TARGET, Shard, metrics::DropReason, protocol::LinkEvent};
+use crate::shard::{metrics::DropReason, protocol::LinkEvent};
 
 /// How often the router's timers are checked. Its shortest timeout is half a second.
 const TURN_INTERVAL: Duration = Duration::from_millis(50);

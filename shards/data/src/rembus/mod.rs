@@ -49,6 +49,7 @@ use self::{
 use crate::{
     peers::Peers,
     shard::{
+        AUDIT_TARGET, Shard,
         metrics::{DropReason, RembusObservation},
         protocol::{LinkEvent, RelayBatch},
     },
