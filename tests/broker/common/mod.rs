@@ -1,0 +1,30 @@
+//! What only the end-to-end tests share: this build's broker, certificates and tokens. The rest is in `queen-testing`.
+
+mod broker;
+mod certificates;
+mod tokens;
+
+pub use broker::{Broker, cpus};
+pub use certificates::Certificates;
+pub use queen_testing::{
+    Connection, Message, Random, Response, TIMEOUT, eventually, outcomes, payloads,
+    postgres::{Database, Server},
+    request, unique,
+};
+pub use tokens::{Issuer, SECRET, in_s, signing_key, token, token_by};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Raises the open-file limit of this process to its hard limit, because other tests share it. Returns how many of `count`
+/// files that allows.
+pub fn allow_open_files(count: u64) -> u64 {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .expect("a soft limit can be raised to the hard one");
+    maximum.map_or(count, |most| most.min(count))
+}
+
+/// The arguments with which this program runs only the calling test.
+pub fn only_this_test() -> [String; 3] {
+    ["--exact", std::thread::current().name().expect("a test's thread has its name"), "--nocapture"].map(str::to_owned)
+}

@@ -1,0 +1,275 @@
+//! Every limit that the operator can set for queues, memory, rates, waiting pops and connections, made small and then
+//! reached. Each has a documented error.
+
+use crate::common::{Broker, Connection, eventually, payloads, request};
+use serde_json::json;
+
+#[test]
+fn every_limit_has_its_own_error_code_and_existing_queues_keep_working() {
+    let broker = Broker::start(&[
+        ("QUEEN_EPHEMERAL_MAX_QUEUES", "4"),
+        ("QUEEN_EPHEMERAL_MAX_PARTITIONS_PER_QUEUE", "2"),
+        ("QUEEN_EPHEMERAL_MAX_GROUPS_PER_QUEUE", "2"),
+        ("QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH", "3"),
+    ]);
+    let mut client = broker.connect();
+    let refused = |code: &str| (429, code.to_owned());
+
+    client.push_all("q", &[json!(1), json!(2), json!(3)]);
+    assert_eq!(client.try_push("q", &[json!(4)]).failure(), refused("queue_full"));
+
+    for group in ["a", "b"] {
+        assert_eq!(client.pop(&format!("queue=q&group={group}")).len(), 1);
+    }
+    assert_eq!(client.get("/api/v1/ephemeral/pop?queue=q&group=c").failure(), refused("group_limit"));
+
+    client.push_to("p", "a", json!(1));
+    client.push_to("p", "b", json!(1));
+    let third = json!({ "queue": "p", "partition": "c", "messages": [{ "payload": 1 }] });
+    assert_eq!(client.post("/api/v1/ephemeral/push", third.to_string()).failure(), refused("partition_limit"));
+
+    // The limit applies to all shards together. Once it is reached, the existing queues stay.
+    let rejected =
+        (0..100).map(|index| client.try_push(&format!("many-{index}"), &[json!(1)])).find(|r| r.status != 201);
+    assert_eq!(rejected.expect("an error at the limit").failure(), refused("queue_limit"));
+    assert!(broker.listing().len() <= 4);
+    assert_eq!(client.pop("queue=q&batch=10&group=a").len(), 2);
+}
+
+/// A pop with a wrong group name used to block the queue, and no error named that group.
+#[test]
+fn fault_09_a_full_queue_names_the_group_that_blocks_it_and_works_once_that_is_deleted() {
+    let broker = Broker::start(&[]);
+    let mut client = broker.connect();
+    client.configure("q", &json!({ "maxLength": 3 }));
+    let slow = "de\"bug\u{e9}";
+    assert!(client.pop("queue=q&group=de%22bug%C3%A9").is_empty());
+    client.push_all("q", &[json!(1), json!(2), json!(3)]);
+    assert_eq!(client.pop("queue=q&group=main&batch=10&autoAck=true").len(), 3);
+    let refused = client.try_push("q", &[json!(4)]);
+    assert_eq!(refused.failure(), (429, "queue_full".to_owned()));
+    let error = refused.json()["error"].as_str().expect("a sentence").to_owned();
+    assert!(error.contains(&format!("group {slow:?} has 3 messages still to consume")), "{error}");
+    let target = "/api/v1/ephemeral/queues/q/groups/de%22bug%C3%A9";
+    let dropped = client.request("DELETE", target, b"");
+    assert_eq!(dropped.json(), json!({ "queue": "q", "group": slow, "deleted": true, "dropped": 3 }));
+    client.push("q", json!(4));
+    let again = client.request("DELETE", target, b"");
+    assert_eq!((again.status, &again.json()["deleted"]), (200, &json!(false)));
+}
+
+#[test]
+fn a_push_past_the_memory_limit_gets_503_until_there_is_room() {
+    let broker =
+        Broker::start(&[("QUEEN_EPHEMERAL_MAX_BYTES", "4194304"), ("QUEEN_EPHEMERAL_QUEUE_MAX_BYTES", "4194304")]);
+    let mut client = broker.connect();
+    let payload = [json!("x".repeat(100_000))];
+    // Four queues, so that the node is full before any of them reaches its own limit.
+    let rejected =
+        (0..100).map(|n| client.try_push(&format!("q-{}", n % 4), &payload)).find(|response| response.status != 201);
+    let rejected = rejected.expect("a full node");
+    assert_eq!(rejected.failure(), (503, "ephemeral_unavailable".to_owned()));
+    for n in 0..4 {
+        assert!(!client.pop(&format!("queue=q-{n}&batch=10000&autoAck=true")).is_empty());
+    }
+    client.push_all("q-0", &payload);
+}
+
+#[test]
+fn a_waiting_pop_past_the_limit_gets_429_until_others_have_ended() {
+    let broker = Broker::start(&[("QUEEN_EPHEMERAL_MAX_PARKED", "20")]);
+    let waiting: Vec<Connection> = (0..20)
+        .map(|index| {
+            let mut connection = broker.connect();
+            connection.send_pop(&format!("queue=q-{index}&wait=true&timeout=300000"));
+            connection
+        })
+        .collect();
+    eventually("20 waiting pops", || (broker.parked() == 20).then_some(()));
+    let target = "/api/v1/ephemeral/pop?queue=one-more&wait=true&timeout=300000";
+    assert_eq!(broker.connect().get(target).failure(), (429, "parked_limit".to_owned()));
+    drop(waiting);
+    eventually("the end of the waiting pops", || (broker.parked() == 0).then_some(()));
+    let mut client = broker.connect();
+    client.send_pop("queue=one-more&wait=true&timeout=300000&autoAck=true");
+    broker.connect().push("one-more", json!(1));
+    assert_eq!(client.popped().len(), 1);
+}
+
+#[test]
+fn a_connection_past_the_limit_gets_503_and_is_closed() {
+    let broker = Broker::start(&[("QUEEN_HTTP_MAX_CONNECTIONS", "20")]);
+    let mut crowd: Vec<Connection> = Vec::new();
+    let rejected = eventually("a full broker", || {
+        let mut connection = broker.connect();
+        let _ = connection.try_send(request("GET", "/health", &[], b""));
+        match connection.try_response() {
+            Ok(response) if response.status == 200 => {
+                crowd.push(connection);
+                None
+            }
+            refused => Some(refused),
+        }
+    });
+    // If the client sends its request before the broker rejects the connection, it may see the reset first.
+    if let Ok(rejected) = rejected {
+        assert_eq!(rejected.failure(), (503, "overloaded".to_owned()));
+    }
+    assert!(crowd.len() <= 20, "{} connections", crowd.len());
+    assert!(crowd.iter_mut().all(|client| client.get("/health").status == 200), "existing connections are served");
+    drop(crowd);
+    eventually("room for another connection", || {
+        let mut connection = broker.connect();
+        connection.try_send(request("GET", "/health", &[], b"")).ok()?;
+        connection.try_response().ok().filter(|response| response.status == 200)
+    });
+}
+
+#[test]
+fn a_push_past_the_rate_limit_gets_429_with_retry_after() {
+    let broker = Broker::start(&[("QUEEN_EPHEMERAL_RATE", "10"), ("QUEEN_EPHEMERAL_BURST", "20")]);
+    let mut client = broker.connect();
+    let rejected = (0..1_000).map(|_| client.try_push("q", &[json!(1)])).find(|response| response.status != 201);
+    let rejected = rejected.expect("an error after the burst");
+    assert_eq!(rejected.failure(), (429, "rate_limited".to_owned()));
+    let after: u64 = rejected.header("retry-after").and_then(|s| s.parse().ok()).expect("Retry-After in seconds");
+    assert!(after >= 1);
+    eventually("a push within the rate", || (client.try_push("q", &[json!(1)]).status == 201).then_some(()));
+}
+
+/// With more than 16 KiB behind a waiting pop the connection used to be closed without an answer to either request.
+#[test]
+fn fault_16_requests_of_any_size_can_wait_behind_a_waiting_pop() {
+    let broker = Broker::start(&[]);
+    let mut client = broker.connect();
+    client.send_pop("queue=q&wait=true&timeout=300000&autoAck=true");
+    eventually("a waiting pop", || (broker.parked() == 1).then_some(()));
+    let large = json!({ "queue": "other", "messages": [{ "payload": "x".repeat(200_000) }] }).to_string();
+    client.send(request("POST", "/api/v1/ephemeral/push", &[], large.as_bytes()));
+    client.send(request("GET", "/health", &[], b""));
+    broker.connect().push("q", json!(1));
+    assert_eq!(payloads(&client.popped()), [json!(1)]);
+    assert_eq!((client.response().status, client.response().status), (201, 200));
+}
+
+#[test]
+fn fault_16_a_disconnect_is_noticed_behind_a_large_request() {
+    let broker = Broker::start(&[]);
+    // Less and more than the kernel buffers for a broker that does not read.
+    for (bytes, is_killed) in [(40_000, false), (200_000, true)] {
+        let mut client = broker.connect();
+        client.send_pop("queue=q&wait=true&timeout=300000");
+        eventually("a waiting pop", || (broker.parked() == 1).then_some(()));
+        client.send(request("POST", "/api/v1/ephemeral/push", &[], &vec![b' '; bytes]));
+        if is_killed {
+            client.reset()
+        } else {
+            drop(client)
+        }
+        eventually("the end of the waiting pop", || (broker.parked() == 0).then_some(()));
+    }
+    let mut client = broker.connect();
+    client.push("q", json!(1));
+    assert_eq!(client.pop("queue=q")[0].attempts, 1, "not delivered before");
+}
+
+/// Pushes messages to one queue that make a response of 14 MB for each group.
+fn push_14_mb(client: &mut Connection) {
+    let payload = json!("x".repeat(1_000_000));
+    (0..14).for_each(|_| client.push("large", payload.clone()));
+}
+
+/// Responses that clients did not read used to be kept without a limit: 60 of 14 MB took 850 MB.
+#[test]
+fn fault_05_unread_responses_stay_within_their_memory_budget() {
+    const BUDGET_BYTES: u64 = 128 << 20;
+    // A response is charged after it is built, and the allocator keeps freed memory for a second. On two shards that
+    // takes 45 to 95 MiB.
+    const UNCHARGED_BYTES: u64 = 128 << 20;
+    const CLIENTS: u64 = 60;
+    let broker = Broker::start(&[("QUEEN_HTTP_MAX_UNSENT_BYTES", &BUDGET_BYTES.to_string())]);
+    let mut ordinary = broker.connect();
+    push_14_mb(&mut ordinary);
+    let before = broker.resident_bytes();
+    let pop = |group: u64| format!("queue=large&batch=100&group=g{group}");
+    let mut silent: Vec<Connection> = (0..CLIENTS)
+        .map(|group| {
+            let mut client = broker.connect();
+            client.send_pop(&pop(group));
+            client
+        })
+        .collect();
+    let mut answered = CLIENTS;
+    eventually("a response for every client", || {
+        answered += 1;
+        ordinary.push("small", json!(1));
+        assert_eq!(ordinary.pop("queue=small&autoAck=true").len(), 1, "other clients are served as before");
+        let grown = broker.resident_bytes().saturating_sub(before);
+        assert!(grown <= BUDGET_BYTES + UNCHARGED_BYTES, "{grown} bytes");
+        (broker.counter("queen_process_pop_requests_total") == answered).then_some(())
+    });
+    assert!(broker.counter("queen_http_unsent_refused_total") > 0);
+
+    // A client that reads after all gets either the whole response or an error that tells it to retry.
+    let mut refused = Vec::new();
+    for (group, client) in silent.iter_mut().enumerate() {
+        let answer = client.response();
+        if answer.status == 200 {
+            assert_eq!(answer.text().matches("\"payload\":").count(), 14);
+        } else {
+            assert_eq!(answer.failure(), (503, "overloaded".to_owned()));
+            refused.push(group as u64);
+        }
+    }
+    for group in refused.into_iter().take(3) {
+        let messages = ordinary.pop(&pop(group));
+        assert_eq!(messages.len(), 14);
+        assert!(messages.iter().all(|message| message.attempts == 1), "not delivered before");
+    }
+    eventually("an empty buffer of unsent responses", || {
+        (broker.counter("queen_http_unsent_bytes") == 0).then_some(())
+    });
+}
+
+/// A limit must not keep a message from its consumer for good, nor consume a message that the client does not get.
+#[test]
+fn fault_05_a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
+    const LIMIT: (&str, &str) = ("QUEEN_HTTP_MAX_ANSWER_BYTES", "1048576");
+    let broker = Broker::start(&[LIMIT, ("QUEEN_HTTP_MAX_UNSENT_BYTES", LIMIT.1)]);
+    let mut client = broker.connect();
+    client.push_all("large", &[json!("x".repeat(14_000_000)), json!(2)]);
+    let item = json!({ "items": [{ "queue": "durable", "payload": 1 }] }).to_string();
+    assert_eq!(client.post("/api/v1/push", item).status, 201);
+
+    let mut silent = broker.connect();
+    silent.send_pop("queue=large&batch=100");
+    let unsent = || broker.counter("queen_http_unsent_bytes");
+    eventually("an exhausted budget", || (unsent() == 1_048_576).then_some(()));
+    let pop = "/api/v1/pop/queue/durable?autoAck=true&wait=false";
+    assert_eq!(client.get(pop).failure(), (503, "overloaded".to_owned()));
+    // Operations that succeeded are confirmed, however long the response is.
+    let items: Vec<_> = (0..1_000).map(|number| json!({ "queue": "many", "payload": number })).collect();
+    let answer = client.post("/api/v1/push", json!({ "items": items }).to_string());
+    assert!(answer.status == 201 && answer.body.len() > 100_000, "{answer:?}");
+
+    assert_eq!(silent.popped().len(), 1, "the first message, and none that exceeds the limit");
+    eventually("room", || (unsent() == 0).then_some(()));
+    assert_eq!(client.get(pop).json()["messages"][0]["data"], 1);
+}
+
+/// A client that read 2 KB a second used to keep a response in memory for as long as it liked.
+#[test]
+fn fault_05_a_slow_reader_is_disconnected_and_its_messages_are_requeued() {
+    let broker = Broker::start(&[("QUEEN_HTTP_IDLE_TIMEOUT_MS", "1000"), ("QUEEN_HTTP_MIN_READ_RATE", "1000000")]);
+    let mut other = broker.connect();
+    push_14_mb(&mut other);
+    let mut slow = broker.connect();
+    slow.send_pop("queue=large&batch=100");
+    eventually("the end of the slow connection", || {
+        let _read = slow.read_some(2_000);
+        (broker.counter("queen_http_slow_readers_total") == 1).then_some(())
+    });
+    let messages = broker.connect().pop("queue=large&batch=100");
+    assert_eq!(messages.len(), 14);
+    assert!(messages.iter().all(|message| message.attempts == 1), "not delivered before");
+}

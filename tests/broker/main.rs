@@ -1,0 +1,41 @@
+//! End-to-end tests: each starts this build's broker as a process, and uses it as clients and operators do.
+//!
+//! They are one program, so that they are compiled once and their waits overlap. `cargo test --test broker mesh::` runs
+//! one module. Tests that take long are marked `ignore`, and `./test --full faults` runs them.
+
+mod common;
+
+mod auth;
+mod boot;
+mod client_rust;
+mod client_tls;
+mod consumer_groups;
+mod database;
+mod dead_letters;
+mod drivers;
+mod durable_http;
+mod durable_quotas;
+mod exactly_once;
+mod failed_sync;
+mod first_attempts;
+mod full_disk;
+mod health;
+mod hostile;
+mod limits;
+mod links;
+mod memory;
+mod mesh;
+mod observability;
+mod old_snapshot;
+mod operators;
+mod parked;
+mod reference;
+mod rembus;
+mod request_reply;
+mod restart;
+mod round_trips;
+mod secrets;
+mod shared_lists;
+mod tenants;
+mod tls;
+mod values;

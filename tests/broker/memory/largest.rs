@@ -1,0 +1,99 @@
+//! With default settings under a memory limit, the largest input of every route and every kind of Kafka request is
+//! served or refused with its limit named, and the broker lives.
+
+use queen_wire::kafka::{Api, ErrorCode};
+
+use super::{Limited, at_once, http, kafka};
+
+/// Tries the shapes whose names `wants`, such as `durable_push body.items[].payload long` or `Metadata many`. Returns
+/// how many these were.
+fn try_largest(broker: &Limited, wants: &dyn Fn(&str) -> bool) -> usize {
+    kafka::create_topic(broker);
+    let routes: usize = http::routes(broker).iter().map(|route| route.try_largest(broker, wants)).sum();
+    let apis: usize = Api::ALL.iter().map(|api| kafka::try_largest(broker, *api, wants)).sum();
+    broker.wait_until_healthy();
+    routes + apis
+}
+
+/// Has each client pop the first message of a queue, in a group of its own.
+fn pop_at_once(broker: &Limited, queue: impl Fn(usize) -> String + Sync) {
+    let answers = at_once(|client| {
+        let query = format!("consumerGroup=g{client}&subscriptionMode=all&wait=false&batch=1000");
+        broker.client().get(&format!("/api/v1/pop/queue/{}?{query}", queue(client)))
+    });
+    for answer in answers {
+        assert!(answer.status < 300 || http::names_limit(&answer), "{} {}", answer.status, answer.text());
+    }
+}
+
+#[test]
+fn some_of_the_largest_inputs_are_served_or_refused_by_name() {
+    let shapes = [
+        "durable_push body.items[].payload long",
+        "durable_push chunked",
+        "durable_push too large",
+        "FindCoordinator many",
+        "FindCoordinator too many",
+        "Produce batches",
+        "Produce too large",
+    ];
+    assert_eq!(try_largest(&Limited::start(&[]), &|name| shapes.contains(&name)), shapes.len());
+}
+
+#[test]
+fn a_batch_that_decompresses_to_more_than_fits_is_refused() {
+    let broker = Limited::start(&[]);
+    kafka::create_topic(&broker);
+    assert!(kafka::produce_compressed(&broker, 60_000_000).iter().all(|code| *code == ErrorCode::MESSAGE_TOO_LARGE));
+    assert!(kafka::produce_compressed(&broker, 15_000_000).iter().all(|code| *code == ErrorCode::NONE));
+    pop_at_once(&broker, |_| kafka::TOPIC.to_owned());
+}
+
+#[cfg(feature = "faults")]
+mod whole {
+    use super::*;
+    use crate::common::Database;
+    use crate::memory::{CLIENTS, noise};
+
+    /// Tries only the shapes whose names contain one of the texts in this variable, which `|` separates.
+    const SHAPES: &str = "QUEEN_TEST_SHAPES";
+
+    fn try_all(broker: &Limited) {
+        let texts = std::env::var(SHAPES).unwrap_or_default();
+        assert!(try_largest(broker, &|name| texts.split('|').any(|text| name.contains(text))) > 0);
+    }
+
+    /// Fills the ephemeral queues, and the cache with one largest message for each client.
+    fn fill(broker: &Limited) {
+        let (mut client, payload) = (broker.client(), noise(broker.setting("QUEEN_MAX_BODY_BYTES") - 100));
+        for queue in 0..CLIENTS {
+            let pushed = client
+                .post("/api/v1/push", format!(r#"{{"items":[{{"queue":"large{queue}","payload":"{payload}"}}]}}"#));
+            assert_eq!(pushed.status, 201, "{}", pushed.text());
+        }
+        let messages = vec![format!(r#"{{"payload":"{}"}}"#, noise(1000)); 500].join(",");
+        let mut push = |queue| {
+            client.post("/api/v1/ephemeral/push", format!(r#"{{"queue":"full{queue}","messages":[{messages}]}}"#))
+        };
+        assert_eq!((0..).map(&mut push).find(|pushed| pushed.status != 201).expect("a refusal").status, 503);
+    }
+
+    fn empty_and_full(settings: &[(&str, &str)]) {
+        try_all(&Limited::start(settings));
+        let broker = Limited::start(settings);
+        fill(&broker);
+        println!("pops of the largest messages, with {} MiB mapped", broker.mapped_mib());
+        pop_at_once(&broker, |client| format!("large{client}"));
+        try_all(&broker);
+    }
+
+    #[test]
+    fn fault_every_largest_input_is_served_or_refused_by_name_on_sqlite() {
+        empty_and_full(&[]);
+    }
+
+    #[test]
+    fn fault_every_largest_input_is_served_or_refused_by_name_on_postgresql() {
+        empty_and_full(&[("DATABASE_URL", &Database::new().url)]);
+    }
+}

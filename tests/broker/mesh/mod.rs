@@ -1,0 +1,79 @@
+//! End-to-end tests of the mesh: real processes on the loopback device, manual peers that violate the protocol, and a
+//! proxy between brokers that loses, changes and repeats bytes.
+
+mod administration;
+mod balancer;
+mod client;
+mod cluster;
+mod committing;
+mod declarations;
+#[cfg(feature = "engine-peer")]
+mod engine;
+mod example;
+mod failover;
+mod forwarding;
+mod handover;
+mod handshakes;
+mod late;
+mod loss;
+mod peer;
+mod proxy;
+mod rolling;
+mod secrets;
+mod slow;
+mod split;
+mod status;
+mod stops;
+mod switches;
+mod wakes;
+
+use crate::common::{Broker, eventually, unique};
+use serde_json::{Value, json};
+
+const SECRET: &str = "what all of them know";
+
+/// Makes a pop wait longer than any test runs.
+const WAIT: &str = "wait=true&timeout=300000&autoAck=true";
+
+/// The mesh statistics of a broker.
+fn stats(broker: &Broker) -> Value {
+    broker.connect().get("/internal/api/shared-state/stats").json()
+}
+
+/// Waits until the statistics of a broker satisfy `condition`, and returns them.
+fn wait_for_stats(broker: &Broker, what: &str, mut condition: impl FnMut(&Value) -> bool) -> Value {
+    eventually(what, || Some(stats(broker)).filter(|stats| condition(stats)))
+}
+
+/// Waits until at least `least` handshakes have failed for this reason.
+fn wait_for_handshake_failures(broker: &Broker, reason: &str, least: u64) {
+    wait_for_stats(broker, reason, |stats| stats["handshake_failures_by_reason"][reason].as_u64() >= Some(least));
+}
+
+/// Waits until a fault of this kind has been counted.
+fn wait_for_fault(broker: &Broker, reason: &str) {
+    wait_for_stats(broker, reason, |stats| stats["faults_by_reason"][reason].as_u64() >= Some(1));
+}
+
+/// The ids of the members that a broker sees, once all its shards agree.
+fn members(broker: &Broker) -> Vec<String> {
+    let status = eventually("all shards to agree", || {
+        let status = broker.connect().get("/status").json();
+        let version = &status["mesh"]["membersVersion"];
+        let mut shards = status["shards"].as_array().expect("shards").iter().filter(|shard| shard["role"] == "data");
+        shards.all(|shard| shard["membersVersion"] == *version).then_some(status)
+    });
+    let members = status["mesh"]["members"].as_array().expect("members");
+    members.iter().map(|member| member["id"].as_str().expect("an id").to_owned()).collect()
+}
+
+/// Asserts that a broker serves clients on every shard, whatever its peers do.
+fn assert_unaffected(broker: &mut Broker) {
+    for _ in 0..4 {
+        let mut client = broker.connect();
+        let queue = unique("bystander");
+        client.push(&queue, json!(1));
+        assert_eq!(client.pop(&format!("queue={queue}&autoAck=true"))[0].payload, 1);
+    }
+    broker.assert_alive();
+}

@@ -1,0 +1,160 @@
+//! A push at one broker wakes pops that wait at another.
+
+use std::time::{Duration, Instant};
+
+use queen_wire::mesh::{Candidate, Message, Place};
+use serde_json::json;
+
+use super::{
+    SECRET, WAIT,
+    cluster::{Cluster, Durable as _, MeshNode, database, free_port, start},
+    eventually,
+    peer::Peer,
+    wait_for_stats,
+};
+use crate::common::{Broker, unique};
+
+/// How long the pops wait before the push. By then they poll the store only rarely.
+const PARKED_FOR: Duration = Duration::from_millis(1_200);
+
+/// The time from the response to a push at one broker to the response to a pop that waits at another.
+fn delay(pushed_to: &Broker, waits_at: &Broker) -> Duration {
+    let queue = unique("woken");
+    let (mut producer, mut consumer) = (pushed_to.connect(), waits_at.connect());
+    assert_eq!(producer.durable_push(&queue, json!("first")).status, 201);
+    consumer.send_durable_pop(&queue, WAIT);
+    assert_eq!(consumer.durable_popped(), [json!("first")]);
+    consumer.send_durable_pop(&queue, WAIT);
+    eventually("a waiting pop", || (waits_at.parked() == 1).then_some(()));
+    std::thread::sleep(PARKED_FOR);
+    assert_eq!(producer.durable_push(&queue, json!("second")).status, 201);
+    let pushed = Instant::now();
+    assert_eq!(consumer.durable_popped(), [json!("second")]);
+    pushed.elapsed()
+}
+
+#[test]
+fn a_push_at_one_broker_immediately_wakes_a_pop_at_another() {
+    let cluster = Cluster::start(3, &[("DATABASE_URL", &database()), ("POP_WAIT_MAX_INTERVAL_MS", "60000")]);
+    let [one, other, _] = &cluster.brokers[..] else { unreachable!("three") };
+    let mut delays: Vec<_> = (0..5).map(|_| delay(one, other)).collect();
+    delays.sort_unstable();
+    // Without the mesh the next poll of the store would be several hundred milliseconds away. The target of 5 ms is
+    // checked by perf/mesh.
+    assert!(delays[2] < Duration::from_millis(50), "{delays:?}");
+}
+
+#[test]
+fn without_the_mesh_a_waiting_pop_finds_its_message_by_polling_the_store() {
+    let database = database();
+    let settings = [("DATABASE_URL", &*database), ("QUEEN_SYNC_ENABLED", "0"), ("POP_WAIT_MAX_INTERVAL_MS", "2000")];
+    let cluster = Cluster::start_without_waiting(2, &settings);
+    delay(&cluster.brokers[0], &cluster.brokers[1]);
+    let stats = crate::mesh::stats(&cluster.brokers[0]);
+    assert_eq!((&stats["enabled"], &stats["reason"]), (&json!(false), &json!("sync_disabled")));
+}
+
+#[test]
+fn a_message_returned_at_one_broker_wakes_a_pop_at_another() {
+    let cluster = Cluster::start(2, &[("DATABASE_URL", &database()), ("POP_WAIT_MAX_INTERVAL_MS", "60000")]);
+    let [one, other] = &cluster.brokers[..] else { unreachable!("two") };
+    let queue = unique("freed");
+    let mut holder = one.connect();
+    assert_eq!(holder.durable_push(&queue, json!("held")).status, 201);
+    let popped = holder.get(&format!("/api/v1/pop/queue/{queue}")).json();
+    let mut waiter = other.connect();
+    waiter.send_durable_pop(&queue, WAIT);
+    eventually("a waiting pop", || (other.parked() == 1).then_some(()));
+    std::thread::sleep(PARKED_FOR);
+    let message = &popped["messages"][0];
+    let ack = json!({
+        "transactionId": message["transactionId"], "partitionId": message["partitionId"],
+        "leaseId": popped["leaseId"], "status": "retry",
+    });
+    assert_eq!(holder.post("/api/v1/ack", ack.to_string()).status, 200);
+    assert_eq!(waiter.durable_popped(), [json!("held")]);
+    let frames = "queen_mesh_frames_received_total{server_id=\"queen-1\",type=\"available\"}";
+    assert!(other.counter(frames) >= 2, "the push and the ack were announced");
+}
+
+/// A broker with tenants whose only peer is a manual one, and a second broker on the same store that has no peers.
+fn with_manual_peer(settings: &[(&str, &str)]) -> (Broker, Broker, Peer) {
+    let database = database();
+    let port = free_port();
+    let store = [("DATABASE_URL", &*database), ("POP_WAIT_MAX_INTERVAL_MS", "60000"), ("QUEEN_TENANCY_HEADER", "1")];
+    let notified = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[&store[..], settings].concat());
+    let silent = Broker::start(&store);
+    let peer = Peer::connect_legacy(port, "by-hand");
+    wait_for_stats(&notified, "the peer", |stats| stats["servers_alive"] == 1);
+    (notified, silent, peer)
+}
+
+#[test]
+fn a_wake_without_a_tenant_applies_to_every_tenant_with_that_queue() {
+    let (notified, silent, mut peer) = with_manual_peer(&[]);
+    let tenants = ["6f2c1f0a-3a5e-4a8c-9d2e-0123456789ab", "7f2c1f0a-3a5e-4a8c-9d2e-0123456789ab"];
+    let queue = unique("of-several");
+    let push = |tenant: &str, payload: &str| {
+        let body = json!({ "items": [{ "queue": queue, "payload": payload }] }).to_string();
+        let answer =
+            silent.connect().request_with("POST", "/api/v1/push", &[("x-queen-tenant", tenant)], body.as_bytes());
+        assert_eq!(answer.status, 201);
+    };
+    let mut waiting: Vec<_> = tenants.iter().map(|_| notified.connect()).collect();
+    for (client, tenant) in waiting.iter_mut().zip(tenants) {
+        push(tenant, "first");
+        let target = format!("/api/v1/pop/queue/{queue}?{WAIT}");
+        for _ in 0..2 {
+            client.send(crate::common::request("GET", &target, &[("x-queen-tenant", tenant)], b""));
+        }
+        assert_eq!(client.durable_popped(), [json!("first")]);
+    }
+    eventually("two waiting pops", || (notified.parked() == 2).then_some(()));
+    std::thread::sleep(PARKED_FOR);
+    tenants.iter().for_each(|tenant| push(tenant, "second"));
+    let place = Place { queue: queue.clone(), partition: Some("Default".to_owned()), tenant: None };
+    // A single frame wakes both.
+    peer.send(&Message::Available(vec![place]));
+    for client in &mut waiting {
+        assert_eq!(client.durable_popped(), [json!("second")]);
+    }
+}
+
+#[test]
+fn batches_and_hints_with_a_group_are_accepted_and_unknown_frames_are_ignored() {
+    let (notified, silent, mut peer) = with_manual_peer(&[]);
+    let queue = unique("hinted");
+    assert_eq!(silent.connect().durable_push(&queue, json!("first")).status, 201);
+    let mut client = notified.connect();
+    client.send_durable_pop(&queue, WAIT);
+    assert_eq!(client.durable_popped(), [json!("first")]);
+    client.send_durable_pop(&queue, WAIT);
+    eventually("a waiting pop", || (notified.parked() == 1).then_some(()));
+    std::thread::sleep(PARKED_FOR);
+    assert_eq!(silent.connect().durable_push(&queue, json!("second")).status, 201);
+    peer.send_frame(&(99, b"of a newer broker".to_vec()));
+    peer.send_frame(&(1, b"no JSON at all".to_vec()));
+    let place = |queue: &str| Place { queue: queue.to_owned(), partition: None, tenant: None };
+    peer.send(&Message::Dirty(vec![Candidate { place: place("another"), group: Some("g".to_owned()) }]));
+    peer.send(&Message::Available(vec![place("another"), place(&queue)]));
+    assert_eq!(client.durable_popped(), [json!("second")]);
+    let received = |kind: &str| {
+        notified.counter(&format!("queen_mesh_frames_received_total{{server_id=\"by-hand\",type=\"{kind}\"}}"))
+    };
+    assert_eq!((received("unknown"), received("dirty"), received("available")), (1, 1, 1));
+    crate::mesh::wait_for_fault(&notified, "malformed");
+}
+
+#[test]
+fn a_broker_with_its_own_store_ignores_the_switches_of_peers() {
+    let port = free_port();
+    let mut broker = start(&MeshNode { id: "alone", port, peers: &[free_port()] }, &[("QUEEN_SYNC_SECRET", SECRET)]);
+    let mut peer = Peer::authenticated(port, SECRET, "by-hand", 1);
+    let place = Place { queue: "q".to_owned(), partition: None, tenant: None };
+    peer.send(&Message::Available(vec![place.clone(); 3]));
+    peer.send(&Message::Maintenance(true));
+    wait_for_stats(&broker, "the frames", |stats| stats["messages_received"] == 2);
+    let mut client = broker.connect();
+    assert_eq!(client.durable_push("q", json!(1)).status, 201, "the peer's switch has no effect");
+    crate::mesh::assert_unaffected(&mut broker);
+}

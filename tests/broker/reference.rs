@@ -1,0 +1,57 @@
+//! The pages of `docs/reference` are made from the code. With `QUEEN_UPDATE_REFERENCE=1`, this test writes them;
+//! otherwise it fails if one is out of date.
+
+use std::{env, fmt::Write as _, fs, path::Path, process::Command};
+
+use crate::common::{Broker, Issuer, SECRET};
+
+#[test]
+fn the_reference_is_up_to_date() {
+    let settings = Command::new(env!("CARGO_BIN_EXE_queen")).arg("--help-markdown").output().expect("the broker runs");
+    let settings = format!(
+        "# Settings\n\nEvery setting is an environment variable. `queen --check-config` shows what is in force, and names \
+         what is wrong.\n\n{}",
+        String::from_utf8(settings.stdout).expect("text")
+    );
+    let pages = [
+        ("settings.md", settings),
+        ("http.md", queen_data::routes_markdown()),
+        ("errors.md", queen_data::errors_markdown()),
+        ("metrics.md", metrics_markdown()),
+    ];
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
+    for (name, page) in pages {
+        let path = directory.join(name);
+        if env::var_os("QUEEN_UPDATE_REFERENCE").is_some() {
+            fs::create_dir_all(&directory).expect("the directory can be made");
+            fs::write(&path, &page).expect("the page can be written");
+        }
+        let written = fs::read_to_string(&path).unwrap_or_default();
+        assert!(
+            written == page,
+            "docs/reference/{name} is out of date; run: QUEEN_UPDATE_REFERENCE=1 cargo test --profile quick --test broker reference::"
+        );
+    }
+}
+
+/// The families of a broker that has all of them, from its own page.
+fn metrics_markdown() -> String {
+    let issuer = Issuer::start();
+    let broker = Broker::start_tls(&[("JWT_ENABLED", "true"), ("JWT_SECRET", SECRET), ("JWT_JWKS_URL", &issuer.url())]);
+    let page = broker.connect().get("/metrics/prometheus");
+    let mut text = String::from(
+        "# Metrics\n\n\
+         `/metrics/prometheus` has these, in the text format of Prometheus. Some are there only if what they count is \
+         switched on, such as TLS.\n\n| metric | type | meaning |\n|---|---|---|\n",
+    );
+    let mut help = None;
+    for line in page.text().lines() {
+        if let Some(family) = line.strip_prefix("# HELP ") {
+            help = family.split_once(' ');
+        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|family| family.split_once(' ')) {
+            let (_, meaning) = help.take().filter(|(family, _)| *family == name).expect("help comes before the type");
+            writeln!(text, "| `{name}` | {kind} | {meaning} |").expect("a string takes everything");
+        }
+    }
+    text
+}
