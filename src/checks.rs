@@ -123,7 +123,7 @@ mod tests {
 
     /// A limit of 64 KiB of locked memory used to be reported as "Cannot allocate memory".
     #[test]
-    fn fault_14_too_little_locked_memory_names_the_limit_and_what_is_needed() {
+    fn too_little_locked_memory_names_the_limit_and_what_is_needed() {
         let text = too_little_locked(64, 3).to_string();
         for part in
             ["64 KiB of locked memory", "need 267 KiB", "`ulimit -l 267`", "LimitMEMLOCK=267K", "memlock=273408`"]

@@ -567,7 +567,7 @@ mod tests {
     /// An empty previous secret is refused, because a mistake in it would only be noticed when brokers or tokens are
     /// refused.
     #[test]
-    fn fault_08_a_previous_secret_is_a_secret_beside_the_current_one() {
+    fn a_previous_secret_is_a_secret_beside_the_current_one() {
         for (current, previous) in
             [("QUEEN_SYNC_SECRET", "QUEEN_SYNC_SECRET_PREVIOUS"), ("JWT_SECRET", "JWT_SECRET_PREVIOUS")]
         {

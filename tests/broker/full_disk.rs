@@ -112,14 +112,14 @@ fn a_broker_whose_disk_is_too_full_for_pops_is_not_ready() {
 
 /// The DELETE that would have made room used to fail for lack of room.
 #[test]
-fn fault_17_deleting_a_queue_on_a_full_disk_makes_room_for_pushes() {
+fn deleting_a_queue_on_a_full_disk_makes_room_for_pushes() {
     on_a_small_disk(|disk| {
         delete_and_push_again(disk, false);
     });
 }
 
 #[test]
-fn fault_17_queues_can_be_deleted_after_another_program_has_filled_the_disk() {
+fn queues_can_be_deleted_after_another_program_has_filled_the_disk() {
     on_a_small_disk(|disk| {
         delete_and_push_again(disk, true);
     });
@@ -127,7 +127,7 @@ fn fault_17_queues_can_be_deleted_after_another_program_has_filled_the_disk() {
 
 /// The space reserved for deletions used to be taken by other programs, or by the positions of new groups.
 #[test]
-fn fault_17_other_programs_and_new_groups_cannot_use_the_space_reserved_for_deletions() {
+fn other_programs_and_new_groups_cannot_use_the_space_reserved_for_deletions() {
     on_a_small_disk(|disk| {
         let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
         let mut client = broker.connect();

@@ -38,7 +38,7 @@ fn every_limit_has_its_own_error_code_and_existing_queues_keep_working() {
 
 /// A pop with a wrong group name used to block the queue, and no error named that group.
 #[test]
-fn fault_09_a_full_queue_names_the_group_that_blocks_it_and_works_once_that_is_deleted() {
+fn a_full_queue_names_the_group_that_blocks_it_and_works_once_that_is_deleted() {
     let broker = Broker::start(&[]);
     let mut client = broker.connect();
     client.configure("q", &json!({ "maxLength": 3 }));
@@ -139,7 +139,7 @@ fn a_push_past_the_rate_limit_gets_429_with_retry_after() {
 
 /// With more than 16 KiB behind a waiting pop the connection used to be closed without an answer to either request.
 #[test]
-fn fault_16_requests_of_any_size_can_wait_behind_a_waiting_pop() {
+fn requests_of_any_size_can_wait_behind_a_waiting_pop() {
     let broker = Broker::start(&[]);
     let mut client = broker.connect();
     client.send_pop("queue=q&wait=true&timeout=300000&autoAck=true");
@@ -153,7 +153,7 @@ fn fault_16_requests_of_any_size_can_wait_behind_a_waiting_pop() {
 }
 
 #[test]
-fn fault_16_a_disconnect_is_noticed_behind_a_large_request() {
+fn a_disconnect_is_noticed_behind_a_large_request() {
     let broker = Broker::start(&[]);
     // Less and more than the kernel buffers for a broker that does not read.
     for (bytes, is_killed) in [(40_000, false), (200_000, true)] {
@@ -181,7 +181,7 @@ fn push_14_mb(client: &mut Connection) {
 
 /// Responses that clients did not read used to be kept without a limit: 60 of 14 MB took 850 MB.
 #[test]
-fn fault_05_unread_responses_stay_within_their_memory_budget() {
+fn unread_responses_stay_within_their_memory_budget() {
     const BUDGET_BYTES: u64 = 128 << 20;
     // A response is charged after it is built, and the allocator keeps freed memory for a second. On two shards that
     // takes 45 to 95 MiB.
@@ -233,7 +233,7 @@ fn fault_05_unread_responses_stay_within_their_memory_budget() {
 
 /// A limit must not keep a message from its consumer for good, nor consume a message that the client does not get.
 #[test]
-fn fault_05_a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
+fn a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
     const LIMIT: (&str, &str) = ("QUEEN_HTTP_MAX_ANSWER_BYTES", "1048576");
     let broker = Broker::start(&[LIMIT, ("QUEEN_HTTP_MAX_UNSENT_BYTES", LIMIT.1)]);
     let mut client = broker.connect();
@@ -259,7 +259,7 @@ fn fault_05_a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
 
 /// A client that read 2 KB a second used to keep a response in memory for as long as it liked.
 #[test]
-fn fault_05_a_slow_reader_is_disconnected_and_its_messages_are_requeued() {
+fn a_slow_reader_is_disconnected_and_its_messages_are_requeued() {
     let broker = Broker::start(&[("QUEEN_HTTP_IDLE_TIMEOUT_MS", "1000"), ("QUEEN_HTTP_MIN_READ_RATE", "1000000")]);
     let mut other = broker.connect();
     push_14_mb(&mut other);

@@ -1,6 +1,5 @@
 //! What an old snapshot in PostgreSQL, such as `pg_dump` keeps, costs the clients that run meanwhile. The cost per
 //! request must not grow.
-#![cfg(feature = "faults")]
 
 use std::{
     io::Write as _,
@@ -45,12 +44,14 @@ fn count(client: &mut Connection) {
 
 /// Every read used to visit all versions of a cursor that the snapshot kept: 1,600 blocks a message after a minute.
 #[test]
-fn fault_04_the_cost_per_message_does_not_grow_beside_an_old_snapshot() {
+#[ignore = "slow: ./test --full faults"]
+fn the_cost_per_message_does_not_grow_beside_an_old_snapshot() {
     compare_costs("segment", cycle);
 }
 
 #[test]
-fn fault_04_the_cost_of_a_counter_does_not_grow_beside_an_old_snapshot() {
+#[ignore = "slow: ./test --full faults"]
+fn the_cost_of_a_counter_does_not_grow_beside_an_old_snapshot() {
     compare_costs("key_value", count);
 }
 

@@ -180,7 +180,7 @@ fn a_stop_disconnects_a_client_that_never_pauses() {
 /// A stop used to close connections while the next request was on its way or in the kernel's buffers. Clients saw an
 /// empty reply.
 #[test]
-fn fault_01_a_stop_answers_every_request() {
+fn a_stop_answers_every_request() {
     /// The broker does not close a connection that was used within this time, since the client may be sending its next
     /// request.
     const JUST_USED: Duration = Duration::from_millis(200);

@@ -156,7 +156,7 @@ const RESTART_MS: u64 = 3_000;
 /// Brokers are restarted with a new secret, one after the other. One of them may have a version that supports a single
 /// secret; it gets the new one once all others have it.
 #[test]
-fn fault_08_the_members_are_whole_after_each_restart_that_replaces_the_secret() {
+fn the_members_are_whole_after_each_restart_that_replaces_the_secret() {
     let new = Secret::new("known to all from now on").expect("a secret");
     for seed in 1..=40 {
         let mut world = World::new(seed);
@@ -207,7 +207,7 @@ fn check_that_two_reconnect(mut disrupt: impl FnMut(&mut Network, u64)) {
 
 /// A restarted firewall drops the packets of connections that it has not seen begin, and tells neither end.
 #[test]
-fn fault_11_connections_that_a_firewall_forgets_are_made_anew() {
+fn connections_that_a_firewall_forgets_are_made_anew() {
     check_that_two_reconnect(|network, _| {
         network.forget(0, 1);
         network.forget(1, 0);
@@ -217,12 +217,12 @@ fn fault_11_connections_that_a_firewall_forgets_are_made_anew() {
 /// The node that has dialled the connection still hears the other one. It learns that it is not heard itself when the
 /// other one dials it.
 #[test]
-fn fault_11_a_single_connection_that_a_firewall_forgets_is_made_anew() {
+fn a_single_connection_that_a_firewall_forgets_is_made_anew() {
     check_that_two_reconnect(|network, _| network.forget(0, 1));
 }
 
 #[test]
-fn fault_11_two_nodes_that_were_cut_off_reconnect_soon_after_packets_pass_again() {
+fn two_nodes_that_were_cut_off_reconnect_soon_after_packets_pass_again() {
     check_that_two_reconnect(|network, seed| {
         network.part(0, 1);
         network.part(1, 0);

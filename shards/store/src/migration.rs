@@ -75,7 +75,7 @@ mod tests {
     use super::{Migration::*, *};
 
     #[test]
-    fn fault_03_missing_migrations_are_applied_in_order() {
+    fn missing_migrations_are_applied_in_order() {
         let migrations = [Breaking("a"), Breaking("b"), Additive("c"), Additive("d"), Breaking("e")];
         let missing = |version, additions| {
             let missing = SchemaVersion { version, additions }.missing(&migrations);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_03_a_newer_schema_is_not_older() {
+    fn a_newer_schema_is_not_older() {
         let known = SchemaVersion { version: 3, additions: 1 };
         for (version, additions, is_older) in [(3, 1, false), (3, 2, false), (4, 0, false), (3, 0, true), (2, 5, true)]
         {

@@ -10,7 +10,7 @@ use super::{
 
 /// `openssl x509 -req` makes certificates of X.509 version 1, which the TLS library cannot parse.
 #[test]
-fn fault_21_any_server_certificate_is_accepted_without_a_root_certificate_in_the_settings() {
+fn any_server_certificate_is_accepted_without_a_root_certificate_in_the_settings() {
     let database = Database::new();
     let certificate = database.sql("SHOW ssl_cert_file");
     let tls = certificate.strip_suffix("/server.crt").expect("the script's name for it");

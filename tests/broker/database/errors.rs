@@ -11,7 +11,7 @@ use super::{
 /// The broker used to answer such an error with 400, as if it were the client's fault. Clients never retry those, so
 /// the message was lost. Nothing was logged, and `/health` reported nothing.
 #[test]
-fn fault_02_a_revoked_privilege_is_a_store_error_until_it_is_granted_again() {
+fn a_revoked_privilege_is_a_store_error_until_it_is_granted_again() {
     let database = Database::new();
     let app = database.as_new_role();
     database.sql(&format!("GRANT CREATE ON DATABASE {0} TO {0}", app.name));
@@ -55,7 +55,7 @@ fn a_transaction_and_a_call_on_keys_say_in_their_own_form_that_the_store_is_unav
 
 /// The schema is dropped and restored while a broker runs, as by `pg_restore --clean`.
 #[test]
-fn fault_02_a_restored_schema_is_used_once_it_is_complete() {
+fn a_restored_schema_is_used_once_it_is_complete() {
     let database = Database::new();
     let broker = start(&database);
     let mut client = broker.connect();
@@ -83,7 +83,7 @@ fn fault_02_a_restored_schema_is_used_once_it_is_complete() {
 /// A full disk still accepts small rows, and a missing column affects only the statements that write it. `/health` used
 /// to report nothing while every push failed.
 #[test]
-fn fault_02_the_broker_is_degraded_while_the_server_rejects_messages() {
+fn the_broker_is_degraded_while_the_server_rejects_messages() {
     const ALLOWS_SMALL_ROWS: &str = "CREATE FUNCTION queen.no_room() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             IF octet_length(NEW.data) > 10000 THEN
                 RAISE EXCEPTION 'could not extend file' USING ERRCODE = 'disk_full';
@@ -117,7 +117,7 @@ fn fault_02_the_broker_is_degraded_while_the_server_rejects_messages() {
 
 /// The pop used to try again at once to create its group's cursor, without end, and was never answered.
 #[test]
-fn fault_02_a_pop_fails_if_its_cursor_cannot_be_created() {
+fn a_pop_fails_if_its_cursor_cannot_be_created() {
     let database = Database::new();
     let broker = start(&database);
     let mut client = broker.connect();

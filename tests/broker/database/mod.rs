@@ -6,13 +6,11 @@ mod defaults;
 mod encryption;
 mod errors;
 mod fields;
-#[cfg_attr(not(feature = "faults"), expect(dead_code, reason = "only the tests of faults have a standby"))]
 mod own_server;
 mod pooler;
 mod primary;
 mod relay;
 mod rights;
-#[cfg(feature = "faults")]
 mod standby;
 mod transactions;
 mod urls;

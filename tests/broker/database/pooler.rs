@@ -85,13 +85,13 @@ fn all_pushes_succeed(settings: &str) {
 
 /// By default PgBouncer rejects a connection that sets options at startup. The broker used to answer 503 for ever.
 #[test]
-fn fault_10_brokers_work_through_a_pooler_that_rejects_startup_options() {
+fn brokers_work_through_a_pooler_that_rejects_startup_options() {
     all_pushes_succeed("");
 }
 
 /// PgBouncer can be configured to ignore them. Then brokers used to execute each other's prepared statements, and most
 /// pushes failed.
 #[test]
-fn fault_10_brokers_work_through_a_pooler_that_ignores_startup_options() {
+fn brokers_work_through_a_pooler_that_ignores_startup_options() {
     all_pushes_succeed("ignore_startup_parameters = options");
 }

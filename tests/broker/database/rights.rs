@@ -8,7 +8,7 @@ use super::{
 /// The broker used to be unable to start with such a role: PostgreSQL checks the right to create schemas before it sees
 /// that the schema exists.
 #[test]
-fn fault_13_a_role_that_owns_the_schema_does_not_need_the_right_to_create_schemas() {
+fn a_role_that_owns_the_schema_does_not_need_the_right_to_create_schemas() {
     let database = Database::new();
     let app = database.as_new_role();
     database.sql(&format!("CREATE SCHEMA queen AUTHORIZATION {}", app.name));
@@ -18,7 +18,7 @@ fn fault_13_a_role_that_owns_the_schema_does_not_need_the_right_to_create_schema
 
 /// A role may also be granted access to the tables of another role.
 #[test]
-fn fault_13_a_role_that_may_only_read_and_write_uses_the_schema_of_another_role() {
+fn a_role_that_may_only_read_and_write_uses_the_schema_of_another_role() {
     let database = Database::new();
     drop(start(&database));
     let app = database.as_new_role();
@@ -31,7 +31,7 @@ fn fault_13_a_role_that_may_only_read_and_write_uses_the_schema_of_another_role(
 
 /// The log used to say only "permission denied" and left the remedy to the reader.
 #[test]
-fn fault_13_the_log_names_the_statement_that_grants_the_missing_rights() {
+fn the_log_names_the_statement_that_grants_the_missing_rights() {
     let database = Database::new();
     let app = database.as_new_role();
     let broker = start_without_rights(&app);
@@ -42,7 +42,7 @@ fn fault_13_the_log_names_the_statement_that_grants_the_missing_rights() {
 
 /// Each retry used to log PostgreSQL's notice that the schema already exists.
 #[test]
-fn fault_19_notices_about_the_brokers_own_statements_are_not_logged() {
+fn notices_about_the_brokers_own_statements_are_not_logged() {
     let database = Database::new();
     let app = database.as_new_role();
     let role = &app.name;

@@ -70,7 +70,8 @@ fn end_wait(primary: &OwnServer, function: &str, is_visible: &str) {
 }
 
 #[test]
-fn fault_a_standby_is_passed_over_even_while_the_primary_is_down() {
+#[ignore = "slow: ./test --full faults"]
+fn a_standby_is_passed_over_even_while_the_primary_is_down() {
     let primary = OwnServer::primary();
     let standby = primary.standby();
     let broker = start(&[standby.port, primary.port]);
@@ -94,7 +95,8 @@ fn fault_a_standby_is_passed_over_even_while_the_primary_is_down() {
 }
 
 #[test]
-fn fault_a_server_that_becomes_read_only_under_open_sessions_is_left_until_it_writes_again() {
+#[ignore = "slow: ./test --full faults"]
+fn a_server_that_becomes_read_only_under_open_sessions_is_left_until_it_writes_again() {
     let server = OwnServer::primary();
     let broker = start(&[server.port]);
     assert_eq!(push(&mut broker.connect(), "q").status, 201);
@@ -106,7 +108,8 @@ fn fault_a_server_that_becomes_read_only_under_open_sessions_is_left_until_it_wr
 }
 
 #[test]
-fn fault_a_promoted_standby_is_found_while_the_primary_hangs() {
+#[ignore = "slow: ./test --full faults"]
+fn a_promoted_standby_is_found_while_the_primary_hangs() {
     let (primary, standby) = synchronous_pair();
     let relay = Relay::to(primary.port);
     let broker = start(&[relay.port, standby.port]);
@@ -118,7 +121,8 @@ fn fault_a_promoted_standby_is_found_while_the_primary_hangs() {
 }
 
 #[test]
-fn fault_a_promoted_standby_is_found_behind_the_address_of_the_primary() {
+#[ignore = "slow: ./test --full faults"]
+fn a_promoted_standby_is_found_behind_the_address_of_the_primary() {
     let (primary, standby) = synchronous_pair();
     let relay = Relay::to(primary.port);
     let broker = start(&[relay.port]);
@@ -131,7 +135,8 @@ fn fault_a_promoted_standby_is_found_behind_the_address_of_the_primary() {
 }
 
 #[test]
-fn fault_a_former_primary_that_keeps_running_is_left_and_never_used_again() {
+#[ignore = "slow: ./test --full faults"]
+fn a_former_primary_that_keeps_running_is_left_and_never_used_again() {
     let (primary, standby) = synchronous_pair();
     let broker = start(&[primary.port, standby.port]);
     assert_eq!(put(&mut broker.connect(), 1).status, 200);
@@ -146,7 +151,8 @@ fn fault_a_former_primary_that_keeps_running_is_left_and_never_used_again() {
 }
 
 #[test]
-fn fault_a_standby_behind_a_pooler_answers_no_read() {
+#[ignore = "slow: ./test --full faults"]
+fn a_standby_behind_a_pooler_answers_no_read() {
     let primary = OwnServer::primary();
     let standby = primary.standby();
     let relay = Relay::to(primary.port);
@@ -205,7 +211,8 @@ fn assert_nothing_is_acknowledged_without_the_standby(function: &str, path: &str
 }
 
 #[test]
-fn fault_a_push_whose_wait_for_the_standby_has_ended_is_neither_acknowledged_nor_a_duplicate() {
+#[ignore = "slow: ./test --full faults"]
+fn a_push_whose_wait_for_the_standby_has_ended_is_neither_acknowledged_nor_a_duplicate() {
     let body = json!({ "items": [{ "queue": "q", "payload": 1, "transactionId": "b" }] });
     for function in ["pg_cancel_backend", "pg_terminate_backend"] {
         let is_visible = "SELECT count(*) = 2 FROM queen.segment";
@@ -214,14 +221,16 @@ fn fault_a_push_whose_wait_for_the_standby_has_ended_is_neither_acknowledged_nor
 }
 
 #[test]
-fn fault_a_key_whose_wait_for_the_standby_was_cancelled_is_neither_acknowledged_nor_taken() {
+#[ignore = "slow: ./test --full faults"]
+fn a_key_whose_wait_for_the_standby_was_cancelled_is_neither_acknowledged_nor_taken() {
     let body = json!({ "kv": [{ "op": "putIfAbsent", "ns": "n", "key": "once", "value": 1, "forever": true }] });
     let is_visible = "SELECT count(*) > 0 FROM queen.key_value WHERE key = 'once'";
     assert_nothing_is_acknowledged_without_the_standby("pg_cancel_backend", "/api/v1/transaction", &body, is_visible);
 }
 
 #[test]
-fn fault_a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
+#[ignore = "slow: ./test --full faults"]
+fn a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
     let (primary, standby) = synchronous_pair();
     let (writer, reader) = (start(&[primary.port]), start(&[primary.port, standby.port]));
     let pop = "/api/v1/pop/queue/q?autoAck=true&batch=10";
@@ -243,7 +252,8 @@ fn fault_a_message_that_only_the_former_primary_had_is_not_delivered_from_memory
 }
 
 #[test]
-fn fault_answered_pushes_survive_a_crash_although_synchronous_commit_was_turned_off() {
+#[ignore = "slow: ./test --full faults"]
+fn answered_pushes_survive_a_crash_although_synchronous_commit_was_turned_off() {
     let server = OwnServer::primary();
     server.configure("wal_writer_delay", "10s");
     let broker = start(&[server.port]);
@@ -259,7 +269,8 @@ fn fault_answered_pushes_survive_a_crash_although_synchronous_commit_was_turned_
 }
 
 #[test]
-fn fault_a_server_that_is_slow_to_log_in_gets_one_attempt_at_a_time() {
+#[ignore = "slow: ./test --full faults"]
+fn a_server_that_is_slow_to_log_in_gets_one_attempt_at_a_time() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let url = format!("postgres://app@{}/d?connect_timeout=60", listener.local_addr().expect("a port"));
     let attempts = Arc::new(AtomicUsize::new(0));

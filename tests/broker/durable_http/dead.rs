@@ -145,7 +145,7 @@ fn a_failure_without_a_lease_counts_too() {
 /// A message that had failed and then succeeded used to leave its retry count to the next one. That became a dead
 /// letter at its first failure, and its delivery attempt was wrong.
 #[test]
-fn fault_03_every_message_has_its_full_number_of_retries() {
+fn every_message_has_its_full_number_of_retries() {
     let broker = Broker::start(&[]);
     let mut client = broker.connect();
     push(&mut client, "q", &[json!(1), json!(2), json!(3), json!(4), json!(5)]);
@@ -164,7 +164,7 @@ fn fault_03_every_message_has_its_full_number_of_retries() {
 
 /// Each used to use up the retries of the other, and the cursor passed the first one without a dead letter.
 #[test]
-fn fault_03_two_messages_that_always_fail_become_dead_letters_independently() {
+fn two_messages_that_always_fail_become_dead_letters_independently() {
     let broker = Broker::start(&[]);
     let mut client = broker.connect();
     push(&mut client, "q", &[json!(1), json!(2)]);

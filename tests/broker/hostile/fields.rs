@@ -149,7 +149,7 @@ fn a_message_without_a_payload_fails_the_whole_push() {
 /// Clients check the code. Malformed bodies and invalid fields used to have different codes, so clients had to know
 /// both.
 #[test]
-fn fault_20_every_family_of_routes_has_one_code_for_all_invalid_requests() {
+fn every_family_of_routes_has_one_code_for_all_invalid_requests() {
     let fixture = Fixture::new();
     let bodies = ["", "{", "{}x", "\u{1}", "[]", "7", r#"{"queue":7,"items":7,"messages":7,"entries":7,"enabled":7}"#];
     let mut client = fixture.connect();

@@ -49,7 +49,6 @@ fn a_batch_that_decompresses_to_more_than_fits_is_refused() {
     pop_at_once(&broker, |_| kafka::TOPIC.to_owned());
 }
 
-#[cfg(feature = "faults")]
 mod whole {
     use super::*;
     use crate::common::Database;
@@ -88,12 +87,14 @@ mod whole {
     }
 
     #[test]
-    fn fault_every_largest_input_is_served_or_refused_by_name_on_sqlite() {
+    #[ignore = "slow: ./test --full faults"]
+    fn every_largest_input_is_served_or_refused_by_name_on_sqlite() {
         empty_and_full(&[]);
     }
 
     #[test]
-    fn fault_every_largest_input_is_served_or_refused_by_name_on_postgresql() {
+    #[ignore = "slow: ./test --full faults"]
+    fn every_largest_input_is_served_or_refused_by_name_on_postgresql() {
         empty_and_full(&[("DATABASE_URL", &Database::new().url)]);
     }
 }

@@ -4,7 +4,6 @@ mod budgets;
 mod http;
 mod kafka;
 mod largest;
-#[cfg(feature = "faults")]
 mod stored;
 mod transactions;
 

@@ -16,7 +16,8 @@ fn assert_served_or_refused(broker: &Limited, target: &str) {
 }
 
 #[test]
-fn fault_one_ack_makes_dead_letters_of_200_mb() {
+#[ignore = "slow: ./test --full faults"]
+fn one_ack_makes_dead_letters_of_200_mb() {
     let broker = Limited::start(&[("DATABASE_URL", &Database::new().url)]);
     let payload = noise(1_000_000);
     let mut acks: Vec<_> = (0..200).map(|partition| deliver(&broker, partition, &payload)).collect();
@@ -26,7 +27,8 @@ fn fault_one_ack_makes_dead_letters_of_200_mb() {
 }
 
 #[test]
-fn fault_ten_clients_read_the_largest_page_of_traces_and_the_largest_message() {
+#[ignore = "slow: ./test --full faults"]
+fn ten_clients_read_the_largest_page_of_traces_and_the_largest_message() {
     let url = Database::new().url;
     for settings in [&[][..], &[("DATABASE_URL", &*url)]] {
         let broker = Limited::start(settings);

@@ -78,11 +78,11 @@ fn check_late_clients(mut broker: Broker) {
 }
 
 #[test]
-fn fault_01_a_client_that_connects_during_a_stop_gets_an_error() {
+fn a_client_that_connects_during_a_stop_gets_an_error() {
     check_late_clients(start(Broker::start));
 }
 
 #[test]
-fn fault_01_a_client_that_connects_over_tls_during_a_stop_gets_an_error() {
+fn a_client_that_connects_over_tls_during_a_stop_gets_an_error() {
     check_late_clients(start(Broker::start_tls));
 }

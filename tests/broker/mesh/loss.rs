@@ -61,7 +61,7 @@ fn a_silent_peer_is_dead_and_no_member_until_its_bytes_arrive_again() {
 
 /// The MAC of the next frame counts the lost ones. The time limit for dead peers is so long that it has no effect here.
 #[test]
-fn fault_23_a_lost_frame_is_detected_and_the_connection_is_reopened() {
+fn a_lost_frame_is_detected_and_the_connection_is_reopened() {
     let (_first, second, proxy) = through_a_proxy("3600000");
     proxy.lose(true);
     eventually("a lost heartbeat", || (proxy.lost_bytes() > 0).then_some(()));

@@ -30,7 +30,7 @@ fn counters(brokers: &[Broker], counter: &str) -> Vec<u64> {
 /// With a single secret at a time, brokers with the new one would lose the connection to the others and reject the old
 /// tokens. With the previous secret accepted too, no push fails because of its token and no handover loses a message.
 #[test]
-fn fault_08_both_secrets_can_be_rotated_on_three_brokers_under_load() {
+fn both_secrets_can_be_rotated_on_three_brokers_under_load() {
     const CONNECTIONS: &str = "queen_mesh_previous_secret_connections";
     const REQUESTS: &str = "queen_previous_secret_requests_total";
     let (before, after) = (setup_with_tokens(common::SECRET), setup_with_tokens(NEW_TOKEN_SECRET));
@@ -59,7 +59,7 @@ fn fault_08_both_secrets_can_be_rotated_on_three_brokers_under_load() {
 
 /// The gauge tells an operator which brokers still need the new secret.
 #[test]
-fn fault_08_a_gauge_counts_connections_to_peers_that_only_know_the_previous_secret() {
+fn a_gauge_counts_connections_to_peers_that_only_know_the_previous_secret() {
     let setup = Setup::default();
     let mut brokers = cluster(&setup, 2);
     assert!(brokers[0].sigterm().success());

@@ -569,7 +569,7 @@ fn a_cluster_recovers_from_a_split_that_delays_bytes_in_flight() {
 
 /// A restarted firewall drops packets of connections whose beginning it has not seen, and does not notify either end.
 #[test]
-fn fault_11_brokers_reconnect_after_a_firewall_has_forgotten_their_connections() {
+fn brokers_reconnect_after_a_firewall_has_forgotten_their_connections() {
     let network = Network::start();
     let PlacedQueue { queue, rooms } = network.place_queue("asked", 1);
     network.links.iter().for_each(|link| link.proxy.forget_connections());

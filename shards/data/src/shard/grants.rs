@@ -420,7 +420,7 @@ mod tests {
 
     /// The first shard that received a limit used to draw on all of it, before the others had counted what they held.
     #[test]
-    fn fault_22_nobody_draws_on_a_limit_before_every_shard_has_counted() {
+    fn nobody_draws_on_a_limit_before_every_shard_has_counted() {
         let (pools, tenant) = (TenantPools::default(), TenantId([7; 16]));
         let limit = TenantLimit { bytes: 850, queues: 10 };
         let first = Credit::counting(pools.of(tenant), holds(0));

@@ -49,7 +49,7 @@ fn a_token_is_cached_until_it_expires() {
 
 /// An operator removes the previous secret once this counter has stopped growing. So cached tokens have to count too.
 #[test]
-fn fault_08_requests_by_the_previous_secret_are_counted() {
+fn requests_by_the_previous_secret_are_counted() {
     let config =
         VerifierConfig { secret: Some(Secret::new("new")), previous_secret: with_secret().secret, ..with_secret() };
     let mut shard = Authenticator::new(verifier(config), None);

@@ -256,7 +256,7 @@ fn a_configuration_without_a_key_or_with_an_empty_secret_is_refused() {
 
 /// An issuer switches to a new secret at once. Tokens that were signed before stay valid until they expire.
 #[test]
-fn fault_08_tokens_signed_with_the_current_or_the_previous_secret_are_valid() {
+fn tokens_signed_with_the_current_or_the_previous_secret_are_valid() {
     let config = || VerifierConfig { previous_secret: Some(Secret::new("the one before")), ..with_secret() };
     let signed_with = |secret| signed(Algorithm::HS256, None, &secret_key(secret), &claims());
     for (secret, by_previous_secret) in [(SECRET, false), ("the one before", true)] {

@@ -56,7 +56,7 @@ fn is_same(mut out: Seal, expected: Seal) -> bool {
 
 /// Brokers get a new secret one after the other, and must be able to connect to each other meanwhile.
 #[test]
-fn fault_08_brokers_that_share_one_of_two_secrets_authenticate_with_it() {
+fn brokers_that_share_one_of_two_secrets_authenticate_with_it() {
     // The expected `with_previous_secret` at the dialer and at the listener; `None` if the handshake fails.
     let cases = [
         (secret("old"), both(), Some((false, true))),
@@ -89,7 +89,7 @@ fn fault_08_brokers_that_share_one_of_two_secrets_authenticate_with_it() {
 /// A broker of an older version reads only one proof, and hangs up if that is made with the secret that it does not
 /// know.
 #[test]
-fn fault_08_an_older_dialer_connects_at_its_second_attempt_at_the_latest() {
+fn an_older_dialer_connects_at_its_second_attempt_at_the_latest() {
     for known in ["old", "new"] {
         for label in LABELS {
             let (dialer, listener) = (secret(known), both());
@@ -101,7 +101,7 @@ fn fault_08_an_older_dialer_connects_at_its_second_attempt_at_the_latest() {
 }
 
 #[test]
-fn fault_08_a_proof_cannot_be_reflected_with_either_secret() {
+fn a_proof_cannot_be_reflected_with_either_secret() {
     let me = Identity { server_id: "a".to_owned(), http_addr: String::new(), epoch: 1 };
     let (_, hello) = Dialer::new(secret("guessed"), LABELS[0], &me, "b:6633", &[1; 16]);
     for field in ["mac", "other_mac"] {
@@ -115,7 +115,7 @@ fn fault_08_a_proof_cannot_be_reflected_with_either_secret() {
 }
 
 #[test]
-fn fault_08_the_legacy_handshake_is_accepted_with_either_secret() {
+fn the_legacy_handshake_is_accepted_with_either_secret() {
     for (known, with_previous_secret) in [("old", Some(true)), ("new", Some(false)), ("neither", None)] {
         let (tag, hello) = Dialer::legacy_handshake(Some(&secret(known)), "older", &[1; 16]);
         let step = Listener::new(Some(both()), LABELS[0], "b", true, [2; 16]).step(tag, &hello);
@@ -128,7 +128,7 @@ fn fault_08_the_legacy_handshake_is_accepted_with_either_secret() {
 }
 
 #[test]
-fn fault_08_an_empty_secret_is_never_accepted() {
+fn an_empty_secret_is_never_accepted() {
     assert!(Secret::new("").is_none());
     let listener = secret("new").replacing("");
     let hello = Dialer::legacy_handshake(None, "anybody", &[1; 16]);

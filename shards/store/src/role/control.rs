@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_22_data_shards_are_answered_once_all_have_applied_a_version() {
+    fn data_shards_are_answered_once_all_have_applied_a_version() {
         let mut ports = mesh::<StoreProtocol>(3, MeshOptions::default());
         let store = ports.pop().expect("three ports");
         let executor = Executor::spawn("taken", ExecutorOptions::default(), move || async move {

@@ -92,7 +92,7 @@ mod tests {
 
     /// The clock used to stand still until the system clock had caught up, and no lease or delay ended meanwhile.
     #[test]
-    fn fault_06_the_clock_runs_on_when_the_system_clock_is_set_back() {
+    fn the_clock_runs_on_when_the_system_clock_is_set_back() {
         const STEP_US: i64 = 600_000_000;
         let start = Instant::now();
         let mut clock = Reading { now_us: STEP_US, at: start };

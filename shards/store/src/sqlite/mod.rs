@@ -344,7 +344,7 @@ mod tests {
 
     /// Operators who followed the old advice and moved the file away lost all messages, not only declarations.
     #[test]
-    fn fault_15_the_advice_for_a_damaged_file_mentions_messages() {
+    fn the_advice_for_a_damaged_file_mentions_messages() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(DATABASE_FILE), "hello ".repeat(1000)).unwrap();
         let message = Sqlite::open(dir.path()).unwrap_err().to_string();
@@ -396,7 +396,7 @@ mod tests {
 
     /// An upgrade can be rolled back: older brokers refuse a higher `user_version`, and must still accept the file.
     #[test]
-    fn fault_03_additive_migrations_keep_the_version() {
+    fn additive_migrations_keep_the_version() {
         let dir = tempfile::tempdir().unwrap();
         let (sqlite, _) = Sqlite::open(dir.path()).unwrap();
         let version: u32 = sqlite.connection.query_row("PRAGMA user_version", [], |row| row.get(0)).unwrap();
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_03_an_older_file_is_migrated() {
+    fn an_older_file_is_migrated() {
         let dir = tempfile::tempdir().unwrap();
         let older = Connection::open(dir.path().join(DATABASE_FILE)).unwrap();
         for migration in MIGRATIONS {

@@ -41,7 +41,7 @@ on_both! {
         a_cursor_is_created_once_and_then_replaced_by_version,
         a_cursor_is_written_only_with_the_append_that_it_needs,
         leases_end_at_the_later_of_floor_and_length,
-        fault_03_failures_written_by_an_older_broker_count_for_the_next_message,
+        failures_written_by_an_older_broker_count_for_the_next_message,
         dead_letters_are_written_only_with_their_cursors,
         an_empty_batch_returns_the_time,
         payloads_come_back_byte_for_byte,
@@ -59,7 +59,7 @@ on_both! {
     create::{
         existing_rows_stay_unchanged_and_are_returned,
         one_call_creates_all_kinds_and_reports_missing_queues,
-        fault_06_a_group_for_new_messages_starts_now_at_the_latest,
+        a_group_for_new_messages_starts_now_at_the_latest,
         names_are_never_interpreted,
         tenants_are_isolated,
     };

@@ -55,7 +55,7 @@ fn older_schema(database: &TestDatabase) {
 
 /// An older broker refuses a higher version, both at its start and after it has lost its connection.
 #[test]
-fn fault_03_additive_migrations_keep_the_version_of_the_schema() {
+fn additive_migrations_keep_the_version_of_the_schema() {
     let database = TestDatabase::new();
     older_schema(&database);
     assert!(open(config_for(&database)).declarations.is_some());
@@ -66,7 +66,7 @@ fn fault_03_additive_migrations_keep_the_version_of_the_schema() {
 
 /// `pg_dump` locks all tables in one transaction until it is done.
 #[test]
-fn fault_03_a_migration_blocked_by_a_dump_delays_nobody_and_names_the_dump() {
+fn a_migration_blocked_by_a_dump_delays_nobody_and_names_the_dump() {
     let database = TestDatabase::new();
     older_schema(&database);
     let mut dump = psql(&database);

@@ -84,7 +84,7 @@ fn a_dialer_needs_the_secret_and_the_handshake_of_a_peer_link() {
 
 /// Nodes get a new secret one after the other, and go on sending each other requests meanwhile.
 #[test]
-fn fault_08_a_link_comes_up_while_the_secret_is_being_replaced() {
+fn a_link_comes_up_while_the_secret_is_being_replaced() {
     let (limits, both) = (Limits::default(), || secret("new").replacing("old"));
     for (dialer, listener) in
         [(secret("old"), both()), (both(), secret("old")), (both(), both()), (secret("new"), both())]

@@ -153,7 +153,7 @@ pub async fn leases_end_at_the_later_of_floor_and_length(rig: &Rig) {
 
 /// An older broker keeps one failure count for the whole partition, and does not write the columns that were added
 /// later.
-pub async fn fault_03_failures_written_by_an_older_broker_count_for_the_next_message(rig: &Rig) {
+pub async fn failures_written_by_an_older_broker_count_for_the_next_message(rig: &Rig) {
     let partition = rig.partition("q").await;
     let expiries = Expiries::NONE.plus_run(6).plus_run(9);
     let failures = Failures { offset: 7, count: 2, since_move: 5, expiries };

@@ -70,7 +70,7 @@ pub async fn one_call_creates_all_kinds_and_reports_missing_queues(rig: &Rig) {
 
 /// If the clock was set back and a broker has not noticed yet, a new group would miss all messages until the clock
 /// shows the old time again.
-pub async fn fault_06_a_group_for_new_messages_starts_now_at_the_latest(rig: &Rig) {
+pub async fn a_group_for_new_messages_starts_now_at_the_latest(rig: &Rig) {
     let queue = rig.queue("q").await.id;
     let group = |mode: &str| Create::Group {
         queue,

@@ -169,7 +169,7 @@ const WAIT: Pop<'static> = Pop { wait_ms: 1000, auto_ack: true, ..POP };
 const TAKE: Pop<'static> = Pop { auto_ack: true, ..POP };
 
 #[test]
-fn fault_05_a_pop_returns_at_least_one_message_and_no_more_bytes_than_an_answer_may_hold() {
+fn a_pop_returns_at_least_one_message_and_no_more_bytes_than_an_answer_may_hold() {
     let mut bench = bench();
     bench.engine = Engine::new(EngineConfig { answer_max_bytes: 5, ..config() });
     bench.push(&["1", "22", "333", "4444444", "5"]);
@@ -541,7 +541,7 @@ fn an_idle_group_is_removed_and_the_messages_that_it_held_back_are_freed() {
 
 /// A single pop by a group that never returned blocked a declared queue forever.
 #[test]
-fn fault_09_an_idle_group_of_a_declared_queue_is_removed_too() {
+fn an_idle_group_of_a_declared_queue_is_removed_too() {
     let mut bench = bench();
     bench.configure(QueueOptions { max_length: Some(2), ..QueueOptions::default() });
     assert!(bench.pop(Pop { group: Some("debug"), ..TAKE }).is_empty());
