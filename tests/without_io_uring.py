@@ -4,12 +4,15 @@
 `tests/without_io_uring.py ./test` runs all tests on the epoll driver.
 """
 
+from __future__ import annotations
+
 import argparse
 import ctypes
 import errno
 import os
 import signal
 import struct
+from collections.abc import Iterable
 
 # The same on every architecture that has them.
 CALLS = {"setup": 425, "enter": 426, "register": 427}
@@ -19,7 +22,7 @@ LOAD_WORD, JUMP_IF_EQUAL, RETURN = 0x20, 0x15, 0x06
 PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, SECCOMP_MODE_FILTER = 22, 38, 2
 
 
-def forbid(numbers, answer):
+def forbid(numbers: Iterable[int], answer: int) -> None:
     steps = [(LOAD_WORD, 0, 0, 0)]
     for number in numbers:
         steps += [(JUMP_IF_EQUAL, 0, 1, number), (RETURN, 0, 0, answer)]
@@ -30,13 +33,13 @@ def forbid(numbers, answer):
     prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, ctypes.addressof(program))
 
 
-def prctl(option, first, second):
+def prctl(option: int, first: int, second: int) -> None:
     arguments = (ctypes.c_ulong(value) for value in (first, second, 0, 0))
     if ctypes.CDLL(None, use_errno=True).prctl(option, *arguments) != 0:
         raise OSError(ctypes.get_errno(), "cannot install the filter")
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=CALLS, help="forbid this system call alone")
     parser.add_argument("--answer", choices=ANSWERS, default="EPERM", help="what a forbidden call gets (EPERM)")
