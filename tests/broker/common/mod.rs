@@ -7,7 +7,7 @@ mod tokens;
 pub use broker::{Broker, cpus};
 pub use certificates::Certificates;
 pub use queen_testing::{
-    Connection, Message, Random, Response, TIMEOUT, eventually, outcomes, payloads,
+    Connection, Random, Response, TIMEOUT, eventually, outcomes, payloads,
     postgres::{Database, Server},
     request, unique,
 };

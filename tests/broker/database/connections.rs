@@ -2,10 +2,8 @@
 
 use std::thread;
 
-use super::{
-    common::{Database, eventually},
-    push, start,
-};
+use super::{push, start};
+use crate::common::{Database, eventually};
 
 /// Counts the brokers' connections, as an administrator sees them.
 pub const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity JOIN pg_stat_ssl USING (pid)

@@ -4,11 +4,8 @@ use std::thread;
 
 use serde_json::json;
 
-use super::{
-    common::{Broker, Database},
-    pooler::Pooler,
-    push, start,
-};
+use super::{pooler::Pooler, push, start};
+use crate::common::{Broker, Database};
 
 /// Runs a check with the URL of each way to connect: directly, and through a pooler that refuses or ignores options.
 fn however_connected(database: &Database, check: impl Fn(&str)) {

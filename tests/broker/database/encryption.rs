@@ -2,11 +2,8 @@
 
 use std::process::Command;
 
-use super::{
-    common::{Broker, Certificates, Database, eventually},
-    connections::CONNECTIONS,
-    push,
-};
+use super::{connections::CONNECTIONS, push};
+use crate::common::{Broker, Certificates, Database, eventually};
 
 /// `openssl x509 -req` makes certificates of X.509 version 1, which the TLS library cannot parse.
 #[test]

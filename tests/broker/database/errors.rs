@@ -2,11 +2,8 @@
 
 use serde_json::json;
 
-use super::{
-    assert_unavailable,
-    common::{Database, Random, eventually},
-    push, start,
-};
+use super::{assert_unavailable, push, start};
+use crate::common::{Database, Random, eventually};
 
 /// The broker used to answer such an error with 400, as if it were the client's fault. Clients never retry those, so
 /// the message was lost. Nothing was logged, and `/health` reported nothing.

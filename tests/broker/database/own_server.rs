@@ -10,7 +10,7 @@ use std::{
 use queen_testing::free_port;
 use tempfile::TempDir;
 
-use super::common::{Database, eventually};
+use crate::common::{Database, eventually};
 
 /// A PostgreSQL that trusts everybody on the loopback address. It stops when it is dropped.
 pub struct OwnServer {

@@ -9,10 +9,8 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{
-    common::{Database, eventually},
-    push, start,
-};
+use super::{push, start};
+use crate::common::{Database, eventually};
 
 /// A pooler with fewer connections to the server than it has clients.
 pub struct Pooler {

@@ -3,14 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    assert_unavailable,
-    common::{Broker, Database, eventually},
-    connections::CONNECTIONS,
-    pooler::Pooler,
-    port_of, push,
-    relay::Relay,
-    start, until_readiness,
+    assert_unavailable, connections::CONNECTIONS, pooler::Pooler, port_of, push, relay::Relay, start, until_readiness,
 };
+use crate::common::{Broker, Database, eventually};
 
 #[test]
 fn a_database_that_is_read_only_for_a_while_is_used_again_afterwards() {

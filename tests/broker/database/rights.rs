@@ -1,9 +1,7 @@
 //! Roles with fewer rights than the owner of the database.
 
-use super::{
-    common::{Broker, Database, eventually},
-    push, start,
-};
+use super::{push, start};
+use crate::common::{Broker, Database, eventually};
 
 /// The broker used to be unable to start with such a role: PostgreSQL checks the right to create schemas before it sees
 /// that the schema exists.

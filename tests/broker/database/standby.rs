@@ -14,13 +14,13 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
-    common::{Broker, Connection, Response, eventually},
     own_server::{OwnServer, url},
     pooler::Pooler,
     push,
     relay::Relay,
     until_readiness,
 };
+use crate::common::{Broker, Connection, Response, eventually};
 
 const QUEENS: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'queen %'";
 /// The commits of batches that wait for the standby.

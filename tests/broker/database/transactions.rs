@@ -7,7 +7,8 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{common::Database, start};
+use super::start;
+use crate::common::Database;
 
 const WORKERS: usize = 16;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];

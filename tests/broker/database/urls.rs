@@ -17,12 +17,8 @@ use rustls::{
 };
 use tempfile::TempDir;
 
-use super::{
-    common::{Broker, Certificates, Database, eventually},
-    own_server::OwnServer,
-    port_of, push, refused, refused_start,
-    relay::Relay,
-};
+use super::{own_server::OwnServer, port_of, push, refused, refused_start, relay::Relay};
+use crate::common::{Broker, Certificates, Database, eventually};
 
 fn assert_works(url: &str) {
     assert_works_with(&[("DATABASE_URL", url)]);

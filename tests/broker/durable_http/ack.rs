@@ -1,9 +1,7 @@
 //! Acks: the effect of a request, errors and their texts, and acks that change nothing.
 
-use super::{
-    common::{Broker, eventually},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually};
 
 const LONG: &str = "leaseSeconds=600";
 

@@ -1,6 +1,7 @@
 //! Configuring queues and deleting them.
 
-use super::{common::Broker, *};
+use super::*;
+use crate::common::Broker;
 
 #[test]
 fn the_response_contains_all_options_and_omitted_ones_keep_their_values() {
@@ -24,7 +25,7 @@ fn the_response_contains_all_options_and_omitted_ones_keep_their_values() {
         (&json!(true), &json!("q"), &Value::Null, &json!("segments"))
     );
     // The log is written by a separate thread.
-    common::eventually("the warning", || broker.log().contains("payloads are not encrypted").then_some(()));
+    crate::common::eventually("the warning", || broker.log().contains("payloads are not encrypted").then_some(()));
 
     let merged = configure(&mut client, "q", &json!({ "ttl": null, "namespace": "n" }));
     expected["ttl"] = json!(3600);
@@ -69,7 +70,7 @@ fn options_apply_to_later_pops_and_acks() {
     push(&mut client, "q", &[json!(1)]);
     configure(&mut client, "q", &json!({ "leaseTime": 1, "retryLimit": 0 }));
     assert_eq!(data(&pop(&mut client, "q", "")), [1]);
-    let again = common::eventually("the end of the shorter lease", || pop(&mut client, "q", "leaseSeconds=600"));
+    let again = crate::common::eventually("the end of the shorter lease", || pop(&mut client, "q", "leaseSeconds=600"));
     let result = ack_one(&mut client, None, ack_of(&again["messages"][0], "failed"));
     assert_eq!(result["dlq"], true, "{result}");
 }

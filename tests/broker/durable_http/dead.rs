@@ -1,6 +1,7 @@
 //! Retry limits and dead letters.
 
-use super::{common::Broker, *};
+use super::*;
+use crate::common::Broker;
 
 const LONG: &str = "leaseSeconds=600";
 

@@ -1,9 +1,7 @@
 //! Reading messages by offset, and listing changed partitions.
 
-use super::{
-    common::{Broker, eventually, request},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually, request};
 
 fn fetch(client: &mut Connection, body: &Value) -> Vec<Value> {
     let response = client.post("/api/v1/fetch", body.to_string());

@@ -1,9 +1,7 @@
 //! Keys: single operations, conditions, counters, calls with several operations, pages, and everything that is refused.
 
-use super::{
-    common::{Broker, eventually},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually};
 
 /// Sends operations and returns their results.
 fn keys(client: &mut Connection, operations: &Value) -> Vec<Value> {

@@ -1,9 +1,7 @@
 //! Extending leases.
 
-use super::{
-    common::{Broker, eventually},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually};
 
 fn extend(client: &mut Connection, lease: &str, body: &str) -> Value {
     let response = client.post(&format!("/api/v1/lease/{lease}/extend"), body);

@@ -1,6 +1,7 @@
 //! Mistakes in requests are named, and conditions are never ignored.
 
-use super::{common::Broker, *};
+use super::*;
+use crate::common::Broker;
 
 const KEY: &str = "/api/v1/kv/n/k";
 
@@ -94,14 +95,14 @@ fn a_write_happens_only_if_its_conditional_headers_hold() {
     assert_eq!(version(&mut client), 0);
 
     let tag = format!("\"{}\"", client.request("PUT", KEY, put).json()["version"]);
-    client.send(common::request("GET", KEY, &[("If-None-Match", &tag)], b""));
+    client.send(crate::common::request("GET", KEY, &[("If-None-Match", &tag)], b""));
     let unchanged = client.response_head();
     assert_eq!(
         (unchanged.status, unchanged.header("etag"), unchanged.header("content-length")),
         (304, Some(&*tag), None)
     );
     let mut racers: Vec<_> = (0..8).map(|_| broker.connect()).collect();
-    racers.iter_mut().for_each(|racer| racer.send(common::request("PUT", KEY, &[("If-Match", &tag)], put)));
+    racers.iter_mut().for_each(|racer| racer.send(crate::common::request("PUT", KEY, &[("If-Match", &tag)], put)));
     let mut statuses: Vec<_> = racers.iter_mut().map(|racer| racer.response().status).collect();
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 412, 412, 412, 412, 412, 412, 412]);

@@ -1,9 +1,7 @@
 //! Unusual names, tenants, and unknown paths.
 
-use super::{
-    common::{Broker, request},
-    *,
-};
+use super::*;
+use crate::common::{Broker, request};
 
 /// Percent-encodes a name for a path.
 fn encoded(name: &str) -> String {

@@ -1,9 +1,7 @@
 //! Pops that do not wait: claims, leases, discovery, conflation, and errors.
 
-use super::{
-    common::{Broker, eventually},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually};
 
 #[test]
 fn a_message_has_all_fields() {

@@ -4,7 +4,8 @@ use std::{sync::Barrier, thread};
 
 use serde_json::json;
 
-use super::{common::Broker, *};
+use super::*;
+use crate::common::Broker;
 
 #[test]
 fn results_are_in_the_order_of_the_items() {

@@ -1,6 +1,7 @@
 //! The routes that read resources, health and metrics.
 
-use super::{common::Broker, *};
+use super::*;
+use crate::common::Broker;
 
 #[test]
 fn listing_and_details_of_a_queue_have_the_right_counts() {
@@ -33,7 +34,7 @@ fn listing_and_details_of_a_queue_have_the_right_counts() {
     assert_eq!((&a["createdAt"].as_str().map(str::len), &a["id"]), (&Some(24), &first[0]["partitionId"]));
     assert!(a["oldestMessage"].is_string() && a["newestMessage"].is_string(), "{a}");
     assert_error(&client.get("/api/v1/resources/queues/none"), 404, "queue_not_found");
-    client.send(common::request("HEAD", "/api/v1/resources/queues/none", &[], b""));
+    client.send(crate::common::request("HEAD", "/api/v1/resources/queues/none", &[], b""));
     assert_eq!(client.response_head().status, 404);
 }
 

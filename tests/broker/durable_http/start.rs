@@ -1,9 +1,7 @@
 //! Where a consumer group starts at its first pop.
 
-use super::{
-    common::{Broker, eventually},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually};
 
 /// The payloads that a group gets from a queue, with auto-ack.
 fn received(client: &mut Connection, queue: &str, query: &str) -> Vec<Value> {

@@ -1,6 +1,7 @@
 //! Transactions: pushes, acks and keys that are committed together, or not at all.
 
-use super::{common::Broker, *};
+use super::*;
+use crate::common::Broker;
 
 const LONG: &str = "leaseSeconds=600";
 

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    common::{Broker, eventually, request},
-    *,
-};
+use super::*;
+use crate::common::{Broker, eventually, request};
 
 /// Sends a waiting pop on a new connection and waits until it is parked.
 fn park(broker: &Broker, target: &str) -> Connection {
