@@ -543,6 +543,8 @@ impl<T: Copy> Log<T> {
                 if let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) {
                     all.extend(names.iter().map(|name| (tenant, name.clone())));
                     reads.push((op, names));
+                } else {
+                    self.release(&Wait::Own(op));
                 }
                 if count >= KEYS_PER_JOB {
                     break;
@@ -563,7 +565,10 @@ impl<T: Copy> Log<T> {
             // The store may refuse the name of only one, and the others must not fail with it.
             Err(StoreFailure::Refused(_)) if reads.len() > 1 => {
                 for (op, names) in reads {
-                    let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) else { continue };
+                    let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) else {
+                        self.release(&Wait::Own(op));
+                        continue;
+                    };
                     let own = names.iter().map(|name| (tenant, name.clone())).collect();
                     self.key_jobs += 1;
                     self.start(Job::Keys(vec![(op, names)]), Work::Load(Load::Keys(own)));
