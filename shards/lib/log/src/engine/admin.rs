@@ -204,3 +204,11 @@ impl<T: Copy> Log<T> {
         self.retention.due_us = self.mono_us + self.retention.interval_us.unwrap_or_default();
     }
 }
+
+#[cfg(feature = "invariants")]
+impl Retention {
+    /// Checks it against the number of its jobs in flight.
+    pub(super) fn check(&self, jobs: usize) {
+        assert_eq!(usize::from(self.in_flight), jobs, "steps of retention in flight");
+    }
+}

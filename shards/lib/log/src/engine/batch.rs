@@ -403,3 +403,17 @@ impl<T: Copy> Log<T> {
         }
     }
 }
+
+#[cfg(feature = "invariants")]
+impl BatchBuilder {
+    /// Checks its totals, and adds its writes to `writes`.
+    pub(super) fn check<'a>(&'a self, writes: &mut super::check::Writes<'a>) {
+        let letters = self.cursors.iter().filter_map(|cursor| cursor.dead.as_ref()).map(|letter| letter.record.len());
+        let bytes: usize = self.appends.values().map(|append| append.bytes.len()).chain(letters).sum();
+        let messages: u64 = self.appends.values().map(AppendPlan::len).sum();
+        assert_eq!((self.bytes, self.messages as u64), (bytes, messages), "a batch counts its bytes and messages");
+        writes.appends.extend(self.appends.values());
+        writes.cursors.extend(&self.cursors);
+        writes.pops.extend(&self.pops);
+    }
+}

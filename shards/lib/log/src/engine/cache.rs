@@ -554,6 +554,36 @@ impl Cache {
     }
 }
 
+#[cfg(feature = "invariants")]
+impl Cache {
+    /// Checks that every row can be found, and the totals against the segments and the limit.
+    pub(super) fn check(&self, max_bytes: usize) {
+        let mut listed = 0;
+        for (slot, queue) in self.queues.iter() {
+            assert_eq!(self.queue_by_id(queue.row.id), Some(slot), "a queue is found by its id");
+            listed += queue.partitions.len();
+        }
+        assert_eq!(self.queue_ids.len(), self.queues.len(), "only cached queues have an id");
+        assert_eq!([self.partition_ids.len(), listed], [self.partitions.len(); 2], "partitions by id and by name");
+        let (mut count, mut bytes, mut read, mut read_bytes, mut ids) = (0, 0, 0, 0, 0);
+        for (_, partition) in self.partitions.iter() {
+            ids += partition.index.ids();
+            count += partition.segments.len();
+            for cached in partition.segments.values() {
+                let size = cached.segment.memory_bytes();
+                bytes += size;
+                if cached.used.is_some() {
+                    (read, read_bytes) = (read + 1, read_bytes + size);
+                }
+            }
+        }
+        assert_eq!((self.segment_count, self.segment_bytes), (count, bytes), "cached segments and their bytes");
+        assert_eq!((self.read.len(), self.read_bytes), (read, read_bytes), "segments that were read, and their bytes");
+        assert_eq!(self.indexed_ids, ids, "indexed ids");
+        assert!(bytes <= max_bytes && ids * ID_BYTES <= max_bytes / 4, "the cache stays within its limits");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

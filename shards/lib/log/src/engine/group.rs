@@ -333,6 +333,33 @@ impl Group {
     }
 }
 
+#[cfg(feature = "invariants")]
+impl Group {
+    /// Checks the lists of candidates against the cursors.
+    pub(super) fn check(&self) {
+        let (mut enqueued, mut timed) = (0, 0);
+        for (&partition, cursor) in &self.cursors {
+            enqueued += usize::from(cursor.enqueued);
+            assert!(!cursor.busy || cursor.list == CandidateList::None, "a locked cursor is no candidate");
+            match cursor.list {
+                CandidateList::None => {}
+                CandidateList::Ready => assert!(self.ready.contains(&partition), "a ready candidate is listed"),
+                CandidateList::Timed(at_us) => {
+                    assert!(self.timed.contains(&(at_us, partition)), "a timed candidate is listed");
+                    assert!(self.timer_us.is_some_and(|timer_us| timer_us <= at_us), "the timer fires in time");
+                    timed += 1;
+                }
+            }
+        }
+        assert_eq!((self.ready.len(), self.timed.len()), (enqueued, timed), "ready and timed candidates");
+    }
+
+    /// Whether a pop is in one of its waiting lists.
+    pub(super) fn has_waiting(&self, key: OpKey) -> bool {
+        self.parked.contains(&key) || self.pinned.values().any(|waiting| waiting.contains(&key))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

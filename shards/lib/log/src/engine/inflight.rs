@@ -172,3 +172,14 @@ impl<T: Copy> Log<T> {
         self.append_is_over(key);
     }
 }
+
+#[cfg(feature = "invariants")]
+impl InflightAppends {
+    /// Checks it against the number of the partition's appends in batches and bundles.
+    pub(super) fn check(&self, appends: usize, is_in_commit: impl Fn(JobId) -> bool) {
+        assert_eq!(self.count as usize, appends, "a partition counts its appends");
+        assert!(appends <= 2, "at most one append follows another");
+        assert!(self.last.is_none_or(|last| is_in_commit(last.job)), "only an append in commit can be followed");
+        assert!(self.deferred_end.is_none() || self.any(), "a log end is only deferred during an append");
+    }
+}

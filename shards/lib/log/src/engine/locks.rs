@@ -32,6 +32,12 @@ pub(super) enum Lock {
 #[derive(Debug, Default)]
 pub(super) struct Locks(HashSet<Lock>);
 
+impl Locks {
+    pub(super) fn is_held(&self, lock: &Lock) -> bool {
+        self.0.contains(lock)
+    }
+}
+
 impl<T: Copy> Log<T> {
     /// Takes all locks that a transaction needs. Returns `None` if it has to wait for one.
     pub(super) fn lock(&mut self, key: OpKey, request: &TransactionRequest) -> Option<Vec<Lock>> {
@@ -39,7 +45,7 @@ impl<T: Copy> Log<T> {
         let letters = request.letters.iter().copied().map(Lock::Letter);
         let receipt = request.receipt.map(|receipt| Lock::Receipt(request.tenant, receipt));
         let locks: Vec<_> = keys.chain(letters).chain(receipt).collect();
-        if let Some(taken) = locks.iter().find(|lock| self.locks.0.contains(*lock)) {
+        if let Some(taken) = locks.iter().find(|lock| self.locks.is_held(lock)) {
             self.wait(key, Wait::Lock(taken.clone()));
             return None;
         }
@@ -65,5 +71,25 @@ impl<T: Copy> Log<T> {
                 }
             }
         }
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Locks {
+    /// Checks that each lock has exactly one of these holders.
+    pub(super) fn check<'a>(&self, holders: impl Iterator<Item = &'a [Lock]>) {
+        let mut held: Vec<&Lock> = Vec::new();
+        for locks in holders {
+            let of_others = held.len();
+            for lock in locks {
+                assert!(self.is_held(lock), "{lock:?} has a holder, but is free");
+                assert!(!held[..of_others].contains(&lock), "{lock:?} has two holders");
+                // A transaction may name a dead letter twice.
+                if !held[of_others..].contains(&lock) {
+                    held.push(lock);
+                }
+            }
+        }
+        assert_eq!(self.0.len(), held.len(), "each lock has a holder");
     }
 }

@@ -22,6 +22,8 @@ mod batch;
 mod bundles;
 mod cache;
 mod changes;
+#[cfg(feature = "invariants")]
+mod check;
 mod clock;
 mod consume;
 mod damage;

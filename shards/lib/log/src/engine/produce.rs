@@ -193,3 +193,28 @@ impl<T: Copy> Log<T> {
         }
     }
 }
+
+#[cfg(feature = "invariants")]
+impl Lines {
+    /// Checks that exactly those batches of an operation stand in line that wait to be planned. Returns their number.
+    pub(super) fn check(&self, op: OpKey, produce: &ProduceOp) -> usize {
+        let mut in_line = 0;
+        for (index, (part, state)) in produce.request.parts.iter().zip(&produce.parts).enumerate() {
+            let is_in_line = self.0.contains_key(&(part.to.key, op.serial, index));
+            assert_eq!(is_in_line, *state == BatchState::InLine, "a batch stands in line until it is planned");
+            in_line += usize::from(is_in_line);
+        }
+        in_line
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether a batch of an operation stands behind one of another.
+    pub(super) fn is_behind_others(&self, op: OpKey, produce: &ProduceOp) -> bool {
+        produce.request.parts.iter().zip(&produce.parts).any(|(part, state)| {
+            *state == BatchState::InLine && self.first(part.to.key).is_some_and(|(first, _)| first != op)
+        })
+    }
+}

@@ -58,3 +58,15 @@ impl<T: Copy> Log<T> {
         }
     }
 }
+
+#[cfg(feature = "invariants")]
+impl LargeReads {
+    /// Checks that reads only wait behind one that is in flight.
+    pub(super) fn check(&self, is_in_flight: impl Fn(OpKey) -> bool) {
+        assert!(self.running.map_or(self.waiting.is_empty(), is_in_flight), "large reads wait for one in flight");
+    }
+
+    pub(super) fn is_waiting(&self, key: OpKey) -> bool {
+        self.waiting.iter().any(|(waiting, _)| *waiting == key)
+    }
+}

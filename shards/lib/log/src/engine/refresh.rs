@@ -263,3 +263,17 @@ impl<T: Copy> Log<T> {
             || self.topics.watched().next().is_some()
     }
 }
+
+#[cfg(feature = "invariants")]
+impl Refresh {
+    /// Checks it against the number of refreshes in flight.
+    pub(super) fn check(&self, jobs: usize) {
+        assert_eq!(usize::from(self.in_flight), jobs, "refreshes in flight");
+        assert!(self.in_flight || self.waiters().next().is_none(), "a refresh runs while operations wait for one");
+    }
+
+    /// The operations that wait for a refresh.
+    pub(super) fn waiters(&self) -> impl Iterator<Item = OpKey> {
+        self.queued_ops.iter().chain(&self.waiting_ops).copied()
+    }
+}

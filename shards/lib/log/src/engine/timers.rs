@@ -96,3 +96,18 @@ impl<T: Copy> Log<T> {
         self.group_timers.insert((at_us, group));
     }
 }
+
+#[cfg(feature = "invariants")]
+impl Timers {
+    pub(super) fn has_deadline(&self, due_us: u64, key: OpKey) -> bool {
+        self.deadlines.contains(&(due_us, key))
+    }
+
+    pub(super) fn deadlines(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    pub(super) fn has_wakeup(&self, key: OpKey) -> bool {
+        self.wakeups.iter().any(|(_, woken)| *woken == key)
+    }
+}

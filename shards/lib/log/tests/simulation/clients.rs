@@ -95,6 +95,8 @@ struct Broker {
     started_us: u64,
     pending: HashMap<u64, (OpKey, PendingRequest, u64)>,
     jobs: Vec<Job>,
+    /// Whether it has got a request or an outcome since its last turn.
+    has_input: bool,
 }
 
 /// Work that the store has not done yet, or whose outcome has not been delivered.
@@ -196,7 +198,7 @@ impl World {
         };
         let mut log = Log::new(config);
         log.set_retention_interval(5_000_000, 0);
-        Broker { log, started_us: self.now_us, pending: HashMap::new(), jobs: Vec::new() }
+        Broker { log, started_us: self.now_us, pending: HashMap::new(), jobs: Vec::new(), has_input: false }
     }
 
     /// A random broker.
@@ -297,6 +299,7 @@ impl World {
         let token = self.tokens;
         let mono_us = self.now_us - self.brokers[broker].started_us;
         let key = self.brokers[broker].log.submit(token, request, mono_us);
+        self.brokers[broker].has_input = true;
         self.brokers[broker].pending.insert(token, (key, pending, self.now_us));
         if self.chance(3) {
             self.brokers[broker].log.cancel(key, mono_us);
@@ -307,8 +310,14 @@ impl World {
         for at in 0..self.brokers.len() {
             let broker = &mut self.brokers[at];
             let mono_us = self.now_us - broker.started_us;
+            let is_due = broker.log.next_time_us().is_some_and(|due_us| due_us <= mono_us);
             broker.log.turn(mono_us);
-            broker.jobs.extend(broker.log.take_work().into_iter().map(|(id, work)| Job { id, work, outcome: None }));
+            let work = broker.log.take_work();
+            // Most turns have nothing to do, and a check takes ten times as long as a turn.
+            if std::mem::take(&mut broker.has_input) || is_due || !work.is_empty() {
+                broker.log.check_invariants();
+            }
+            broker.jobs.extend(work.into_iter().map(|(id, work)| Job { id, work, outcome: None }));
             assert!(broker.log.take_corrupt_segments().is_empty());
             assert!(
                 broker.log.take_lost_partitions().is_empty() || self.loses,
@@ -361,6 +370,7 @@ impl World {
         let outcome = self.brokers[at].jobs.swap_remove(job).outcome;
         let mono_us = self.now_us - self.brokers[at].started_us;
         self.brokers[at].log.done(id, outcome.expect("the job is done"), mono_us);
+        self.brokers[at].has_input = true;
     }
 
     /// Crashes a random broker. The work that it has requested may be done or not, and its clients get no answers.

@@ -91,6 +91,7 @@ impl Node {
             let mut idle = true;
             for at in 0..self.brokers.len() {
                 self.brokers[at].turn(self.now_us);
+                self.brokers[at].check_invariants();
                 self.answers.extend(self.brokers[at].take_answers());
                 for (job, work) in self.brokers[at].take_work() {
                     if self.holds.is_some_and(|(broker, is_held)| broker == at && is_held(&work)) {
@@ -606,12 +607,14 @@ fn an_ack_is_not_refused_because_of_a_read_that_began_before_its_lease() {
     // when broker 0 grants a new lease.
     let late = node.submit_ack(1, QUEUE_MODE, partition, "b", first.lease);
     node.brokers[1].turn(node.now_us);
+    node.brokers[1].check_invariants();
     let reads = node.brokers[1].take_work();
     let answers: Vec<_> = reads.iter().map(|(job, work)| (*job, node.store.work(work, node.now_us as i64))).collect();
     assert!(!answers.is_empty());
     let second = node.pop(0);
     let valid = node.submit_ack(1, QUEUE_MODE, partition, "b", second.lease);
     node.brokers[1].turn(node.now_us);
+    node.brokers[1].check_invariants();
     for (job, answer) in answers {
         node.brokers[1].done(job, Ok(answer), node.now_us);
     }
@@ -717,6 +720,7 @@ fn a_pop_that_was_cancelled_before_it_was_parked_takes_nothing() {
     node.tokens += 1;
     let key = node.brokers[0].submit(node.tokens, pop(60_000, true), node.now_us);
     node.brokers[0].turn(node.now_us);
+    node.brokers[0].check_invariants();
     node.brokers[0].cancel(key, node.now_us);
     node.run_until_idle();
     node.push(0, &["a"]);
@@ -787,6 +791,7 @@ fn news_during_a_refresh_starts_another_one() {
     // The store has answered the refresh, but the answer is still on its way.
     node.brokers[1].look_again(node.now_us);
     node.brokers[1].turn(node.now_us);
+    node.brokers[1].check_invariants();
     let [(job, work)] = &node.brokers[1].take_work()[..] else { panic!("one refresh") };
     let answer = node.store.work(work, node.now_us as i64);
     node.push(0, &["second"]);

@@ -234,6 +234,7 @@ impl World {
     fn turn(&mut self, at: usize) {
         let broker = &mut self.brokers[at];
         broker.log.turn(self.now_us);
+        broker.log.check_invariants();
         broker.jobs.extend(broker.log.take_work().into_iter().map(|(id, work)| (id, work, None)));
         for (token, answer) in broker.log.take_answers() {
             match (answer, self.reads.remove(&token)) {
