@@ -15,6 +15,7 @@ use super::{
     ids::Lookup,
     op::{AckGroup, AckOp, AckState, OpKey, RequeueOp, Wait},
     settle::{CursorUpdate, apply_acks},
+    slices::LOAD_BYTES,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
@@ -306,7 +307,7 @@ impl<T: Copy> Log<T> {
         let mut offset = from;
         while offset < to {
             let Some(cached) = row.segment(offset) else {
-                let load = Load::Segments { partition: row.id, from: offset, max_bytes: super::pop::LOAD_BYTES };
+                let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
                 if self.is_absent(key, &load) {
                     break;
                 }

@@ -5,7 +5,7 @@ use std::{mem, sync::Arc};
 use hashbrown::HashMap;
 
 use super::{
-    Job, JobId, Log, dedup,
+    Job, Log, dedup,
     group::Position,
     inflight::InflightAppend,
     op::OpKey,
@@ -16,7 +16,7 @@ use crate::{
     request::{Acked, Run},
     row::DeadLetter,
     segment::Format,
-    store::{Append, Batch, LeaseWrite, Work},
+    store::{Append, Batch, JobId, LeaseWrite, Work},
 };
 
 /// Pushes join a segment until it has this size in bytes. A single push is never split.
@@ -296,8 +296,37 @@ impl<T: Copy> Log<T> {
         true
     }
 
+    /// Plans a cursor's write in the next batch.
+    pub(super) fn plan_cursor(
+        &mut self,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        expect: Option<i64>,
+        after: Position,
+        lease: Option<LeaseWrite>,
+        purpose: WritePurpose,
+    ) -> usize {
+        self.write_cursor(self.cursor_plan(group, partition, expect, after, lease, purpose))
+    }
+
+    /// The write of a cursor.
+    pub(super) fn cursor_plan(
+        &self,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        expect: Option<i64>,
+        after: Position,
+        lease: Option<LeaseWrite>,
+        purpose: WritePurpose,
+    ) -> CursorPlan {
+        let id = self.cache.partitions[partition].id;
+        let name = Arc::clone(&self.groups[group].name);
+        let (tag, needs_append, dead) = (0, false, None);
+        CursorPlan { tag, group, partition, id, name, expect, after, lease, needs_append, dead, purpose }
+    }
+
     /// Plans a cursor write and locks the cursor. Returns the write's tag in the batch.
-    pub(super) fn write_cursor(&mut self, mut plan: CursorPlan) -> usize {
+    fn write_cursor(&mut self, mut plan: CursorPlan) -> usize {
         let tag = self.next_batch.cursors.len();
         plan.tag = tag;
         self.lock_cursor(plan.group, plan.partition);

@@ -2,7 +2,7 @@
 
 use queen_ids::TenantId;
 
-use super::{Log, Resolution, StepResult, op::OpKey, pop::LOAD_BYTES, table::PartitionSlot};
+use super::{Log, StepResult, op::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
 use crate::{
     kafka::request::{ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError},
     request::Answer,

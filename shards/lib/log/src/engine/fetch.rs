@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::{
-    Log, Resolution, StepResult,
+    Log, StepResult,
     op::{FetchOp, OpKey},
-    pop::ReadRange,
+    resolve::Resolution,
+    slices::ReadRange,
     table::PartitionSlot,
 };
 use crate::request::{Answer, FetchError, Fetched};

@@ -9,7 +9,7 @@ use super::{
     batch::WritePurpose,
     group::Position,
     op::{OpKey, Wait},
-    pop::LOAD_BYTES,
+    slices::LOAD_BYTES,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{

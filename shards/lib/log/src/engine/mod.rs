@@ -21,10 +21,13 @@ mod attempts;
 mod batch;
 mod bundles;
 mod cache;
+mod candidates;
 mod changes;
 #[cfg(feature = "invariants")]
 mod check;
+mod claim;
 mod clock;
+mod committed;
 mod consume;
 mod damage;
 mod dedup;
@@ -38,19 +41,24 @@ mod hints;
 mod ids;
 mod inflight;
 mod keys;
+mod loaded;
 mod locks;
 mod members;
 mod op;
+mod park;
 mod pop;
 mod positions;
 mod produce;
 mod push;
 mod read;
 mod refresh;
+mod resolve;
 mod scan;
 mod settle;
 mod shrink;
+mod slices;
 mod table;
+mod targets;
 mod timers;
 mod topics;
 mod transaction;
@@ -62,7 +70,6 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use queen_ids::TenantId;
 use slab::Slab;
 
 use self::{
@@ -87,14 +94,13 @@ pub use self::{
 };
 use crate::{
     delivery::DeliveryTimes,
-    id::{PartitionId, QueueId, Uuid},
+    id::{PartitionId, Uuid},
     key::KeyName,
-    options::{QueueOptions, namespace_and_task},
     placement::PlacementRule,
     read::Read,
     request::{Answer, Failure, Request, Skipped, Start},
     row::QueueRow,
-    segment::{Format, Packer},
+    segment::Packer,
     store::{Admin, Create, JobId, Load, Work},
     trace::NewTrace,
 };
@@ -673,82 +679,11 @@ impl<T: Copy> Log<T> {
         waiters
     }
 
-    /// Reads rows for an operation and makes it wait for them.
-    fn need(&mut self, key: OpKey, load: Load) {
-        self.need_in(key, Format::Records, load);
-    }
-
-    /// Reads rows, unless the same read is in flight. Operations that need them meanwhile wait for the same answer.
-    fn read(&mut self, load: Load) {
-        let wait = Wait::Load(load.clone());
-        if !self.waits.contains_key(&wait) {
-            self.waits.insert(wait, Vec::new());
-            self.start(Job::Load(load.clone()), Work::Load(load));
-        }
-    }
-
-    /// Reads a partition's row again for an operation, if the cached one is stale. If the store may have another
-    /// segment where the cached messages end, reads that segment's index too. During an append it does neither, because
-    /// the results could not be used. Returns whether the operation has to wait.
-    fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        let row = &self.cache.partitions[partition];
-        if row.inflight.any() {
-            return false;
-        }
-        let too_old = row.stale.then_some(Load::PartitionById(row.id));
-        let unconfirmed = row.unconfirmed.map(|(end, _)| newest_below(row.id, end));
-        let waits = too_old.is_some() || unconfirmed.is_some();
-        for load in too_old.into_iter().chain(unconfirmed) {
-            self.need(key, load);
-        }
-        waits
-    }
-
-    /// Whether the store has confirmed everything known about a partition since the operation came. If it has not, the
-    /// operation waits until it does.
-    fn is_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        let row = &self.cache.partitions[partition];
-        if self.config.refresh_intervals_us.is_none() || row.confirmed_by > self.ops[key.slot].last_job_before {
-            return true;
-        }
-        if row.inflight.any() {
-            self.wait(key, Wait::Append(partition));
-        } else {
-            let load = Load::PartitionById(row.id);
-            self.need(key, load);
-        }
-        false
-    }
-
-    /// The same for a group's cursor in a partition.
-    fn is_cursor_confirmed(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
-        let cursor = self.groups[group].cursors.get(&partition);
-        let confirmed_by = cursor.map_or(0, |cursor| cursor.confirmed_by);
-        if self.config.refresh_intervals_us.is_none() || confirmed_by > self.ops[key.slot].last_job_before {
-            return true;
-        }
-        let (partition, group) = (self.cache.partitions[partition].id, Arc::clone(&self.groups[group].name));
-        self.need(key, Load::Cursor { partition, group });
-        false
-    }
-
     fn start(&mut self, job: Job, work: Work) -> JobId {
         self.last_job += 1;
         self.jobs.insert(self.last_job, RunningJob { job, at_us: self.mono_us });
         self.work.push((self.last_job, work));
         self.last_job
-    }
-
-    /// Whether an operation that has found messages may still wait for more to be read.
-    fn may_wait_for_more(&mut self, key: OpKey) -> bool {
-        let op = &mut self.ops[key.slot];
-        op.rounds += 1;
-        op.rounds <= READ_ROUNDS_MAX
-    }
-
-    /// Whether the store has told an operation that something does not exist.
-    fn is_absent(&self, key: OpKey, load: &Load) -> bool {
-        self.ops[key.slot].absent.contains(load)
     }
 
     fn now_us(&self) -> i64 {
@@ -776,80 +711,6 @@ impl<T: Copy> Log<T> {
         (self.draw() >> 1) as i64
     }
 
-    /// Finds a queue by name in the cache, or starts reading it. With `make`, creates it if it does not exist.
-    fn resolve_queue(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>, make: bool) -> Resolution<QueueSlot> {
-        if let Some(queue) = self.cache.queue(tenant, name) {
-            return Resolution::Found(queue);
-        }
-        let load = Load::Queue { tenant, name: Arc::clone(name) };
-        if !self.is_absent(key, &load) {
-            self.need(key, load);
-            return Resolution::Pending;
-        }
-        if !make {
-            return Resolution::Absent;
-        }
-        self.create_queue(key, tenant, name, QueueOptions::implicit());
-        Resolution::Pending
-    }
-
-    /// Creates a queue unless it exists, and makes the operation wait for that. Returns the id that a new queue gets, or
-    /// `None` if another operation is creating it already.
-    fn create_queue(
-        &mut self,
-        key: OpKey,
-        tenant: TenantId,
-        name: &Arc<str>,
-        options: QueueOptions,
-    ) -> Option<QueueId> {
-        let wait = Wait::CreateQueue(tenant, Arc::clone(name));
-        let id = self.wait(key, wait.clone()).then(|| self.new_id())?;
-        let (namespace, task) = namespace_and_task(name);
-        let (name, namespace, task) = (Arc::clone(name), namespace.into(), task.into());
-        self.creates.push((wait, Create::Queue { id, tenant, name, namespace, task, options }));
-        Some(id)
-    }
-
-    /// Finds a partition by name in the cache, or starts reading it. With `make`, creates it if it does not exist.
-    fn resolve_partition(
-        &mut self,
-        key: OpKey,
-        queue: QueueSlot,
-        name: &Arc<str>,
-        make: bool,
-    ) -> Resolution<PartitionSlot> {
-        if let Some(partition) = self.cache.partition(queue, name) {
-            return Resolution::Found(partition);
-        }
-        let (id, complete) = (self.cache.queues[queue].row.id, self.cache.queues[queue].complete);
-        let load = Load::Partition { queue: id, name: Arc::clone(name) };
-        // Another broker may have created it since the queue was read. The attempt to create it will tell.
-        let absent = self.is_absent(key, &load) || make && complete;
-        if !absent {
-            self.need(key, load);
-            return Resolution::Pending;
-        }
-        if !make {
-            return Resolution::Absent;
-        }
-        let wait = Wait::CreatePartition(id, Arc::clone(name));
-        if self.wait(key, wait.clone()) {
-            let create = Create::Partition { id: self.new_id(), queue: id, name: Arc::clone(name) };
-            self.creates.push((wait, create));
-        }
-        Resolution::Pending
-    }
-
-    /// Finds a queue's group by name, and adds it to the cache if necessary. It may not be registered yet.
-    fn group_of(&mut self, queue: QueueSlot, name: &Arc<str>) -> GroupSlot {
-        if let Some(&group) = self.cache.queues[queue].groups.get(name) {
-            return group;
-        }
-        let group = self.groups.insert(Group::new(queue, Arc::clone(name), None));
-        self.cache.queues[queue].groups.insert(Arc::clone(name), group);
-        group
-    }
-
     fn emit_creates(&mut self) {
         let mut creates = mem::take(&mut self.creates);
         // Everything that one turn needs is created in one piece of work, up to the limit.
@@ -867,28 +728,12 @@ impl<T: Copy> Log<T> {
     }
 }
 
-/// The index of the newest segment that begins below an offset.
-fn newest_below(partition: PartitionId, below: u64) -> Load {
-    Load::Indexes { partition, since_us: i64::MAX, below }
-}
-
-/// Rounds of reading before a pop or fetch settles for what is cached.
-const READ_ROUNDS_MAX: u32 = 4;
-
 /// How long after a failure of the store a waiting pop is retried, even if nothing reported that the store is back: it
 /// may have been available all along.
 const STORE_RETRY_US: u64 = 1_000_000;
 
 /// Maximum number of rows that one piece of work creates.
 const CREATES_MAX: usize = 1000;
-
-/// The result of looking up a name.
-enum Resolution<S> {
-    Found(S),
-    /// It is being read or created.
-    Pending,
-    Absent,
-}
 
 impl<T> std::fmt::Debug for Log<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use queen_ids::TenantId;
 
 use super::{
-    Log, Resolution, StepResult,
+    Log, StepResult,
     batch::{MessagePlan, PartPlan},
     cache::ProducerState,
     op::{OpKey, Wait},
+    resolve::Resolution,
     table::PartitionSlot,
 };
 use crate::{

@@ -4,12 +4,13 @@ use hashbrown::HashSet;
 use queen_ids::TenantId;
 
 use super::{
-    Log, Resolution, StepResult,
+    Log, StepResult,
     batch::{AppendPlan, BatchBuilder, MessagePlan, PartPlan},
     cache::Partition,
     ids::{Lookup, time_of_id},
     inflight::InflightAppend,
     op::{OpKey, PartState, PushOp, Wait},
+    resolve::Resolution,
     table::PartitionSlot,
 };
 use crate::{

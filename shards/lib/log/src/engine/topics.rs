@@ -9,8 +9,9 @@ use hashbrown::HashMap;
 use queen_ids::TenantId;
 
 use super::{
-    Log, Resolution, StepResult,
+    Log, StepResult,
     op::{OpKey, Wait},
+    resolve::Resolution,
     scan::PAGE_ROWS,
     table::{PartitionSlot, QueueSlot},
 };

@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 use queen_ids::TenantId;
 
 use super::{
-    Job, Log, Resolution, StepResult,
+    Job, Log, StepResult,
     ack::{AckDecision, AckWrite, CursorRef, kept},
     batch::{AppendPlan, CursorPlan, PartPlan, WritePurpose},
     bundles::Member,
@@ -21,6 +21,7 @@ use super::{
     locks::Lock,
     op::{AckOp, OpKey, Wait},
     push::PartCheck,
+    resolve::Resolution,
     table::PartitionSlot,
 };
 use crate::{

@@ -1,0 +1,273 @@
+//! Rows that the store has read or created: they go into the cache, and the operations that wait for them continue.
+
+use std::{ops::Range, sync::Arc};
+
+use super::{
+    Log,
+    damage::DamagedSegment,
+    dedup,
+    group::{CursorState, Scan},
+    op::{Kind, OpKey, Wait},
+    table::{PartitionSlot, QueueSlot},
+};
+use crate::{
+    id::{PartitionId, QueueId},
+    row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
+    segment::{Segment, SegmentError},
+    store::{Created, Load, Loaded},
+};
+
+impl<T: Copy> Log<T> {
+    pub(super) fn loaded(&mut self, load: &Load, loaded: Loaded) {
+        let waiters = self.waits.get(&Wait::Load(load.clone())).cloned().unwrap_or_default();
+        let mut absent = false;
+        match (load, loaded) {
+            (Load::Queue { .. }, Loaded::Queue(found)) => match found {
+                Some((row, groups)) => drop(self.put_queue(&row, groups)),
+                None => absent = true,
+            },
+            (Load::Discover { .. }, Loaded::Queues(found)) => {
+                let ids: Vec<_> = found.iter().map(|(row, _)| row.id).collect();
+                for (row, groups) in found {
+                    self.put_queue(&row, groups);
+                }
+                for key in &waiters {
+                    if let Some(op) = self.op_mut(*key)
+                        && let Kind::Pop(pop) = &mut op.kind
+                    {
+                        pop.discovered = Some(ids.clone());
+                    }
+                }
+            }
+            (Load::Partition { queue, .. }, Loaded::Partition(found)) => match found {
+                Some(row) => self.put_partition_of(*queue, &row),
+                None => absent = true,
+            },
+            (Load::PartitionById(id), Loaded::PartitionById(found)) => match found {
+                Some((row, queue, groups)) => {
+                    let queue = self.put_queue(&queue, groups);
+                    self.put_partition(&row, queue);
+                }
+                None => {
+                    absent = true;
+                    self.partition_is_gone(*id);
+                }
+            },
+            (Load::Partitions { .. }, Loaded::Partitions(rows)) => self.scanned_partitions(load, &rows),
+            (Load::CursorsOf { .. }, Loaded::Cursors(rows)) => self.scanned_cursors(load, &rows),
+            (Load::Cursor { partition, group }, Loaded::Cursor(found)) => {
+                self.cursor_read(*partition, group, found.as_ref());
+            }
+            (Load::Segments { partition, from, .. }, Loaded::Segments(rows)) => {
+                absent = !self.take_segments(*partition, *from, rows);
+            }
+            (&Load::Indexes { partition, since_us: i64::MAX, below }, Loaded::Indexes(rows)) => {
+                self.confirm_messages(partition, below, rows.first());
+            }
+            (Load::Indexes { .. }, Loaded::Indexes(rows)) => self.take_indexes(load, &rows, &waiters),
+            (Load::OffsetAt { partition, .. }, Loaded::Offset(offset)) => {
+                for key in &waiters {
+                    self.start_found(*key, *partition, offset);
+                }
+            }
+            (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
+            (Load::KafkaMembers(group), Loaded::KafkaMembers(any)) => {
+                self.note_members(group.clone(), any, self.current_job)
+            }
+            (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
+            (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
+        }
+        if absent {
+            for key in &waiters {
+                // A read that was in flight when the operation came may be older than the row.
+                let job = self.current_job;
+                if let Some(op) = self.op_mut(*key).filter(|op| op.last_job_before < job) {
+                    op.absent.push(load.clone());
+                }
+            }
+        }
+        self.wake(&Wait::Load(load.clone()));
+    }
+
+    /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
+    fn take_segments(&mut self, id: PartitionId, from: u64, rows: Vec<SegmentRow>) -> bool {
+        let Some(key) = self.cache.partition_by_id(id) else { return true };
+        if self.cache.partitions[key].forgotten_by >= self.current_job {
+            return true;
+        }
+        let log_start = rows.first().map_or(self.cache.partitions[key].next, |first| first.base);
+        if log_start > from {
+            // Retention has removed the requested messages meanwhile.
+            self.cache.set_log_start(key, log_start.min(self.cache.partitions[key].next));
+            self.publish_head(key);
+        }
+        let mut readable = true;
+        // Segments may be small when compressed and too large for the cache when decoded. One answer, or the acks for
+        // one, need no more than this.
+        let (mut read, mut behind_first) = (Vec::new(), 0);
+        for row in rows {
+            if behind_first > self.config.answer_bytes_max {
+                break;
+            }
+            match self.unpack(&row) {
+                Ok(segment) => {
+                    self.counters.segments_loaded += 1;
+                    behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
+                    read.push((segment, dedup::unpack(&row.hashes).into()));
+                }
+                Err(error) => {
+                    self.report_damage(key, row.base..row.next, error);
+                    readable &= row.base > from;
+                }
+            }
+        }
+        self.cache.put_read(key, read);
+        readable
+    }
+
+    fn unpack(&mut self, row: &SegmentRow) -> Result<Segment, SegmentError> {
+        let segment = self.packer.unpack(&row.data, row.base, row.next, row.stamp_us)?;
+        if !row.hashes.is_empty() && row.hashes.len() as u64 != 8 * (row.next - row.base) {
+            return Err(SegmentError::Damaged { base: row.base, what: "its index differs from its record count" });
+        }
+        Ok(segment)
+    }
+
+    fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
+        let row = &self.cache.partitions[key];
+        let QueueRow { tenant, name, .. } = &self.cache.queues[row.queue].row;
+        let (tenant, queue, partition) = (*tenant, Arc::clone(name), Arc::clone(&row.name));
+        self.damaged.add(row.id, DamagedSegment { tenant, queue, partition, offsets, error }, self.mono_us);
+    }
+
+    /// Caches a queue's row and its groups. If the queue was deleted and created again under this name, the old one is
+    /// removed.
+    pub(super) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
+        let (key, displaced) = self.cache.put_queue(row);
+        if let Some(old) = displaced {
+            self.forget_queue(old);
+        }
+        for row in groups {
+            self.put_group(key, row);
+        }
+        self.publish_row(key);
+        key
+    }
+
+    fn put_group(&mut self, queue: QueueSlot, row: GroupRow) {
+        let group = self.group_of(queue, &row.group);
+        // An operator may have changed or deleted it since it was read.
+        if self.current_job > self.groups[group].changed_by {
+            self.groups[group].row = Some(row);
+        }
+    }
+
+    fn put_partition_of(&mut self, queue: QueueId, row: &PartitionRow) {
+        if let Some(queue) = self.cache.queue_by_id(queue) {
+            self.put_partition(row, queue);
+        }
+    }
+
+    /// Caches a partition's row. Groups whose candidates are known check the partition.
+    pub(super) fn put_partition(&mut self, row: &PartitionRow, queue: QueueSlot) -> PartitionSlot {
+        if let Some(key) = self.cache.partition_by_id(row.id)
+            && let mark = self.cache.partitions[key].mark
+            && self.has_lost(key, row.next, mark.is_none() || mark == row.mark)
+        {
+            self.forget_messages(key, row.next, row.stamp_us);
+        }
+        let before = self.cache.partition_by_id(row.id).map(|key| self.cache.partitions[key].next);
+        let new = before.is_none();
+        let key = self.cache.put_partition(row, queue);
+        let partition = &mut self.cache.partitions[key];
+        if before != Some(partition.next) {
+            partition.known_by = self.last_job;
+        }
+        if !partition.inflight.any() && partition.next == row.next {
+            partition.confirmed_by = self.current_job;
+        }
+        if new {
+            self.wake_awaiting_creation();
+            if row.next > 0 {
+                self.mark_cursors_unread(key, queue);
+            }
+        }
+        self.evaluate_groups(key);
+        key
+    }
+
+    /// Has the groups read their cursors in a partition that was found after they had read their cursors. It has
+    /// messages, so they may have a cursor there.
+    fn mark_cursors_unread(&mut self, partition: PartitionSlot, queue: QueueSlot) {
+        for group in self.cache.groups_of(queue) {
+            let group = &mut self.groups[group];
+            if group.scan == Scan::Done && !group.cursors.contains_key(&partition) {
+                group.cursor(partition).state = CursorState::Unread;
+            }
+        }
+    }
+
+    /// Stores the offset at which a group starts in a partition.
+    fn start_found(&mut self, key: OpKey, partition: PartitionId, offset: u64) {
+        let Some(partition) = self.cache.partition_by_id(partition) else { return };
+        let Some(Kind::Pop(pop)) = self.op(key).map(|op| &op.kind) else { return };
+        for group in pop.groups.clone() {
+            let Some(group) = self.groups.get_mut(group) else { continue };
+            if self.current_job > group.changed_by
+                && group.queue == self.cache.partitions[partition].queue
+                && let CursorState::Absent { start } = &mut group.cursor(partition).state
+            {
+                *start = Some(offset);
+            }
+        }
+    }
+
+    pub(super) fn cursor_read(&mut self, partition: PartitionId, group: &Arc<str>, found: Option<&CursorRow>) {
+        let Some(partition) = self.cache.partition_by_id(partition) else { return };
+        let queue = self.cache.partitions[partition].queue;
+        let group = self.group_of(queue, group);
+        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.current_job);
+        let is_outdated = job <= self.groups[group].changed_by;
+        let cursor = self.groups[group].cursor(partition);
+        if cursor.busy || cursor.confirmed_by > job || is_outdated {
+            // The read may have missed a write that is in flight or done.
+            return;
+        }
+        match found {
+            Some(row) => cursor.read(row, latest_us, job),
+            None => (cursor.state, cursor.confirmed_by) = (CursorState::Absent { start: None }, job),
+        }
+        self.evaluate(group, partition);
+    }
+
+    pub(super) fn created(&mut self, wait: &Wait, created: Created) {
+        match (wait, created) {
+            (Wait::CreateQueue(..), Created::Queue(row, groups)) => {
+                self.put_queue(&row, groups);
+                self.wake_awaiting_creation();
+            }
+            (Wait::CreatePartition(queue, _), Created::Partition(row)) => self.put_partition_of(*queue, &row),
+            (Wait::CreateGroup(queue, _), Created::Group { row, is_new }) => {
+                if let Some(queue) = self.cache.queue_by_id(*queue) {
+                    self.put_group(queue, row);
+                }
+                // The first one to wait for it has created it.
+                let creator = self.waits.get(wait).and_then(|waiters| waiters.first().copied());
+                if is_new
+                    && let Some(op) = creator.and_then(|key| self.op_mut(key))
+                    && let Kind::Pop(pop) = &mut op.kind
+                    && pop.request.start.is_none()
+                {
+                    pop.registered.push(*queue);
+                }
+            }
+            (Wait::CreatePartition(queue, _) | Wait::CreateGroup(queue, _), Created::Gone) => {
+                if let Some(queue) = self.cache.queue_by_id(*queue) {
+                    self.forget_queue(queue);
+                }
+            }
+            (wait, created) => panic!("{wait:?} was answered with {created:?}"),
+        }
+        self.wake(wait);
+    }
+}

@@ -1,0 +1,74 @@
+//! Takes consecutive messages of a partition from the cache, for a pop or a fetch.
+
+use std::sync::Arc;
+
+use super::{Log, op::OpKey, table::PartitionSlot};
+use crate::{request::Slice, segment::Format, store::Load};
+
+/// Size in bytes of the stored segments that one request reads.
+pub(super) const LOAD_BYTES: u32 = 1024 * 1024;
+
+/// The messages to take from a partition, and the limits.
+pub(super) struct ReadRange {
+    pub(super) from: u64,
+    pub(super) messages: u64,
+    pub(super) bytes: usize,
+    /// Messages with a later timestamp are not visible yet.
+    pub(super) stamped_until_us: i64,
+    /// Whether to wait for uncached segments even if there are messages without them. If there are none, they are read
+    /// in any case.
+    pub(super) wait_for_more: bool,
+}
+
+impl<T: Copy> Log<T> {
+    /// Takes messages of a partition from the cache: at least one if there is one, however large. Returns them with
+    /// their size in bytes, or `None` while segments are being read.
+    pub(super) fn slices(
+        &mut self,
+        key: OpKey,
+        partition: PartitionSlot,
+        range: &ReadRange,
+    ) -> Option<(Vec<Slice>, usize)> {
+        let row = &self.cache.partitions[partition];
+        let (mut offset, mut left, mut bytes) = (range.from, range.messages, 0);
+        let mut slices = Vec::new();
+        while offset < row.next && left > 0 && (bytes < range.bytes || slices.is_empty()) {
+            let Some(cached) = row.segment(offset) else {
+                let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
+                if self.is_absent(key, &load) || !range.wait_for_more && !slices.is_empty() {
+                    break;
+                }
+                self.need(key, load);
+                return None;
+            };
+            let segment = &cached.segment;
+            if segment.stamp_us > range.stamped_until_us {
+                break;
+            }
+            if segment.hole().is_some() {
+                // The slices are consecutive, so they end at a hole or begin behind it.
+                if !slices.is_empty() {
+                    break;
+                }
+                offset = segment.next();
+                continue;
+            }
+            let mut to = segment.next().min(offset.saturating_add(left));
+            while to > offset + 1 && bytes + segment.bytes_between(offset, to) > range.bytes {
+                to = offset + (to - offset).div_ceil(2);
+            }
+            let size = segment.bytes_between(offset, to);
+            if bytes + size > range.bytes && !slices.is_empty() {
+                break;
+            }
+            bytes += size;
+            left -= to - offset;
+            slices.push(Slice { segment: Arc::clone(segment), from: offset, to });
+            offset = to;
+        }
+        for slice in &slices {
+            self.cache.touch(partition, (Format::Records, slice.segment.base));
+        }
+        Some((slices, bytes))
+    }
+}
