@@ -13,7 +13,8 @@ use super::{
     batch::WritePurpose,
     group::{CursorState, Position},
     ids::Lookup,
-    op::{AckGroup, AckOp, AckState, OpKey, RequeueOp, Wait},
+    kind::{AckGroup, AckOp, AckState, RequeueOp},
+    operations::{OpKey, Wait},
     settle::{CursorUpdate, apply_acks},
     slices::LOAD_BYTES,
     table::{GroupSlot, PartitionSlot},
@@ -118,7 +119,7 @@ impl<T: Copy> Log<T> {
                 results.map(|result| result.expect("every group is done")).collect(),
             ));
         }
-        if stalled && self.ops[key.slot].waits == 0 { StepResult::Stalled } else { StepResult::Pending }
+        if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }
     }
 
     /// Processes one group of acks. Returns whether it only needs room in the next batch.
@@ -139,7 +140,7 @@ impl<T: Copy> Log<T> {
                 self.counters.dead += u64::from(dead.is_some());
                 let expect = Some(cursor.position.version);
                 let tag = self.plan_cursor(cursor.group, cursor.partition, expect, after, lease, purpose);
-                self.next_batch.add_letter(tag, dead);
+                self.commits.add_letter(tag, dead);
                 ack.groups[index].state = AckState::Committing;
             }
         }
@@ -185,7 +186,7 @@ impl<T: Copy> Log<T> {
                 found.iter().map(|&(item, found)| (item, without_change(ack.request.acks[item].status, found)));
             return AckDecision::Unchanged(results.collect());
         }
-        let queue = &self.cache.queues[self.cache.partitions[partition].queue].row.options;
+        let queue = &self.cache.queue_of(partition).row.options;
         let update = apply_acks(&position, position.retry_limit(queue, &acks), &acks);
         // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
         let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
@@ -233,15 +234,15 @@ impl<T: Copy> Log<T> {
         if self.reread_partition(key, partition) {
             return Ok(None);
         }
-        let queue = self.cache.partitions[partition].queue;
-        if self.cache.queues[queue].row.tenant != tenant {
+        let queue = self.cache[partition].queue;
+        if self.cache[queue].row.tenant != tenant {
             // The same answer as for a partition that does not exist: a tenant must not learn about another tenant's
             // partitions.
             return Err(AckRefusal::NoConsumer);
         }
         let group = self.group_of(queue, group);
         if self.groups[group].is_busy(partition) {
-            self.wait(key, Wait::Cursor(group, partition));
+            self.ops.wait(key, Wait::Cursor(group, partition));
             return Ok(None);
         }
         match self.groups[group].cursor_state(partition) {
@@ -270,7 +271,7 @@ impl<T: Copy> Log<T> {
     ) -> Option<Vec<(usize, AckTarget)>> {
         let items = &ack.groups[index].items;
         let mut found = Vec::with_capacity(items.len());
-        let options = &self.cache.queues[self.cache.partitions[partition].queue].row.options;
+        let options = &self.cache.queue_of(partition).row.options;
         let reach_s = options.dedup_window_s.max(options.completed_retention_s).max(ACK_INDEX_S);
         let since_us = self.now_us() - reach_s * 1_000_000;
         let run = self.ids_of_run(key, partition, position)?;
@@ -301,7 +302,7 @@ impl<T: Copy> Log<T> {
 
     /// The ids of the messages that are delivered and not done. Returns `None` while their segments are being read.
     fn ids_of_run(&mut self, key: OpKey, partition: PartitionSlot, position: &Position) -> Option<RunIds> {
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let mut ids = hashbrown::HashMap::new();
         let (from, to) = (position.next.max(row.log_start), position.run_end.min(row.next));
         let mut offset = from;
@@ -336,7 +337,7 @@ impl<T: Copy> Log<T> {
         cursor: CursorRef,
         offset: u64,
     ) -> Option<DeadLetter> {
-        let row = &self.cache.partitions[cursor.partition];
+        let row = &self.cache[cursor.partition];
         if row.segment(offset).is_none() {
             let load = Load::Segments { partition: row.id, from: offset, max_bytes: 1 };
             self.need(key, load);
@@ -352,7 +353,7 @@ impl<T: Copy> Log<T> {
     /// The dead letter of a cached message.
     pub(super) fn letter_of(&mut self, cursor: CursorRef, offset: u64, error: String) -> DeadLetter {
         let id = self.new_id();
-        let row = &self.cache.partitions[cursor.partition];
+        let row = &self.cache[cursor.partition];
         let segment = &row.segment(offset).expect("the caller has checked").segment;
         let stored = segment.record(offset);
         let mut record = Vec::with_capacity(stored.payload.len() + 64);
@@ -415,13 +416,13 @@ impl<T: Copy> Log<T> {
                         WritePurpose::Internal { op: key },
                     );
                     // Checked again when the write is done. The lease is gone by then.
-                    self.wait(key, Wait::Cursor(group, partition));
+                    self.ops.wait(key, Wait::Cursor(group, partition));
                     remaining.push(id);
                 }
             }
         }
         *partitions = remaining;
-        match (partitions.is_empty(), self.ops[key.slot].waits) {
+        match (partitions.is_empty(), self.ops[key].waits()) {
             (true, _) => StepResult::Answer(Answer::Acked(Vec::new())),
             (false, 0) => StepResult::Stalled,
             (false, _) => StepResult::Pending,
@@ -438,7 +439,7 @@ struct RunIds {
 
 impl RunIds {
     fn find<T: Copy>(&self, log: &Log<T>, partition: PartitionSlot, id: &[u8]) -> Option<u64> {
-        let row = &log.cache.partitions[partition];
+        let row = &log.cache[partition];
         let by_message_id = std::str::from_utf8(id).ok().and_then(|id| crate::id::offset_of_message_id(id, row.number));
         let by_message_id = by_message_id.filter(|offset| (self.from..self.to).contains(offset));
         let own = self.ids.get(&hash_of_id(id)).copied();

@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{
-    Job, Log, News, StepResult,
-    group::CursorState,
-    op::{Kind, OpKey},
-};
+use super::{Log, News, StepResult, group::CursorState, jobs::Job, kind::Kind, operations::OpKey};
 use crate::{
     id::QueueId,
     options::QueueOptions,
@@ -83,7 +79,7 @@ impl<T: Copy> Log<T> {
             }
             AdminOutcome::QueueGone => self.finish(key, Answer::Topic(None)),
             AdminOutcome::Deleted(id) => {
-                if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.op(key).map(|op| &op.kind) {
+                if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {
                     let news = News::Deleted { tenant: *tenant, queue: Arc::clone(name) };
                     self.tell(news);
                 }
@@ -94,10 +90,10 @@ impl<T: Copy> Log<T> {
             }
             AdminOutcome::Extended { now_us, cursors } => {
                 self.read_clock(now_us);
-                let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.current_job);
+                let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
                 for row in &cursors {
                     let Some(partition) = self.cache.partition_by_id(row.partition) else { continue };
-                    let group = self.group_of(self.cache.partitions[partition].queue, &row.group);
+                    let group = self.group_of(self.cache[partition].queue, &row.group);
                     let is_outdated = job <= self.groups[group].changed_by;
                     let cursor = self.groups[group].cursor(partition);
                     if cursor.busy {
@@ -119,7 +115,7 @@ impl<T: Copy> Log<T> {
             AdminOutcome::Group(step) => self.group_step_done(key, step),
             AdminOutcome::KafkaGroups(outcome) => self.group_job_done(key, outcome),
             AdminOutcome::Traced => {
-                if let Some(Kind::Admin(Admin::Trace(new))) = self.op(key).map(|op| &op.kind) {
+                if let Some(Kind::Admin(Admin::Trace(new))) = self.ops.get(key).map(|op| &op.kind) {
                     let id = new.id;
                     self.finish(key, Answer::Traced(id));
                 }
@@ -179,7 +175,7 @@ impl<T: Copy> Log<T> {
             if let Some(partition) = self.cache.partition_by_id(id) {
                 self.cache.set_log_start(partition, log_start);
                 self.publish_head(partition);
-                if self.cache.partitions[partition].next <= log_start {
+                if self.cache[partition].next <= log_start {
                     empty.push(partition);
                 } else {
                     self.evaluate_groups(partition);
@@ -188,7 +184,7 @@ impl<T: Copy> Log<T> {
         }
         // These partitions are empty. They are read again when a request names them.
         if let Some(&first) = empty.first() {
-            self.forget_partitions(self.cache.partitions[first].queue, &empty);
+            self.forget_partitions(self.cache[first].queue, &empty);
         }
         if !more {
             self.retention.remaining.pop();

@@ -11,7 +11,7 @@ use super::{
     ack::CursorRef,
     batch::WritePurpose,
     group::Position,
-    op::{OpKey, Wait},
+    operations::{OpKey, Wait},
 };
 use crate::{
     options::QueueOptions,
@@ -70,7 +70,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn give_up(&mut self, key: OpKey, cursor: CursorRef, offset: u64) {
         let CursorRef { group, partition, position } = cursor;
         let deliveries = position.failures.attempts(offset);
-        let options = &self.cache.queues[self.cache.partitions[partition].queue].row.options;
+        let options = &self.cache.queue_of(partition).row.options;
         let letter = options.keeps_dead_letters().then(|| {
             let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
             DeadLetter { retries: deliveries - 1, ..self.letter_of(cursor, offset, error) }
@@ -87,7 +87,7 @@ impl<T: Copy> Log<T> {
         let purpose = WritePurpose::Internal { op: key };
         let tag = self.plan_cursor(group, partition, Some(position.version), after, None, purpose);
         self.counters.dead += u64::from(letter.is_some());
-        self.next_batch.add_letter(tag, letter);
-        self.wait(key, Wait::Cursor(group, partition));
+        self.commits.add_letter(tag, letter);
+        self.ops.wait(key, Wait::Cursor(group, partition));
     }
 }

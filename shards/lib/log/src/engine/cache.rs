@@ -189,12 +189,12 @@ impl Partition {
     }
 }
 
-/// The cache.
+/// The cache. It is indexed by the slots of its queues and partitions.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
-    pub(super) queues: Table<QueueSlot, Queue>,
+    queues: Table<QueueSlot, Queue>,
     /// Boxed, because a slab never frees its slots: an empty one then only costs a pointer.
-    pub(super) partitions: Table<PartitionSlot, Box<Partition>>,
+    partitions: Table<PartitionSlot, Box<Partition>>,
     names: HashMap<(TenantId, Arc<str>), QueueSlot>,
     queue_ids: HashMap<QueueId, QueueSlot>,
     partition_ids: HashMap<PartitionId, PartitionSlot>,
@@ -212,6 +212,8 @@ pub(super) struct Cache {
     /// skipped.
     indexed: VecDeque<PartitionId>,
     indexed_ids: usize,
+    /// Deleted queues that a commit in flight still refers to.
+    zombies: Vec<QueueSlot>,
 }
 
 /// Stale entries that `segments` and `indexed` may have, beyond one per live entry.
@@ -233,6 +235,31 @@ impl Cache {
 
     pub(super) fn partition_by_id(&self, id: PartitionId) -> Option<PartitionSlot> {
         self.partition_ids.get(&id).copied()
+    }
+
+    /// The queue that a partition is in.
+    pub(super) fn queue_of(&self, partition: PartitionSlot) -> &Queue {
+        &self.queues[self.partitions[partition].queue]
+    }
+
+    pub(super) fn has_queue(&self, queue: QueueSlot) -> bool {
+        self.queues.contains(queue)
+    }
+
+    /// The partition in a slot, unless it was removed.
+    pub(super) fn get(&self, partition: PartitionSlot) -> Option<&Partition> {
+        self.partitions.get(partition).map(|partition| &**partition)
+    }
+
+    pub(super) fn queues(&self) -> impl Iterator<Item = (QueueSlot, &Queue)> {
+        self.queues.iter()
+    }
+
+    /// Has the row of every partition read again before it is used.
+    pub(super) fn mark_all_stale(&mut self) {
+        for (_, partition) in self.partitions.iter_mut() {
+            partition.stale = true;
+        }
     }
 
     /// A queue's groups. The order does not depend on hashing, so that simulations are reproducible.
@@ -358,6 +385,20 @@ impl Cache {
         let queue = self.queues.remove(key);
         debug_assert!(queue.partitions.is_empty(), "partitions go first");
         self.queue_ids.remove(&queue.row.id);
+        // Another queue may get this key.
+        self.zombies.retain(|&zombie| zombie != key);
+    }
+
+    /// Remembers a deleted queue that cannot be removed yet.
+    pub(super) fn add_zombie(&mut self, key: QueueSlot) {
+        if !self.zombies.contains(&key) {
+            self.zombies.push(key);
+        }
+    }
+
+    /// Takes those queues, to try again.
+    pub(super) fn take_zombies(&mut self) -> Vec<QueueSlot> {
+        std::mem::take(&mut self.zombies)
     }
 
     /// Caches a segment that was appended here.
@@ -554,8 +595,44 @@ impl Cache {
     }
 }
 
+impl std::ops::Index<QueueSlot> for Cache {
+    type Output = Queue;
+
+    #[track_caller]
+    fn index(&self, slot: QueueSlot) -> &Queue {
+        &self.queues[slot]
+    }
+}
+
+impl std::ops::IndexMut<QueueSlot> for Cache {
+    #[track_caller]
+    fn index_mut(&mut self, slot: QueueSlot) -> &mut Queue {
+        &mut self.queues[slot]
+    }
+}
+
+impl std::ops::Index<PartitionSlot> for Cache {
+    type Output = Partition;
+
+    #[track_caller]
+    fn index(&self, slot: PartitionSlot) -> &Partition {
+        &self.partitions[slot]
+    }
+}
+
+impl std::ops::IndexMut<PartitionSlot> for Cache {
+    #[track_caller]
+    fn index_mut(&mut self, slot: PartitionSlot) -> &mut Partition {
+        &mut self.partitions[slot]
+    }
+}
+
 #[cfg(feature = "invariants")]
 impl Cache {
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (PartitionSlot, &Partition)> {
+        self.partitions.iter().map(|(slot, partition)| (slot, &**partition))
+    }
+
     /// Checks that every row can be found, and the totals against the segments and the limit.
     pub(super) fn check(&self, max_bytes: usize) {
         let mut listed = 0;

@@ -10,8 +10,8 @@ impl<T: Copy> Log<T> {
     /// Updates a group's candidates for one partition, and wakes a pop if there are messages for it.
     pub(super) fn evaluate(&mut self, group: GroupSlot, partition: PartitionSlot) {
         let now_us = self.now_us();
-        let Some(row) = self.cache.partitions.get(partition) else { return };
-        let queue = &self.cache.queues[row.queue];
+        let Some(row) = self.cache.get(partition) else { return };
+        let queue = &self.cache[row.queue];
         let group_row = &mut self.groups[group];
         let availability = group_row.availability(partition, row, queue, now_us);
         let ready = group_row.update_candidate(partition, availability);
@@ -23,7 +23,7 @@ impl<T: Copy> Log<T> {
 
     /// Updates the candidates of all groups of the partition's queue.
     pub(super) fn evaluate_groups(&mut self, partition: PartitionSlot) {
-        let queue = self.cache.partitions[partition].queue;
+        let queue = self.cache[partition].queue;
         for group in self.cache.groups_of(queue) {
             let reads_all = self.groups[group].scan == Scan::Done;
             if reads_all || self.groups[group].cursors.contains_key(&partition) {
@@ -37,9 +37,8 @@ impl<T: Copy> Log<T> {
     /// Updates the candidates for a partition in which a pop has found nothing. It is not ready, whatever the rows say.
     pub(super) fn evaluate_or_drop(&mut self, group: GroupSlot, partition: PartitionSlot) {
         let now_us = self.now_us();
-        let row = &self.cache.partitions[partition];
-        let availability = match self.groups[group].availability(partition, row, &self.cache.queues[row.queue], now_us)
-        {
+        let row = &self.cache[partition];
+        let availability = match self.groups[group].availability(partition, row, &self.cache[row.queue], now_us) {
             Availability::Now => Availability::Nothing,
             later => later,
         };

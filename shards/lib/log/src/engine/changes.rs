@@ -10,7 +10,8 @@ use std::{mem, sync::Arc};
 use super::{
     Log, News, StepResult,
     group::{CursorState, Scan},
-    op::{Kind, OpKey, Wait},
+    kind::Kind,
+    operations::{OpKey, Wait},
     table::GroupSlot,
 };
 use crate::{
@@ -54,18 +55,18 @@ impl<T: Copy> Log<T> {
     pub(super) fn group_step_done(&mut self, key: OpKey, step: GroupChanged) {
         for changed in &step.groups {
             self.group_changed(changed);
-            let tenant = match self.op(key).map(|op| &op.kind) {
+            let tenant = match self.ops.get(key).map(|op| &op.kind) {
                 Some(Kind::ChangeGroup(op)) => op.change.tenant,
                 _ => continue,
             };
             self.tell(News::Configured { tenant, queue: Arc::clone(&changed.queue_name) });
         }
-        let Some(Kind::ChangeGroup(op)) = self.op_mut(key).map(|op| &mut op.kind) else { return };
+        let Some(Kind::ChangeGroup(op)) = self.ops.get_mut(key).map(|op| &mut op.kind) else { return };
         op.done.cursors += step.cursors;
         op.done.registrations += step.registrations;
         op.after = step.next;
         if op.after.is_some() {
-            self.make_ready(key);
+            self.ops.make_ready(key);
         } else {
             let done = mem::take(&mut op.done);
             self.finish(key, Answer::GroupChanged(done));
@@ -75,7 +76,7 @@ impl<T: Copy> Log<T> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
     pub(super) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
         let Some(queue) = self.cache.queue_by_id(changed.queue) else { return false };
-        let Some(&key) = self.cache.queues[queue].groups.get(&changed.group) else { return false };
+        let Some(&key) = self.cache[queue].groups.get(&changed.group) else { return false };
         let group = &mut self.groups[key];
         if mem::replace(&mut group.changed_us, changed.changed_us) == changed.changed_us {
             return false;
@@ -90,7 +91,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn forget_cursors(&mut self, key: GroupSlot) {
         let partitions = self.cache.partitions_of(self.groups[key].queue);
         let group = &mut self.groups[key];
-        group.changed_by = self.last_job;
+        group.changed_by = self.jobs.last();
         group.scan = Scan::None;
         let mut waiting = Vec::new();
         for partition in partitions {
@@ -102,13 +103,13 @@ impl<T: Copy> Log<T> {
         }
         group.sweep();
         waiting.extend(group.parked.drain(..));
-        self.wake(&Wait::Scan(key));
+        self.ops.wake(&Wait::Scan(key));
         for key in waiting {
-            let Some(op) = self.op_mut(key).filter(|op| op.parked) else { continue };
+            let Some(op) = self.ops.get_mut(key).filter(|op| op.parked) else { continue };
             if let Kind::Pop(pop) = &mut op.kind {
                 pop.listed = false;
             }
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
     }
 }

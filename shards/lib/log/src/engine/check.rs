@@ -2,17 +2,18 @@
 //! `check` method beside its fields.
 
 use super::{
-    Job, Log,
+    Log,
     batch::{AppendPlan, CursorPlan, PopPlan, WritePurpose},
     bundles::Member,
     group::Scan,
-    op::{AckState, Kind, Op, OpKey, PartState, Wait},
+    jobs::Job,
+    kind::{AckState, Kind, PartState},
+    operations::{Op, OpKey, Wait},
     produce::BatchState,
     transaction::Stage,
 };
 
 /// The writes that are planned or in commit, in batches and in bundles.
-#[derive(Default)]
 pub(super) struct Writes<'a> {
     pub(super) appends: Vec<&'a AppendPlan>,
     pub(super) cursors: Vec<&'a CursorPlan>,
@@ -27,24 +28,20 @@ impl<T: Copy> Log<T> {
     /// If a counter differs from what it counts, a lock has no holder or two, an operation waits for something that
     /// will never happen, or the cache is larger than it may be.
     pub fn check_invariants(&self) {
-        let jobs: Vec<_> = self.jobs.values().map(|running| &running.job).collect();
+        let jobs: Vec<_> = self.jobs.iter().collect();
         let writes = self.writes(&jobs);
         self.cache.check(self.config.cache_bytes);
         self.check_jobs(&jobs);
         self.check_appends(&writes);
         self.check_groups(&writes);
         self.check_locks(&writes);
-        self.check_waits(&jobs);
+        self.ops.check(self.refresh.waiters(), |wait| self.will_end(wait, &jobs));
         self.check_ops(&jobs, &writes);
     }
 
     fn writes<'a>(&'a self, jobs: &[&'a Job]) -> Writes<'a> {
-        let mut writes = Writes::default();
-        self.next_batch.check(&mut writes);
-        if let Some((_, chained)) = &self.chained {
-            chained.check(&mut writes);
-        }
-        let mut bundles: Vec<_> = self.next_bundles.iter().collect();
+        let mut writes = self.commits.writes();
+        let mut bundles: Vec<_> = self.bundles.next().iter().collect();
         for job in jobs {
             match job {
                 Job::Commit(plan) => {
@@ -67,12 +64,11 @@ impl<T: Copy> Log<T> {
     /// What the parts take to be in flight is in flight.
     fn check_jobs(&self, jobs: &[&Job]) {
         let count = |is_meant: fn(&Job) -> bool| jobs.iter().filter(|job| is_meant(job)).count();
-        assert_eq!(self.commits.len(), count(|job| matches!(job, Job::Commit(_))), "commits in flight");
-        assert!(self.lanes().count() <= self.config.commits_max, "commits stay within their limit");
-        assert_eq!(self.bundle_commits, count(|job| matches!(job, Job::Bundles(_))), "commits of bundles in flight");
-        assert_eq!(self.key_jobs, count(|job| matches!(job, Job::Keys(_))), "reads of keys in flight");
+        self.commits.check(count(|job| matches!(job, Job::Commit(_))));
+        self.bundles.check(count(|job| matches!(job, Job::Bundles(_))));
+        self.key_reads.check(count(|job| matches!(job, Job::Keys(_))));
         let clock_requests = count(|job| matches!(job, Job::Horizon | Job::Clock));
-        assert_eq!(usize::from(self.clock_requested), clock_requests, "requests for the time in flight");
+        assert_eq!(usize::from(self.clock.is_requested()), clock_requests, "requests for the time in flight");
         self.refresh.check(count(|job| matches!(job, Job::Refresh)));
         self.retention.check(count(|job| matches!(job, Job::Retain | Job::RetentionQueues)));
         self.large_reads.check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
@@ -81,23 +77,23 @@ impl<T: Copy> Log<T> {
     /// Each partition counts the appends to it, and stays in the cache while there are any.
     fn check_appends(&self, writes: &Writes<'_>) {
         for append in &writes.appends {
-            let id = self.cache.partitions.get(append.partition).map(|partition| partition.id);
+            let id = self.cache.get(append.partition).map(|partition| partition.id);
             assert_eq!(id, Some(append.id), "a partition stays cached during an append");
         }
-        for (slot, partition) in self.cache.partitions.iter() {
+        for (slot, partition) in self.cache.partitions() {
             let appends = writes.appends.iter().filter(|append| append.partition == slot).count();
-            partition.inflight.check(appends, |job| self.is_in_commit(job));
+            partition.inflight.check(appends, |job| self.commits.is_in_flight(job));
         }
     }
 
     /// A cursor is locked by exactly one write. Groups belong to cached queues, and their timers are set.
     fn check_groups(&self, writes: &Writes<'_>) {
-        let (mut locked, mut timers) = (0, 0);
+        let mut locked = 0;
         for (slot, group) in self.groups.iter() {
-            assert_eq!(self.cache.queues[group.queue].groups.get(&group.name), Some(&slot), "a queue lists its groups");
+            assert_eq!(self.cache[group.queue].groups.get(&group.name), Some(&slot), "a queue lists its groups");
             group.check();
             for (&partition, cursor) in &group.cursors {
-                let queue = self.cache.partitions.get(partition).map(|partition| partition.queue);
+                let queue = self.cache.get(partition).map(|partition| partition.queue);
                 assert_eq!(queue, Some(group.queue), "a cursor is in a cached partition of its group's queue");
                 if cursor.busy {
                     let of_cursor =
@@ -106,13 +102,9 @@ impl<T: Copy> Log<T> {
                     locked += 1;
                 }
             }
-            if let Some(at_us) = group.timer_us {
-                assert!(self.group_timers.contains(&(at_us, slot)), "a group's timer is set");
-                timers += 1;
-            }
         }
         assert_eq!(locked, writes.cursors.len(), "each write of a cursor has locked it");
-        assert_eq!(timers, self.group_timers.len(), "each timer belongs to a group");
+        self.timers.check_groups(self.groups.iter().filter_map(|(slot, group)| Some((group.timer_us?, slot))));
     }
 
     /// A lock is held by a transaction or by its part of a bundle.
@@ -124,22 +116,7 @@ impl<T: Copy> Log<T> {
         self.locks.check(transactions.chain(writes.members.iter().map(|member| &member.locks[..])));
     }
 
-    /// Something is under way that ends each wait, and operations count their waits.
-    fn check_waits(&self, jobs: &[&Job]) {
-        let mut waiters: Vec<_> = self.refresh.waiters().collect();
-        for (wait, keys) in &self.waits {
-            assert!(self.will_end(wait, jobs), "nothing will end {wait:?}");
-            waiters.extend(keys);
-        }
-        for (slot, op) in &self.ops {
-            let key = OpKey { slot, serial: op.serial };
-            let waits = waiters.iter().filter(|waiter| **waiter == key).count();
-            assert_eq!(op.waits as usize, waits, "an operation counts what it waits for");
-            let queued = self.ready.iter().filter(|ready| **ready == key).count();
-            assert_eq!(usize::from(op.queued), queued, "an operation knows whether it is queued");
-        }
-    }
-
+    /// Whether something is under way that ends a wait.
     fn will_end(&self, wait: &Wait, jobs: &[&Job]) -> bool {
         match wait {
             Wait::Load(load) => jobs.iter().any(|job| matches!(job, Job::Load(running) if running == load)),
@@ -150,11 +127,11 @@ impl<T: Copy> Log<T> {
             Wait::Scan(group) => {
                 self.groups.get(*group).is_some_and(|group| matches!(group.scan, Scan::Partitions | Scan::Cursors))
             }
-            Wait::Append(partition) => self.cache.partitions.get(*partition).is_some_and(|row| row.inflight.any()),
+            Wait::Append(partition) => self.cache.get(*partition).is_some_and(|row| row.inflight.any()),
             Wait::Cursor(group, partition) => self.groups.get(*group).is_some_and(|group| group.is_busy(*partition)),
             Wait::Lock(lock) => self.locks.is_held(lock),
             Wait::Own(key) => {
-                self.key_reads.iter().any(|(op, _)| op == key)
+                self.key_reads.is_waiting(*key)
                     || jobs.iter().any(|job| match job {
                         Job::Own(op, _) => op == key,
                         Job::Keys(reads) => reads.iter().any(|(op, _)| op == key),
@@ -166,10 +143,9 @@ impl<T: Copy> Log<T> {
 
     /// Each operation has a deadline, agrees with the writes about what it is committing, and will run again.
     fn check_ops(&self, jobs: &[&Job], writes: &Writes<'_>) {
-        assert!(self.ready.is_empty() || !self.clock.is_known(), "a turn runs everything that can run");
+        assert!(!self.ops.has_ready() || !self.clock.is_known(), "a turn runs everything that can run");
         let (mut deadlines, mut in_line) = (0, 0);
-        for (slot, op) in &self.ops {
-            let key = OpKey { slot, serial: op.serial };
+        for (key, op) in self.ops.iter() {
             let has_deadline = self.timers.has_deadline(op.due_us, key);
             assert!(has_deadline || op.due_us <= self.mono_us, "an operation has a deadline");
             deadlines += usize::from(has_deadline);
@@ -177,7 +153,7 @@ impl<T: Copy> Log<T> {
                 in_line += self.lines.check(key, produce);
             }
             let is_writing = check_writes_of(key, op, writes);
-            let will_run = op.queued || op.waits > 0 || is_writing || self.will_be_woken(key, op, jobs);
+            let will_run = self.ops.will_run(key) || is_writing || self.will_be_woken(key, op, jobs);
             assert!(will_run, "nothing but its deadline will end {:?}", op.kind);
         }
         assert_eq!(deadlines, self.timers.deadlines(), "each deadline belongs to an operation");
@@ -188,19 +164,14 @@ impl<T: Copy> Log<T> {
     fn will_be_woken(&self, key: OpKey, op: &Op<T>, jobs: &[&Job]) -> bool {
         let is_listed = match &op.kind {
             Kind::Pop(_) => {
-                op.parked && self.groups.iter().any(|(_, group)| group.has_waiting(key))
-                    || self.awaiting_creation.contains(&key)
-                    || self.awaiting_store.contains(&key)
+                op.parked && self.groups.iter().any(|(_, group)| group.has_waiting(key)) || self.waitlists.contains(key)
             }
             // Without entries, it only waits for the end of its wait.
-            Kind::Fetch(fetch) => {
-                op.parked && (fetch.request.entries.is_empty() || self.fetchers.values().any(|ops| ops.contains(&key)))
-            }
+            Kind::Fetch(fetch) => op.parked && (fetch.request.entries.is_empty() || self.waitlists.contains(key)),
             Kind::Produce(produce) => self.lines.is_behind_others(key, produce),
             _ => false,
         };
         is_listed
-            || self.stalled.contains(&key)
             || self.timers.has_wakeup(key)
             || self.large_reads.is_waiting(key)
             || jobs.iter().any(|job| matches!(job, Job::Admin(op) | Job::Read(op) if *op == key))

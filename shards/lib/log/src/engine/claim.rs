@@ -6,7 +6,8 @@ use super::{
     Log,
     batch::{PopPlan, RunPlan, WritePurpose},
     group::{CursorState, Position},
-    op::{Kind, OpKey},
+    kind::Kind,
+    operations::OpKey,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
@@ -41,8 +42,8 @@ impl<T: Copy> Log<T> {
         let lease_id = (!options.auto_ack).then(|| self.new_id());
         let mut runs = Vec::with_capacity(claims.len());
         for claim in claims {
-            let row = &self.cache.partitions[claim.partition];
-            let queue = &self.cache.queues[row.queue].row;
+            let row = &self.cache[claim.partition];
+            let queue = &self.cache[row.queue].row;
             let lease_s = options.lease_s.unwrap_or(queue.options.lease_s);
             let for_us = lease_s.saturating_mul(1_000_000);
             let lease = lease_id.map(|id| LeaseWrite { id, floor_us: i64::MIN, for_us, length_us: Some(for_us) });
@@ -70,27 +71,27 @@ impl<T: Copy> Log<T> {
             let expect = before.map(|position| position.version);
             let tag = self.plan_cursor(claim.group, claim.partition, expect, after, lease, WritePurpose::Claim);
             if run.slices.is_empty() {
-                self.next_batch.cursors[tag].needs_append = true;
+                self.commits.require_append(tag);
             }
             let group = &self.groups[claim.group];
             let group_since_us = group.row.as_ref().map_or(0, |row| row.created_us).max(group.changed_us);
             let (partition, from, to) = (claim.partition, claim.next, claim.end);
             runs.push(RunPlan { tag, partition, from, to, group_since_us, run });
         }
-        self.ops[key.slot].committing = true;
-        self.next_batch.pops.push(PopPlan { op: key, lease: lease_id, runs });
+        self.ops[key].committing = true;
+        self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs });
     }
 
     /// Lets waiting pops claim messages in the commit that appends them, so that a message is delivered after one
     /// commit instead of two. Only does so if a pop would certainly get the message afterwards: it is the group's next
     /// one, the partition is not leased, and nothing delays it.
     pub(super) fn claim_on_append(&mut self) {
-        let of_records = self.next_batch.appends.values().filter(|append| append.format == Format::Records);
+        let of_records = self.commits.next_appends().filter(|append| append.format == Format::Records);
         let mut appended: Vec<_> = of_records.map(|append| append.partition).collect();
         appended.sort_unstable();
         for partition in appended {
-            let queue = self.cache.partitions[partition].queue;
-            let options = &self.cache.queues[queue].row.options;
+            let queue = self.cache[partition].queue;
+            let options = &self.cache[queue].row.options;
             if options.delayed_s > 0 || options.window_buffer_s > 0 || options.min_pop_wait_ms > 0 {
                 continue;
             }
@@ -108,7 +109,7 @@ impl<T: Copy> Log<T> {
     /// `None` is a cursor that does not exist yet.
     fn would_claim(&self, key: GroupSlot, partition: PartitionSlot) -> Option<Option<Position>> {
         let group = &self.groups[key];
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         if group.is_busy(partition) || group.row.as_ref().is_some_and(|row| row.conflation) {
             return None;
         }
@@ -125,11 +126,11 @@ impl<T: Copy> Log<T> {
     fn claim_appended(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot, position: Option<Position>) {
         self.counters.claims_on_append += 1;
         let messages_max = (self.metadata_bytes_max() / self.metadata_bytes(group, partition)) as u64;
-        let op = &mut self.ops[key.slot];
+        let op = &mut self.ops[key];
         op.parked = false;
         let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
-        let append = &self.next_batch.appends[&partition];
+        let append = self.commits.open_append(partition).expect("the next batch appends to it");
         let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);
         let claim = Claim {
             group,

@@ -28,6 +28,8 @@ pub(super) struct StoreClock {
     reading: Option<Reading>,
     /// When the last reading arrived.
     last_reading_us: u64,
+    /// Whether the request for the first reading is in flight.
+    is_requested: bool,
 }
 
 /// How far the store's clock is ahead of the node's monotonic one.
@@ -65,6 +67,19 @@ impl StoreClock {
         self.reading.is_some()
     }
 
+    /// Notes that the first reading is requested. Returns `false` if that request is in flight already.
+    pub(super) fn begin_request(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_requested, true)
+    }
+
+    pub(super) fn end_request(&mut self) {
+        self.is_requested = false;
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.is_requested
+    }
+
     /// Whether the last reading is too old.
     pub(super) fn is_old(&self, mono_us: u64) -> bool {
         mono_us > self.last_reading_us + READING_MAX_AGE_US
@@ -89,7 +104,7 @@ impl StoreClock {
 impl<T: Copy> Log<T> {
     /// Takes the store's time from the outcome that is being processed.
     pub(super) fn read_clock(&mut self, store_us: i64) {
-        if let Some(back_us) = self.clock.read(store_us, self.current_job_started_us, self.mono_us) {
+        if let Some(back_us) = self.clock.read(store_us, self.jobs.current_started_us(), self.mono_us) {
             // Whatever other brokers write from now on has timestamps that are earlier by this much.
             self.refresh.rewind(back_us);
             if back_us > CLOCK_STEP_US {

@@ -7,7 +7,8 @@ use super::{
     batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose},
     cache::Arrival,
     group::{CursorState, Position},
-    op::{AckState, Kind, OpKey, PartState, Wait},
+    kind::{AckState, Kind, PartState},
+    operations::{OpKey, Wait},
     produce::BatchState,
     table::{GroupSlot, PartitionSlot},
 };
@@ -22,7 +23,7 @@ use crate::{
 impl<T: Copy> Log<T> {
     pub(super) fn committed(&mut self, job: JobId, plan: Plan, committed: &Committed) {
         self.read_clock(committed.now_us);
-        self.commit_is_over(job);
+        self.commits.ended(job);
         self.counters.batches += 1;
         let mut written = vec![false; plan.cursors.len()];
         for (append, &stamp_us) in plan.appends.into_iter().zip(&committed.stamps) {
@@ -43,7 +44,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn appended(&mut self, job: JobId, append: AppendPlan, stamp_us: i64) {
         let key = append.partition;
         let next = append.next();
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         partition.inflight.written(job);
         partition.confirmed_by = job;
         // Another broker may have written after it since, which is known already then.
@@ -51,7 +52,7 @@ impl<T: Copy> Log<T> {
             partition.next = next;
             partition.stamp_us = stamp_us;
             partition.mark = Some(append.mark);
-            partition.known_by = self.last_job;
+            partition.known_by = self.jobs.last();
         }
         // If the store's clock had been set back, the timestamp is earlier than planned.
         let earlier_us = (append.planned_us - stamp_us).max(0);
@@ -59,7 +60,7 @@ impl<T: Copy> Log<T> {
         let (number, log_start) = (partition.number, partition.log_start);
         self.counters.appends += 1;
         self.counters.messages_in += append.len();
-        if self.cache.queues[self.cache.partitions[key].queue].row.options.dedup_window_s > 0 {
+        if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
         }
         let segment = match append.format {
@@ -81,7 +82,7 @@ impl<T: Copy> Log<T> {
             self.counters.duplicates += (messages.len() - new) as u64;
             self.part_done(op, part, PushPartResult { number, messages }, log_start);
         }
-        self.wake(&Wait::Append(key));
+        self.ops.wake(&Wait::Append(key));
         self.tell_available(key);
         self.evaluate_groups(key);
         self.append_is_over(key);
@@ -94,26 +95,26 @@ impl<T: Copy> Log<T> {
             MessagePlan::SegmentDuplicate { .. } | MessagePlan::StoredDuplicate { .. } => None,
         });
         // Pushes and transactions are due after the timeout.
-        Some(Arrival { end: new? + 1, at_us: self.op(part.op)?.due_us - self.config.timeout_us })
+        Some(Arrival { end: new? + 1, at_us: self.ops.get(part.op)?.due_us - self.config.timeout_us })
     }
 
     fn part_done(&mut self, key: OpKey, part: usize, result: PushPartResult, log_start: u64) {
-        let Some(op) = self.op_mut(key) else { return };
+        let Some(op) = self.ops.get_mut(key) else { return };
         let push = match &mut op.kind {
             Kind::Push(push) => push,
             Kind::Transaction(tx) => return tx.part_done(part, result),
             Kind::Produce(produce) => {
                 let (Pushed::Queued { offset: base, .. } | Pushed::Duplicate { offset: base, .. }) = result.messages[0];
                 produce.parts[part] = BatchState::Done(Ok(BatchOffsets { base, log_start, is_duplicate: false }));
-                return self.make_ready(key);
+                return self.ops.make_ready(key);
             }
             _ => unreachable!("only these push"),
         };
         push.parts[part] = PartState::Done { number: result.number, messages: result.messages };
         push.left -= 1;
         let over = push.left == 0;
-        if over || op.waits == 0 {
-            self.make_ready(key);
+        if over || op.waits() == 0 {
+            self.ops.make_ready(key);
         }
     }
 
@@ -131,10 +132,10 @@ impl<T: Copy> Log<T> {
     pub(super) fn return_parts(&mut self, append: AppendPlan) {
         let AppendPlan { partition, base, bytes, ends, hashes, parts, .. } = append;
         for PartPlan { op, part, messages } in parts {
-            let Some(op_here) = self.ops.get_mut(op.slot).filter(|here| here.serial == op.serial) else { continue };
+            let Some(op_here) = self.ops.get_mut(op) else { continue };
             if let Kind::Produce(produce) = &mut op_here.kind {
                 self.lines.join(op, produce, part);
-                self.make_ready(op);
+                self.ops.make_ready(op);
                 continue;
             }
             // A transaction has kept its records.
@@ -150,17 +151,17 @@ impl<T: Copy> Log<T> {
                 debug_assert!(matches!(messages[0], MessagePlan::New { offset } if offset == base));
             }
             push.parts[part] = PartState::Todo;
-            if op_here.waits == 0 {
-                self.make_ready(op);
+            if op_here.waits() == 0 {
+                self.ops.make_ready(op);
             }
         }
-        self.wake(&Wait::Append(partition));
+        self.ops.wake(&Wait::Append(partition));
     }
 
     /// Handles a batch of which the store has certainly written nothing. Its requests fail, or are retried.
     pub(super) fn not_committed(&mut self, job: JobId, plan: Plan, failure: &StoreFailure) {
-        self.commit_is_over(job);
-        let retry = matches!(failure, StoreFailure::Refused(_)) && self.bisect(&plan);
+        self.commits.ended(job);
+        let retry = matches!(failure, StoreFailure::Refused(_)) && self.commits.bisect(&plan, self.mono_us);
         let failure = (!retry).then_some(failure);
         let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
         for append in plan.appends {
@@ -171,7 +172,7 @@ impl<T: Copy> Log<T> {
             self.fail_or_retry(op, failure);
         }
         for pop in &plan.pops {
-            if let Some(op) = self.op_mut(pop.op) {
+            if let Some(op) = self.ops.get_mut(pop.op) {
                 op.committing = false;
             }
             self.fail_or_retry(pop.op, failure);
@@ -199,12 +200,12 @@ impl<T: Copy> Log<T> {
     fn fail_or_retry(&mut self, key: OpKey, failure: Option<&StoreFailure>) {
         match failure {
             Some(failure) => self.fail(key, failure),
-            None => self.make_ready(key),
+            None => self.ops.make_ready(key),
         }
     }
 
     pub(super) fn cursor_written(&mut self, plan: CursorPlan, now_us: Option<i64>) {
-        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.current_job);
+        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
         let is_outdated = job <= self.groups[plan.group].changed_by;
         let cursor = self.groups[plan.group].cursor(plan.partition);
         match now_us {
@@ -223,7 +224,7 @@ impl<T: Copy> Log<T> {
                 cursor.state = CursorState::Unread;
                 self.counters.conflicts += 1;
                 // The partition may be gone. Reading its row will tell.
-                self.cache.partitions[plan.partition].stale = true;
+                self.cache[plan.partition].stale = true;
             }
         }
         if is_outdated {
@@ -235,7 +236,7 @@ impl<T: Copy> Log<T> {
             WritePurpose::Ack { op, group, results } => self.acks_written(op, group, results, now_us.is_some()),
             WritePurpose::Start { op, skipped } if now_us.is_some() => {
                 self.report_skipped(plan.group, skipped);
-                if let Some(Kind::Pop(pop)) = self.op_mut(op).map(|op| &mut op.kind) {
+                if let Some(Kind::Pop(pop)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
                     pop.skipped += skipped;
                 }
             }
@@ -250,7 +251,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn acks_written(&mut self, key: OpKey, group: usize, results: Vec<(usize, Acked)>, done: bool) {
-        let Some(op) = self.op_mut(key) else { return };
+        let Some(op) = self.ops.get_mut(key) else { return };
         let Kind::Ack(ack) = &mut op.kind else { unreachable!("acks are acks") };
         ack.groups[group].state = if done { AckState::Done } else { AckState::Todo };
         if done {
@@ -258,27 +259,27 @@ impl<T: Copy> Log<T> {
                 ack.results[item] = Some(result);
             }
         }
-        if op.waits == 0 {
-            self.make_ready(key);
+        if op.waits() == 0 {
+            self.ops.make_ready(key);
         }
     }
 
     /// Unlocks a cursor whose write is done.
     pub(super) fn cursor_freed(&mut self, group: GroupSlot, partition: PartitionSlot) {
         self.groups[group].cursor(partition).busy = false;
-        self.wake(&Wait::Cursor(group, partition));
+        self.ops.wake(&Wait::Cursor(group, partition));
         self.evaluate(group, partition);
     }
 
     fn claimed(&mut self, pop: PopPlan, written: &[bool]) {
         let written = pop.runs.into_iter().filter(|plan| written[plan.tag]);
         let runs: Vec<_> = written.map(|plan| self.delivered_run(plan)).collect();
-        let Some(op) = self.op_mut(pop.op) else { return };
+        let Some(op) = self.ops.get_mut(pop.op) else { return };
         op.committing = false;
         let Kind::Pop(asked) = &op.kind else { unreachable!("a pop is a pop") };
         if runs.is_empty() {
             // Other pops have claimed all of it.
-            self.make_ready(pop.op);
+            self.ops.make_ready(pop.op);
             return;
         }
         let popped = Popped { lease: pop.lease, runs, ..asked.empty() };
@@ -292,7 +293,7 @@ impl<T: Copy> Log<T> {
     fn delivered_run(&mut self, plan: RunPlan) -> Run {
         let RunPlan { partition, from, to, group_since_us, mut run, .. } = plan;
         if run.slices.is_empty() {
-            let cached = self.cache.partitions[partition].segment(from).expect("the same batch appended it");
+            let cached = self.cache[partition].segment(from).expect("the same batch appended it");
             run.slices.push(Slice { segment: Arc::clone(&cached.segment), from, to });
         }
         for Slice { segment, from, to } in &run.slices {
@@ -307,18 +308,18 @@ impl<T: Copy> Log<T> {
     /// since they came, and all others since their timestamp.
     fn measure_delivery(&mut self, partition: PartitionSlot, stamp_us: i64, mut from: u64, to: u64) {
         let (mono_us, now_us) = (self.mono_us, self.now_us());
-        let cached = self.cache.partitions[partition].segment(from);
+        let cached = self.cache[partition].segment(from);
         let arrivals = cached.map_or(&[][..], |cached| &cached.arrivals);
         let first = arrivals.partition_point(|arrival| arrival.end <= from);
         for Arrival { end, at_us } in &arrivals[first..] {
             if from < to {
                 let end = to.min(*end);
-                self.delivery_times.record(mono_us.saturating_sub(*at_us), end - from);
+                self.reports.add_deliveries(mono_us.saturating_sub(*at_us), end - from);
                 from = end;
             }
         }
         if from < to {
-            self.delivery_times.record(u64::try_from(now_us - stamp_us).unwrap_or(0), to - from);
+            self.reports.add_deliveries(u64::try_from(now_us - stamp_us).unwrap_or(0), to - from);
         }
     }
 }

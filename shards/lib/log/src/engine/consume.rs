@@ -2,7 +2,7 @@
 
 use queen_ids::TenantId;
 
-use super::{Log, StepResult, op::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
+use super::{Log, StepResult, operations::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
 use crate::{
     kafka::request::{ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError},
     request::Answer,
@@ -27,7 +27,7 @@ impl<T: Copy> Log<T> {
         let mut budget = Budget { bytes: request.max_bytes, has_first: false, wait_for_more };
         let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
         let results = results.collect();
-        if self.ops[key.slot].waits > 0 { StepResult::Pending } else { StepResult::Answer(Answer::Consumed(results)) }
+        if self.ops[key].waits() > 0 { StepResult::Pending } else { StepResult::Answer(Answer::Consumed(results)) }
     }
 
     /// Reads one entry. The result does not count if the operation has to wait for something.
@@ -45,7 +45,7 @@ impl<T: Copy> Log<T> {
             let empty = PartitionBatches { is_complete: true, ..PartitionBatches::default() };
             return if entry.offset == 0 { Ok(empty) } else { Err(PartitionError::OutOfRange) };
         };
-        let watermarks = self.cache.partitions[partition].watermarks();
+        let watermarks = self.cache[partition].watermarks();
         let mut found = PartitionBatches { watermarks, ..PartitionBatches::default() };
         if entry.offset > watermarks.high {
             // Another broker may have written up to there.
@@ -71,14 +71,14 @@ impl<T: Copy> Log<T> {
     ) -> Result<(), PartitionError> {
         let (mut offset, mut room) = (entry.offset, entry.max_bytes.min(budget.bytes));
         while offset < found.watermarks.high && (room > 0 || !budget.has_first) {
-            let row = &self.cache.partitions[partition];
+            let row = &self.cache[partition];
             let Some(cached) = row.segment_in(Format::Batches, offset) else {
                 let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
                 if self.is_absent(key, &load) {
                     return if found.slices.is_empty() { Err(PartitionError::Damaged) } else { Ok(()) };
                 }
                 let is_worth_waiting = budget.wait_for_more && room > entry.max_bytes / 2;
-                if !budget.has_first || is_worth_waiting && self.ops[key.slot].waits < LOADS_MAX {
+                if !budget.has_first || is_worth_waiting && self.ops[key].waits() < LOADS_MAX {
                     self.need_in(key, Format::Batches, load);
                     budget.has_first = true;
                     budget.bytes -= room.min(LOAD_BYTES as usize);

@@ -3,9 +3,11 @@
 use std::mem;
 
 use super::{
-    Job, Log, RunningJob, STORE_RETRY_US,
+    Log,
     first_read::FirstRead,
-    op::{Kind, OpKey, Wait},
+    jobs::Job,
+    kind::Kind,
+    operations::{OpKey, Wait},
 };
 use crate::{
     read::ReadAnswer,
@@ -21,9 +23,7 @@ impl<T: Copy> Log<T> {
     pub fn done(&mut self, job: JobId, outcome: Result<Done, StoreFailure>, mono_us: u64) {
         self.mono_us = mono_us;
         let number = job;
-        self.current_job = number;
-        let RunningJob { job, at_us } = self.jobs.remove(&number).expect("each job ends once");
-        self.current_job_started_us = at_us;
+        let job = self.jobs.end(number);
         if let Job::Load(Load::PartitionById(id)) = &job {
             self.topics.partition_read(*id);
         }
@@ -45,7 +45,7 @@ impl<T: Copy> Log<T> {
             (Job::Create(creates), Err(StoreFailure::Refused(_))) if creates.len() > 1 => {
                 // The store may refuse only one of them, and the others must not fail with it.
                 for create in creates {
-                    self.create(vec![create]);
+                    self.jobs.start_create(vec![create], mono_us);
                 }
             }
             (Job::Create(creates), Err(failure)) => {
@@ -66,7 +66,7 @@ impl<T: Copy> Log<T> {
             (Job::Read(op), Ok(Done::Read(ReadAnswer::Positions(page)))) => self.positions_read(op, page),
             (Job::Read(op), Ok(Done::Read(answer))) => self.finish(op, Answer::Read(answer)),
             (Job::Clock, Ok(Done::Loaded(Loaded::Clock(now_us)))) => {
-                self.clock_requested = false;
+                self.clock.end_request();
                 self.read_clock(now_us);
             }
             (Job::Horizon, Ok(Done::Loaded(Loaded::Changed { safe_us, .. }))) => self.horizon_read(safe_us),
@@ -83,26 +83,23 @@ impl<T: Copy> Log<T> {
     /// Tells the log that the store is available again. It then retries the pops that wait for that.
     pub fn store_is_back(&mut self, mono_us: u64) {
         self.mono_us = mono_us;
-        for key in mem::take(&mut self.awaiting_store) {
-            self.make_ready(key);
+        for key in self.waitlists.take_awaiting_store() {
+            self.ops.make_ready(key);
         }
     }
 
     /// Handles a failed request for the store's time. It is repeated when the store is back, or when another operation
     /// needs it.
     fn clock_request_failed(&mut self, failure: &StoreFailure) {
-        self.clock_requested = false;
+        self.clock.end_request();
         if self.clock.is_known() {
             return;
         }
         if self.retention.is_due(self.mono_us) {
             self.end_retention_round();
         }
-        for key in mem::take(&mut self.ready) {
-            if let Some(op) = self.op_mut(key) {
-                op.queued = false;
-                self.fail(key, failure);
-            }
+        while let Some(key) = self.ops.pop_ready() {
+            self.fail(key, failure);
         }
     }
 
@@ -115,7 +112,7 @@ impl<T: Copy> Log<T> {
         {
             self.forget_topics();
         }
-        for key in self.release(wait) {
+        for key in self.ops.release(wait) {
             self.fail(key, failure);
         }
     }
@@ -123,15 +120,12 @@ impl<T: Copy> Log<T> {
     /// Fails an operation because of the store. A pop that waits for messages is not answered but keeps waiting.
     pub(super) fn fail(&mut self, key: OpKey, failure: &StoreFailure) {
         let mono_us = self.mono_us;
-        let Some(op) = self.op_mut(key) else { return };
+        let Some(op) = self.ops.get_mut(key) else { return };
         let answer = match (&mut op.kind, failure) {
             (Kind::Pop(pop), StoreFailure::Unavailable(_) | StoreFailure::InDoubt(_)) if pop.request.wait_ms > 0 => {
                 let is_late = mem::replace(&mut pop.first_read, FirstRead::Done) == FirstRead::Late;
                 if op.due_us > mono_us && !is_late {
-                    if self.awaiting_store.is_empty() {
-                        self.store_retry_due_us = mono_us + STORE_RETRY_US;
-                    }
-                    self.awaiting_store.push(key);
+                    self.waitlists.await_store(key, mono_us);
                     return;
                 }
                 Answer::Popped(pop.empty())

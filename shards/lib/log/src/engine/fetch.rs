@@ -3,11 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Log, StepResult,
-    op::{FetchOp, OpKey},
-    resolve::Resolution,
-    slices::ReadRange,
-    table::PartitionSlot,
+    Log, StepResult, kind::FetchOp, operations::OpKey, resolve::Resolution, slices::ReadRange, table::PartitionSlot,
 };
 use crate::request::{Answer, FetchError, Fetched};
 
@@ -39,7 +35,7 @@ impl<T: Copy> Log<T> {
             partitions.extend(partition);
             answer.push(fetched);
         }
-        if self.ops[key.slot].waits > 0 {
+        if self.ops[key].waits() > 0 {
             return StepResult::Pending;
         }
         let has_error = answer.iter().any(|fetched| fetched.error.is_some());
@@ -47,15 +43,12 @@ impl<T: Copy> Log<T> {
             return StepResult::Answer(Answer::Fetched(answer));
         }
         fetch.last = answer;
-        let op = &mut self.ops[key.slot];
+        let op = &mut self.ops[key];
         op.parked = true;
         op.absent.clear();
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
         for partition in partitions {
-            let waiting = self.fetchers.entry(partition).or_default();
-            if !waiting.contains(&key) {
-                waiting.push(key);
-            }
+            self.waitlists.add_fetch(key, partition);
         }
         StepResult::Pending
     }
@@ -86,10 +79,10 @@ impl<T: Copy> Log<T> {
         if self.reread_partition(key, partition) {
             return None;
         }
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let mut fetched = Fetched {
             error: None,
-            plain_payloads: self.cache.queues[queue].row.options.topic.plain_payloads,
+            plain_payloads: self.cache[queue].row.options.topic.plain_payloads,
             number: row.number,
             slices: Vec::new(),
             high_watermark: row.next,
@@ -118,9 +111,9 @@ impl<T: Copy> Log<T> {
 
     /// Wakes the fetches that wait for a partition, which has new messages.
     pub(super) fn wake_fetches(&mut self, partition: PartitionSlot) {
-        for key in self.fetchers.remove(&partition).unwrap_or_default() {
-            if self.op(key).is_some_and(|op| op.parked) {
-                self.make_ready(key);
+        for key in self.waitlists.take_fetches(partition) {
+            if self.ops.get(key).is_some_and(|op| op.parked) {
+                self.ops.make_ready(key);
             }
         }
     }

@@ -1,10 +1,7 @@
 //! A client's wait limits how long its pop or fetch waits for messages, not how long the first read may take. A wait that
 //! ends before that read gives way to a later deadline, so that messages that are there are returned.
 
-use super::{
-    Log,
-    op::{Kind, OpKey},
-};
+use super::{Log, kind::Kind, operations::OpKey};
 
 /// How long after the end of its wait a pop may still be read. The published clients give it 5 seconds.
 const POP_OVERTIME_US: u64 = 4_000_000;
@@ -25,7 +22,7 @@ impl<T: Copy> Log<T> {
     /// ended. Returns whether it has a new deadline.
     pub(super) fn extend_for_first_read(&mut self, key: OpKey) -> bool {
         let (mono_us, timeout_us) = (self.mono_us, self.config.timeout_us);
-        let Some(op) = self.op_mut(key) else { return false };
+        let Some(op) = self.ops.get_mut(key) else { return false };
         let rest_of_timeout_us = |wait_ms: u64| timeout_us.saturating_sub(wait_ms * 1000);
         let overtime_us = match &op.kind {
             Kind::Pop(pop) if pop.request.wait_ms > 0 && pop.first_read == FirstRead::Pending => {
@@ -48,7 +45,7 @@ impl<T: Copy> Log<T> {
         }
         // A pop that has found messages and waits for a fuller batch takes them now.
         if op.parked {
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
         self.timers.set(due_us, key);
         true

@@ -8,7 +8,8 @@
 use super::{
     Log, dedup,
     group::CursorState,
-    op::{Kind, Wait},
+    kind::Kind,
+    operations::Wait,
     table::{PartitionSlot, QueueSlot},
 };
 use crate::{id::PartitionId, row::IndexRow};
@@ -17,7 +18,7 @@ impl<T: Copy> Log<T> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
     /// the queue stays in the cache without its name until that is done.
     pub(super) fn forget_queue(&mut self, key: QueueSlot) {
-        if !self.cache.queues.contains(key) {
+        if !self.cache.has_queue(key) {
             return;
         }
         self.forget_topic(key);
@@ -30,28 +31,26 @@ impl<T: Copy> Log<T> {
             waiting.extend(self.groups[group].parked.drain(..));
         }
         self.cache.release_name(key);
-        if !busy && self.cache.queues[key].partitions.is_empty() {
+        if !busy && self.cache[key].partitions.is_empty() {
             for group in groups {
-                self.wake(&Wait::Scan(group));
+                self.ops.wake(&Wait::Scan(group));
                 if let Some(timer_us) = self.groups[group].timer_us {
-                    self.group_timers.remove(&(timer_us, group));
+                    self.timers.clear_group(timer_us, group);
                 }
                 self.groups.remove(group);
             }
             self.cache.drop_queue(key);
-            // Another queue may get this key.
-            self.zombies.retain(|&zombie| zombie != key);
-        } else if !self.zombies.contains(&key) {
-            self.zombies.push(key);
+        } else {
+            self.cache.add_zombie(key);
         }
         for key in waiting {
-            let Some(op) = self.op_mut(key) else { continue };
+            let Some(op) = self.ops.get_mut(key) else { continue };
             if let Kind::Pop(pop) = &mut op.kind {
                 // It waits again, for the queue that has the name by then.
                 pop.listed = false;
             }
             if op.parked {
-                self.make_ready(key);
+                self.ops.make_ready(key);
             }
         }
     }
@@ -61,7 +60,7 @@ impl<T: Copy> Log<T> {
         let groups = self.cache.groups_of(queue);
         let mut waiting = Vec::new();
         for &key in partitions {
-            let partition = &mut self.cache.partitions[key];
+            let partition = &mut self.cache[key];
             if partition.inflight.any() || groups.iter().any(|&group| self.groups[group].is_busy(key)) {
                 partition.stale = true;
                 continue;
@@ -69,15 +68,15 @@ impl<T: Copy> Log<T> {
             for &group in &groups {
                 waiting.extend(self.groups[group].drop_partition(key));
             }
-            waiting.extend(self.fetchers.remove(&key).unwrap_or_default());
+            waiting.extend(self.waitlists.take_fetches(key));
             self.cache.drop_partition(key);
         }
         for group in groups {
             self.groups[group].sweep();
         }
         for op in waiting {
-            if self.op(op).is_some_and(|op| op.parked) {
-                self.make_ready(op);
+            if self.ops.get(op).is_some_and(|op| op.parked) {
+                self.ops.make_ready(op);
             }
         }
     }
@@ -85,9 +84,7 @@ impl<T: Copy> Log<T> {
     /// Tells the log that a standby has taken over. Every partition is read again before it is used, so that no cursor
     /// moves past messages that are only in the cache. So is every cursor, which may be further back there.
     pub fn store_was_replaced(&mut self) {
-        for (_, partition) in self.cache.partitions.iter_mut() {
-            partition.stale = true;
-        }
+        self.cache.mark_all_stale();
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.forget_cursors(group);
         }
@@ -97,21 +94,21 @@ impl<T: Copy> Log<T> {
     /// `next`; `is_same` tells whether the segment there is the known one. Only an answer to a request that was sent
     /// after everything known about the partition can tell.
     pub(super) fn has_lost(&self, key: PartitionSlot, next: u64, is_same: bool) -> bool {
-        let partition = &self.cache.partitions[key];
+        let partition = &self.cache[key];
         (next < partition.next || next == partition.next && !is_same)
             && !partition.inflight.any()
-            && self.current_job > partition.known_by
+            && self.jobs.current() > partition.known_by
     }
 
     /// Drops all cached messages, transaction ids and cursors of a partition, because the store has lost some messages.
     /// The log continues from where it ends now.
     pub(super) fn forget_messages(&mut self, key: PartitionSlot, next: u64, stamp_us: i64) {
-        let (id, queue) = (self.cache.partitions[key].id, self.cache.partitions[key].queue);
-        self.lost.push(id);
+        let (id, queue) = (self.cache[key].id, self.cache[key].queue);
+        self.reports.add_lost(id);
         self.cache.forget_messages(key, next, stamp_us);
-        let partition = &mut self.cache.partitions[key];
-        (partition.known_by, partition.forgotten_by) = (self.last_job, self.last_job);
-        for (_, op) in &mut self.ops {
+        let partition = &mut self.cache[key];
+        (partition.known_by, partition.forgotten_by) = (self.jobs.last(), self.jobs.last());
+        for op in self.ops.iter_mut() {
             op.probes.retain(|probe| probe.partition != id);
         }
         for group in self.cache.groups_of(queue) {
@@ -125,7 +122,7 @@ impl<T: Copy> Log<T> {
     /// They are valid if it is the same segment. If there is none, retention has removed it and all before it.
     pub(super) fn confirm_messages(&mut self, id: PartitionId, end: u64, newest: Option<&IndexRow>) {
         let Some(key) = self.cache.partition_by_id(id) else { return };
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         let Some(known) = partition.unconfirmed.take_if(|(next, _)| *next == end) else { return };
         // Two segments may have the same timestamp if the store's clock was set back.
         let is_cached = |newest: &IndexRow| {
@@ -137,7 +134,7 @@ impl<T: Copy> Log<T> {
             let (next, stamp_us, mark) = (partition.next, partition.stamp_us, partition.mark);
             self.forget_messages(key, next, stamp_us);
             // Only messages before the newest segment were lost. The next append has to follow that one.
-            self.cache.partitions[key].mark = mark;
+            self.cache[key].mark = mark;
             self.evaluate_groups(key);
         }
     }
@@ -145,7 +142,7 @@ impl<T: Copy> Log<T> {
     /// Removes the queue of a partition that no longer exists in the store: the queue was deleted.
     pub(super) fn partition_is_gone(&mut self, id: PartitionId) {
         if let Some(key) = self.cache.partition_by_id(id) {
-            let queue = self.cache.partitions[key].queue;
+            let queue = self.cache[key].queue;
             self.forget_queue(queue);
         }
     }

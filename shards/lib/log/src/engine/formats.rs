@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use super::{
-    Job, Log,
+    Log,
     batch::WritePurpose,
     group::Position,
-    op::{OpKey, Wait},
+    jobs::Job,
+    operations::{OpKey, Wait},
     slices::LOAD_BYTES,
     table::{GroupSlot, PartitionSlot},
 };
@@ -28,18 +29,18 @@ impl<T: Copy> Log<T> {
             && let Some(conversion) = self.conversion(partition, from, format)
         {
             let wait = Wait::Conversion(partition, format, from);
-            if self.wait(key, wait.clone()) {
+            if self.ops.wait(key, wait.clone()) {
                 self.start(Job::Convert(partition, wait), Work::Convert(conversion));
             }
         } else {
             self.read(load.clone());
-            self.wait(key, Wait::Load(load));
+            self.ops.wait(key, Wait::Load(load));
         }
     }
 
     /// The conversion that provides the messages from an offset on, if they are cached in the other format.
     fn conversion(&self, id: PartitionId, from: u64, format: Format) -> Option<Conversion> {
-        let row = &self.cache.partitions[self.cache.partition_by_id(id)?];
+        let row = &self.cache[self.cache.partition_by_id(id)?];
         let (mut sources, mut offset, mut bytes) = (Vec::new(), from, 0);
         while bytes < LOAD_BYTES as usize
             && let Some(stored) = row.stored_segment(offset)
@@ -55,11 +56,11 @@ impl<T: Copy> Log<T> {
 
     pub(super) fn converted(&mut self, id: PartitionId, wait: &Wait, segments: Vec<Segment>) {
         if let Some(key) = self.cache.partition_by_id(id)
-            && self.cache.partitions[key].forgotten_by < self.current_job
+            && self.cache[key].forgotten_by < self.jobs.current()
         {
             self.cache.put_converted(key, segments);
         }
-        self.wake(wait);
+        self.ops.wake(wait);
     }
 
     /// Moves a group's cursor past a hole, and leaves one dead letter that says why. The pop waits for that.
@@ -73,7 +74,7 @@ impl<T: Copy> Log<T> {
     ) {
         let (base, next, reason) = (hole.base, hole.next(), hole.hole().expect("the caller has checked"));
         let id = self.new_id();
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let letter = DeadLetter {
             id,
             partition: row.id,
@@ -94,8 +95,8 @@ impl<T: Copy> Log<T> {
         };
         let expect = before.map(|position| position.version);
         let tag = self.plan_cursor(group, partition, expect, after, None, WritePurpose::Internal { op: key });
-        self.next_batch.add_letter(tag, Some(letter));
+        self.commits.add_letter(tag, Some(letter));
         self.counters.dead += 1;
-        self.wait(key, Wait::Cursor(group, partition));
+        self.ops.wait(key, Wait::Cursor(group, partition));
     }
 }

@@ -13,7 +13,7 @@ use hashbrown::HashMap;
 
 use super::{
     cache::{Partition, Queue},
-    op::OpKey,
+    operations::OpKey,
     shrink,
     table::{PartitionSlot, QueueSlot},
 };

@@ -2,13 +2,13 @@
 //!
 //! Both are only hints. What gets lost is found by the regular [`refresh`](super::refresh).
 
-use std::{collections::HashSet, mem, sync::Arc};
+use std::{collections::HashSet, hash::Hash, sync::Arc};
 
 use queen_ids::TenantId;
 
 use super::{
     Log,
-    op::Kind,
+    kind::Kind,
     table::{PartitionSlot, QueueSlot},
 };
 use crate::request::{Answer, Popped};
@@ -53,12 +53,6 @@ pub enum PeerHint {
 }
 
 impl<T: Copy> Log<T> {
-    /// Takes the news for other brokers since the last call. Always empty unless [`tells`](super::LogConfig::tells) is
-    /// set.
-    pub fn take_news(&mut self) -> Vec<News> {
-        mem::take(&mut self.news)
-    }
-
     /// Processes a report of another broker about queues. Each is named by tenant and name, or by name alone, which
     /// means the queues of all tenants that have this name. Reads the changes from the store if they matter here.
     ///
@@ -79,11 +73,11 @@ impl<T: Copy> Log<T> {
             }
         }
         if !any_tenant.is_empty() {
-            let named = self.cache.queues.iter().filter(|(_, of)| any_tenant.contains(&of.row.name));
+            let named = self.cache.queues().filter(|(_, of)| any_tenant.contains(&of.row.name));
             queues.extend(named.map(|(key, _)| key));
         }
         // Operations that wait for a queue that does not exist yet may be meant, whatever the name.
-        if self.is_relevant(hint, &queues) || hint == PeerHint::Available && !self.awaiting_creation.is_empty() {
+        if self.is_relevant(hint, &queues) || hint == PeerHint::Available && self.waitlists.any_awaits_creation() {
             self.look_again(mono_us);
         }
     }
@@ -101,9 +95,9 @@ impl<T: Copy> Log<T> {
             PeerHint::Changed => !queues.is_empty(),
             PeerHint::Dirty => groups().next().is_some(),
             PeerHint::Available => {
-                let fetched = |partition: &PartitionSlot| queues.contains(&self.cache.partitions[*partition].queue);
+                let fetched = |partition: PartitionSlot| queues.contains(&self.cache[partition].queue);
                 groups().any(|group| !group.parked.is_empty() || !group.pinned.is_empty())
-                    || self.fetchers.keys().any(fetched)
+                    || self.waitlists.fetched_partitions().any(fetched)
                     || self.topics.watched().any(|queue| queues.contains(&queue))
             }
         }
@@ -118,8 +112,8 @@ impl<T: Copy> Log<T> {
             return;
         }
         let free = self.ops.iter().filter(|(_, op)| matches!(op.kind, Kind::Pop(_)) && !op.committing);
-        for key in free.map(|(slot, op)| super::OpKey { slot, serial: op.serial }).collect::<Vec<_>>() {
-            let Kind::Pop(pop) = &self.ops[key.slot].kind else { unreachable!("just seen") };
+        for key in free.map(|(key, _)| key).collect::<Vec<_>>() {
+            let Kind::Pop(pop) = &self.ops[key].kind else { unreachable!("just seen") };
             let nothing = Popped { paused: true, ..pop.empty() };
             self.finish(key, Answer::Popped(nothing));
         }
@@ -130,9 +124,9 @@ impl<T: Copy> Log<T> {
         if !self.config.tells {
             return;
         }
-        let partition = &self.cache.partitions[partition];
-        let queue = &self.cache.queues[partition.queue].row;
-        self.news.push(News::Available {
+        let partition = &self.cache[partition];
+        let queue = &self.cache[partition.queue].row;
+        self.reports.add_news(News::Available {
             tenant: queue.tenant,
             queue: Arc::clone(&queue.name),
             partition: Arc::clone(&partition.name),
@@ -141,7 +135,7 @@ impl<T: Copy> Log<T> {
 
     pub(super) fn tell(&mut self, news: News) {
         if self.config.tells {
-            self.news.push(news);
+            self.reports.add_news(news);
         }
     }
 }

@@ -7,19 +7,29 @@
 
 use hashbrown::HashSet;
 
-use super::{
-    Log,
-    op::{OpKey, Probe},
-    table::PartitionSlot,
-};
+use super::{Log, operations::OpKey, table::PartitionSlot};
 use crate::{
-    id::{Uuid, hash_of_id, offset_of_message_id},
+    id::{PartitionId, Uuid, hash_of_id, offset_of_message_id},
     row::IndexRow,
     store::Load,
 };
 
 /// How much more the clocks may differ than has been observed.
 const CLOCK_SKEW_US: i64 = 1_000_000;
+
+/// A search for transaction ids in the stored indexes of a partition, starting with the newest.
+#[derive(Debug)]
+pub(super) struct Probe {
+    pub(super) partition: PartitionId,
+    pub(super) hashes: HashSet<u64>,
+    /// The search started below this offset.
+    pub(super) below: u64,
+    /// The search has come down to this offset. No segment before it has a later timestamp than `before_us`.
+    pub(super) from: u64,
+    pub(super) before_us: i64,
+    /// Hash and offset of the ids that were found.
+    pub(super) hits: Vec<(u64, u64)>,
+}
 
 /// The result of looking up an id.
 #[derive(Debug)]
@@ -42,7 +52,7 @@ impl<T: Copy> Log<T> {
     /// Looks for a stored message of a partition by its id, among those with a timestamp of `since_us` or later. One
     /// whose segment cannot be decoded is not found.
     pub(super) fn find_id(&self, op: OpKey, key: PartitionSlot, id: &[u8], since_us: i64) -> Lookup {
-        let partition = &self.cache.partitions[key];
+        let partition = &self.cache[key];
         let segment_at = |from| Load::Segments { partition: partition.id, from, max_bytes: 1 };
         if let Some(offset) = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, partition.number))
             && (partition.log_start..partition.next).contains(&offset)
@@ -93,15 +103,15 @@ impl<T: Copy> Log<T> {
     }
 
     fn probe(&self, op: OpKey, key: PartitionSlot) -> Option<&Probe> {
-        let id = self.cache.partitions[key].id;
-        self.ops.get(op.slot)?.probes.iter().find(|probe| probe.partition == id)
+        let id = self.cache[key].id;
+        self.ops.get(op)?.probes.iter().find(|probe| probe.partition == id)
     }
 
     /// Notes which ids an operation is looking for, before indexes are read for it.
     pub(super) fn start_probe(&mut self, op: OpKey, key: PartitionSlot, hashes: HashSet<u64>) {
-        let partition = &self.cache.partitions[key];
+        let partition = &self.cache[key];
         let from = partition.index.from();
-        let probes = &mut self.ops[op.slot].probes;
+        let probes = &mut self.ops[op].probes;
         if let Some(probe) = probes.iter_mut().find(|probe| probe.partition == partition.id) {
             if probe.below >= from {
                 return;
@@ -120,7 +130,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn take_indexes(&mut self, load: &Load, rows: &[IndexRow], waiters: &[OpKey]) {
         let &Load::Indexes { partition: id, since_us, below } = load else { unreachable!("asked for indexes") };
         let Some(key) = self.cache.partition_by_id(id) else { return };
-        if self.cache.partitions[key].forgotten_by >= self.current_job {
+        if self.cache[key].forgotten_by >= self.jobs.current() {
             return;
         }
         let unpacked: Vec<Vec<u64>> = rows.iter().map(|row| super::dedup::unpack(&row.hashes)).collect();
@@ -133,7 +143,7 @@ impl<T: Copy> Log<T> {
             (false, _) => (rows[searched - 1].base, rows[searched].stamp_us),
         };
         for waiter in waiters {
-            let Some(op) = self.ops.get_mut(waiter.slot).filter(|op| op.serial == waiter.serial) else { continue };
+            let Some(op) = self.ops.get_mut(*waiter) else { continue };
             let Some(probe) = op.probes.iter_mut().find(|probe| probe.partition == id && probe.from == below) else {
                 continue;
             };
@@ -144,14 +154,13 @@ impl<T: Copy> Log<T> {
             (probe.from, probe.before_us) = (from, before_us);
         }
         let ids: usize = unpacked.iter().map(Vec::len).sum();
-        if self.cache.partitions[key].index.from() == below && self.cache.has_room_for_ids(ids, self.config.cache_bytes)
-        {
+        if self.cache[key].index.from() == below && self.cache.has_room_for_ids(ids, self.config.cache_bytes) {
             for (at, (row, hashes)) in rows.iter().zip(&unpacked).take(searched).enumerate() {
                 let before_us = rows.get(at + 1).map_or(i64::MIN, |older| older.stamp_us);
                 self.cache.index_loaded(key, row.base, row.stamp_us, hashes, before_us);
             }
             if complete {
-                self.cache.partitions[key].index.mark_complete();
+                self.cache[key].index.mark_complete();
             }
         }
     }

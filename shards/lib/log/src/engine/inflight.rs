@@ -4,8 +4,8 @@
 //! segment that it follows, so that the store skips it if the first was skipped, even if another broker has written
 //! just as many messages meanwhile. After that, what was to follow the first segment is planned again.
 
-use super::{Job, JobId, Log, batch::AppendPlan, op::OpKey, table::PartitionSlot};
-use crate::record::Records;
+use super::{Log, batch::AppendPlan, operations::OpKey, table::PartitionSlot};
+use crate::{record::Records, store::JobId};
 
 /// The appends of a partition that are being built or in commit.
 #[derive(Debug, Default)]
@@ -77,48 +77,23 @@ impl InflightAppends {
 }
 
 impl<T: Copy> Log<T> {
-    /// Whether a new segment of a partition can follow the one in commit. At most two segments are chained, and only
-    /// one commit at a time is followed.
+    /// Whether a new segment of a partition can follow the one in commit. At most two segments are chained.
     pub(super) fn can_follow(&self, key: PartitionSlot) -> bool {
-        let partition = &self.cache.partitions[key];
+        let partition = &self.cache[key];
         let Some(sent) = partition.inflight.last else { return false };
-        let is_reserved = partition.inflight.reserved_by.is_some_and(|op| self.op(op).is_some());
+        let is_reserved = partition.inflight.reserved_by.is_some_and(|op| self.ops.get(op).is_some());
         !is_reserved
-            && self.bisection().is_none()
-            && self.lanes().any(|commit| commit.job == sent.job)
             && !partition.stale
-            && self.open_append(key).is_none()
-            && self.chained.as_ref().is_none_or(|(job, chained)| *job == sent.job && !chained.is_full(self.rows_max()))
-            && !self.commits.iter().any(|commit| commit.behind == Some(sent.job))
-    }
-
-    /// The segment that is being built for a partition.
-    pub(super) fn open_append(&self, key: PartitionSlot) -> Option<&AppendPlan> {
-        let chained = || self.chained.as_ref().and_then(|(_, chained)| chained.appends.get(&key));
-        self.next_batch.appends.get(&key).or_else(chained)
-    }
-
-    /// Sends the batch that follows a commit, if it has about as many messages as recent batches had. A smaller one
-    /// waits for more messages, until that commit ends at the latest: sixteen clients that wait for answers are better
-    /// served by two batches of eight than by one of fifteen and one of one.
-    pub(super) fn emit_chained(&mut self) {
-        let chained = self.chained.take().filter(|(_, chained)| !chained.is_empty());
-        let Some((behind, chained)) = chained else { return };
-        if !self.is_in_commit(behind) {
-            self.next_batch.join(chained);
-        } else if 2 * chained.messages() >= self.recent_messages.iter().sum() {
-            self.send(chained, Some(behind));
-        } else {
-            self.chained = Some((behind, chained));
-        }
+            && self.commits.open_append(key).is_none()
+            && self.commits.can_follow(sent.job, self.mono_us)
     }
 
     /// Whether one of these ids may be in the partition's segment in commit. Its position is only known once that is
     /// written.
     pub(super) fn may_be_in_commit(&self, key: PartitionSlot, records: &Records) -> bool {
-        let partition = &self.cache.partitions[key];
+        let partition = &self.cache[key];
         let Some(sent) = partition.inflight.last else { return false };
-        let Job::Commit(plan) = &self.jobs[&sent.job].job else { unreachable!("appends are sent in commits") };
+        let plan = self.jobs.plan_of(sent.job);
         let at = plan.appends.binary_search_by_key(&partition.id, |append| append.id).expect("it is in that commit");
         let ids = &plan.appends[at].ids;
         !ids.is_empty() && records.hashes.iter().any(|hash| *hash != 0 && ids.contains_key(hash))
@@ -127,7 +102,7 @@ impl<T: Copy> Log<T> {
     /// Processes the end of a partition's log as the store reports it. If another broker has written, the groups check
     /// the partition again. Returns whether that was news.
     pub(super) fn observe_log_end(&mut self, key: PartitionSlot, next: u64, stamp_us: i64) -> bool {
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         if partition.inflight.any() {
             partition.inflight.defer_log_end(next, stamp_us);
             return false;
@@ -137,13 +112,13 @@ impl<T: Copy> Log<T> {
             let (is_same, is_stale) = (stamp_us == partition.stamp_us, partition.stale);
             let is_news = !is_stale && self.has_lost(key, next, is_same);
             if is_news {
-                self.cache.partitions[key].stale = true;
+                self.cache[key].stale = true;
                 self.evaluate_groups(key);
             }
             return is_news;
         }
         partition.stale = true;
-        partition.known_by = self.last_job;
+        partition.known_by = self.jobs.last();
         self.cache.advance(key, next, stamp_us);
         self.evaluate_groups(key);
         true
@@ -151,7 +126,7 @@ impl<T: Copy> Log<T> {
 
     /// Ends an append. After the last one, processes the log end that was reported meanwhile.
     pub(super) fn append_is_over(&mut self, key: PartitionSlot) {
-        if let Some((next, stamp_us)) = self.cache.partitions[key].inflight.take_deferred_end() {
+        if let Some((next, stamp_us)) = self.cache[key].inflight.take_deferred_end() {
             self.observe_log_end(key, next, stamp_us);
         }
     }
@@ -160,13 +135,12 @@ impl<T: Copy> Log<T> {
     /// after the partition's row was read.
     pub(super) fn append_failed(&mut self, append: AppendPlan) {
         let key = append.partition;
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         partition.inflight.not_written();
         partition.stale = true;
         self.return_parts(append);
-        let chained = self.chained.as_mut().and_then(|(_, chained)| chained.remove(key));
-        if let Some(append) = chained {
-            self.cache.partitions[key].inflight.not_written();
+        if let Some(append) = self.commits.remove_chained(key) {
+            self.cache[key].inflight.not_written();
             self.return_parts(append);
         }
         self.append_is_over(key);

@@ -7,7 +7,8 @@ use super::{
     damage::DamagedSegment,
     dedup,
     group::{CursorState, Scan},
-    op::{Kind, OpKey, Wait},
+    kind::Kind,
+    operations::{OpKey, Wait},
     table::{PartitionSlot, QueueSlot},
 };
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
 
 impl<T: Copy> Log<T> {
     pub(super) fn loaded(&mut self, load: &Load, loaded: Loaded) {
-        let waiters = self.waits.get(&Wait::Load(load.clone())).cloned().unwrap_or_default();
+        let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
         let mut absent = false;
         match (load, loaded) {
             (Load::Queue { .. }, Loaded::Queue(found)) => match found {
@@ -32,7 +33,7 @@ impl<T: Copy> Log<T> {
                     self.put_queue(&row, groups);
                 }
                 for key in &waiters {
-                    if let Some(op) = self.op_mut(*key)
+                    if let Some(op) = self.ops.get_mut(*key)
                         && let Kind::Pop(pop) = &mut op.kind
                     {
                         pop.discovered = Some(ids.clone());
@@ -72,7 +73,7 @@ impl<T: Copy> Log<T> {
             }
             (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
             (Load::KafkaMembers(group), Loaded::KafkaMembers(any)) => {
-                self.note_members(group.clone(), any, self.current_job)
+                self.note_members(group.clone(), any, self.jobs.current())
             }
             (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
             (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
@@ -80,25 +81,25 @@ impl<T: Copy> Log<T> {
         if absent {
             for key in &waiters {
                 // A read that was in flight when the operation came may be older than the row.
-                let job = self.current_job;
-                if let Some(op) = self.op_mut(*key).filter(|op| op.last_job_before < job) {
+                let job = self.jobs.current();
+                if let Some(op) = self.ops.get_mut(*key).filter(|op| op.last_job_before < job) {
                     op.absent.push(load.clone());
                 }
             }
         }
-        self.wake(&Wait::Load(load.clone()));
+        self.ops.wake(&Wait::Load(load.clone()));
     }
 
     /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
     fn take_segments(&mut self, id: PartitionId, from: u64, rows: Vec<SegmentRow>) -> bool {
         let Some(key) = self.cache.partition_by_id(id) else { return true };
-        if self.cache.partitions[key].forgotten_by >= self.current_job {
+        if self.cache[key].forgotten_by >= self.jobs.current() {
             return true;
         }
-        let log_start = rows.first().map_or(self.cache.partitions[key].next, |first| first.base);
+        let log_start = rows.first().map_or(self.cache[key].next, |first| first.base);
         if log_start > from {
             // Retention has removed the requested messages meanwhile.
-            self.cache.set_log_start(key, log_start.min(self.cache.partitions[key].next));
+            self.cache.set_log_start(key, log_start.min(self.cache[key].next));
             self.publish_head(key);
         }
         let mut readable = true;
@@ -134,10 +135,10 @@ impl<T: Copy> Log<T> {
     }
 
     fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
-        let row = &self.cache.partitions[key];
-        let QueueRow { tenant, name, .. } = &self.cache.queues[row.queue].row;
+        let row = &self.cache[key];
+        let QueueRow { tenant, name, .. } = &self.cache[row.queue].row;
         let (tenant, queue, partition) = (*tenant, Arc::clone(name), Arc::clone(&row.name));
-        self.damaged.add(row.id, DamagedSegment { tenant, queue, partition, offsets, error }, self.mono_us);
+        self.reports.add_damaged(row.id, DamagedSegment { tenant, queue, partition, offsets, error }, self.mono_us);
     }
 
     /// Caches a queue's row and its groups. If the queue was deleted and created again under this name, the old one is
@@ -157,7 +158,7 @@ impl<T: Copy> Log<T> {
     fn put_group(&mut self, queue: QueueSlot, row: GroupRow) {
         let group = self.group_of(queue, &row.group);
         // An operator may have changed or deleted it since it was read.
-        if self.current_job > self.groups[group].changed_by {
+        if self.jobs.current() > self.groups[group].changed_by {
             self.groups[group].row = Some(row);
         }
     }
@@ -171,20 +172,20 @@ impl<T: Copy> Log<T> {
     /// Caches a partition's row. Groups whose candidates are known check the partition.
     pub(super) fn put_partition(&mut self, row: &PartitionRow, queue: QueueSlot) -> PartitionSlot {
         if let Some(key) = self.cache.partition_by_id(row.id)
-            && let mark = self.cache.partitions[key].mark
+            && let mark = self.cache[key].mark
             && self.has_lost(key, row.next, mark.is_none() || mark == row.mark)
         {
             self.forget_messages(key, row.next, row.stamp_us);
         }
-        let before = self.cache.partition_by_id(row.id).map(|key| self.cache.partitions[key].next);
+        let before = self.cache.partition_by_id(row.id).map(|key| self.cache[key].next);
         let new = before.is_none();
         let key = self.cache.put_partition(row, queue);
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         if before != Some(partition.next) {
-            partition.known_by = self.last_job;
+            partition.known_by = self.jobs.last();
         }
         if !partition.inflight.any() && partition.next == row.next {
-            partition.confirmed_by = self.current_job;
+            partition.confirmed_by = self.jobs.current();
         }
         if new {
             self.wake_awaiting_creation();
@@ -210,11 +211,11 @@ impl<T: Copy> Log<T> {
     /// Stores the offset at which a group starts in a partition.
     fn start_found(&mut self, key: OpKey, partition: PartitionId, offset: u64) {
         let Some(partition) = self.cache.partition_by_id(partition) else { return };
-        let Some(Kind::Pop(pop)) = self.op(key).map(|op| &op.kind) else { return };
+        let Some(Kind::Pop(pop)) = self.ops.get(key).map(|op| &op.kind) else { return };
         for group in pop.groups.clone() {
             let Some(group) = self.groups.get_mut(group) else { continue };
-            if self.current_job > group.changed_by
-                && group.queue == self.cache.partitions[partition].queue
+            if self.jobs.current() > group.changed_by
+                && group.queue == self.cache[partition].queue
                 && let CursorState::Absent { start } = &mut group.cursor(partition).state
             {
                 *start = Some(offset);
@@ -224,9 +225,9 @@ impl<T: Copy> Log<T> {
 
     pub(super) fn cursor_read(&mut self, partition: PartitionId, group: &Arc<str>, found: Option<&CursorRow>) {
         let Some(partition) = self.cache.partition_by_id(partition) else { return };
-        let queue = self.cache.partitions[partition].queue;
+        let queue = self.cache[partition].queue;
         let group = self.group_of(queue, group);
-        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.current_job);
+        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
         let is_outdated = job <= self.groups[group].changed_by;
         let cursor = self.groups[group].cursor(partition);
         if cursor.busy || cursor.confirmed_by > job || is_outdated {
@@ -252,9 +253,9 @@ impl<T: Copy> Log<T> {
                     self.put_group(queue, row);
                 }
                 // The first one to wait for it has created it.
-                let creator = self.waits.get(wait).and_then(|waiters| waiters.first().copied());
+                let creator = self.ops.waiters(wait).first().copied();
                 if is_new
-                    && let Some(op) = creator.and_then(|key| self.op_mut(key))
+                    && let Some(op) = creator.and_then(|key| self.ops.get_mut(key))
                     && let Kind::Pop(pop) = &mut op.kind
                     && pop.request.start.is_none()
                 {
@@ -268,6 +269,6 @@ impl<T: Copy> Log<T> {
             }
             (wait, created) => panic!("{wait:?} was answered with {created:?}"),
         }
-        self.wake(wait);
+        self.ops.wake(wait);
     }
 }

@@ -6,12 +6,14 @@
 //! A transaction takes all its locks at once, and holds none while it waits for one. They are released when it is
 //! answered, or when the outcome of its bundle is known if that is later.
 
+use std::hash::Hash;
+
 use hashbrown::HashSet;
 use queen_ids::TenantId;
 
 use super::{
     Log, keys,
-    op::{OpKey, Wait},
+    operations::{OpKey, Wait},
     shrink,
 };
 use crate::{
@@ -46,7 +48,7 @@ impl<T: Copy> Log<T> {
         let receipt = request.receipt.map(|receipt| Lock::Receipt(request.tenant, receipt));
         let locks: Vec<_> = keys.chain(letters).chain(receipt).collect();
         if let Some(taken) = locks.iter().find(|lock| self.locks.is_held(lock)) {
-            self.wait(key, Wait::Lock(taken.clone()));
+            self.ops.wait(key, Wait::Lock(taken.clone()));
             return None;
         }
         self.locks.0.extend(locks.iter().cloned());
@@ -56,7 +58,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn unlock(&mut self, locks: Vec<Lock>) {
         for lock in locks {
             self.locks.0.remove(&lock);
-            self.wake(&Wait::Lock(lock));
+            self.ops.wake(&Wait::Lock(lock));
         }
         shrink::set(&mut self.locks.0);
     }
@@ -65,7 +67,7 @@ impl<T: Copy> Log<T> {
     /// its own to find that out.
     pub(super) fn letters_removed(&mut self, letters: &[Uuid]) {
         for &letter in letters {
-            for key in self.waits.get(&Wait::Lock(Lock::Letter(letter))).cloned().unwrap_or_default() {
+            for key in self.ops.waiters(&Wait::Lock(Lock::Letter(letter))).to_vec() {
                 if let Some(tx) = self.transaction(key) {
                     tx.letter_is_gone(letter);
                 }

@@ -9,10 +9,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 
-use super::{
-    Log, StepResult,
-    op::{Kind, OpKey},
-};
+use super::{Log, StepResult, kind::Kind, operations::OpKey};
 use crate::{
     kafka::groups::{GroupId, GroupJob, GroupOutcome},
     request::{Answer, Failure},
@@ -44,7 +41,7 @@ impl<T: Copy> Log<T> {
         let group = GroupId { tenant, name: Arc::clone(group) };
         match self.kafka_members.0.get(&group).copied() {
             // A refusal has to rest on something newer than the operation, because the members may have just left.
-            Some(seen) if seen.has_members && seen.job > self.ops[key.slot].last_job_before => {
+            Some(seen) if seen.has_members && seen.job > self.ops[key].last_job_before => {
                 Some(StepResult::Answer(Answer::Failed(Failure::KafkaMembers)))
             }
             Some(seen) if !seen.has_members && self.mono_us < seen.at_us + STALE_US => {
@@ -80,7 +77,7 @@ impl<T: Copy> Log<T> {
         let of_group = self
             .groups
             .iter()
-            .filter(|(_, group)| group.name == id.name && self.cache.queues[group.queue].row.tenant == id.tenant);
+            .filter(|(_, group)| group.name == id.name && self.cache[group.queue].row.tenant == id.tenant);
         for key in of_group.map(|(key, _)| key).collect::<Vec<_>>() {
             self.forget_cursors(key);
         }
@@ -92,17 +89,17 @@ impl<T: Copy> Log<T> {
                 self.group_changed(changed);
             }
         }
-        match (self.op_mut(key).map(|op| &mut op.kind), outcome) {
+        match (self.ops.get_mut(key).map(|op| &mut op.kind), outcome) {
             (Some(Kind::Groups(view)), GroupOutcome::Groups(groups)) => {
                 view.set_kafka_groups(groups);
-                self.make_ready(key);
+                self.ops.make_ready(key);
             }
             (kind, outcome) => {
                 if let Some(Kind::Admin(Admin::KafkaGroups(job))) = kind
                     && let (GroupJob::Write(write), GroupOutcome::Written { .. }) = (&**job, &outcome)
                 {
                     let (group, has_members) = (write.group.clone(), write.presence.members > 0);
-                    self.note_members(group, has_members, self.last_job);
+                    self.note_members(group, has_members, self.jobs.last());
                 }
                 self.finish(key, Answer::KafkaGroups(outcome));
             }

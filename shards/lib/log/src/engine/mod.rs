@@ -14,11 +14,16 @@
 //! operation continues from there.
 //!
 //! Requests that arrive while all commits are in flight collect in the next batch. No timer delays a batch.
+//!
+//! [`Log`] is made of parts, such as [operations], [jobs], [commits] and [bundles]. The fields of a part are private to
+//! its module, and the steps change them through its methods. A new concern gets a part of its own, and its rules go
+//! into `check_invariants`, which the simulation calls after every turn.
 
 mod ack;
 mod admin;
 mod attempts;
 mod batch;
+mod bundle_commit;
 mod bundles;
 mod cache;
 mod candidates;
@@ -27,6 +32,7 @@ mod changes;
 mod check;
 mod claim;
 mod clock;
+mod commits;
 mod committed;
 mod consume;
 mod damage;
@@ -40,11 +46,14 @@ mod group;
 mod hints;
 mod ids;
 mod inflight;
+mod jobs;
+mod key_reads;
 mod keys;
+mod kind;
 mod loaded;
 mod locks;
 mod members;
-mod op;
+mod operations;
 mod park;
 mod pop;
 mod positions;
@@ -52,6 +61,7 @@ mod produce;
 mod push;
 mod read;
 mod refresh;
+mod reports;
 mod resolve;
 mod scan;
 mod settle;
@@ -62,46 +72,48 @@ mod targets;
 mod timers;
 mod topics;
 mod transaction;
+mod waitlists;
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    mem,
-    sync::Arc,
-};
-
-use hashbrown::HashMap;
-use slab::Slab;
+use std::{mem, sync::Arc};
 
 use self::{
-    batch::{BatchBuilder, Bisection, Commit, Plan},
-    bundles::{BundlePlan, ContentionBackoff},
+    admin::Retention,
+    bundles::Bundles,
     cache::Cache,
     changes::ChangeOp,
     clock::StoreClock,
+    commits::Commits,
     group::Group,
-    op::{AckOp, FetchOp, Kind, Op, PartState, PopOp, PushOp, RequeueOp, Wait},
+    jobs::{Job, Jobs},
+    key_reads::KeyReads,
+    kind::{AckOp, FetchOp, Kind, PartState, PopOp, PushOp, RequeueOp},
+    locks::Locks,
+    members::KafkaMembers,
+    operations::Operations,
     positions::GroupsOp,
     produce::{Lines, ProduceOp},
-    table::{GroupSlot, PartitionSlot, QueueSlot, Table},
+    read::LargeReads,
+    refresh::Refresh,
+    reports::Reports,
+    table::{GroupSlot, Table},
     timers::Timers,
     topics::{CreateTopicOp, TopicOp, Topics},
     transaction::TransactionOp,
+    waitlists::Waitlists,
 };
 pub use self::{
     damage::DamagedSegment,
     hints::{News, PeerHint},
-    op::OpKey,
+    operations::OpKey,
 };
 use crate::{
-    delivery::DeliveryTimes,
-    id::{PartitionId, Uuid},
-    key::KeyName,
+    id::Uuid,
     placement::PlacementRule,
     read::Read,
-    request::{Answer, Failure, Request, Skipped, Start},
+    request::{Answer, Failure, Request, Start},
     row::QueueRow,
     segment::Packer,
-    store::{Admin, Create, JobId, Load, Work},
+    store::{Admin, JobId, Load, Work},
     trace::NewTrace,
 };
 
@@ -132,75 +144,42 @@ pub struct LogConfig {
 }
 
 /// The log of one node. `T` is the token that identifies whom to answer.
+///
+/// The caller [submits](Self::submit) requests and reports [outcomes](Self::done) in any order. Then it calls
+/// [`turn`](Self::turn), takes the [work](Self::take_work) and the [answers](Self::take_answers), and calls it again by
+/// [`next_time_us`](Self::next_time_us).
 pub struct Log<T> {
     config: LogConfig,
-    clock: StoreClock,
     mono_us: u64,
+    clock: StoreClock,
     random: u64,
-    packer: Packer,
+    pops_paused: bool,
+
+    // What is known of the store's rows.
     cache: Cache,
     groups: Table<GroupSlot, Group>,
-    ops: Slab<Op<T>>,
-    serial: u64,
-    /// Operations that can continue.
-    ready: VecDeque<OpKey>,
-    /// Operations that only need room in the next batch.
-    stalled: Vec<OpKey>,
-    waits: HashMap<Wait, Vec<OpKey>>,
-    lines: Lines,
-    kafka_members: members::KafkaMembers,
     topics: Topics,
-    next_batch: BatchBuilder,
-    /// The batch that is being built to follow a commit in flight.
-    chained: Option<(JobId, BatchBuilder)>,
-    next_bundles: Vec<BundlePlan>,
-    backoff: ContentionBackoff,
-    /// Number of commits of bundles in flight.
-    bundle_commits: usize,
-    /// Reads of keys that have not started, and the number of those in flight.
-    key_reads: VecDeque<(OpKey, Vec<KeyName>)>,
-    key_jobs: usize,
-    locks: locks::Locks,
-    creates: Vec<(Wait, Create)>,
-    jobs: HashMap<JobId, RunningJob>,
-    last_job: JobId,
-    /// The job whose outcome is being processed.
-    current_job: JobId,
-    /// When it was started.
-    current_job_started_us: u64,
-    commits: Vec<Commit>,
-    bisection: Option<Bisection>,
-    large_reads: read::LargeReads,
-    /// Message counts of the last two batches, the newest first.
-    recent_messages: [usize; 2],
-    work: Vec<(JobId, Work)>,
-    answers: Vec<(T, Answer)>,
+    kafka_members: KafkaMembers,
+
+    // The operations, and what they wait for.
+    ops: Operations<T>,
     timers: Timers,
-    /// When the next candidate of each group becomes ready.
-    group_timers: BTreeSet<(i64, GroupSlot)>,
-    /// Pops that wait for a queue or a partition that does not exist yet, and discoveries.
-    awaiting_creation: Vec<OpKey>,
-    /// Waiting pops that failed because the store is unavailable. They are retried when it is back, or at
-    /// `store_retry_due_us` at the latest.
-    awaiting_store: Vec<OpKey>,
-    store_retry_due_us: u64,
-    /// Fetches that wait for messages, by partition.
-    fetchers: HashMap<PartitionSlot, Vec<OpKey>>,
-    damaged: damage::DamageReports,
-    /// Partitions whose newest messages the store has lost, until the caller takes them.
-    lost: Vec<PartitionId>,
-    /// What new groups skip, until the caller takes it.
-    skipped: Vec<Skipped>,
-    /// Whether a request for the store's time is in flight.
-    clock_requested: bool,
-    /// Deleted queues that a commit in flight still refers to.
-    zombies: Vec<QueueSlot>,
-    refresh: refresh::Refresh,
-    retention: admin::Retention,
-    news: Vec<News>,
-    pops_paused: bool,
+    waitlists: Waitlists,
+    lines: Lines,
+    locks: Locks,
+
+    // The work for the store.
+    jobs: Jobs,
+    commits: Commits,
+    bundles: Bundles,
+    packer: Packer,
+    key_reads: KeyReads,
+    large_reads: LargeReads,
+    refresh: Refresh,
+    retention: Retention,
+
+    reports: Reports,
     counters: Counters,
-    delivery_times: DeliveryTimes,
 }
 
 /// Counters for metrics.
@@ -245,32 +224,6 @@ pub struct Usage {
     pub commits: usize,
 }
 
-/// A job in flight, and when it was started.
-struct RunningJob {
-    job: Job,
-    at_us: u64,
-}
-
-/// What a job is for.
-enum Job {
-    Load(Load),
-    Convert(PartitionId, Wait),
-    Create(Vec<(Wait, Create)>),
-    Commit(Box<Plan>),
-    Bundles(Vec<BundlePlan>),
-    /// Reads keys for several operations.
-    Keys(Vec<(OpKey, Vec<KeyName>)>),
-    /// Reads something for one operation.
-    Own(OpKey, Load),
-    Admin(OpKey),
-    Read(OpKey),
-    Horizon,
-    Clock,
-    Refresh,
-    RetentionQueues,
-    Retain,
-}
-
 /// The result of a step.
 #[expect(clippy::large_enum_variant, reason = "it lives on the stack, between a step and its caller")]
 enum StepResult {
@@ -287,57 +240,30 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn new(config: LogConfig) -> Self {
         Self {
-            clock: StoreClock::default(),
+            config,
             mono_us: 0,
+            clock: StoreClock::default(),
             random: config.seed | 1,
-            packer: Packer::default(),
+            pops_paused: false,
             cache: Cache::default(),
             groups: Table::default(),
-            ops: Slab::new(),
-            serial: 0,
-            ready: VecDeque::new(),
-            stalled: Vec::new(),
-            waits: HashMap::new(),
-            lines: Lines::default(),
-            kafka_members: members::KafkaMembers::default(),
             topics: Topics::default(),
-            next_batch: BatchBuilder::default(),
-            chained: None,
-            next_bundles: Vec::new(),
-            backoff: ContentionBackoff::default(),
-            bundle_commits: 0,
-            key_reads: VecDeque::new(),
-            key_jobs: 0,
-            locks: locks::Locks::default(),
-            creates: Vec::new(),
-            jobs: HashMap::new(),
-            last_job: 0,
-            current_job: 0,
-            current_job_started_us: 0,
-            commits: Vec::new(),
-            bisection: None,
-            large_reads: read::LargeReads::default(),
-            recent_messages: [0; 2],
-            work: Vec::new(),
-            answers: Vec::new(),
+            kafka_members: KafkaMembers::default(),
+            ops: Operations::new(),
             timers: Timers::default(),
-            group_timers: BTreeSet::new(),
-            awaiting_creation: Vec::new(),
-            awaiting_store: Vec::new(),
-            store_retry_due_us: 0,
-            fetchers: HashMap::new(),
-            damaged: damage::DamageReports::default(),
-            lost: Vec::new(),
-            skipped: Vec::new(),
-            clock_requested: false,
-            zombies: Vec::new(),
-            refresh: refresh::Refresh::default(),
-            retention: admin::Retention::default(),
-            news: Vec::new(),
-            pops_paused: false,
+            waitlists: Waitlists::default(),
+            lines: Lines::default(),
+            locks: Locks::default(),
+            jobs: Jobs::default(),
+            commits: Commits::new(config.commits_max),
+            bundles: Bundles::default(),
+            packer: Packer::default(),
+            key_reads: KeyReads::default(),
+            large_reads: LargeReads::default(),
+            refresh: Refresh::default(),
+            retention: Retention::default(),
+            reports: Reports::default(),
             counters: Counters::default(),
-            delivery_times: DeliveryTimes::default(),
-            config,
         }
     }
 
@@ -396,31 +322,15 @@ impl<T: Copy> Log<T> {
                 (Kind::Admin(Admin::Trace(Arc::new(new))), due_us)
             }
         };
-        self.serial += 1;
-        let serial = self.serial;
-        let slot = self.ops.insert(Op {
-            serial,
-            token,
-            kind,
-            waits: 0,
-            queued: false,
-            parked: false,
-            committing: false,
-            last_job_before: self.last_job,
-            due_us,
-            absent: Vec::new(),
-            rounds: 0,
-            probes: Vec::new(),
-        });
-        let key = OpKey { slot, serial };
+        let key = self.ops.insert(token, kind, due_us, self.jobs.last());
         if self.ops.len() > self.config.ops_max {
             self.finish(key, Answer::Failed(Failure::Overloaded));
         } else {
-            if let Kind::Produce(produce) = &mut self.ops[slot].kind {
+            if let Kind::Produce(produce) = &mut self.ops[key].kind {
                 (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
             }
             self.timers.set(due_us, key);
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
         key
     }
@@ -429,7 +339,7 @@ impl<T: Copy> Log<T> {
     /// pop whose claims are being committed is answered when that is done. All other operations run to their end.
     pub fn cancel(&mut self, key: OpKey, mono_us: u64) {
         self.mono_us = mono_us;
-        let Some(op) = self.op_mut(key) else { return };
+        let Some(op) = self.ops.get_mut(key) else { return };
         match &mut op.kind {
             // If the commit yields no messages, the pop must not wait for others.
             Kind::Pop(pop) if op.committing => pop.request.wait_ms = 0,
@@ -445,39 +355,36 @@ impl<T: Copy> Log<T> {
     pub fn turn(&mut self, mono_us: u64) {
         self.mono_us = mono_us;
         self.fire_timers();
-        if self.store_retry_due_us().is_some_and(|due_us| due_us <= mono_us) {
+        if self.waitlists.store_retry_due_us().is_some_and(|due_us| due_us <= mono_us) {
             self.store_is_back(mono_us);
         }
         if !self.clock.is_known() {
             // No lease can be judged before the store's time is known.
-            let is_wanted = !self.ready.is_empty() || self.retention.is_due(mono_us);
-            if is_wanted && !mem::replace(&mut self.clock_requested, true) {
+            let is_wanted = self.ops.has_ready() || self.retention.is_due(mono_us);
+            if is_wanted && self.clock.begin_request() {
                 // Read the horizon first, so that all rows are read after it.
                 self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX }));
             }
             return;
         }
-        for queue in mem::take(&mut self.zombies) {
+        for queue in self.cache.take_zombies() {
             self.forget_queue(queue);
         }
         if self.can_plan_writes() {
-            for key in mem::take(&mut self.stalled) {
-                self.make_ready(key);
-            }
+            self.ops.resume_stalled();
         }
-        while let Some(key) = self.ready.pop_front() {
-            let Some(op) = self.op_mut(key) else { continue };
-            op.queued = false;
-            if op.waits > 0 || op.committing {
+        while let Some(key) = self.ops.pop_ready() {
+            let op = &self.ops[key];
+            if op.waits() > 0 || op.committing {
                 continue;
             }
             match self.step(key) {
                 StepResult::Pending => {}
-                StepResult::Stalled => self.stalled.push(key),
+                StepResult::Stalled => self.ops.stall(key),
                 StepResult::Answer(answer) => self.finish(key, answer),
             }
         }
-        self.emit_creates();
+        self.jobs.emit_creates(mono_us);
         self.emit_commit();
         self.emit_bundles();
         self.emit_key_reads();
@@ -488,30 +395,12 @@ impl<T: Copy> Log<T> {
 
     /// Takes the new work for the store.
     pub fn take_work(&mut self) -> Vec<(JobId, Work)> {
-        mem::take(&mut self.work)
+        self.jobs.take_work()
     }
 
     /// Takes the new answers.
     pub fn take_answers(&mut self) -> Vec<(T, Answer)> {
-        mem::take(&mut self.answers)
-    }
-
-    /// Takes the segments that could not be decoded since the last call, each with its partition. Readers stop
-    /// before them.
-    pub fn take_corrupt_segments(&mut self) -> Vec<(PartitionId, DamagedSegment)> {
-        self.damaged.take()
-    }
-
-    /// Takes the partitions in which the store was found to have lost committed messages since the last call. Their
-    /// logs continue from where they end now.
-    pub fn take_lost_partitions(&mut self) -> Vec<PartitionId> {
-        mem::take(&mut self.lost)
-    }
-
-    /// Takes what new groups were found to skip since the last call. Each message is reported once, by the broker that
-    /// has created the group.
-    pub fn take_skipped(&mut self) -> Vec<Skipped> {
-        mem::take(&mut self.skipped)
+        self.ops.take_answers()
     }
 
     /// When [`turn`](Self::turn) has to be called at the latest, on the monotonic clock in microseconds.
@@ -519,23 +408,19 @@ impl<T: Copy> Log<T> {
     pub fn next_time_us(&self) -> Option<u64> {
         if !self.clock.is_known() {
             // Until the store's time is known, only timers fire, and only one request for the time is in flight.
-            let retention = self.retention.due_us().filter(|_| !self.clock_requested);
-            return [self.timers.next_us(), retention, self.store_retry_due_us()].into_iter().flatten().min();
+            let retention = self.retention.due_us().filter(|_| !self.clock.is_requested());
+            return [self.timers.next_us(), retention, self.waitlists.store_retry_due_us()].into_iter().flatten().min();
         }
-        let group = self.group_timers.first().map(|&(at_us, _)| self.clock.mono_of(at_us, self.mono_us));
+        let group = self.timers.next_group_us().map(|at_us| self.clock.mono_of(at_us, self.mono_us));
         let due = [
             self.timers.next_us(),
             group,
             self.refresh.due_us(),
             self.retention.due_us(),
-            self.next_batch_due_us(),
-            self.store_retry_due_us(),
+            self.commits.next_due_us(self.mono_us),
+            self.waitlists.store_retry_due_us(),
         ];
         due.into_iter().flatten().min()
-    }
-
-    fn store_retry_due_us(&self) -> Option<u64> {
-        (!self.awaiting_store.is_empty()).then_some(self.store_retry_due_us)
     }
 
     /// Returns the counters.
@@ -544,23 +429,16 @@ impl<T: Copy> Log<T> {
         self.counters
     }
 
-    /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the
-    /// group are not counted.
-    #[must_use]
-    pub fn delivery_times(&self) -> DeliveryTimes {
-        self.delivery_times
-    }
-
     /// Returns the current memory use and load.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let (segment_bytes, indexed_ids, queues, partitions) = self.cache.usage();
-        Usage { segment_bytes, indexed_ids, queues, partitions, ops: self.ops.len(), commits: self.commits.len() }
+        Usage { segment_bytes, indexed_ids, queues, partitions, ops: self.ops.len(), commits: self.commits.in_flight() }
     }
 
     fn step(&mut self, key: OpKey) -> StepResult {
         if self.clock.is_old(self.mono_us) {
-            match self.ops[key.slot].kind {
+            match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
                 Kind::Push(_) | Kind::Produce(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
                 Kind::Consume(_) | Kind::Topic(_) => {}
@@ -572,7 +450,7 @@ impl<T: Copy> Log<T> {
             }
         }
         // Taken out, so that the step can borrow `self`. It reaches the rest of its operation through `self.ops`.
-        let mut kind = mem::replace(&mut self.ops[key.slot].kind, Kind::Read(None));
+        let mut kind = mem::replace(&mut self.ops[key].kind, Kind::Read(None));
         let step = match &mut kind {
             Kind::Push(push) => self.step_push(key, push),
             Kind::Pop(pop) => self.step_pop(key, pop),
@@ -594,48 +472,27 @@ impl<T: Copy> Log<T> {
             },
             Kind::ChangeGroup(change) => self.step_change(key, change),
         };
-        self.ops[key.slot].kind = kind;
+        self.ops[key].kind = kind;
         step
-    }
-
-    fn op(&self, key: OpKey) -> Option<&Op<T>> {
-        self.ops.get(key.slot).filter(|op| op.serial == key.serial)
-    }
-
-    fn op_mut(&mut self, key: OpKey) -> Option<&mut Op<T>> {
-        self.ops.get_mut(key.slot).filter(|op| op.serial == key.serial)
-    }
-
-    /// Queues an operation for its next step.
-    fn make_ready(&mut self, key: OpKey) {
-        if let Some(op) = self.op_mut(key)
-            && !mem::replace(&mut op.queued, true)
-        {
-            op.parked = false;
-            self.ready.push_back(key);
-        }
     }
 
     /// Answers an operation and removes it.
     fn finish(&mut self, key: OpKey, answer: Answer) {
-        if self.op(key).is_some() {
-            let op = self.ops.remove(key.slot);
-            self.timers.clear(op.due_us, key);
-            self.answers.push((op.token, answer));
-            match op.kind {
-                Kind::Pop(pop) => self.wake_next(&pop.groups),
-                Kind::Produce(produce) => self.leave_lines(key, &produce),
-                Kind::Topic(topic) => self.end_watch(key, &topic),
-                Kind::Transaction(tx) => self.unlock(tx.locks),
-                _ => {}
-            }
+        let Some((kind, due_us)) = self.ops.answer(key, answer) else { return };
+        self.timers.clear(due_us, key);
+        match kind {
+            Kind::Pop(pop) => self.wake_next(&pop.groups),
+            Kind::Produce(produce) => self.leave_lines(key, &produce),
+            Kind::Topic(topic) => self.end_watch(key, &topic),
+            Kind::Transaction(tx) => self.unlock(tx.locks),
+            _ => {}
         }
     }
 
     /// Answers an operation that has timed out or was cancelled. If it waits for messages, it gets what there is;
     /// otherwise it fails.
     fn finish_early(&mut self, key: OpKey) {
-        let Some(op) = self.op_mut(key).filter(|op| !op.committing) else { return };
+        let Some(op) = self.ops.get_mut(key).filter(|op| !op.committing) else { return };
         let answer = match &mut op.kind {
             Kind::Ack(ack) => Answer::Acked(ack.unavailable()),
             Kind::Produce(produce) => produce.answer(),
@@ -648,42 +505,8 @@ impl<T: Copy> Log<T> {
         self.finish(key, answer);
     }
 
-    /// Makes an operation wait for something. Returns whether it is the first one to wait for that.
-    fn wait(&mut self, key: OpKey, wait: Wait) -> bool {
-        let waiters = self.waits.entry(wait).or_default();
-        let first = waiters.is_empty();
-        if !waiters.contains(&key) {
-            waiters.push(key);
-            self.ops[key.slot].waits += 1;
-        }
-        first
-    }
-
-    /// Ends a wait, and queues the operations that now wait for nothing else.
-    fn wake(&mut self, wait: &Wait) {
-        for key in self.release(wait) {
-            if self.op(key).is_some_and(|op| op.waits == 0) {
-                self.make_ready(key);
-            }
-        }
-    }
-
-    /// Ends a wait and returns the operations that were waiting.
-    fn release(&mut self, wait: &Wait) -> Vec<OpKey> {
-        let waiters = self.waits.remove(wait).unwrap_or_default();
-        for &key in &waiters {
-            if let Some(op) = self.op_mut(key) {
-                op.waits -= 1;
-            }
-        }
-        waiters
-    }
-
     fn start(&mut self, job: Job, work: Work) -> JobId {
-        self.last_job += 1;
-        self.jobs.insert(self.last_job, RunningJob { job, at_us: self.mono_us });
-        self.work.push((self.last_job, work));
-        self.last_job
+        self.jobs.start(job, work, self.mono_us)
     }
 
     fn now_us(&self) -> i64 {
@@ -710,36 +533,13 @@ impl<T: Copy> Log<T> {
     fn new_version(&mut self) -> i64 {
         (self.draw() >> 1) as i64
     }
-
-    fn emit_creates(&mut self) {
-        let mut creates = mem::take(&mut self.creates);
-        // Everything that one turn needs is created in one piece of work, up to the limit.
-        while !creates.is_empty() {
-            let rest = creates.split_off(creates.len().min(CREATES_MAX));
-            self.create(creates);
-            creates = rest;
-        }
-    }
-
-    /// Creates rows in one piece of work.
-    fn create(&mut self, creates: Vec<(Wait, Create)>) {
-        let work = creates.iter().map(|(_, create)| create.clone()).collect();
-        self.start(Job::Create(creates), Work::Create(work));
-    }
 }
-
-/// How long after a failure of the store a waiting pop is retried, even if nothing reported that the store is back: it
-/// may have been available all along.
-const STORE_RETRY_US: u64 = 1_000_000;
-
-/// Maximum number of rows that one piece of work creates.
-const CREATES_MAX: usize = 1000;
 
 impl<T> std::fmt::Debug for Log<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Log")
             .field("ops", &self.ops.len())
-            .field("commits", &self.commits.len())
+            .field("commits", &self.commits.in_flight())
             .finish_non_exhaustive()
     }
 }

@@ -5,7 +5,8 @@ use std::{collections::VecDeque, mem};
 use super::{
     Log, StepResult,
     first_read::FirstRead,
-    op::{Kind, OpKey, PopOp},
+    kind::{Kind, PopOp},
+    operations::OpKey,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::request::{Answer, Scope};
@@ -14,12 +15,12 @@ impl<T: Copy> Log<T> {
     /// Whether a pop with less than a full batch waits for more messages.
     pub(super) fn should_linger(&mut self, key: OpKey, pop: &mut PopOp, group: GroupSlot) -> bool {
         let queue = self.groups[group].queue;
-        let wait_us = self.cache.queues[queue].row.options.min_pop_wait_ms.unsigned_abs() * 1000;
+        let wait_us = self.cache[queue].row.options.min_pop_wait_ms.unsigned_abs() * 1000;
         if wait_us == 0 || pop.request.wait_ms == 0 || pop.first_read == FirstRead::Late {
             return false;
         }
         let until_us = *pop.linger_until_us.get_or_insert_with(|| {
-            let due_us = self.ops[key.slot].due_us;
+            let due_us = self.ops[key].due_us;
             // It ends before the pop's own timeout, so that the pop is answered with these messages, not with none.
             (self.mono_us + wait_us).min(due_us.saturating_sub(1000))
         });
@@ -49,7 +50,7 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn park(&mut self, key: OpKey, pop: &mut PopOp, one: Option<(GroupSlot, PartitionSlot)>) -> StepResult {
-        let op = &mut self.ops[key.slot];
+        let op = &mut self.ops[key];
         if op.due_us <= self.mono_us {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }
@@ -60,9 +61,7 @@ impl<T: Copy> Log<T> {
         if pop.groups.is_empty() || matches!(pop.request.scope, Scope::Discover { .. }) {
             pop.awaited_creation = true;
             pop.discovered = None;
-            if !self.awaiting_creation.contains(&key) {
-                self.awaiting_creation.push(key);
-            }
+            self.waitlists.await_creation(key);
         }
         if let Some((group, partition)) = one {
             let waiting = self.groups[group].pinned.entry(partition).or_default();
@@ -86,7 +85,7 @@ impl<T: Copy> Log<T> {
     /// Wakes one pop that waits for a partition, which has messages for the group now.
     pub(super) fn wake_parked(&mut self, group: GroupSlot, partition: PartitionSlot) {
         if let Some(key) = self.first_waiting(group, partition) {
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
     }
 
@@ -103,8 +102,8 @@ impl<T: Copy> Log<T> {
 
     /// Wakes the operations that wait for a queue or a partition, because one was created.
     pub(super) fn wake_awaiting_creation(&mut self) {
-        for key in mem::take(&mut self.awaiting_creation) {
-            self.make_ready(key);
+        for key in self.waitlists.take_awaiting_creation() {
+            self.ops.make_ready(key);
         }
     }
 
@@ -127,7 +126,7 @@ impl<T: Copy> Log<T> {
 
     fn take_first(&mut self, mut waiting: VecDeque<OpKey>) -> (Option<OpKey>, VecDeque<OpKey>) {
         while let Some(key) = waiting.pop_front() {
-            let Some(op) = self.op_mut(key) else { continue };
+            let Some(op) = self.ops.get_mut(key) else { continue };
             if let Kind::Pop(pop) = &mut op.kind {
                 pop.listed = false;
             }

@@ -15,7 +15,8 @@ use super::{
     claim::{Claim, ClaimOptions},
     first_read::FirstRead,
     group::{Availability, CursorState},
-    op::{OpKey, PopOp},
+    kind::PopOp,
+    operations::OpKey,
     slices::ReadRange,
     table::{GroupSlot, PartitionSlot},
     targets::Targets,
@@ -132,7 +133,7 @@ impl<T: Copy> Log<T> {
                 self.check_group(key, group, &mut claims, &mut budget);
             }
         }
-        if self.ops[key.slot].waits > 0 {
+        if self.ops[key].waits() > 0 {
             return StepResult::Pending;
         }
         if claims.is_empty() {
@@ -189,8 +190,8 @@ impl<T: Copy> Log<T> {
         budget: &PopBudget,
     ) -> CandidateCheck {
         let now_us = self.now_us();
-        let row = &self.cache.partitions[partition];
-        let queue = &self.cache.queues[row.queue];
+        let row = &self.cache[partition];
+        let queue = &self.cache[row.queue];
         let availability = self.groups[group].availability(partition, row, queue, now_us);
         if availability != Availability::Now {
             self.groups[group].update_candidate(partition, availability);
@@ -200,8 +201,8 @@ impl<T: Copy> Log<T> {
         if self.reread_partition(key, partition) {
             return CandidateCheck::Pending;
         }
-        let row = &self.cache.partitions[partition];
-        let queue = &self.cache.queues[row.queue];
+        let row = &self.cache[partition];
+        let queue = &self.cache[row.queue];
         let (id, log_start, end) = (row.id, row.log_start, row.next);
         let (position, next) = match self.groups[group].cursor_state(partition) {
             CursorState::Unread => {
@@ -270,6 +271,6 @@ impl<T: Copy> Log<T> {
 
     /// The size of the metadata of each message that a group gets from a partition.
     pub(super) fn metadata_bytes(&self, group: GroupSlot, partition: PartitionSlot) -> usize {
-        MESSAGE_METADATA_BYTES + self.groups[group].name.len() + self.cache.partitions[partition].name.len()
+        MESSAGE_METADATA_BYTES + self.groups[group].name.len() + self.cache[partition].name.len()
     }
 }

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use super::{
-    Log,
-    op::{Kind, OpKey},
-};
+use super::{Log, kind::Kind, operations::OpKey};
 use crate::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, Place, Positions, PositionsPage},
     kafka::groups::{GroupJob, Presence},
@@ -136,10 +133,10 @@ impl GroupsOp {
 
 impl<T: Copy> Log<T> {
     pub(super) fn positions_read(&mut self, key: OpKey, page: Positions) {
-        let Some(Kind::Groups(groups)) = self.op_mut(key).map(|op| &mut op.kind) else { return };
+        let Some(Kind::Groups(groups)) = self.ops.get_mut(key).map(|op| &mut op.kind) else { return };
         match groups.add(page) {
             Some(found) => self.finish(key, Answer::Groups(found)),
-            None => self.make_ready(key),
+            None => self.ops.make_ready(key),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{
     Log, StepResult,
     batch::{MessagePlan, PartPlan},
     cache::ProducerState,
-    op::{OpKey, Wait},
+    operations::{OpKey, Wait},
     resolve::Resolution,
     table::PartitionSlot,
 };
@@ -75,7 +75,7 @@ pub(super) struct Lines(BTreeMap<(PartitionKey, u64, usize), OpKey>);
 impl Lines {
     pub(super) fn join(&mut self, op: OpKey, produce: &mut ProduceOp, part: usize) {
         produce.parts[part] = BatchState::InLine;
-        self.0.insert((produce.request.parts[part].to.key, op.serial, part), op);
+        self.0.insert((produce.request.parts[part].to.key, op.serial(), part), op);
     }
 
     fn first(&self, partition: PartitionKey) -> Option<(OpKey, usize)> {
@@ -112,7 +112,7 @@ impl<T: Copy> Log<T> {
         if self.wait_for_segment(key, partition, Format::Batches) || self.read_log_end(key, partition) {
             return BatchState::InLine;
         }
-        let (row, batch) = (&self.cache.partitions[partition], part.batch());
+        let (row, batch) = (&self.cache[partition], part.batch());
         let verdict = match (batch.producer(), &row.producers) {
             (None, _) => Verdict::Next,
             (Some(producer), ProducerState::Known(producers)) => producers.check(producer, batch.count()),
@@ -130,8 +130,8 @@ impl<T: Copy> Log<T> {
         };
         // No write will prove this verdict. It only counts if it rests on what is stored, by this broker or any other.
         if row.inflight.any() {
-            self.cache.partitions[partition].inflight.reserve(key);
-            self.wait(key, Wait::Append(partition));
+            self.cache[partition].inflight.reserve(key);
+            self.ops.wait(key, Wait::Append(partition));
             return BatchState::InLine;
         }
         if !self.is_confirmed(key, partition) {
@@ -144,25 +144,25 @@ impl<T: Copy> Log<T> {
     /// Adds a batch to the segment that is being built for its partition.
     fn plan_batch(&mut self, op: OpKey, index: usize, key: PartitionSlot, part: &ProducePart) {
         let (batch, now_us, time_s) = (part.batch(), self.now_us(), self.now_s());
-        let builder = self.builder_for(key, Format::Batches);
-        builder.grew(part.bytes.len(), batch.count() as usize);
-        let append = builder.appends.get_mut(&key).expect("just begun");
-        let base = append.next();
-        append.bytes.extend_from_slice(&part.bytes);
-        append.batched += batch.offsets();
-        append.time_max_ms = append.time_max_ms.max(Some(batch.time_max_ms()));
-        append.planned_us = now_us;
-        append.parts.push(PartPlan { op, part: index, messages: vec![MessagePlan::New { offset: base }] });
-        if let Some(producer) = batch.producer() {
-            self.cache.partitions[key].producers.append(Entry { producer, count: batch.count(), base, time_s });
-        }
+        self.begin_append(key, Format::Batches);
+        self.commits.extend_append(key, |append| {
+            let base = append.next();
+            append.bytes.extend_from_slice(&part.bytes);
+            append.batched += batch.offsets();
+            append.time_max_ms = append.time_max_ms.max(Some(batch.time_max_ms()));
+            append.planned_us = now_us;
+            append.parts.push(PartPlan { op, part: index, messages: vec![MessagePlan::New { offset: base }] });
+            if let Some(producer) = batch.producer() {
+                self.cache[key].producers.append(Entry { producer, count: batch.count(), base, time_s });
+            }
+        });
     }
 
     fn leave_line(&mut self, partition: PartitionKey, op: OpKey, part: usize) {
-        if self.lines.0.remove(&(partition, op.serial, part)).is_some()
+        if self.lines.0.remove(&(partition, op.serial(), part)).is_some()
             && let Some((next, _)) = self.lines.first(partition)
         {
-            self.make_ready(next);
+            self.ops.make_ready(next);
         }
     }
 
@@ -177,7 +177,7 @@ impl<T: Copy> Log<T> {
     /// to wait.
     pub(super) fn read_log_end(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
         let waits = self.reread_partition(key, partition);
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let is_unread = matches!(row.producers, ProducerState::Unread);
         if is_unread && !row.stale {
             self.need(key, Load::Tails { partition: row.id, below: row.next });
@@ -188,8 +188,9 @@ impl<T: Copy> Log<T> {
     /// Restores a partition's producers from the tails below an offset, if its log still ends there.
     pub(super) fn tails_read(&mut self, id: PartitionId, below: u64, tails: &[Vec<u8>]) {
         let Some(key) = self.cache.partition_by_id(id) else { return };
-        let row = &mut self.cache.partitions[key];
-        if matches!(row.producers, ProducerState::Unread) && row.next == below && row.forgotten_by < self.current_job {
+        let row = &mut self.cache[key];
+        if matches!(row.producers, ProducerState::Unread) && row.next == below && row.forgotten_by < self.jobs.current()
+        {
             row.producers = ProducerState::Known(Box::new(Producers::restore(tails)));
         }
     }
@@ -201,7 +202,7 @@ impl Lines {
     pub(super) fn check(&self, op: OpKey, produce: &ProduceOp) -> usize {
         let mut in_line = 0;
         for (index, (part, state)) in produce.request.parts.iter().zip(&produce.parts).enumerate() {
-            let is_in_line = self.0.contains_key(&(part.to.key, op.serial, index));
+            let is_in_line = self.0.contains_key(&(part.to.key, op.serial(), index));
             assert_eq!(is_in_line, *state == BatchState::InLine, "a batch stands in line until it is planned");
             in_line += usize::from(is_in_line);
         }

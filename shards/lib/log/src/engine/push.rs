@@ -5,11 +5,12 @@ use queen_ids::TenantId;
 
 use super::{
     Log, StepResult,
-    batch::{AppendPlan, BatchBuilder, MessagePlan, PartPlan},
+    batch::{AppendPlan, MessagePlan, PartPlan},
     cache::Partition,
     ids::{Lookup, time_of_id},
     inflight::InflightAppend,
-    op::{OpKey, PartState, PushOp, Wait},
+    kind::{PartState, PushOp},
+    operations::{OpKey, Wait},
     resolve::Resolution,
     table::PartitionSlot,
 };
@@ -50,7 +51,7 @@ impl<T: Copy> Log<T> {
                         let messages = known.into_iter().flatten();
                         let messages = messages.map(|(offset, stamp_us)| Pushed::Duplicate { offset, stamp_us });
                         self.counters.duplicates += part.records.len() as u64;
-                        let number = self.cache.partitions[partition].number;
+                        let number = self.cache[partition].number;
                         push.parts[index] = PartState::Done { number, messages: messages.collect() };
                         push.left -= 1;
                     } else if self.can_plan_writes() {
@@ -65,7 +66,7 @@ impl<T: Copy> Log<T> {
         if push.left == 0 {
             return StepResult::Answer(push.answer());
         }
-        if stalled && self.ops[key.slot].waits == 0 { StepResult::Stalled } else { StepResult::Pending }
+        if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }
     }
 
     fn check_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> PartCheck {
@@ -79,7 +80,7 @@ impl<T: Copy> Log<T> {
             return PartCheck::Pending;
         }
         if self.may_be_in_commit(partition, &part.records) {
-            self.wait(key, Wait::Append(partition));
+            self.ops.wait(key, Wait::Append(partition));
             return PartCheck::Pending;
         }
         self.check_ids(key, partition, &part.records)
@@ -88,17 +89,17 @@ impl<T: Copy> Log<T> {
     /// Makes an operation wait if it can neither join the segment that is being built for a partition nor start one.
     /// Returns whether it has to.
     pub(super) fn wait_for_segment(&mut self, key: OpKey, partition: PartitionSlot, format: Format) -> bool {
-        let must_wait = match self.open_append(partition) {
+        let must_wait = match self.commits.open_append(partition) {
             Some(append) if append.format != format => {
                 // Otherwise a steady stream in one format would keep the other one out.
-                self.cache.partitions[partition].inflight.reserve(key);
+                self.cache[partition].inflight.reserve(key);
                 true
             }
             Some(append) => append.is_full(),
-            None => self.cache.partitions[partition].inflight.any() && !self.can_follow(partition),
+            None => self.cache[partition].inflight.any() && !self.can_follow(partition),
         };
         if must_wait {
-            self.wait(key, Wait::Append(partition));
+            self.ops.wait(key, Wait::Append(partition));
         }
         must_wait
     }
@@ -122,8 +123,8 @@ impl<T: Copy> Log<T> {
         partition: PartitionSlot,
         records: &Records,
     ) -> Option<Vec<Option<(u64, i64)>>> {
-        let queue = self.cache.partitions[partition].queue;
-        let window_us = self.cache.queues[queue].row.options.dedup_window_s * 1_000_000;
+        let queue = self.cache[partition].queue;
+        let window_us = self.cache[queue].row.options.dedup_window_s * 1_000_000;
         if window_us == 0 || records.hashes.iter().all(|&hash| hash == 0) {
             return Some(vec![None; records.len()]);
         }
@@ -177,49 +178,36 @@ impl<T: Copy> Log<T> {
         known: Vec<Option<(u64, i64)>>,
     ) {
         let now_us = self.now_us();
-        let across_pushes = self.cache.queues[self.cache.partitions[key].queue].row.options.dedup_window_s > 0;
-        let batch = self.builder_for(key, Format::Records);
-        let append = batch.appends.get_mut(&key).expect("just found");
-        let before = (append.bytes.len(), append.ends.len());
-        let has_ids = records.hashes.iter().any(|&hash| hash != 0);
-        let messages = if !has_ids && append.ends.is_empty() {
-            // The common case is a push without ids. The segment takes over its bytes without a copy.
-            append.bytes = std::mem::take(&mut records.bytes);
-            append.ends = std::mem::take(&mut records.ends);
-            append.hashes = std::mem::take(&mut records.hashes);
-            (append.base..).take(append.ends.len()).map(|offset| MessagePlan::New { offset }).collect()
-        } else {
-            let first = if across_pushes { 0 } else { append.ends.len() as u32 };
-            let plans = known.into_iter().enumerate();
-            plans.map(|(index, known)| append.take_record(records, index, known, first, now_us)).collect()
-        };
-        append.planned_us = now_us;
-        append.parts.push(PartPlan { op, part, messages });
-        let grown = (append.bytes.len() - before.0, append.ends.len() - before.1);
-        batch.grew(grown.0, grown.1);
+        let across_pushes = self.cache.queue_of(key).row.options.dedup_window_s > 0;
+        self.begin_append(key, Format::Records);
+        self.commits.extend_append(key, |append| {
+            let has_ids = records.hashes.iter().any(|&hash| hash != 0);
+            let messages = if !has_ids && append.ends.is_empty() {
+                // The common case is a push without ids. The segment takes over its bytes without a copy.
+                append.bytes = std::mem::take(&mut records.bytes);
+                append.ends = std::mem::take(&mut records.ends);
+                append.hashes = std::mem::take(&mut records.hashes);
+                (append.base..).take(append.ends.len()).map(|offset| MessagePlan::New { offset }).collect()
+            } else {
+                let first = if across_pushes { 0 } else { append.ends.len() as u32 };
+                let plans = known.into_iter().enumerate();
+                plans.map(|(index, known)| append.take_record(records, index, known, first, now_us)).collect()
+            };
+            append.planned_us = now_us;
+            append.parts.push(PartPlan { op, part, messages });
+        });
     }
 
-    /// The batch with the segment that is being built for a partition. Starts that segment if necessary.
-    pub(super) fn builder_for(&mut self, key: PartitionSlot, format: Format) -> &mut BatchBuilder {
-        if self.open_append(key).is_none() {
-            self.begin_append(key, format);
+    /// Starts a segment for a partition unless one is being built, behind the one in commit if there is one.
+    pub(super) fn begin_append(&mut self, key: PartitionSlot, format: Format) {
+        if self.commits.open_append(key).is_some() {
+            return;
         }
-        let chained = self.chained.as_mut().map(|(_, chained)| chained);
-        let mut batches = [Some(&mut self.next_batch), chained].into_iter().flatten();
-        batches.find(|batch| batch.appends.contains_key(&key)).expect("just begun")
-    }
-
-    /// Starts a segment for a partition, behind the one in commit if there is one.
-    fn begin_append(&mut self, key: PartitionSlot, format: Format) {
         let mark = self.new_version();
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         let follows = partition.inflight.begin();
         let append = AppendPlan { format, ..AppendPlan::new(key, partition, follows, mark) };
-        let batch = match follows {
-            None => &mut self.next_batch,
-            Some(sent) => &mut self.chained.get_or_insert_with(|| (sent.job, BatchBuilder::default())).1,
-        };
-        batch.appends.insert(key, append);
+        self.commits.begin_append(append, follows.map(|sent| sent.job));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Job, Log, StepResult, op::OpKey};
+use super::{Log, StepResult, jobs::Job, operations::OpKey};
 use crate::{read::Read, store::Work};
 
 /// Reads whose answers may have tens of megabytes, which nobody knows beforehand. They run one at a time, so that the
@@ -37,8 +37,7 @@ impl LargeReads {
 
 impl<T: Copy> Log<T> {
     pub(super) fn start_read(&mut self, key: OpKey, read: Option<Read>) -> StepResult {
-        let ops = &self.ops;
-        self.large_reads.waiting.retain(|(key, _)| ops.get(key.slot).is_some_and(|op| op.serial == key.serial));
+        self.large_reads.waiting.retain(|(key, _)| self.ops.get(*key).is_some());
         if let Some(read) = read.and_then(|read| self.large_reads.admit(key, read)) {
             self.start(Job::Read(key), Work::Read(read));
         }
@@ -51,7 +50,7 @@ impl<T: Copy> Log<T> {
             return;
         }
         while let Some((key, read)) = self.large_reads.waiting.pop_front() {
-            if self.op(key).is_some() {
+            if self.ops.get(key).is_some() {
                 self.start_read(key, Some(read));
                 return;
             }

@@ -9,8 +9,9 @@
 //! Each refresh asks for the changes since the horizon: the store's time up to which all changes are known.
 
 use super::{
-    Job, Log,
-    op::OpKey,
+    Log,
+    jobs::Job,
+    operations::OpKey,
     table::{GroupSlot, QueueSlot},
 };
 use crate::{
@@ -83,7 +84,7 @@ impl<T: Copy> Log<T> {
         for &group in groups {
             self.reread_blocking_cursors(key, group);
         }
-        self.ops[key.slot].waits += 1;
+        self.ops.suspend(key);
         self.refresh.queued_ops.push(key);
         true
     }
@@ -94,7 +95,7 @@ impl<T: Copy> Log<T> {
             self.groups[group].timed.iter().take(CURSORS_MAX).map(|&(_, partition)| partition).collect();
         for partition in blocking {
             let load = Load::Cursor {
-                partition: self.cache.partitions[partition].id,
+                partition: self.cache[partition].id,
                 group: std::sync::Arc::clone(&self.groups[group].name),
             };
             self.need(key, load);
@@ -134,9 +135,7 @@ impl<T: Copy> Log<T> {
         }
         if before_us.is_some_and(|before_us| safe_us - before_us > DELETIONS_KEPT_US) {
             // Deletions since then are no longer reported, so every row has to be read again before it is used.
-            for (_, partition) in self.cache.partitions.iter_mut() {
-                partition.stale = true;
-            }
+            self.cache.mark_all_stale();
             self.forget_topics();
         }
         if before_us.is_some_and(|before_us| safe_us - before_us > GROUP_CHANGES_KEPT_US) {
@@ -163,7 +162,7 @@ impl<T: Copy> Log<T> {
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
             match self.cache.partition_by_id(changed.partition) {
                 Some(key) => found |= self.observe_log_end(key, changed.next, changed.stamp_us),
-                None if self.cache.queues[queue].complete || self.is_topic(queue) => {
+                None if self.cache[queue].complete || self.is_topic(queue) => {
                     self.read_new_partition(queue, changed.partition);
                     found = true;
                 }
@@ -188,7 +187,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn row_reported(&mut self, key: QueueSlot, row: &QueueRow) {
-        let before = std::mem::replace(&mut self.cache.queues[key].row, row.clone()).options;
+        let before = std::mem::replace(&mut self.cache[key].row, row.clone()).options;
         self.publish_row(key);
         if (before.delayed_s, before.window_buffer_s) != (row.options.delayed_s, row.options.window_buffer_s) {
             for partition in self.cache.partitions_of(key) {
@@ -206,15 +205,15 @@ impl<T: Copy> Log<T> {
             }
             return;
         };
-        let partition = &self.cache.partitions[key];
-        if start.log_start <= partition.log_start || partition.forgotten_by >= self.current_job {
+        let partition = &self.cache[key];
+        if start.log_start <= partition.log_start || partition.forgotten_by >= self.jobs.current() {
             return;
         }
         if start.log_start > partition.next {
             // The log has grown too, and its row has both ends.
             self.read(Load::PartitionById(start.partition));
         }
-        self.cache.set_log_start(key, start.log_start.min(self.cache.partitions[key].next));
+        self.cache.set_log_start(key, start.log_start.min(self.cache[key].next));
         self.evaluate_groups(key);
     }
 
@@ -225,12 +224,7 @@ impl<T: Copy> Log<T> {
     fn next_refresh(&mut self, found: bool) {
         self.refresh.in_flight = false;
         for key in std::mem::take(&mut self.refresh.waiting_ops) {
-            if let Some(op) = self.op_mut(key) {
-                op.waits -= 1;
-                if op.waits == 0 {
-                    self.make_ready(key);
-                }
-            }
+            self.ops.resume(key);
         }
         let Some((least_us, most_us)) = self.config.refresh_intervals_us else { return };
         if self.refresh.for_all || self.refresh.due_us.is_some_and(|due_us| due_us <= self.mono_us) {
@@ -250,7 +244,7 @@ impl<T: Copy> Log<T> {
             let group = &self.groups[key];
             let partitions = group.timed.iter().take(CURSORS_MAX.saturating_sub(blocking.len())).map(|&(_, key)| key);
             blocking.extend(partitions.map(|partition| Load::Cursor {
-                partition: self.cache.partitions[partition].id,
+                partition: self.cache[partition].id,
                 group: std::sync::Arc::clone(&group.name),
             }));
         }
@@ -258,8 +252,8 @@ impl<T: Copy> Log<T> {
             self.read(load);
         }
         !groups.is_empty()
-            || !self.awaiting_creation.is_empty()
-            || !self.fetchers.is_empty()
+            || self.waitlists.any_awaits_creation()
+            || self.waitlists.fetched_partitions().next().is_some()
             || self.topics.watched().next().is_some()
     }
 }

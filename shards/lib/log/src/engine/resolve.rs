@@ -5,9 +5,10 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 
 use super::{
-    Job, Log,
+    Log,
     group::Group,
-    op::{OpKey, Wait},
+    jobs::Job,
+    operations::{OpKey, Wait},
     table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 use crate::{
@@ -36,9 +37,7 @@ impl<T: Copy> Log<T> {
 
     /// Reads rows, unless the same read is in flight. Operations that need them meanwhile wait for the same answer.
     pub(super) fn read(&mut self, load: Load) {
-        let wait = Wait::Load(load.clone());
-        if !self.waits.contains_key(&wait) {
-            self.waits.insert(wait, Vec::new());
+        if self.ops.begin_wait(Wait::Load(load.clone())) {
             self.start(Job::Load(load.clone()), Work::Load(load));
         }
     }
@@ -47,7 +46,7 @@ impl<T: Copy> Log<T> {
     /// segment where the cached messages end, reads that segment's index too. During an append it does neither, because
     /// the results could not be used. Returns whether the operation has to wait.
     pub(super) fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         if row.inflight.any() {
             return false;
         }
@@ -63,12 +62,12 @@ impl<T: Copy> Log<T> {
     /// Whether the store has confirmed everything known about a partition since the operation came. If it has not, the
     /// operation waits until it does.
     pub(super) fn is_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        let row = &self.cache.partitions[partition];
-        if self.config.refresh_intervals_us.is_none() || row.confirmed_by > self.ops[key.slot].last_job_before {
+        let row = &self.cache[partition];
+        if self.config.refresh_intervals_us.is_none() || row.confirmed_by > self.ops[key].last_job_before {
             return true;
         }
         if row.inflight.any() {
-            self.wait(key, Wait::Append(partition));
+            self.ops.wait(key, Wait::Append(partition));
         } else {
             let load = Load::PartitionById(row.id);
             self.need(key, load);
@@ -80,24 +79,24 @@ impl<T: Copy> Log<T> {
     pub(super) fn is_cursor_confirmed(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
         let cursor = self.groups[group].cursors.get(&partition);
         let confirmed_by = cursor.map_or(0, |cursor| cursor.confirmed_by);
-        if self.config.refresh_intervals_us.is_none() || confirmed_by > self.ops[key.slot].last_job_before {
+        if self.config.refresh_intervals_us.is_none() || confirmed_by > self.ops[key].last_job_before {
             return true;
         }
-        let (partition, group) = (self.cache.partitions[partition].id, Arc::clone(&self.groups[group].name));
+        let (partition, group) = (self.cache[partition].id, Arc::clone(&self.groups[group].name));
         self.need(key, Load::Cursor { partition, group });
         false
     }
 
     /// Whether an operation that has found messages may still wait for more to be read.
     pub(super) fn may_wait_for_more(&mut self, key: OpKey) -> bool {
-        let op = &mut self.ops[key.slot];
+        let op = &mut self.ops[key];
         op.rounds += 1;
         op.rounds <= READ_ROUNDS_MAX
     }
 
     /// Whether the store has told an operation that something does not exist.
     pub(super) fn is_absent(&self, key: OpKey, load: &Load) -> bool {
-        self.ops[key.slot].absent.contains(load)
+        self.ops[key].absent.contains(load)
     }
 
     /// Finds a queue by name in the cache, or starts reading it. With `make`, creates it if it does not exist.
@@ -133,10 +132,10 @@ impl<T: Copy> Log<T> {
         options: QueueOptions,
     ) -> Option<QueueId> {
         let wait = Wait::CreateQueue(tenant, Arc::clone(name));
-        let id = self.wait(key, wait.clone()).then(|| self.new_id())?;
+        let id = self.ops.wait(key, wait.clone()).then(|| self.new_id())?;
         let (namespace, task) = namespace_and_task(name);
         let (name, namespace, task) = (Arc::clone(name), namespace.into(), task.into());
-        self.creates.push((wait, Create::Queue { id, tenant, name, namespace, task, options }));
+        self.jobs.queue_create(wait, Create::Queue { id, tenant, name, namespace, task, options });
         Some(id)
     }
 
@@ -151,7 +150,7 @@ impl<T: Copy> Log<T> {
         if let Some(partition) = self.cache.partition(queue, name) {
             return Resolution::Found(partition);
         }
-        let (id, complete) = (self.cache.queues[queue].row.id, self.cache.queues[queue].complete);
+        let (id, complete) = (self.cache[queue].row.id, self.cache[queue].complete);
         let load = Load::Partition { queue: id, name: Arc::clone(name) };
         // Another broker may have created it since the queue was read. The attempt to create it will tell.
         let absent = self.is_absent(key, &load) || make && complete;
@@ -163,20 +162,20 @@ impl<T: Copy> Log<T> {
             return Resolution::Absent;
         }
         let wait = Wait::CreatePartition(id, Arc::clone(name));
-        if self.wait(key, wait.clone()) {
+        if self.ops.wait(key, wait.clone()) {
             let create = Create::Partition { id: self.new_id(), queue: id, name: Arc::clone(name) };
-            self.creates.push((wait, create));
+            self.jobs.queue_create(wait, create);
         }
         Resolution::Pending
     }
 
     /// Finds a queue's group by name, and adds it to the cache if necessary. It may not be registered yet.
     pub(super) fn group_of(&mut self, queue: QueueSlot, name: &Arc<str>) -> GroupSlot {
-        if let Some(&group) = self.cache.queues[queue].groups.get(name) {
+        if let Some(&group) = self.cache[queue].groups.get(name) {
             return group;
         }
         let group = self.groups.insert(Group::new(queue, Arc::clone(name), None));
-        self.cache.queues[queue].groups.insert(Arc::clone(name), group);
+        self.cache[queue].groups.insert(Arc::clone(name), group);
         group
     }
 }

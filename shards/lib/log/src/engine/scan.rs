@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     Log,
     group::{CursorState, Scan},
-    op::Wait,
+    operations::Wait,
     table::{GroupSlot, QueueSlot},
 };
 use crate::{
@@ -22,18 +22,18 @@ impl<T: Copy> Log<T> {
         if self.groups[group].scan != Scan::None {
             return;
         }
-        if self.cache.queues[self.groups[group].queue].complete {
+        if self.cache[self.groups[group].queue].complete {
             self.scan_cursors(group, 0);
         } else {
             self.groups[group].scan = Scan::Partitions;
-            let queue = self.cache.queues[self.groups[group].queue].row.id;
+            let queue = self.cache[self.groups[group].queue].row.id;
             self.read(Load::Partitions { queue, after: 0, limit: PAGE_ROWS });
         }
     }
 
     fn scan_cursors(&mut self, group: GroupSlot, after: u64) {
         self.groups[group].scan = Scan::Cursors;
-        let queue = self.cache.queues[self.groups[group].queue].row.id;
+        let queue = self.cache[self.groups[group].queue].row.id;
         let group = Arc::clone(&self.groups[group].name);
         self.read(Load::CursorsOf { queue, group, after, limit: PAGE_ROWS });
     }
@@ -50,7 +50,7 @@ impl<T: Copy> Log<T> {
             self.read(Load::Partitions { queue: id, after, limit });
             return;
         }
-        self.cache.queues[queue].complete = true;
+        self.cache[queue].complete = true;
         for group in self.groups_in(queue, Scan::Partitions) {
             self.scan_cursors(group, 0);
         }
@@ -60,11 +60,11 @@ impl<T: Copy> Log<T> {
         let Load::CursorsOf { queue: id, group: name, limit, .. } = load else { unreachable!("asked for cursors") };
         let Some(queue) = self.cache.queue_by_id(*id) else { return };
         let group = self.group_of(queue, name);
-        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.current_job);
+        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
         if job <= self.groups[group].changed_by {
             // An operator has changed the group since. The operations that need its cursors start again.
             self.groups[group].scan = Scan::None;
-            self.wake(&Wait::Scan(group));
+            self.ops.wake(&Wait::Scan(group));
             return;
         }
         for (_, row) in rows {
@@ -85,7 +85,7 @@ impl<T: Copy> Log<T> {
         for partition in partitions {
             self.evaluate(group, partition);
         }
-        self.wake(&Wait::Scan(group));
+        self.ops.wake(&Wait::Scan(group));
     }
 
     /// Handles a page that could not be read. The operations that wait for the scan fail, and the next one that needs
@@ -97,7 +97,7 @@ impl<T: Copy> Log<T> {
         groups.extend(self.groups_in(queue, Scan::Cursors));
         for group in groups {
             self.groups[group].scan = Scan::None;
-            for key in self.release(&Wait::Scan(group)) {
+            for key in self.ops.release(&Wait::Scan(group)) {
                 self.fail(key, failure);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Log, op::OpKey, table::PartitionSlot};
+use super::{Log, operations::OpKey, table::PartitionSlot};
 use crate::{request::Slice, segment::Format, store::Load};
 
 /// Size in bytes of the stored segments that one request reads.
@@ -29,7 +29,7 @@ impl<T: Copy> Log<T> {
         partition: PartitionSlot,
         range: &ReadRange,
     ) -> Option<(Vec<Slice>, usize)> {
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let (mut offset, mut left, mut bytes) = (range.from, range.messages, 0);
         let mut slices = Vec::new();
         while offset < row.next && left > 0 && (bytes < range.bytes || slices.is_empty()) {

@@ -6,7 +6,8 @@ use super::{
     Log,
     batch::WritePurpose,
     group::{CursorState, Position, Scan},
-    op::{OpKey, PopOp, Wait},
+    kind::PopOp,
+    operations::{OpKey, Wait},
     resolve::Resolution,
     table::{GroupSlot, PartitionSlot, QueueSlot},
 };
@@ -90,10 +91,10 @@ impl<T: Copy> Log<T> {
         let group = self.group_of(queue, &pop.request.group);
         self.register_queue_mode(group);
         if self.groups[group].row.is_none() {
-            let id = self.cache.queues[queue].row.id;
+            let id = self.cache[queue].row.id;
             let name = Arc::clone(&pop.request.group);
             let wait = Wait::CreateGroup(id, Arc::clone(&name));
-            if self.wait(key, wait.clone()) {
+            if self.ops.wait(key, wait.clone()) {
                 let (mode, from_us) = match pop.request.start.unwrap_or(self.config.default_start) {
                     Start::All => ("all", Some(0)),
                     // Pushes that were answered before the pop came have this timestamp at most. Messages that arrive
@@ -103,13 +104,13 @@ impl<T: Copy> Log<T> {
                 };
                 let conflation = pop.request.conflation.unwrap_or(false);
                 let create = Create::Group { queue: id, group: name, mode: mode.into(), from_us, conflation };
-                self.creates.push((wait, create));
+                self.jobs.queue_create(wait, create);
             }
             return false;
         }
         if self.groups[group].scan != Scan::Done {
             self.scan(group);
-            self.wait(key, Wait::Scan(group));
+            self.ops.wait(key, Wait::Scan(group));
             return false;
         }
         self.set_conflation(pop, group);
@@ -137,16 +138,16 @@ impl<T: Copy> Log<T> {
         partition: PartitionSlot,
     ) -> bool {
         if self.groups[group].is_busy(partition) {
-            self.wait(key, Wait::Cursor(group, partition));
+            self.ops.wait(key, Wait::Cursor(group, partition));
             return false;
         }
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let known = self.groups[group].cursor_state(partition);
         let is_new = !matches!(known, CursorState::Row(_)) && self.groups[group].row.is_none();
         let is_shared = self.config.refresh_intervals_us.is_some();
         // Another broker may have registered the group, and so chosen its start in every partition.
         let groups = (is_new && is_shared && !mem::replace(&mut pop.has_read_groups, true)).then(|| {
-            let queue = &self.cache.queues[row.queue].row;
+            let queue = &self.cache[row.queue].row;
             Load::Queue { tenant: queue.tenant, name: Arc::clone(&queue.name) }
         });
         let cursor = matches!(known, CursorState::Unread)
@@ -170,7 +171,7 @@ impl<T: Copy> Log<T> {
             }
         };
         if !self.can_plan_writes() {
-            self.stalled.push(key);
+            self.ops.stall(key);
             return false;
         }
         let skipped = if pop.request.start.is_none() { next - row.log_start } else { 0 };
@@ -182,7 +183,7 @@ impl<T: Copy> Log<T> {
             failures: Failures::default(),
             consumed: 0,
         };
-        self.wait(key, Wait::Cursor(group, partition));
+        self.ops.wait(key, Wait::Cursor(group, partition));
         self.plan_cursor(group, partition, None, after, None, WritePurpose::Start { op: key, skipped });
         false
     }
@@ -199,7 +200,7 @@ impl<T: Copy> Log<T> {
                 !matches!(group.cursor_state(partition), CursorState::Row(_))
             });
             let skipped = partitions.map(|partition| {
-                let row = &self.cache.partitions[partition];
+                let row = &self.cache[partition];
                 let start = group.start(row).unwrap_or_else(|| row.cached_offset_at(from_us));
                 start.saturating_sub(row.log_start)
             });
@@ -213,9 +214,9 @@ impl<T: Copy> Log<T> {
     pub(super) fn report_skipped(&mut self, group: GroupSlot, messages: u64) {
         if messages > 0 {
             let group = &self.groups[group];
-            let queue = &self.cache.queues[group.queue].row;
+            let queue = &self.cache[group.queue].row;
             let (queue, tenant) = (Arc::clone(&queue.name), queue.tenant);
-            self.skipped.push(Skipped { tenant, queue, group: Arc::clone(&group.name), messages });
+            self.reports.add_skipped(Skipped { tenant, queue, group: Arc::clone(&group.name), messages });
         }
     }
 

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::{Log, op::OpKey, table::GroupSlot};
+use super::{Log, operations::OpKey, table::GroupSlot};
 
-/// Deadlines of operations on the monotonic clock.
+/// The timers. Those of operations are on the monotonic clock.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     deadlines: BTreeSet<(u64, OpKey)>,
     /// Times at which waiting operations run again.
     wakeups: BTreeSet<(u64, OpKey)>,
+    /// When the next candidate of each group becomes ready, on the store's clock.
+    groups: BTreeSet<(i64, GroupSlot)>,
 }
 
 impl Timers {
@@ -32,6 +34,15 @@ impl Timers {
 
     pub(super) fn next_us(&self) -> Option<u64> {
         [self.deadlines.first(), self.wakeups.first()].into_iter().flatten().map(|&(at_us, _)| at_us).min()
+    }
+
+    /// When the first timer of a group fires, on the store's clock.
+    pub(super) fn next_group_us(&self) -> Option<i64> {
+        self.groups.first().map(|&(at_us, _)| at_us)
+    }
+
+    pub(super) fn clear_group(&mut self, at_us: i64, group: GroupSlot) {
+        self.groups.remove(&(at_us, group));
     }
 
     fn pop_deadline(&mut self, now_us: u64) -> Option<OpKey> {
@@ -59,13 +70,13 @@ impl<T: Copy> Log<T> {
             }
         }
         while let Some(key) = self.timers.pop_wakeup(self.mono_us) {
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
         let now_us = self.now_us();
-        while let Some(&(at_us, group)) = self.group_timers.first()
+        while let Some(&(at_us, group)) = self.timers.groups.first()
             && at_us <= now_us
         {
-            self.group_timers.pop_first();
+            self.timers.groups.pop_first();
             self.evaluate_timed(group, now_us);
         }
     }
@@ -90,10 +101,10 @@ impl<T: Copy> Log<T> {
             return;
         }
         if let Some(timer_us) = timer_us {
-            self.group_timers.remove(&(timer_us, group));
+            self.timers.clear_group(timer_us, group);
         }
         self.groups[group].timer_us = Some(at_us);
-        self.group_timers.insert((at_us, group));
+        self.timers.groups.insert((at_us, group));
     }
 }
 
@@ -105,6 +116,12 @@ impl Timers {
 
     pub(super) fn deadlines(&self) -> usize {
         self.deadlines.len()
+    }
+
+    /// Checks that exactly these timers of groups are set.
+    pub(super) fn check_groups(&self, expected: impl Iterator<Item = (i64, GroupSlot)>) {
+        let count = expected.inspect(|timer| assert!(self.groups.contains(timer), "a group's timer is set")).count();
+        assert_eq!(self.groups.len(), count, "each timer belongs to a group");
     }
 
     pub(super) fn has_wakeup(&self, key: OpKey) -> bool {

@@ -10,7 +10,7 @@ use queen_ids::TenantId;
 
 use super::{
     Log, StepResult,
-    op::{OpKey, Wait},
+    operations::{OpKey, Wait},
     resolve::Resolution,
     scan::PAGE_ROWS,
     table::{PartitionSlot, QueueSlot},
@@ -126,7 +126,7 @@ pub(super) struct CreateTopicOp {
 impl<T: Copy> Log<T> {
     pub(super) fn step_create_topic(&mut self, key: OpKey, op: &mut CreateTopicOp) -> StepResult {
         if let (Some(id), Some(queue)) = (op.id, self.cache.queue(op.tenant, &op.name)) {
-            return StepResult::Answer(Answer::TopicCreated((self.cache.queues[queue].row.id == id).then_some(id)));
+            return StepResult::Answer(Answer::TopicCreated((self.cache[queue].row.id == id).then_some(id)));
         }
         op.id = self.create_queue(key, op.tenant, &op.name, (*op.options).clone());
         StepResult::Pending
@@ -171,12 +171,12 @@ impl<T: Copy> Log<T> {
         let view = self.topics.views.entry(queue).or_insert_with(|| {
             self.topics.version += 1;
             TopicView {
-                row: self.cache.queues[queue].row.clone(),
+                row: self.cache[queue].row.clone(),
                 heads: BTreeMap::new(),
                 versions: HashMap::new(),
                 metadata_version: self.topics.version,
                 next_page: Some(0),
-                ranks: is_ranked(&self.cache.queues[queue].row).then(Ranks::default),
+                ranks: is_ranked(&self.cache[queue].row).then(Ranks::default),
                 watches: Vec::new(),
             }
         });
@@ -196,7 +196,7 @@ impl<T: Copy> Log<T> {
     fn await_new_partitions(&mut self, key: OpKey, queue: QueueSlot) -> bool {
         let unread: Vec<_> = self.topics.unread.iter().filter(|(_, of)| **of == queue).map(|(id, _)| *id).collect();
         for &id in &unread {
-            self.wait(key, Wait::Load(Load::PartitionById(id)));
+            self.ops.wait(key, Wait::Load(Load::PartitionById(id)));
         }
         !unread.is_empty()
     }
@@ -230,7 +230,7 @@ impl<T: Copy> Log<T> {
 
     /// Tells the watches if a queue's row has changed.
     pub(super) fn publish_row(&mut self, queue: QueueSlot) {
-        let row = &self.cache.queues[queue].row;
+        let row = &self.cache[queue].row;
         let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.row != *row) else { return };
         if is_ranked(row) != is_ranked(&view.row) {
             return self.forget_topic(queue);
@@ -242,7 +242,7 @@ impl<T: Copy> Log<T> {
 
     /// Tells the watches if a partition is new, or its watermarks have changed.
     pub(super) fn publish_head(&mut self, partition: PartitionSlot) {
-        let row = &self.cache.partitions[partition];
+        let row = &self.cache[partition];
         let Some(view) = self.topics.views.get_mut(&row.queue) else { return };
         let index = match &mut view.ranks {
             None => index_of(&row.name),
@@ -275,7 +275,7 @@ impl<T: Copy> Log<T> {
             && let Some(at) = view.watches.iter().position(|(_, wait)| is_concerned(*wait))
         {
             let (key, _) = view.watches.swap_remove(at);
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
     }
 
@@ -288,14 +288,14 @@ impl<T: Copy> Log<T> {
     /// Drops all views, because something that another broker has done may have been missed.
     pub(super) fn forget_topics(&mut self) {
         for (key, _) in mem::take(&mut self.topics.views).into_values().flat_map(|view| view.watches) {
-            self.make_ready(key);
+            self.ops.make_ready(key);
         }
     }
 
     /// Finds the queue of a Kafka partition. A queue that was created again under the same name is another topic.
     pub(super) fn resolve_topic(&mut self, key: OpKey, tenant: TenantId, of: &TopicPartition) -> Resolution<QueueSlot> {
         match self.resolve_queue(key, tenant, &of.name, false) {
-            Resolution::Found(queue) if self.cache.queues[queue].row.id != of.key.topic => Resolution::Absent,
+            Resolution::Found(queue) if self.cache[queue].row.id != of.key.topic => Resolution::Absent,
             resolution => resolution,
         }
     }
@@ -312,7 +312,7 @@ impl<T: Copy> Log<T> {
         if let Some(partition) = head.and_then(|head| self.cache.partition_by_id(head.id)) {
             return Resolution::Found(partition);
         }
-        if !is_ranked(&self.cache.queues[queue].row) {
+        if !is_ranked(&self.cache[queue].row) {
             return self.resolve_partition(key, queue, &index.to_string().into(), make);
         }
         if self.read_view(key, queue) {
@@ -346,10 +346,10 @@ impl<T: Copy> Log<T> {
         partitions: &[TopicPartition],
     ) -> StepResult {
         let ids = partitions.iter().map(|partition| match self.make_partition(key, tenant, partition) {
-            Resolution::Found(partition) => Some(self.cache.partitions[partition].id),
+            Resolution::Found(partition) => Some(self.cache[partition].id),
             Resolution::Pending | Resolution::Absent => None,
         });
         let answer = Answer::PartitionsCreated(ids.collect());
-        if self.ops[key.slot].waits > 0 { StepResult::Pending } else { StepResult::Answer(answer) }
+        if self.ops[key].waits() > 0 { StepResult::Pending } else { StepResult::Answer(answer) }
     }
 }

@@ -12,14 +12,16 @@ use hashbrown::HashMap;
 use queen_ids::TenantId;
 
 use super::{
-    Job, Log, StepResult,
+    Log, StepResult,
     ack::{AckDecision, AckWrite, CursorRef, kept},
     batch::{AppendPlan, CursorPlan, PartPlan, WritePurpose},
     bundles::Member,
     group::Position,
+    jobs::Job,
     keys::{self, KeyPlan, KeyRows},
+    kind::{AckOp, Kind},
     locks::Lock,
-    op::{AckOp, OpKey, Wait},
+    operations::{OpKey, Wait},
     push::PartCheck,
     resolve::Resolution,
     table::PartitionSlot,
@@ -42,10 +44,6 @@ const LETTER_BYTES_MIN: usize = 1024 * 1024;
 
 /// Number of keys that one read of several keys asks for at a time. Their values fit into [`READ_BYTES_MAX`].
 const KEYS_AT_ONCE: usize = 64;
-
-/// Maximum number of keys that one job reads, and number of such jobs at the same time.
-const KEYS_PER_JOB: usize = 1000;
-const KEY_JOBS_MAX: usize = 2;
 
 /// The state of a transaction.
 #[derive(Debug)]
@@ -166,7 +164,7 @@ impl TransactionOp {
     }
 
     /// Notes the rows of keys.
-    fn keys_loaded(&mut self, names: Vec<KeyName>, rows: impl Iterator<Item = Option<crate::key::KeyRow>>) {
+    pub(super) fn keys_loaded(&mut self, names: Vec<KeyName>, rows: impl Iterator<Item = Option<crate::key::KeyRow>>) {
         if self.stage == Stage::Reading {
             for (name, row) in names.into_iter().zip(rows) {
                 self.read_bytes += row.as_ref().map_or(0, |row| row.value.len());
@@ -196,7 +194,7 @@ impl<T: Copy> Log<T> {
         }
         if !tx.was_rejected
             && tx.locks.is_empty()
-            && let Some(until_us) = self.backoff.pause_until_us(self.mono_us)
+            && let Some(until_us) = self.bundles.pause_until_us(self.mono_us)
         {
             self.timers.wake_at(until_us, key);
             return StepResult::Pending;
@@ -360,13 +358,13 @@ impl<T: Copy> Log<T> {
         let Resolution::Found(partition) = self.resolve_partition(key, queue, &part.partition, true) else {
             return PartCheck::Pending;
         };
-        let open = self.open_bundle(partition).and_then(|plan| plan.append(partition));
+        let open = self.bundles.open_append(partition);
         let can_join = open.is_some_and(|open| !tx.alone && !open.is_full() && !open.has_any_id(&part.records));
-        if !can_join && self.cache.partitions[partition].inflight.any() {
+        if !can_join && self.cache[partition].inflight.any() {
             if reserves {
-                self.cache.partitions[partition].inflight.reserve(key);
+                self.cache[partition].inflight.reserve(key);
             }
-            self.wait(key, Wait::Append(partition));
+            self.ops.wait(key, Wait::Append(partition));
             return PartCheck::Pending;
         }
         self.check_ids(key, partition, &part.records)
@@ -389,15 +387,15 @@ impl<T: Copy> Log<T> {
             return;
         }
         let now_us = self.now_us();
-        let mut plan = self.take_bundles(&partitions);
+        let mut plan = self.bundles.take_merged(&partitions);
         tx.results.pushes = vec![PushPartResult { number: 0, messages: Vec::new() }; partitions.len()];
         for (index, (&partition, part)) in partitions.iter().zip(&tx.request.pushes).enumerate() {
             let at = plan.appends.iter().position(|append| append.partition == partition).unwrap_or_else(|| {
                 plan.appends.push(self.begin_bundled_append(partition));
                 plan.appends.len() - 1
             });
-            let row = &self.cache.partitions[partition];
-            let across_pushes = self.cache.queues[row.queue].row.options.dedup_window_s > 0;
+            let row = &self.cache[partition];
+            let across_pushes = self.cache[row.queue].row.options.dedup_window_s > 0;
             let append = &mut plan.appends[at];
             let first = if across_pushes { 0 } else { append.ends.len() as u32 };
             let records = 0..part.records.len();
@@ -424,14 +422,14 @@ impl<T: Copy> Log<T> {
             letters,
             receipt: tx.request.receipt,
         });
-        self.next_bundles.push(plan);
+        self.bundles.push(plan);
         tx.stage = Stage::Committing;
     }
 
     /// Starts a segment of a bundle. No other segment of the partition is being built or committed.
     fn begin_bundled_append(&mut self, key: PartitionSlot) -> AppendPlan {
         let mark = self.new_version();
-        let partition = &mut self.cache.partitions[key];
+        let partition = &mut self.cache[key];
         let follows = partition.inflight.begin();
         debug_assert!(follows.is_none(), "the partition is free");
         AppendPlan::new(key, partition, None, mark)
@@ -464,7 +462,7 @@ impl<T: Copy> Log<T> {
                 Resolution::Absent => (0, vec![None; part.records.len()]),
                 Resolution::Found(partition) => {
                     let Some(known) = self.known_ids(key, partition, &part.records) else { return Ok(None) };
-                    (self.cache.partitions[partition].number, known)
+                    (self.cache[partition].number, known)
                 }
             };
             let number = if known.iter().all(Option::is_some) { number } else { 0 };
@@ -523,67 +521,8 @@ impl<T: Copy> Log<T> {
 
     /// Reads something for one operation alone, which waits for it.
     fn read_own(&mut self, key: OpKey, load: Load) {
-        if self.wait(key, Wait::Own(key)) {
+        if self.ops.wait(key, Wait::Own(key)) {
             self.start(Job::Own(key, load.clone()), Work::Load(load));
-        }
-    }
-
-    /// Reads keys for an operation, which waits for them.
-    fn read_keys(&mut self, key: OpKey, names: Vec<KeyName>) {
-        if self.wait(key, Wait::Own(key)) {
-            self.key_reads.push_back((key, names));
-        }
-    }
-
-    /// Starts to read keys. Operations that arrive meanwhile share the next job.
-    pub(super) fn emit_key_reads(&mut self) {
-        while self.key_jobs < KEY_JOBS_MAX && !self.key_reads.is_empty() {
-            let (mut count, mut reads, mut all) = (0, Vec::new(), Vec::new());
-            while let Some((op, names)) = self.key_reads.pop_front() {
-                count += names.len();
-                if let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) {
-                    all.extend(names.iter().map(|name| (tenant, name.clone())));
-                    reads.push((op, names));
-                } else {
-                    self.release(&Wait::Own(op));
-                }
-                if count >= KEYS_PER_JOB {
-                    break;
-                }
-            }
-            if !reads.is_empty() {
-                self.key_jobs += 1;
-                self.start(Job::Keys(reads), Work::Load(Load::Keys(all)));
-            }
-        }
-    }
-
-    pub(super) fn keys_read(&mut self, reads: Vec<(OpKey, Vec<KeyName>)>, outcome: Result<Loaded, StoreFailure>) {
-        self.key_jobs -= 1;
-        let mut rows = match outcome {
-            Ok(Loaded::Keys(rows)) => rows.into_iter(),
-            Ok(loaded) => panic!("a read of keys was answered with {loaded:?}"),
-            // The store may refuse the name of only one, and the others must not fail with it.
-            Err(StoreFailure::Refused(_)) if reads.len() > 1 => {
-                for (op, names) in reads {
-                    let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) else {
-                        self.release(&Wait::Own(op));
-                        continue;
-                    };
-                    let own = names.iter().map(|name| (tenant, name.clone())).collect();
-                    self.key_jobs += 1;
-                    self.start(Job::Keys(vec![(op, names)]), Work::Load(Load::Keys(own)));
-                }
-                return;
-            }
-            Err(failure) => return reads.iter().for_each(|(op, _)| self.fail_all(&Wait::Own(*op), &failure)),
-        };
-        for (op, names) in reads {
-            let own: Vec<_> = rows.by_ref().take(names.len()).collect();
-            if let Some(tx) = self.transaction(op) {
-                tx.keys_loaded(names, own.into_iter());
-            }
-            self.wake(&Wait::Own(op));
         }
     }
 
@@ -598,15 +537,15 @@ impl<T: Copy> Log<T> {
                 if let Some(tx) = self.transaction(key) {
                     tx.loaded(load, loaded);
                 }
-                self.wake(&Wait::Own(key));
+                self.ops.wake(&Wait::Own(key));
             }
             Err(failure) => self.fail_all(&Wait::Own(key), &failure),
         }
     }
 
     pub(super) fn transaction(&mut self, key: OpKey) -> Option<&mut TransactionOp> {
-        match &mut self.op_mut(key)?.kind {
-            super::op::Kind::Transaction(tx) => Some(tx),
+        match &mut self.ops.get_mut(key)?.kind {
+            Kind::Transaction(tx) => Some(tx),
             _ => None,
         }
     }

@@ -1,18 +1,16 @@
-//! Operations: requests in progress, with what is left to do and what they wait for.
+//! The kinds of operations, each with what it has left to do.
 
 use std::sync::Arc;
 
-use hashbrown::HashSet;
 use queen_ids::TenantId;
 
 use super::{
     ack::AckTarget,
     changes::ChangeOp,
     first_read::FirstRead,
-    locks::Lock,
     positions::GroupsOp,
     produce::ProduceOp,
-    table::{GroupSlot, PartitionSlot},
+    table::GroupSlot,
     topics::{CreateTopicOp, TopicOp},
     transaction::TransactionOp,
 };
@@ -21,57 +19,8 @@ use crate::{
     kafka::request::{ConsumeRequest, TopicPartition},
     read::Read,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
-    segment::Format,
-    store::{Admin, JobId, Load},
+    store::Admin,
 };
-
-/// Identifies an operation. The slot is reused, the serial number is not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct OpKey {
-    pub(super) slot: usize,
-    pub(super) serial: u64,
-}
-
-/// A request in progress.
-#[derive(Debug)]
-pub(super) struct Op<T> {
-    pub(super) serial: u64,
-    pub(super) token: T,
-    pub(super) kind: Kind,
-    /// Number of things that it still waits for.
-    pub(super) waits: u32,
-    /// Whether it is in the queue of operations that can continue.
-    pub(super) queued: bool,
-    /// Whether it waits for messages.
-    pub(super) parked: bool,
-    /// Whether it is a pop whose claims are in a commit. Only the outcome of that decides its answer.
-    pub(super) committing: bool,
-    /// The last job that started before the operation came.
-    pub(super) last_job_before: JobId,
-    /// When it has to be answered at the latest: the end of its wait for messages, or its timeout.
-    pub(super) due_us: u64,
-    /// What does not exist, as the store has answered since the operation came. Only valid for this operation.
-    pub(super) absent: Vec<Load>,
-    /// How often it has waited for reads. After a few rounds it takes what is cached, because everything that it needs
-    /// may not fit into the cache at once.
-    pub(super) rounds: u32,
-    /// Its searches for ids that are older than the indexes in memory.
-    pub(super) probes: Vec<Probe>,
-}
-
-/// A search for transaction ids in the stored indexes of a partition, starting with the newest.
-#[derive(Debug)]
-pub(super) struct Probe {
-    pub(super) partition: PartitionId,
-    pub(super) hashes: HashSet<u64>,
-    /// The search started below this offset.
-    pub(super) below: u64,
-    /// The search has come down to this offset. No segment before it has a later timestamp than `before_us`.
-    pub(super) from: u64,
-    pub(super) before_us: i64,
-    /// Hash and offset of the ids that were found.
-    pub(super) hits: Vec<(u64, u64)>,
-}
 
 /// The kind of an operation, with its state.
 #[derive(Debug)]
@@ -187,21 +136,4 @@ pub(super) struct FetchOp {
     pub(super) request: FetchRequest,
     pub(super) refreshed: bool,
     pub(super) last: Vec<Fetched>,
-}
-
-/// What an operation waits for.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Wait {
-    Load(Load),
-    /// The messages of a partition in a format, from an offset on.
-    Conversion(PartitionId, Format, u64),
-    CreateQueue(TenantId, Arc<str>),
-    CreatePartition(QueueId, Arc<str>),
-    CreateGroup(QueueId, Arc<str>),
-    Scan(GroupSlot),
-    Append(PartitionSlot),
-    Lock(Lock),
-    /// Something that only this operation reads.
-    Own(OpKey),
-    Cursor(GroupSlot, PartitionSlot),
 }

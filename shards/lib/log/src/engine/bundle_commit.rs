@@ -1,0 +1,130 @@
+//! Hands [bundles](super::bundles) to the store, and tells their transactions the outcome.
+
+use super::{Log, bundles::BundlePlan, jobs::Job, kind::Kind, transaction::Stage};
+use crate::{
+    bundle::{Bundle, BundlePart, BundleWritten, Bundled},
+    store::{JobId, StoreFailure, Work},
+};
+
+impl<T: Copy> Log<T> {
+    /// Commits the next bundles, if there are any and a commit may start.
+    pub(super) fn emit_bundles(&mut self) {
+        while let Some(plans) = self.bundles.take_next() {
+            self.commit_bundles(plans);
+        }
+    }
+
+    fn commit_bundles(&mut self, plans: Vec<BundlePlan>) {
+        self.bundles.commit_started();
+        let bundles = plans.iter().map(|plan| self.bundle(plan)).collect();
+        self.start(Job::Bundles(plans), Work::Bundles(bundles));
+    }
+
+    fn bundle(&mut self, plan: &BundlePlan) -> Bundle {
+        let mut bundle = Bundle::default();
+        bundle.appends.extend(plan.appends.iter().map(|append| self.segment_to_append(append)));
+        for member in &plan.members {
+            for cursor in &member.cursors {
+                bundle.dead.extend(cursor.dead.clone().map(|letter| (bundle.cursors.len(), letter)));
+                bundle.cursors.push(cursor.write(None));
+            }
+            bundle.keys.extend_from_slice(&member.keys);
+            bundle.letters.extend_from_slice(&member.letters);
+            bundle.receipts.extend(member.receipt.map(|receipt| (member.tenant, receipt)));
+        }
+        bundle
+    }
+
+    /// Processes the outcome of a commit of bundles.
+    pub(super) fn bundles_done(&mut self, job: JobId, plans: Vec<BundlePlan>, outcome: Result<Bundled, StoreFailure>) {
+        self.bundles.commit_ended(&outcome, self.jobs.current_started_us(), self.mono_us);
+        match outcome {
+            Ok(Bundled { now_us, outcomes }) => {
+                self.read_clock(now_us);
+                self.counters.batches += 1;
+                for (plan, outcome) in plans.into_iter().zip(outcomes) {
+                    match outcome {
+                        Ok(written) => self.bundle_written(job, plan, now_us, &written),
+                        Err(part) => {
+                            self.counters.conflicts += 1;
+                            self.bundle_rejected(plan, Some(part));
+                        }
+                    }
+                }
+            }
+            Err(StoreFailure::Refused(_)) if plans.len() > 1 => {
+                // The store may refuse only one of them, and the others must not fail with it.
+                for plan in plans {
+                    self.commit_bundles(vec![plan]);
+                }
+            }
+            Err(failure) => {
+                for plan in plans {
+                    let is_alone = plan.members.len() == 1;
+                    let members: Vec<_> = plan.members.iter().map(|member| member.op).collect();
+                    self.bundle_rejected(plan, None);
+                    for op in members {
+                        if is_alone || !matches!(failure, StoreFailure::Refused(_)) {
+                            self.fail(op, &failure);
+                        } else if let Some(Kind::Transaction(tx)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
+                            tx.alone = true;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn bundle_written(&mut self, job: JobId, plan: BundlePlan, now_us: i64, written: &BundleWritten) {
+        for (append, &stamp_us) in plan.appends.into_iter().zip(&written.stamps) {
+            self.appended(job, append, stamp_us);
+        }
+        let mut versions = &written.versions[..];
+        for member in plan.members {
+            self.counters.dead += member.cursors.iter().filter(|cursor| cursor.dead.is_some()).count() as u64;
+            for cursor in member.cursors {
+                self.cursor_written(cursor, Some(now_us));
+            }
+            let (own, rest) = versions.split_at(member.keys.len());
+            versions = rest;
+            self.letters_removed(&member.letters);
+            self.unlock(member.locks);
+            if let Some(Kind::Transaction(tx)) = self.ops.get_mut(member.op).map(|op| &mut op.kind) {
+                tx.committed(now_us, own);
+                self.ops.make_ready(member.op);
+            }
+        }
+    }
+
+    /// Handles a bundle of which nothing was written. Its transactions are planned again, from rows that are read again.
+    fn bundle_rejected(&mut self, plan: BundlePlan, part: Option<BundlePart>) {
+        let culprit = part.and_then(|part| plan.owner(part));
+        for append in plan.appends {
+            self.append_failed(append);
+        }
+        for (index, member) in plan.members.into_iter().enumerate() {
+            for cursor in member.cursors {
+                self.cursor_written(cursor, None);
+            }
+            if let Some((_, BundlePart::Letter(letter))) = culprit.filter(|(owner, _)| *owner == index) {
+                self.letters_removed(&member.letters[letter..=letter]);
+            }
+            let Some(Kind::Transaction(tx)) = self.ops.get_mut(member.op).map(|op| &mut op.kind) else {
+                self.unlock(member.locks);
+                continue;
+            };
+            tx.stage = Stage::Preparing;
+            tx.rows = None;
+            // Another broker may have committed the same request since its receipt was read.
+            tx.repeats = None;
+            tx.was_rejected = true;
+            tx.locks = member.locks;
+            match culprit.filter(|(owner, _)| *owner == index) {
+                Some((_, BundlePart::Receipt(_))) => tx.repeats = Some(true),
+                Some((_, BundlePart::Letter(letter))) => tx.missing_letter = Some(letter),
+                _ => {}
+            }
+            self.ops.make_ready(member.op);
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! The operations in progress: which of them can continue, what the others wait for, and the answers of those that have
+//! ended.
+
+use std::{collections::VecDeque, hash::Hash, mem, sync::Arc};
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+use slab::Slab;
+
+use super::{
+    ids::Probe,
+    kind::Kind,
+    locks::Lock,
+    table::{GroupSlot, PartitionSlot},
+};
+use crate::{
+    id::{PartitionId, QueueId},
+    request::Answer,
+    segment::Format,
+    store::{JobId, Load},
+};
+
+/// Identifies an operation. The slot is reused, the serial number is not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct OpKey {
+    slot: usize,
+    serial: u64,
+}
+
+/// A request in progress.
+#[derive(Debug)]
+pub(super) struct Op<T> {
+    serial: u64,
+    token: T,
+    pub(super) kind: Kind,
+    /// Number of things that it still waits for.
+    waits: u32,
+    /// Whether it is in the queue of operations that can continue.
+    queued: bool,
+    /// Whether it waits for messages.
+    pub(super) parked: bool,
+    /// Whether it is a pop whose claims are in a commit. Only the outcome of that decides its answer.
+    pub(super) committing: bool,
+    /// The last job that started before the operation came.
+    pub(super) last_job_before: JobId,
+    /// When it has to be answered at the latest: the end of its wait for messages, or its timeout.
+    pub(super) due_us: u64,
+    /// What does not exist, as the store has answered since the operation came. Only valid for this operation.
+    pub(super) absent: Vec<Load>,
+    /// How often it has waited for reads. After a few rounds it takes what is cached, because everything that it needs
+    /// may not fit into the cache at once.
+    pub(super) rounds: u32,
+    /// Its searches for ids that are older than the indexes in memory.
+    pub(super) probes: Vec<Probe>,
+}
+
+/// What an operation waits for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Wait {
+    Load(Load),
+    /// The messages of a partition in a format, from an offset on.
+    Conversion(PartitionId, Format, u64),
+    CreateQueue(TenantId, Arc<str>),
+    CreatePartition(QueueId, Arc<str>),
+    CreateGroup(QueueId, Arc<str>),
+    Scan(GroupSlot),
+    Append(PartitionSlot),
+    Lock(Lock),
+    /// Something that only this operation reads.
+    Own(OpKey),
+    Cursor(GroupSlot, PartitionSlot),
+}
+
+impl OpKey {
+    /// Operations that came later have higher numbers.
+    pub(super) fn serial(self) -> u64 {
+        self.serial
+    }
+}
+
+impl<T> Op<T> {
+    /// Number of things that it still waits for.
+    pub(super) fn waits(&self) -> u32 {
+        self.waits
+    }
+}
+
+/// The operations in progress. The lists may have keys of operations that have ended; those are skipped.
+pub(super) struct Operations<T> {
+    ops: Slab<Op<T>>,
+    last_serial: u64,
+    /// Operations that can continue.
+    ready: VecDeque<OpKey>,
+    /// Operations that only need room in the next batch.
+    stalled: Vec<OpKey>,
+    waits: HashMap<Wait, Vec<OpKey>>,
+    answers: Vec<(T, Answer)>,
+}
+
+impl<T> Operations<T> {
+    pub(super) fn new() -> Self {
+        Self {
+            ops: Slab::new(),
+            last_serial: 0,
+            ready: VecDeque::new(),
+            stalled: Vec::new(),
+            waits: HashMap::new(),
+            answers: Vec::new(),
+        }
+    }
+
+    /// Adds an operation. It is not queued yet.
+    pub(super) fn insert(&mut self, token: T, kind: Kind, due_us: u64, last_job_before: JobId) -> OpKey {
+        self.last_serial += 1;
+        let serial = self.last_serial;
+        let slot = self.ops.insert(Op {
+            serial,
+            token,
+            kind,
+            waits: 0,
+            queued: false,
+            parked: false,
+            committing: false,
+            last_job_before,
+            due_us,
+            absent: Vec::new(),
+            rounds: 0,
+            probes: Vec::new(),
+        });
+        OpKey { slot, serial }
+    }
+
+    /// Answers an operation and removes it. Returns its kind and its deadline, unless it had ended already.
+    pub(super) fn answer(&mut self, key: OpKey, answer: Answer) -> Option<(Kind, u64)> {
+        self.get(key)?;
+        let op = self.ops.remove(key.slot);
+        self.answers.push((op.token, answer));
+        Some((op.kind, op.due_us))
+    }
+
+    pub(super) fn take_answers(&mut self) -> Vec<(T, Answer)> {
+        mem::take(&mut self.answers)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.ops.len()
+    }
+
+    /// An operation, unless it has ended.
+    pub(super) fn get(&self, key: OpKey) -> Option<&Op<T>> {
+        self.ops.get(key.slot).filter(|op| op.serial == key.serial)
+    }
+
+    pub(super) fn get_mut(&mut self, key: OpKey) -> Option<&mut Op<T>> {
+        self.ops.get_mut(key.slot).filter(|op| op.serial == key.serial)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (OpKey, &Op<T>)> {
+        self.ops.iter().map(|(slot, op)| (OpKey { slot, serial: op.serial }, op))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Op<T>> {
+        self.ops.iter_mut().map(|(_, op)| op)
+    }
+
+    /// Queues an operation for its next step.
+    pub(super) fn make_ready(&mut self, key: OpKey) {
+        if let Some(op) = self.get_mut(key)
+            && !mem::replace(&mut op.queued, true)
+        {
+            op.parked = false;
+            self.ready.push_back(key);
+        }
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the next operation from the queue.
+    pub(super) fn pop_ready(&mut self) -> Option<OpKey> {
+        while let Some(key) = self.ready.pop_front() {
+            if let Some(op) = self.get_mut(key) {
+                op.queued = false;
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    /// Keeps an operation until the next batch has room.
+    pub(super) fn stall(&mut self, key: OpKey) {
+        self.stalled.push(key);
+    }
+
+    /// Queues the operations that have waited for room in the next batch.
+    pub(super) fn resume_stalled(&mut self) {
+        for key in mem::take(&mut self.stalled) {
+            self.make_ready(key);
+        }
+    }
+
+    /// Makes an operation wait for something. Returns whether it is the first one to wait for that.
+    pub(super) fn wait(&mut self, key: OpKey, wait: Wait) -> bool {
+        let waiters = self.waits.entry(wait).or_default();
+        let first = waiters.is_empty();
+        if !waiters.contains(&key) {
+            waiters.push(key);
+            self.ops[key.slot].waits += 1;
+        }
+        first
+    }
+
+    /// Begins a wait for which no operation waits yet. Returns `false` if it has begun already.
+    pub(super) fn begin_wait(&mut self, wait: Wait) -> bool {
+        self.waits.try_insert(wait, Vec::new()).is_ok()
+    }
+
+    /// The operations that wait for something, the first one first.
+    pub(super) fn waiters(&self, wait: &Wait) -> &[OpKey] {
+        self.waits.get(wait).map_or(&[], Vec::as_slice)
+    }
+
+    /// Ends a wait, and queues the operations that now wait for nothing else.
+    pub(super) fn wake(&mut self, wait: &Wait) {
+        for key in self.release(wait) {
+            if self.get(key).is_some_and(|op| op.waits == 0) {
+                self.make_ready(key);
+            }
+        }
+    }
+
+    /// Ends a wait and returns the operations that were waiting.
+    pub(super) fn release(&mut self, wait: &Wait) -> Vec<OpKey> {
+        let waiters = self.waits.remove(wait).unwrap_or_default();
+        for &key in &waiters {
+            if let Some(op) = self.get_mut(key) {
+                op.waits -= 1;
+            }
+        }
+        waiters
+    }
+
+    /// Counts a wait of an operation whose key the caller keeps, until it calls [`resume`](Self::resume).
+    pub(super) fn suspend(&mut self, key: OpKey) {
+        self[key].waits += 1;
+    }
+
+    /// Ends such a wait, and queues the operation if it waits for nothing else.
+    pub(super) fn resume(&mut self, key: OpKey) {
+        if let Some(op) = self.get_mut(key) {
+            op.waits -= 1;
+            if op.waits == 0 {
+                self.make_ready(key);
+            }
+        }
+    }
+}
+
+/// For operations that have not ended, such as the one whose step is running.
+impl<T> std::ops::Index<OpKey> for Operations<T> {
+    type Output = Op<T>;
+
+    #[track_caller]
+    fn index(&self, key: OpKey) -> &Op<T> {
+        debug_assert!(self.get(key).is_some(), "the operation has ended");
+        &self.ops[key.slot]
+    }
+}
+
+impl<T> std::ops::IndexMut<OpKey> for Operations<T> {
+    #[track_caller]
+    fn index_mut(&mut self, key: OpKey) -> &mut Op<T> {
+        debug_assert!(self.get(key).is_some(), "the operation has ended");
+        &mut self.ops[key.slot]
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl<T> Operations<T> {
+    /// Checks that each wait will end, and that operations agree with the lists that they are in.
+    pub(super) fn check(&self, suspended: impl Iterator<Item = OpKey>, will_end: impl Fn(&Wait) -> bool) {
+        let mut waiters: Vec<_> = suspended.collect();
+        for (wait, keys) in &self.waits {
+            assert!(will_end(wait), "nothing will end {wait:?}");
+            waiters.extend(keys);
+        }
+        for (key, op) in self.iter() {
+            let waits = waiters.iter().filter(|waiter| **waiter == key).count();
+            assert_eq!(op.waits as usize, waits, "an operation counts what it waits for");
+            let queued = self.ready.iter().filter(|ready| **ready == key).count();
+            assert_eq!(usize::from(op.queued), queued, "an operation knows whether it is queued");
+        }
+    }
+
+    /// Whether an operation is queued, waits for something, or is stalled.
+    pub(super) fn will_run(&self, key: OpKey) -> bool {
+        self[key].queued || self[key].waits > 0 || self.stalled.contains(&key)
+    }
+}

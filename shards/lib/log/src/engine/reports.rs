@@ -1,0 +1,78 @@
+//! What the log has found out for its caller, besides answers: for the operator, for metrics and for other brokers.
+
+use std::mem;
+
+use super::{
+    Log,
+    damage::{DamageReports, DamagedSegment},
+    hints::News,
+};
+use crate::{delivery::DeliveryTimes, id::PartitionId, request::Skipped};
+
+/// The reports that the caller has not taken yet, and the delivery times.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    damaged: DamageReports,
+    /// Partitions whose newest messages the store has lost.
+    lost: Vec<PartitionId>,
+    /// What new groups skip.
+    skipped: Vec<Skipped>,
+    news: Vec<News>,
+    delivery_times: DeliveryTimes,
+}
+
+impl Reports {
+    pub(super) fn add_damaged(&mut self, partition: PartitionId, segment: DamagedSegment, mono_us: u64) {
+        self.damaged.add(partition, segment, mono_us);
+    }
+
+    pub(super) fn add_lost(&mut self, partition: PartitionId) {
+        self.lost.push(partition);
+    }
+
+    pub(super) fn add_skipped(&mut self, skipped: Skipped) {
+        self.skipped.push(skipped);
+    }
+
+    pub(super) fn add_news(&mut self, news: News) {
+        self.news.push(news);
+    }
+
+    /// Counts messages that have waited this long for their first delivery to a group.
+    pub(super) fn add_deliveries(&mut self, waited_us: u64, messages: u64) {
+        self.delivery_times.record(waited_us, messages);
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Takes the segments that could not be decoded since the last call, each with its partition. Readers stop
+    /// before them.
+    pub fn take_corrupt_segments(&mut self) -> Vec<(PartitionId, DamagedSegment)> {
+        self.reports.damaged.take()
+    }
+
+    /// Takes the partitions in which the store was found to have lost committed messages since the last call. Their
+    /// logs continue from where they end now.
+    pub fn take_lost_partitions(&mut self) -> Vec<PartitionId> {
+        mem::take(&mut self.reports.lost)
+    }
+
+    /// Takes what new groups were found to skip since the last call. Each message is reported once, by the broker that
+    /// has created the group.
+    pub fn take_skipped(&mut self) -> Vec<Skipped> {
+        mem::take(&mut self.reports.skipped)
+    }
+
+    /// Takes the news for other brokers since the last call. Always empty unless [`tells`](super::LogConfig::tells) is
+    /// set.
+    pub fn take_news(&mut self) -> Vec<News> {
+        mem::take(&mut self.reports.news)
+    }
+
+    /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the
+    /// group are not counted.
+    #[must_use]
+    pub fn delivery_times(&self) -> DeliveryTimes {
+        self.reports.delivery_times
+    }
+}

@@ -1,0 +1,79 @@
+//! The pops and fetches that wait for messages and that no [group](super::group) lists.
+
+use std::mem;
+
+use hashbrown::HashMap;
+
+use super::{operations::OpKey, table::PartitionSlot};
+
+/// How long after a failure of the store a waiting pop is retried, even if nothing reported that the store is back: it
+/// may have been available all along.
+const STORE_RETRY_US: u64 = 1_000_000;
+
+/// Lists of waiting pops and fetches. They may have keys of operations that have ended.
+#[derive(Debug, Default)]
+pub(super) struct Waitlists {
+    /// Pops that wait for a queue or a partition that does not exist yet, and discoveries.
+    for_creation: Vec<OpKey>,
+    /// Pops that failed because the store is unavailable. They are retried when it is back, or at `store_retry_due_us`
+    /// at the latest.
+    for_store: Vec<OpKey>,
+    store_retry_due_us: u64,
+    /// Fetches that wait for messages, by partition.
+    fetches: HashMap<PartitionSlot, Vec<OpKey>>,
+}
+
+impl Waitlists {
+    pub(super) fn await_creation(&mut self, pop: OpKey) {
+        if !self.for_creation.contains(&pop) {
+            self.for_creation.push(pop);
+        }
+    }
+
+    pub(super) fn any_awaits_creation(&self) -> bool {
+        !self.for_creation.is_empty()
+    }
+
+    pub(super) fn take_awaiting_creation(&mut self) -> Vec<OpKey> {
+        mem::take(&mut self.for_creation)
+    }
+
+    pub(super) fn await_store(&mut self, pop: OpKey, mono_us: u64) {
+        if self.for_store.is_empty() {
+            self.store_retry_due_us = mono_us + STORE_RETRY_US;
+        }
+        self.for_store.push(pop);
+    }
+
+    /// When the pops that wait for the store are retried, if there are any.
+    pub(super) fn store_retry_due_us(&self) -> Option<u64> {
+        (!self.for_store.is_empty()).then_some(self.store_retry_due_us)
+    }
+
+    pub(super) fn take_awaiting_store(&mut self) -> Vec<OpKey> {
+        mem::take(&mut self.for_store)
+    }
+
+    pub(super) fn add_fetch(&mut self, fetch: OpKey, partition: PartitionSlot) {
+        let waiting = self.fetches.entry(partition).or_default();
+        if !waiting.contains(&fetch) {
+            waiting.push(fetch);
+        }
+    }
+
+    /// The partitions that fetches wait for.
+    pub(super) fn fetched_partitions(&self) -> impl Iterator<Item = PartitionSlot> {
+        self.fetches.keys().copied()
+    }
+
+    pub(super) fn take_fetches(&mut self, partition: PartitionSlot) -> Vec<OpKey> {
+        self.fetches.remove(&partition).unwrap_or_default()
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Waitlists {
+    pub(super) fn contains(&self, key: OpKey) -> bool {
+        [&self.for_creation, &self.for_store].into_iter().chain(self.fetches.values()).any(|list| list.contains(&key))
+    }
+}
