@@ -20,6 +20,7 @@ use crate::{
         convert,
     },
     record::{Reader, Record, decode, put_varint},
+    row::SegmentRow,
 };
 
 const PLAIN: u8 = 0;
@@ -283,13 +284,14 @@ impl Packer {
             && (batches.len() < 4 * SAMPLE_BYTES || self.compress(&batches[..SAMPLE_BYTES]).is_some())
     }
 
-    /// Decodes the stored segment that holds the offsets from `base` up to, not including, `next`.
+    /// Decodes a stored segment. Everything that reads the body of a row does so here.
     ///
     /// # Errors
     /// [`SegmentError`]
-    pub fn unpack(&mut self, stored: &[u8], base: u64, next: u64, stamp_us: i64) -> Result<Segment, SegmentError> {
+    pub fn unpack(&mut self, row: &SegmentRow) -> Result<Segment, SegmentError> {
+        let SegmentRow { base, next, stamp_us, .. } = *row;
         let damaged = |what| SegmentError::Damaged { base, what };
-        let mut reader = Reader(stored);
+        let mut reader = Reader(&row.data);
         let format = match reader.byte().ok_or(damaged("it is empty"))? {
             1 => Format::Records,
             2 => Format::Batches,
@@ -327,7 +329,12 @@ impl Packer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::Records;
+    use crate::{id::Uuid, record::Records};
+
+    fn unpack(stored: &[u8], base: u64, next: u64, stamp_us: i64) -> Result<Segment, SegmentError> {
+        let (partition, hashes, data) = (Uuid::default(), Vec::new(), stored.to_vec());
+        Packer::default().unpack(&SegmentRow { partition, base, next, stamp_us, hashes, data })
+    }
 
     fn records(count: usize, payload: &[u8]) -> Records {
         let mut records = Records::default();
@@ -343,7 +350,7 @@ mod tests {
             let records = records(count, payload);
             let stored = Packer::default().pack(Format::Records, &records.bytes);
             assert_eq!(stored[1], if count == 1 { PLAIN } else { ZSTD });
-            let segment = Packer::default().unpack(&stored, 7, 7 + count as u64, 5).expect("a segment");
+            let segment = unpack(&stored, 7, 7 + count as u64, 5).expect("a segment");
             assert_eq!(segment.next(), 7 + count as u64);
             assert_eq!(segment.record(7 + count as u64 - 1).payload, payload);
             assert_eq!(segment, Segment::of_records(7, 5, records.bytes, records.ends));
@@ -353,12 +360,9 @@ mod tests {
     #[test]
     fn corrupt_segments_are_rejected() {
         let stored = Packer::default().pack(Format::Records, &records(3, b"abc").bytes);
-        assert!(matches!(Packer::default().unpack(&stored, 0, 4, 0), Err(SegmentError::Damaged { .. })));
-        assert!(matches!(
-            Packer::default().unpack(&stored[..stored.len() - 1], 0, 3, 0),
-            Err(SegmentError::Damaged { .. })
-        ));
-        assert!(matches!(Packer::default().unpack(&[], 0, 3, 0), Err(SegmentError::Damaged { .. })));
-        assert_eq!(Packer::default().unpack(&[9, 0, 0], 0, 3, 0).err(), Some(SegmentError::Version(9)));
+        assert!(matches!(unpack(&stored, 0, 4, 0), Err(SegmentError::Damaged { .. })));
+        assert!(matches!(unpack(&stored[..stored.len() - 1], 0, 3, 0), Err(SegmentError::Damaged { .. })));
+        assert!(matches!(unpack(&[], 0, 3, 0), Err(SegmentError::Damaged { .. })));
+        assert_eq!(unpack(&[9, 0, 0], 0, 3, 0).err(), Some(SegmentError::Version(9)));
     }
 }

@@ -239,7 +239,7 @@ impl Browser {
                 page.more = true;
                 continue;
             };
-            let segment = packer.unpack(&row.data, row.base, row.next, row.stamp_us).ok();
+            let segment = packer.unpack(row).ok();
             // Of Kafka's batches, only those with a chosen message are decoded.
             let mut records: Option<Segment> = None;
             for &Chosen { base, offset, status, .. } in chosen {

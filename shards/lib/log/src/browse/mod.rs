@@ -262,7 +262,7 @@ impl MessageDetail {
         let (number, mut packer) = (progress.partition.number, Packer::default());
         let is_message_id = |id: &str| offset_of_message_id(id, number).is_some();
         let found = segments.iter().find_map(|row| {
-            let segment = packer.unpack(&row.data, row.base, row.next, row.stamp_us).ok()?;
+            let segment = packer.unpack(row).ok()?;
             let kept = segment.base.max(progress.partition.log_start)..segment.next();
             let offset = kept.rev().find(|&offset| segment.has_id(offset, id.as_bytes(), number))?;
             Some((offset, segment.base, segment.stamp_us, segment.records_at(offset).encoded(offset).to_vec()))

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
-    segment::{Segment, SegmentError},
+    segment::SegmentError,
     store::{Created, Load, Loaded},
 };
 
@@ -110,11 +110,11 @@ impl<T: Copy> Log<T> {
             if behind_first > self.config.answer_bytes_max {
                 break;
             }
-            match self.unpack(&row) {
-                Ok(segment) => {
+            match self.packer.unpack(&row).and_then(|segment| Ok((segment, hashes_of(&row)?))) {
+                Ok((segment, hashes)) => {
                     self.counters.segments_loaded += 1;
                     behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
-                    read.push((segment, dedup::unpack(&row.hashes).into()));
+                    read.push((segment, hashes));
                 }
                 Err(error) => {
                     self.report_damage(key, row.base..row.next, error);
@@ -124,14 +124,6 @@ impl<T: Copy> Log<T> {
         }
         self.cache.put_read(key, read);
         readable
-    }
-
-    fn unpack(&mut self, row: &SegmentRow) -> Result<Segment, SegmentError> {
-        let segment = self.packer.unpack(&row.data, row.base, row.next, row.stamp_us)?;
-        if !row.hashes.is_empty() && row.hashes.len() as u64 != 8 * (row.next - row.base) {
-            return Err(SegmentError::Damaged { base: row.base, what: "its index differs from its record count" });
-        }
-        Ok(segment)
     }
 
     fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
@@ -271,4 +263,12 @@ impl<T: Copy> Log<T> {
         }
         self.ops.wake(wait);
     }
+}
+
+/// The hashes of a segment's transaction ids: one for each message, or none.
+fn hashes_of(row: &SegmentRow) -> Result<Arc<[u64]>, SegmentError> {
+    if !row.hashes.is_empty() && row.hashes.len() as u64 != 8 * (row.next - row.base) {
+        return Err(SegmentError::Damaged { base: row.base, what: "its index differs from its record count" });
+    }
+    Ok(dedup::unpack(&row.hashes).into())
 }

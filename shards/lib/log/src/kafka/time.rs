@@ -43,10 +43,10 @@ impl TimedSegment {
     /// # Errors
     /// [`SegmentError`]
     pub fn find(&self, target: TimeTarget) -> Result<(u64, i64), SegmentError> {
-        let SegmentRow { base, next, stamp_us, ref data, .. } = self.row;
+        let SegmentRow { base, stamp_us, .. } = self.row;
         let Some(time_max_ms) = self.time_max_ms else { return Ok((base, stamp_us / 1000)) };
         let from_ms = if let TimeTarget::From(from_ms) = target { from_ms } else { time_max_ms };
-        let segment = Packer::default().unpack(data, base, next, stamp_us)?;
+        let segment = Packer::default().unpack(&self.row)?;
         let batch = segment.batches_from(base).find(|batch| batch.time_max_ms() >= from_ms);
         let batch = batch.ok_or(SegmentError::Damaged { base, what: "its timestamps differ from its row" })?;
         let mut found = None;

@@ -606,7 +606,7 @@ impl World {
     pub fn stored_at(&self, partition: PartitionId, offset: u64) -> (Option<String>, String, i64) {
         let (_, row) =
             self.store.segments.range((partition, 0)..=(partition, offset)).next_back().expect("a segment before it");
-        let segment = Packer::default().unpack(&row.data, row.base, row.next, row.stamp_us).expect("readable");
+        let segment = Packer::default().unpack(row).expect("readable");
         let record = segment.record(offset);
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
         (record.id.map(text), text(record.payload), row.stamp_us)

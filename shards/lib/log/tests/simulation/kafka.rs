@@ -303,7 +303,7 @@ impl World {
         let id = self.store.partition(TENANT, "t", &index.to_string()).expect("it was written").id;
         let (mut log, mut packer) = (Vec::new(), Packer::default());
         for row in self.store.segments.values().filter(|row| row.partition == id) {
-            let segment = packer.unpack(&row.data, row.base, row.next, row.stamp_us).expect("readable");
+            let segment = packer.unpack(row).expect("readable");
             match segment.format() {
                 Format::Batches => log.extend(segment.batches_from(0).flat_map(values)),
                 Format::Records => log.extend((row.base..row.next).map(|at| segment.record(at).payload.to_vec())),
