@@ -35,36 +35,18 @@ impl Uuid {
     /// Parses the canonical form: 8-4-4-4-12 hexadecimal digits, in either case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let text = text.as_bytes();
+        // The library also takes forms without dashes, in braces and as a URN. They have other lengths.
         if text.len() != UUID_TEXT_BYTES {
             return None;
         }
-        let mut digits = 0;
-        let mut value = 0u128;
-        for (at, &byte) in text.iter().enumerate() {
-            if matches!(at, 8 | 13 | 18 | 23) {
-                if byte != b'-' {
-                    return None;
-                }
-                continue;
-            }
-            value = value << 4 | u128::from((byte as char).to_digit(16)?);
-            digits += 1;
-        }
-        debug_assert_eq!(digits, 32);
-        Some(Self(value.to_be_bytes()))
+        uuid::Uuid::try_parse(text).ok().map(|id| Self(id.into_bytes()))
     }
 
     /// The canonical text, in lower case.
     #[must_use]
     pub fn text(self) -> [u8; UUID_TEXT_BYTES] {
-        const HEX: &[u8; 16] = b"0123456789abcdef";
-        const POSITIONS: &[usize; 16] = &[0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
-        let mut text = [b'-'; UUID_TEXT_BYTES];
-        for (&at, byte) in POSITIONS.iter().zip(&self.0) {
-            text[at] = HEX[usize::from(byte >> 4)];
-            text[at + 1] = HEX[usize::from(byte & 15)];
-        }
+        let mut text = [0; UUID_TEXT_BYTES];
+        uuid::Uuid::from_bytes(self.0).hyphenated().encode_lower(&mut text);
         text
     }
 
@@ -78,7 +60,7 @@ impl Uuid {
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(std::str::from_utf8(&self.text()).expect("hexadecimal digits and dashes"))
+        f.write_str(uuid::Uuid::from_bytes(self.0).hyphenated().encode_lower(&mut [0; UUID_TEXT_BYTES]))
     }
 }
 
@@ -135,6 +117,10 @@ mod tests {
             "018F3A5B7c007abc8def0123456789AB",
             "018F3A5B-7c00-7abc-8def-0123456789AG",
             "{18F3A5B-7c00-7abc-8def-0123456789AB",
+            "+18F3A5B-7c00-7abc-8def-0123456789AB",
+            "018F3A5B7-c00-7abc-8def-0123456789AB",
+            "{018F3A5B-7c00-7abc-8def-0123456789AB}",
+            "urn:uuid:018F3A5B-7c00-7abc-8def-0123456789AB",
         ] {
             assert_eq!(Uuid::parse(bad), None, "{bad}");
         }
