@@ -636,11 +636,11 @@ impl Cache {
     /// Checks that every row can be found, and the totals against the segments and the limit.
     pub(super) fn check(&self, max_bytes: usize) {
         let mut listed = 0;
-        for (slot, queue) in self.queues.iter() {
-            assert_eq!(self.queue_by_id(queue.row.id), Some(slot), "a queue is found by its id");
-            listed += queue.partitions.len();
+        for (id, &slot) in &self.queue_ids {
+            assert_eq!(self.queues[slot].row.id, *id, "a queue is found by its id");
+            listed += self.queues[slot].partitions.len();
         }
-        assert_eq!(self.queue_ids.len(), self.queues.len(), "only cached queues have an id");
+        assert_eq!(self.queue_ids.len(), self.queues.len(), "each queue has an id");
         assert_eq!([self.partition_ids.len(), listed], [self.partitions.len(); 2], "partitions by id and by name");
         let (mut count, mut bytes, mut read, mut read_bytes, mut ids) = (0, 0, 0, 0, 0);
         for (_, partition) in self.partitions.iter() {

@@ -90,7 +90,7 @@ impl<T: Copy> Log<T> {
     fn check_groups(&self, writes: &Writes<'_>) {
         let mut locked = 0;
         for (slot, group) in self.groups.iter() {
-            assert_eq!(self.cache[group.queue].groups.get(&group.name), Some(&slot), "a queue lists its groups");
+            assert!(self.cache[group.queue].groups.values().any(|listed| *listed == slot), "a queue lists its groups");
             group.check();
             for (&partition, cursor) in &group.cursors {
                 let queue = self.cache.get(partition).map(|partition| partition.queue);

@@ -17,7 +17,7 @@
 //!
 //! [`Log`] is made of parts, such as [operations], [jobs], [commits] and [bundles]. The fields of a part are private to
 //! its module, and the steps change them through its methods. A new concern gets a part of its own, and its rules go
-//! into `check_invariants`, which the simulation calls after every turn.
+//! into `check_invariants`, which the simulation calls between turns.
 
 mod ack;
 mod admin;

@@ -280,16 +280,21 @@ impl<T> std::ops::IndexMut<OpKey> for Operations<T> {
 impl<T> Operations<T> {
     /// Checks that each wait will end, and that operations agree with the lists that they are in.
     pub(super) fn check(&self, suspended: impl Iterator<Item = OpKey>, will_end: impl Fn(&Wait) -> bool) {
-        let mut waiters: Vec<_> = suspended.collect();
+        // By slot: in how many lists of waiters an operation is, and how often in the queue.
+        let mut listed = vec![(0, 0); self.ops.capacity()];
+        let is_live = |key: &OpKey| self.get(*key).is_some();
         for (wait, keys) in &self.waits {
             assert!(will_end(wait), "nothing will end {wait:?}");
-            waiters.extend(keys);
+            for key in keys {
+                listed[key.slot].0 += u32::from(is_live(key));
+            }
         }
-        for (key, op) in self.iter() {
-            let waits = waiters.iter().filter(|waiter| **waiter == key).count();
-            assert_eq!(op.waits as usize, waits, "an operation counts what it waits for");
-            let queued = self.ready.iter().filter(|ready| **ready == key).count();
-            assert_eq!(usize::from(op.queued), queued, "an operation knows whether it is queued");
+        suspended.filter(is_live).for_each(|key| listed[key.slot].0 += 1);
+        self.ready.iter().copied().filter(is_live).for_each(|key| listed[key.slot].1 += 1);
+        for (slot, op) in &self.ops {
+            let (waits, queued) = listed[slot];
+            assert_eq!(op.waits, waits, "an operation counts what it waits for");
+            assert_eq!(u32::from(op.queued), queued, "an operation knows whether it is queued");
         }
     }
 

@@ -313,7 +313,7 @@ impl World {
             let is_due = broker.log.next_time_us().is_some_and(|due_us| due_us <= mono_us);
             broker.log.turn(mono_us);
             let work = broker.log.take_work();
-            // Most turns have nothing to do, and a check takes ten times as long as a turn.
+            // Most turns have nothing to do, and a check takes much longer than such a turn.
             if std::mem::take(&mut broker.has_input) || is_due || !work.is_empty() {
                 broker.log.check_invariants();
             }

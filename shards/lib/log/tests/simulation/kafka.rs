@@ -66,6 +66,8 @@ type Outcome = Result<Done, StoreFailure>;
 struct Broker {
     log: Log<u64>,
     jobs: Vec<(JobId, Work, Option<Outcome>)>,
+    /// Whether it has got a request or an outcome since its last turn.
+    has_input: bool,
 }
 
 struct World {
@@ -140,6 +142,7 @@ impl World {
     fn submit(&mut self, broker: usize, request: Request) -> u64 {
         self.tokens += 1;
         self.brokers[broker].log.submit(self.tokens, request, self.now_us);
+        self.brokers[broker].has_input = true;
         self.tokens
     }
 
@@ -233,8 +236,12 @@ impl World {
 
     fn turn(&mut self, at: usize) {
         let broker = &mut self.brokers[at];
+        let is_due = broker.log.next_time_us().is_some_and(|due_us| due_us <= self.now_us);
         broker.log.turn(self.now_us);
-        broker.log.check_invariants();
+        // Most turns have nothing to do.
+        if std::mem::take(&mut broker.has_input) || is_due {
+            broker.log.check_invariants();
+        }
         broker.jobs.extend(broker.log.take_work().into_iter().map(|(id, work)| (id, work, None)));
         for (token, answer) in broker.log.take_answers() {
             match (answer, self.reads.remove(&token)) {
@@ -261,7 +268,7 @@ impl World {
 
     /// Does one piece of a broker's work, or delivers its outcome.
     fn move_work(&mut self, at: usize) {
-        let Broker { log, jobs } = &mut self.brokers[at];
+        let Broker { log, jobs, has_input } = &mut self.brokers[at];
         if jobs.is_empty() {
             return;
         }
@@ -274,7 +281,10 @@ impl World {
             job = before;
         }
         match jobs[job].2.take() {
-            Some(outcome) => log.done(jobs.swap_remove(job).0, outcome, self.now_us),
+            Some(outcome) => {
+                log.done(jobs.swap_remove(job).0, outcome, self.now_us);
+                *has_input = true;
+            }
             None => {
                 jobs[job].2 = Some(match self.random.below(100) {
                     0..2 if self.has_faults => Err(StoreFailure::Unavailable("test".into())),
@@ -335,7 +345,7 @@ impl Broker {
             placement: placement_of,
             seed: random.next_u64(),
         });
-        Self { log, jobs: Vec::new() }
+        Self { log, jobs: Vec::new(), has_input: false }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Simulates several brokers on one store in virtual time: random requests, work that is done late and out of order,
 //! brokers that crash at any point, and a store that becomes unavailable. The guarantees are checked where they apply:
 //! by the store when it writes, by the clients when they are answered, and at the end by consumers that drain the
-//! queues.
+//! queues. After each turn in which a log had something to do, it checks its own invariants.
 //!
 //! `QUEEN_LOG_SIM_SEED` runs a single seed, `QUEEN_LOG_SIM_RUNS` sets the number of seeds.
 
