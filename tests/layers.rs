@@ -14,7 +14,10 @@ use syn::{Item, ItemMod, ItemUse, Macro, UseTree, visit::Visit};
 
 /// Crates and their modules, from the lowest layer to the highest. Modules of one layer may use each other.
 const CRATES: &[(&str, &[&[&str]])] = &[
-    ("shards/data/src", &[&["net"], &["shard"], &["peers"], &["kafka"], &["rembus"], &["http"], &["pump", "run"]]),
+    (
+        "shards/data/src",
+        &[&["audit", "net"], &["shard"], &["peers"], &["kafka"], &["rembus"], &["http"], &["pump", "run"]],
+    ),
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
 ];
 

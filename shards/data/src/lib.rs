@@ -15,7 +15,7 @@
 //! - `kafka` has the connections of Kafka's clients, and the handlers of their requests.
 //! - `peers` knows the other nodes of a cluster: it forwards requests to them and hands partitions over.
 //! - `shard` has what a shard owns. Its operations have typed results, not HTTP responses.
-//! - `net` has what a connection of any protocol needs.
+//! - `net` has what a connection of any protocol needs, and `audit` names the audit log.
 //!
 //! # The path of a request
 //!
@@ -30,6 +30,7 @@
 //!   a link to another node. The owner's shard encodes the messages of a pop, in `shard::outlet`.
 //! - `http::durable` asks the store role through `shard::store`, and renders the answer.
 
+mod audit;
 mod http;
 mod kafka;
 mod net;
@@ -39,6 +40,7 @@ mod rembus;
 mod run;
 mod shard;
 
+pub use audit::AUDIT_TARGET;
 pub use http::{
     ignored::most_similar,
     reference::{errors_markdown, routes_markdown},
@@ -48,7 +50,7 @@ pub use net::tls::{Tls, TlsError, TlsPort};
 pub use queen_rembus::router::Policy as CallPolicy;
 pub use run::run;
 pub use shard::{
-    AUDIT_TARGET, ShardInit,
+    ShardInit,
     config::{DataConfig, KafkaConfig, PinDigest, RembusConfig},
     error::{ApiError, Code},
     node::{AccessConfig, Auth, Cluster, Node, RoleLine},

@@ -114,7 +114,7 @@ impl Edge {
             self.release_parked_pops();
         }
         self.engine.borrow_mut().release_waiters(&mut &self.outlet);
-        self.timers.wake_all_connections();
+        self.timeouts.wake_all();
         let since_ms = self.now_ms();
         let is_done = || {
             self.clients() == 0
@@ -136,7 +136,7 @@ impl Edge {
     /// Serves the last connections, which were made while the node was stopping. After the grace period, all that are
     /// left are closed, and the store requeues the messages that did not reach their clients.
     async fn end_connections(&self, deadline_ms: Millis) {
-        self.timers.wake_all_connections();
+        self.timeouts.wake_all();
         self.wait_until(|| self.open_connections() == 0, deadline_ms).await;
         let left = self.open_connections();
         if left > 0 {
@@ -154,7 +154,7 @@ impl Edge {
     async fn wait_until(&self, is_done: impl Fn() -> bool, deadline_ms: Millis) {
         while !is_done() && self.now_ms() < deadline_ms {
             rt::sleep(DRAIN_TICK).await;
-            self.timers.wake_due(self.now_ms());
+            self.timeouts.wake_due(self.now_ms());
         }
     }
 }

@@ -12,7 +12,7 @@ use queen_ids::TenantId;
 use queen_wire::http::Request;
 
 use super::routes::Route;
-use crate::shard::AUDIT_TARGET;
+use crate::audit::AUDIT_TARGET;
 
 /// The most bytes of a request's body that are logged.
 const BODY_BYTES_MAX: usize = 1024;

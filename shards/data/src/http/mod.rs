@@ -94,7 +94,7 @@ impl Edge {
     /// Ends the shutdown grace period: closes all connections at once, whatever they are doing.
     pub(crate) fn end_grace(&self) {
         self.is_grace_over.set(true);
-        self.timers.wake_all_connections();
+        self.timeouts.wake_all();
     }
 }
 

@@ -1,4 +1,5 @@
-//! What a connection needs in any protocol: the socket, TLS, and the budgets for requests and for unsent responses.
+//! What a connection needs in any protocol: the socket, TLS, timeouts, and the budgets for requests and for unsent
+//! responses.
 //!
 //! This is the lowest layer of the crate. All others use it.
 
@@ -6,5 +7,6 @@ pub(crate) mod budget;
 pub(crate) mod listener;
 pub(crate) mod requests;
 pub(crate) mod stream;
+pub(crate) mod timeouts;
 pub(crate) mod tls;
 pub(crate) mod upgrade;

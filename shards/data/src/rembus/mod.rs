@@ -47,9 +47,10 @@ use self::{
     translations::Translations,
 };
 use crate::{
+    audit::AUDIT_TARGET,
     peers::Peers,
     shard::{
-        AUDIT_TARGET, Shard,
+        Shard,
         metrics::{DropReason, RembusObservation},
         protocol::{LinkEvent, RelayBatch},
     },

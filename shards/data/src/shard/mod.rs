@@ -47,15 +47,13 @@ use crate::{
     net::{
         budget::{BudgetShare, ResourceCounter},
         requests::RequestBudget,
+        timeouts::Timeouts,
     },
     shard::{
         changes::Changes, clock::Clock, grants::Grants, mesh::MeshLane, metrics::Metrics, node::Node,
         outlet::ResponseSink, protocol::DataProtocol, store::StoreLane,
     },
 };
-
-/// The target of the audit log's lines, by which they are also written to a file of their own.
-pub const AUDIT_TARGET: &str = "queen::audit";
 
 /// Size of the buffer into which all connections of the shard read: the maximum number of bytes that one system call
 /// reads.
@@ -103,6 +101,7 @@ pub(crate) struct Shard {
     pub(crate) connections: ResourceCounter,
     pub(crate) requests: Rc<RequestBudget>,
     pub(crate) timers: timers::Timers,
+    pub(crate) timeouts: Timeouts,
     /// The buffer into which all connections read. A connection that waits holds none of it.
     pub(crate) scratch: RefCell<Box<[u8]>>,
 }
@@ -127,6 +126,7 @@ impl Shard {
             connections: ResourceCounter::new(config.max_connections, shards, COUNT_CHUNK_MAX),
             requests: RequestBudget::new(&node.buffered, shards),
             timers: timers::Timers::new(),
+            timeouts: Timeouts::default(),
             scratch: RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice()),
             lanes,
             changes: Changes::default(),

@@ -4,16 +4,15 @@
 //! no timers of their own: each records its deadline, and a sweep checks all of them at least twice a second.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     future::poll_fn,
     rc::Rc,
-    task::{Context, Poll, Waker},
+    task::Poll,
     time::{Duration, Instant},
 };
 
 use queen_ephemeral::Millis;
 use queen_runtime as rt;
-use slab::Slab;
 
 use crate::shard::Shard;
 
@@ -36,39 +35,11 @@ pub(crate) struct Timers {
     armed_ms: Cell<Millis>,
     /// Wakes the engine's task before that time.
     earlier: rt::Notify,
-    slots: RefCell<Slab<Rc<Slot>>>,
-}
-
-/// The deadline of a connection for what it is doing.
-pub(crate) struct Slot {
-    due_ms: Cell<Millis>,
-    waker: Cell<Option<Waker>>,
-}
-
-impl Slot {
-    /// Sets the deadline, and the task to wake once it has passed.
-    pub(crate) fn arm(&self, due_ms: Millis, cx: &Context<'_>) {
-        self.due_ms.set(due_ms);
-        // The task's waker never changes, so it is cloned only once.
-        let waker = self.waker.take().filter(|known| known.will_wake(cx.waker()));
-        self.waker.set(Some(waker.unwrap_or_else(|| cx.waker().clone())));
-    }
-
-    /// Removes the deadline, because the connection waits for something that has a timeout of its own or none.
-    pub(crate) fn disarm(&self) {
-        self.due_ms.set(Millis::MAX);
-    }
-
-    fn wake(&self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
 }
 
 impl Timers {
     pub(crate) fn new() -> Self {
-        Self { armed_ms: Cell::new(Millis::MAX), earlier: rt::Notify::new(), slots: RefCell::default() }
+        Self { armed_ms: Cell::new(Millis::MAX), earlier: rt::Notify::new() }
     }
 
     /// Wakes the engine's task if the engine's deadline is earlier than before. Call it after every engine call.
@@ -82,31 +53,6 @@ impl Timers {
     /// Makes the engine's task compute its wait again, because the engine's clock was stopped or continues.
     pub(crate) fn restart_wait(&self) {
         self.earlier.notify();
-    }
-
-    pub(crate) fn add_slot(&self) -> (usize, Rc<Slot>) {
-        let slot = Rc::new(Slot { due_ms: Cell::new(Millis::MAX), waker: Cell::default() });
-        (self.slots.borrow_mut().insert(Rc::clone(&slot)), slot)
-    }
-
-    pub(crate) fn remove_slot(&self, key: usize) {
-        self.slots.borrow_mut().remove(key);
-    }
-
-    /// Wakes every connection, because the node stops.
-    pub(crate) fn wake_all_connections(&self) {
-        for (_, slot) in self.slots.borrow().iter() {
-            slot.wake();
-        }
-    }
-
-    /// Wakes the connections whose deadline has passed.
-    pub(crate) fn wake_due(&self, now_ms: Millis) {
-        for (_, slot) in self.slots.borrow().iter() {
-            if slot.due_ms.get() <= now_ms {
-                slot.wake();
-            }
-        }
     }
 }
 
@@ -143,7 +89,7 @@ pub(crate) async fn run_sweep(shard: Rc<Shard>) {
         let due = Instant::now() + interval;
         rt::sleep(interval).await;
         shard.metrics.observe_lag(due.elapsed());
-        shard.timers.wake_due(shard.now_ms());
+        shard.timeouts.wake_due(shard.now_ms());
         shard.node.record_sign_of_life(shard.id().into());
         sweeps = sweeps.wrapping_add(1);
         if sweeps.is_multiple_of(SWEEPS_PER_RETURN) {

@@ -9,7 +9,7 @@ use queen_ephemeral::Millis;
 use queen_wire::http::{HttpError, Phase};
 
 use super::{Abort, Connection, Next, end::SHUTDOWN_IDLE_MS};
-use crate::{http::Edge, shard::timers::Slot};
+use crate::{http::Edge, net::timeouts::Slot};
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
 /// the time that this allows.
@@ -42,7 +42,7 @@ pub(super) struct Timer {
 
 impl Timer {
     pub(super) fn new(edge: &Edge) -> Self {
-        let (slot_key, slot) = edge.timers.add_slot();
+        let (slot_key, slot) = edge.timeouts.add_slot();
         Self { activity: Activity::Idle, since_ms: edge.now_ms(), written_bytes: 0, slot, slot_key }
     }
 
@@ -58,7 +58,7 @@ impl Timer {
 
     /// Has to be called when the connection ends.
     pub(super) fn remove(&self, edge: &Edge) {
-        edge.timers.remove_slot(self.slot_key);
+        edge.timeouts.remove_slot(self.slot_key);
     }
 }
 

@@ -31,7 +31,7 @@ use super::{
     client::Client,
     handlers::{self, Hangup, Reply},
 };
-use crate::{net::stream::Stream, shard::timers::Slot};
+use crate::net::{stream::Stream, timeouts::Slot};
 
 /// The maximum size of a request from a client that has not authenticated.
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 64 * 1024;
@@ -83,8 +83,8 @@ struct Connection<'c> {
 
 /// Serves a connection until it ends.
 pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr) {
-    let (client, timers) = (Client::new(kafka, address), &kafka.shard.timers);
-    let (slot, timeout) = timers.add_slot();
+    let (client, timeouts) = (Client::new(kafka, address), &kafka.shard.timeouts);
+    let (slot, timeout) = timeouts.add_slot();
     let mut connection = Connection {
         client: &client,
         stream,
@@ -100,7 +100,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr
         has_last_word: false,
     };
     let ended = poll_fn(|cx| connection.poll(cx)).await;
-    timers.remove_slot(slot);
+    timeouts.remove_slot(slot);
     match ended {
         Ok(()) => connection.linger().await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {

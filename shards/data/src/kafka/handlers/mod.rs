@@ -50,11 +50,9 @@ use super::{
     topics::{Freshness, TopicCopy},
 };
 use crate::{
+    audit::AUDIT_TARGET,
     net::budget::Charge,
-    shard::{
-        AUDIT_TARGET,
-        kafka::{GroupRequest, GroupResult},
-    },
+    shard::kafka::{GroupRequest, GroupResult},
 };
 
 /// The maximum number of topics or groups that one request creates or deletes.
