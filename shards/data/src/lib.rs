@@ -12,9 +12,10 @@
 //! - `run` starts and stops a shard, and `pump` serves the requests of other shards.
 //! - `http` has the connections, the routes and their handlers.
 //! - `rembus` has the links of Rembus components, which begin as HTTP connections.
-//! - `kafka` has the connections of Kafka's clients, and the handlers of their requests.
 //! - `peers` knows the other nodes of a cluster: it forwards requests to them and hands partitions over.
 //! - `shard` has what a shard owns. Its operations have typed results, not HTTP responses.
+//! - `kafka` has the connections of Kafka's clients, and the handlers of their requests. It knows neither the shard nor
+//!   the store role: `shard::kafka` implements the two traits through which it reaches them.
 //! - `net` has what a connection of any protocol needs, and `audit` names the audit log.
 //!
 //! # The path of a request
@@ -46,12 +47,13 @@ pub use http::{
     reference::{errors_markdown, routes_markdown},
     routes::{RouteLine, route_lines},
 };
+pub use kafka::KafkaConfig;
 pub use net::tls::{Tls, TlsError, TlsPort};
 pub use queen_rembus::router::Policy as CallPolicy;
 pub use run::run;
 pub use shard::{
     ShardInit,
-    config::{DataConfig, KafkaConfig, PinDigest, RembusConfig},
+    config::{DataConfig, PinDigest, RembusConfig},
     error::{ApiError, Code},
     node::{AccessConfig, Auth, Cluster, Node, RoleLine},
     protocol::DataProtocol,

@@ -7,10 +7,9 @@ use queen_runtime as rt;
 
 use crate::{
     http::{Edge, listener::OpenPorts, routes::Route},
-    kafka::Kafka,
     peers::Peers,
     pump,
-    shard::{Shard, ShardInit, store, timers},
+    shard::{Shard, ShardInit, kafka::ShardKafka, store, timers},
 };
 
 /// How long a node that stops with messages waits for another node, if it is the only member. Another one may be
@@ -67,7 +66,7 @@ pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: imp
         edge.rembus.until_ready().await;
     }
     let ports = OpenPorts::new(&edge, listeners);
-    let kafka_port = edge.kafka.as_ref().map(Kafka::open).transpose()?;
+    let kafka_port = edge.kafka.as_ref().map(ShardKafka::open_port).transpose()?;
     listening();
     stop.await;
     shard.node.stop();

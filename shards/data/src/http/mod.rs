@@ -30,7 +30,11 @@ use queen_auth::{Authenticator, TOKEN_BYTES_MAX};
 use queen_wire::{body::Span, http::Limits};
 
 use self::connection::{Buffers, ResponseBuffer};
-use crate::{kafka::Kafka, peers::Peers, rembus::Rembus, shard::node::Auth};
+use crate::{
+    peers::Peers,
+    rembus::Rembus,
+    shard::{kafka::ShardKafka, node::Auth},
+};
 
 /// The largest head of an HTTP request: the longest token, and 16 KiB for the rest.
 const HEAD_BYTES_MAX: usize = TOKEN_BYTES_MAX + 16 * 1024;
@@ -42,7 +46,7 @@ const HEADERS_MAX: usize = 100;
 pub(crate) struct Edge {
     peers: Rc<Peers>,
     pub(crate) rembus: Rc<Rembus>,
-    pub(crate) kafka: Option<Rc<Kafka>>,
+    pub(crate) kafka: Option<Rc<ShardKafka>>,
     limits: Limits,
     /// Verifies tokens. Present if requests need them.
     authenticator: RefCell<Option<Authenticator>>,
@@ -64,7 +68,7 @@ impl Edge {
     pub(crate) fn new(peers: Rc<Peers>) -> Self {
         Self {
             rembus: Rembus::new(Rc::clone(&peers)),
-            kafka: Kafka::new(peers.shard()),
+            kafka: ShardKafka::on_shard(peers.shard()),
             limits: Limits {
                 head_bytes_max: HEAD_BYTES_MAX,
                 headers_max: HEADERS_MAX,

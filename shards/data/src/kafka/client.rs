@@ -10,13 +10,14 @@ use std::{
 };
 
 use queen_auth::Roles;
-use queen_ephemeral::Millis;
 use queen_ids::TenantId;
 use queen_kafka::session::Sessions;
 
 use super::{
-    Kafka,
+    Host, Kafka,
     handlers::{IdleFetch, ProducerState, SaslState},
+    host::Millis,
+    storage::Credential,
 };
 
 /// The maximum number of partitions in the fetch sessions of a shard, and the memory of each.
@@ -24,8 +25,8 @@ const SESSION_PARTITIONS_MAX: usize = 1_000_000;
 const SESSION_PARTITION_BYTES: usize = 64;
 
 /// The client of a connection.
-pub(super) struct Client<'k> {
-    pub(super) kafka: &'k Rc<Kafka>,
+pub(super) struct Client<'k, H: Host> {
+    pub(super) kafka: &'k Rc<Kafka<H>>,
     pub(super) address: SocketAddr,
     /// Whom it acts for. `None` until it has authenticated.
     pub(super) principal: Cell<Option<Principal>>,
@@ -46,8 +47,8 @@ pub(super) struct Principal {
     pub(super) roles: Roles,
 }
 
-impl<'k> Client<'k> {
-    pub(super) fn new(kafka: &'k Rc<Kafka>, address: SocketAddr) -> Self {
+impl<'k, H: Host> Client<'k, H> {
+    pub(super) fn new(kafka: &'k Rc<Kafka<H>>, address: SocketAddr) -> Self {
         let anonymous = Principal { tenant: TenantId::DEFAULT, roles: Roles::from_names(["admin"]) };
         Self {
             kafka,
@@ -60,6 +61,11 @@ impl<'k> Client<'k> {
             is_leaving: Cell::new(false),
             sessions: RefCell::default(),
         }
+    }
+
+    /// What storage is shown of it, when it acts for this tenant.
+    pub(super) fn credential(&self, tenant: TenantId) -> Credential {
+        Credential { tenant, token: self.sasl.borrow().token() }
     }
 
     /// Waits for something, unless the client leaves or the node stops first. The connection polls its request after
@@ -77,7 +83,7 @@ impl<'k> Client<'k> {
     pub(super) fn with_sessions<T>(&self, change: impl FnOnce(&mut Sessions, usize) -> T) -> T {
         let (mut sessions, total) = (self.sessions.borrow_mut(), &self.kafka.session_partitions);
         let others = total.get() - sessions.size();
-        let shard_bytes = SESSION_PARTITION_BYTES * self.kafka.shard.lanes.shards();
+        let shard_bytes = SESSION_PARTITION_BYTES * self.kafka.host.shards();
         let partitions_max = self.kafka.config.within_limit(SESSION_PARTITIONS_MAX * shard_bytes) / shard_bytes;
         let result = change(&mut sessions, partitions_max - total.get());
         total.set(others + sessions.size());
@@ -85,7 +91,7 @@ impl<'k> Client<'k> {
     }
 }
 
-impl Drop for Client<'_> {
+impl<H: Host> Drop for Client<'_, H> {
     fn drop(&mut self) {
         self.with_sessions(|sessions, _| *sessions = Sessions::default());
     }

@@ -3,13 +3,21 @@
 //! A connection stays on the shard that has accepted it. [`connection`] cuts its bytes into frames and keeps the
 //! responses in order, [`handlers`] serves each frame, and [`topics`] has the shard's copies of the topics in use.
 //! [`groups`] coordinates consumer groups, and [`registry`] finds out which of them belong to this broker. The rules are
-//! in `queen_kafka`, and the records in the log of the store role.
+//! in `queen_kafka`.
+//!
+//! All of this is generic over a [`Host`], which is the shard that it runs on, and reaches records and offsets through
+//! that host's [`Storage`] alone.
 
 mod client;
+mod config;
 mod connection;
 mod groups;
 mod handlers;
+mod host;
+mod observation;
 mod registry;
+mod shared;
+pub(crate) mod storage;
 mod topics;
 
 use std::{
@@ -23,25 +31,28 @@ use std::{
 };
 
 use queen_auth::Authenticator;
-use queen_ephemeral::Millis;
 use queen_kafka::registry::View;
 use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
 
-use self::{connection::RequestMemory, groups::Groups, topics::Topics};
-use crate::{
-    net::{listener::OpenPort, stream::Stream},
-    shard::{Shard, config::KafkaConfig, kafka::KafkaShared, metrics::KafkaObservation, node::Auth},
+pub use self::config::KafkaConfig;
+use self::{connection::RequestMemory, groups::Groups, host::Millis, storage::Storage, topics::Topics};
+pub(crate) use self::{
+    groups::messages::{GroupAsk, GroupResult},
+    host::Host,
+    observation::KafkaObservation,
+    shared::KafkaShared,
 };
+use crate::net::{listener::OpenPort, stream::Stream};
 
 /// A shard logs at most one warning of each kind for an address within this time, and at most [`WARNINGS_MAX`] in all.
 const WARNING_INTERVAL_MS: u64 = 60_000;
 const WARNINGS_MAX: usize = 100;
 
 /// What the Kafka connections of a shard share.
-pub(crate) struct Kafka {
-    shard: Rc<Shard>,
+pub(crate) struct Kafka<H> {
+    host: Rc<H>,
     config: Arc<KafkaConfig>,
-    topics: Rc<Topics>,
+    topics: Rc<Topics<H>>,
     groups: Groups,
     /// Tells the task that keeps this broker registered to leave.
     closing: Notify,
@@ -56,14 +67,14 @@ pub(crate) struct Kafka {
 }
 
 /// A shard's open Kafka port.
-pub(crate) struct KafkaPort {
-    kafka: Rc<Kafka>,
+pub(crate) struct KafkaPort<H> {
+    kafka: Rc<Kafka<H>>,
     port: OpenPort,
     registration: Option<Task<()>>,
     _expiry: Option<Task<()>>,
 }
 
-impl KafkaPort {
+impl<H: Host> KafkaPort<H> {
     /// Closes the port once the node is stopping, and hands the node id back. Connections end when their requests are
     /// answered.
     pub(crate) async fn close(self) {
@@ -76,18 +87,17 @@ impl KafkaPort {
     }
 }
 
-impl Kafka {
-    /// `None` if the node does not serve Kafka's clients.
-    pub(crate) fn new(shard: &Rc<Shard>) -> Option<Rc<Self>> {
-        let config = shard.node.config.kafka.clone()?;
-        Some(Rc::new(Self {
-            shard: Rc::clone(shard),
-            topics: Topics::new(Rc::clone(shard), config.default_partitions),
-            authenticator: shard.node.auth.as_ref().map(Auth::authenticator).map(RefCell::new),
+impl<H: Host> Kafka<H> {
+    /// A listener whose port is not open yet. With an `authenticator`, clients need tokens.
+    pub(crate) fn new(host: H, config: Arc<KafkaConfig>, authenticator: Option<Authenticator>) -> Rc<Self> {
+        let host = Rc::new(host);
+        Rc::new(Self {
+            topics: Topics::new(Rc::clone(&host), config.default_partitions),
+            authenticator: authenticator.map(RefCell::new),
             memory: RequestMemory::new(
-                config.max_buffered_bytes as usize / shard.lanes.shards(),
-                Rc::clone(&shard.requests),
-                shard.node.kafka.as_ref()?.reading_turns.clone(),
+                config.max_buffered_bytes as usize / host.shards(),
+                Rc::clone(host.requests()),
+                host.shared().reading_turns.clone(),
             ),
             groups: Groups::default(),
             closing: Notify::new(),
@@ -96,17 +106,18 @@ impl Kafka {
             warnings_until_ms: Cell::new(0),
             counters: RefCell::default(),
             config,
-        }))
+            host,
+        })
     }
 
     /// Starts to accept connections. The first shard also starts the tasks that a node has only once.
-    pub(crate) fn open(self: &Rc<Self>) -> io::Result<KafkaPort> {
+    pub(crate) fn open(self: &Rc<Self>) -> io::Result<KafkaPort<H>> {
         let kafka = Rc::clone(self);
         let port = OpenPort::new(TcpListener::bind(self.config.listen)?, move |accepted| match accepted {
             Ok(stream) => kafka.start_connection(stream),
-            Err(error) => kafka.shard.accept_failed(&error),
+            Err(error) => kafka.host.accept_failed(&error),
         });
-        let is_first = self.shard.id() == 0;
+        let is_first = self.host.id() == 0;
         let timing = self.config.cluster.filter(|_| is_first);
         Ok(KafkaPort {
             kafka: Rc::clone(self),
@@ -137,8 +148,16 @@ impl Kafka {
         .detach();
     }
 
+    pub(crate) fn host(&self) -> &H {
+        &self.host
+    }
+
+    fn storage(&self) -> &H::Storage {
+        self.host.storage()
+    }
+
     fn shared(&self) -> &KafkaShared {
-        self.shard.node.kafka.as_ref().expect("the node serves Kafka's clients")
+        self.host.shared()
     }
 
     fn view(&self) -> Arc<View> {
@@ -151,7 +170,7 @@ impl Kafka {
 
     pub(crate) fn observe(&self) -> KafkaObservation {
         let view = self.view();
-        let nodes = if self.shard.id() == 0 && self.shard.now_ms() < view.lease_ms.end {
+        let nodes = if self.host.id() == 0 && self.host.now_ms() < view.lease_ms.end {
             view.cluster.nodes().len() as u64
         } else {
             0
@@ -163,7 +182,7 @@ impl Kafka {
     /// repetitions are left out.
     fn warn(&self, from: impl Into<Option<IpAddr>>, event: &'static str, reason: impl fmt::Display) {
         let from = from.into();
-        let (mut warnings, now_ms) = (self.warnings.borrow_mut(), self.shard.now_ms());
+        let (mut warnings, now_ms) = (self.warnings.borrow_mut(), self.host.now_ms());
         if now_ms >= self.warnings_until_ms.get() {
             warnings.clear();
             self.warnings_until_ms.set(now_ms + WARNING_INTERVAL_MS);

@@ -9,23 +9,23 @@ use std::{
 
 use futures_util::future::select;
 use queen_kafka::registry::{Membership, Standing, Timing, View};
-use queen_log::kafka::groups::{GroupJob, GroupOutcome};
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::{Kafka, random};
+use super::{Host, Kafka, Storage, random};
 
 /// How long a stopping broker tries to hand its node id back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Kafka {
+impl<H: Host> Kafka<H> {
     /// Keeps this broker in the registry until the port is closed, and then removes it.
     pub(super) async fn stay_registered(self: Rc<Self>, timing: Timing) {
         let mut membership = Membership::new(self.config.node.clone(), random().cast_signed(), timing);
-        let leave = GroupJob::Leave(self.config.cluster_id.as_str().into(), membership.row.clone());
+        let row = membership.row.clone();
         let (heartbeats, reports) = (self.send_heartbeats(&mut membership), self.report_lease(timing));
         select(pin!(self.closing.wait()), select(pin!(heartbeats), pin!(reports))).await;
-        if !matches!(rt::timeout(LEAVE_TIMEOUT, self.ask_store(leave)).await, Some(Ok(_))) {
+        let leave = self.storage().remove_node(&self.config.cluster_id, row);
+        if !matches!(rt::timeout(LEAVE_TIMEOUT, leave).await, Some(Ok(()))) {
             tracing::warn!(
                 "could not leave the Kafka registry; other brokers take over after QUEEN_KAFKA_CLUSTER_TTL_MS"
             );
@@ -37,11 +37,10 @@ impl Kafka {
         let (id, mut was_waiting) = (self.config.node.id, false);
         loop {
             membership.row.fence = membership.row.fence.max(self.shared().fence_seen.load(Ordering::Relaxed));
-            let sent_ms = self.shard.now_ms();
-            let heartbeat = GroupJob::Heartbeat(self.config.cluster_id.as_str().into(), membership.row.clone());
-            let rows =
-                if let Ok(GroupOutcome::Nodes(rows)) = self.ask_store(heartbeat).await { rows } else { Vec::new() };
-            match membership.answered(&rows, sent_ms, self.shard.now_ms()) {
+            let sent_ms = self.host.now_ms();
+            let renewed = self.storage().renew_node(&self.config.cluster_id, membership.row.clone()).await;
+            let rows = renewed.unwrap_or_default();
+            match membership.answered(&rows, sent_ms, self.host.now_ms()) {
                 Standing::Member(view) => self.publish(view),
                 Standing::Waiting if rows.is_empty() || std::mem::replace(&mut was_waiting, true) => {}
                 Standing::Waiting => {
@@ -74,10 +73,10 @@ impl Kafka {
     async fn report_lease(&self, timing: Timing) {
         let mut was_lost = false;
         // After a crash, the old row has to expire first.
-        let first_due_ms = self.shard.now_ms() + timing.ttl_ms + timing.heartbeat_ms;
+        let first_due_ms = self.host.now_ms() + timing.ttl_ms + timing.heartbeat_ms;
         loop {
             rt::sleep(Duration::from_millis(timing.heartbeat_ms)).await;
-            let is_lost = self.shard.now_ms() >= self.view().lease_ms.end.max(first_due_ms);
+            let is_lost = self.host.now_ms() >= self.view().lease_ms.end.max(first_due_ms);
             match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
                 (false, true) => tracing::error!(
                     "cannot reach the Kafka registry: group requests get COORDINATOR_NOT_AVAILABLE; produce and fetch do not need it"

@@ -1,13 +1,12 @@
 //! The shard's copies of the topics that its clients use.
 //!
-//! Each copy has a task that watches the topic in the log. While consumers read the topic, the watch covers its
-//! watermarks too, so a fetch only asks the log for partitions that have something new.
+//! Each copy has a task that watches the topic in storage. While consumers read the topic, the watch covers its
+//! watermarks too, so a fetch only asks storage for partitions that have something new.
 
 use std::{
     cell::{Cell, Ref, RefCell},
     collections::HashMap,
     future::poll_fn,
-    ops::Deref,
     pin::pin,
     rc::Rc,
     sync::Arc,
@@ -15,21 +14,21 @@ use std::{
 };
 
 use futures_util::future::{Either, select};
-use queen_ephemeral::Millis;
 use queen_ids::TenantId;
 use queen_kafka::topic::{Topic, TopicRef, check_name};
 use queen_log::{
-    id::QueueId,
-    kafka::request::{TopicRequest, TopicRow, TopicUpdate, TopicWait},
-    options::{Indexing, OptionsPatch, QueueOptions, TopicOptions, TopicPatch},
-    read::{Read, ReadAnswer},
-    request::{Answer, Failure, Request},
+    kafka::request::TopicUpdate,
+    options::{Indexing, QueueOptions, TopicOptions, TopicPatch},
     row::QueueRow,
 };
 use queen_runtime::{self as rt, Notify};
 use slab::Slab;
 
-use crate::shard::Shard;
+use super::{
+    Host,
+    host::Millis,
+    storage::{Credential, Refusal, Storage},
+};
 
 /// The maximum number of copies. Beyond it, the one that has been unused for longest is dropped.
 const TOPICS_MAX: usize = 10_000;
@@ -56,6 +55,8 @@ pub(super) struct TopicCopy {
     is_dropped: Cell<bool>,
     used_ms: Cell<Millis>,
     followed_until_ms: Cell<Millis>,
+    /// The credential of its watch: that of the client that has loaded it, or has last had it followed anew.
+    watcher: RefCell<Credential>,
     /// Makes the task start its watch again.
     rewatch: Notify,
     /// The fetches that wait for a change.
@@ -92,6 +93,11 @@ impl TopicCopy {
         self.fetches.borrow().iter().for_each(|(_, waker)| waker.wake_by_ref());
     }
 
+    fn name_and_version(&self) -> (Arc<str>, u64) {
+        let topic = self.get();
+        (Arc::clone(&topic.row.queue.name), topic.version)
+    }
+
     fn keys(&self) -> [(TenantId, TopicRef); 2] {
         let row = &self.get().row.queue;
         [TopicRef::Name(Arc::clone(&row.name)), TopicRef::Id(row.id)].map(|topic| (row.tenant, topic))
@@ -119,48 +125,35 @@ pub(super) async fn until_changed(seen: &[(Rc<TopicCopy>, u64)]) {
     .await;
 }
 
-/// A tenant's queues, sorted by name, which other requests may have too. Kafka may not allow some of their names.
-pub(super) struct TopicList(Rc<ReadAnswer>);
-
-impl Deref for TopicList {
-    type Target = [TopicRow];
-
-    fn deref(&self) -> &[TopicRow] {
-        match &*self.0 {
-            ReadAnswer::Topics(rows) => rows,
-            other => unreachable!("asked for topics, got {other:?}"),
-        }
-    }
-}
-
 /// The copies of a shard, each under its name and under its id.
-pub(super) struct Topics {
-    shard: Rc<Shard>,
+pub(super) struct Topics<H> {
+    host: Rc<H>,
     default_width: u32,
     copies: RefCell<HashMap<(TenantId, TopicRef), Rc<TopicCopy>>>,
 }
 
-impl Topics {
-    pub(super) fn new(shard: Rc<Shard>, default_width: u32) -> Rc<Self> {
-        Rc::new(Self { shard, default_width, copies: RefCell::default() })
+impl<H: Host> Topics<H> {
+    pub(super) fn new(host: Rc<H>, default_width: u32) -> Rc<Self> {
+        Rc::new(Self { host, default_width, copies: RefCell::default() })
     }
 
     /// Finds a topic of a tenant.
     pub(super) async fn find(
         self: &Rc<Self>,
-        tenant: TenantId,
+        credential: &Credential,
         topic: &TopicRef,
         freshness: Freshness,
-    ) -> Result<Option<Rc<TopicCopy>>, Failure> {
-        let now_ms = self.shard.now_ms();
-        let found = match (self.cached(tenant, topic), freshness) {
+    ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
+        let now_ms = self.host.now_ms();
+        let found = match (self.cached(credential.tenant, topic), freshness) {
             (Some(copy), Freshness::Cached) => Some(copy),
             (Some(copy), Freshness::Followed) if copy.keep_following(now_ms) => Some(copy),
-            (copy, _) => Box::pin(self.load(tenant, topic, copy)).await?,
+            (copy, _) => Box::pin(self.load(credential, topic, copy)).await?,
         };
         if let Some(copy) = &found {
             copy.used_ms.set(now_ms);
             if freshness == Freshness::Followed && !copy.keep_following(now_ms) {
+                copy.watcher.replace(credential.clone());
                 copy.rewatch.notify();
                 copy.followed_until_ms.set(now_ms + IDLE_MS);
             }
@@ -175,36 +168,38 @@ impl Topics {
     /// Brings a copy up to date, or makes a new one.
     async fn load(
         self: &Rc<Self>,
-        tenant: TenantId,
+        credential: &Credential,
         topic: &TopicRef,
         copy: Option<Rc<TopicCopy>>,
-    ) -> Result<Option<Rc<TopicCopy>>, Failure> {
+    ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
+        let storage = self.host.storage();
         if let Some(copy) = copy {
-            if copy.apply(self.update_of(&copy, TopicWait::Refresh).await?) && !copy.is_dropped.get() {
+            let (name, seen) = copy.name_and_version();
+            if copy.apply(storage.topic(credential, name, seen).await?) && !copy.is_dropped.get() {
                 return Ok(Some(copy));
             }
             self.remove(&copy);
         }
         let name = match topic {
             TopicRef::Name(name) => Some(Arc::clone(name)),
-            TopicRef::Id(id) => self.row(tenant, *id).await?.map(|row| row.queue.name),
+            TopicRef::Id(id) => storage.topic_by_id(credential, *id).await?.map(|row| row.queue.name),
         };
         let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
-        let read = || self.ask(TopicRequest { tenant, name: Arc::clone(&name), seen: 0, wait: TopicWait::Refresh });
+        let read = || storage.topic(credential, Arc::clone(&name), 0);
         let mut update = read().await?;
         // At a queue's first contact with Kafka, the names of its partitions decide on their indexes for good.
         while let Some(undecided) = update.as_ref().filter(|update| update.row.options.topic.indexing.is_none())
-            && let Some(row) = self.row(tenant, undecided.row.id).await?
+            && let Some(row) = storage.topic_by_id(credential, undecided.row.id).await?
         {
             let patch = TopicPatch { indexing: Some(row.indexing()), ..TopicPatch::default() };
-            self.configure(row.queue, patch.into()).await?;
+            storage.configure_topic(credential, row.queue, patch.into()).await?;
             update = read().await?;
         }
-        let copy = update.map(|update| self.insert(update));
-        Ok(copy.filter(|copy| copy.keys().contains(&(tenant, topic.clone()))))
+        let copy = update.map(|update| self.insert(credential, update));
+        Ok(copy.filter(|copy| copy.keys().contains(&(credential.tenant, topic.clone()))))
     }
 
-    fn insert(self: &Rc<Self>, update: TopicUpdate) -> Rc<TopicCopy> {
+    fn insert(self: &Rc<Self>, credential: &Credential, update: TopicUpdate) -> Rc<TopicCopy> {
         // Another request may have loaded it meanwhile.
         if let Some(copy) = self.cached(update.row.tenant, &TopicRef::Name(Arc::clone(&update.row.name))) {
             if copy.apply(Some(update.clone())) {
@@ -219,8 +214,9 @@ impl Topics {
         let copy = Rc::new(TopicCopy {
             topic: RefCell::new(Topic::new(update, self.default_width)),
             is_dropped: Cell::new(false),
-            used_ms: Cell::new(self.shard.now_ms()),
+            used_ms: Cell::new(self.host.now_ms()),
             followed_until_ms: Cell::new(0),
+            watcher: RefCell::new(credential.clone()),
             rewatch: Notify::new(),
             fetches: RefCell::default(),
         });
@@ -229,7 +225,7 @@ impl Topics {
         copy
     }
 
-    /// Drops a copy. The next request for its topic asks the log.
+    /// Drops a copy. The next request for its topic asks storage.
     pub(super) fn remove(&self, copy: &TopicCopy) {
         if !copy.is_dropped.replace(true) {
             for key in copy.keys() {
@@ -245,16 +241,15 @@ impl Topics {
         self.copies.take().values().for_each(|copy| self.remove(copy));
     }
 
-    /// Keeps a copy up to date while it is in use. If the store fails, the copy is dropped.
+    /// Keeps a copy up to date while it is in use. If storage refuses, the copy is dropped.
     async fn watch(self: Rc<Self>, copy: Rc<TopicCopy>) {
-        while let now_ms = self.shard.now_ms()
+        while let now_ms = self.host.now_ms()
             && now_ms < copy.used_ms.get() + IDLE_MS
             && !copy.is_dropped.get()
-            && !self.shard.node.is_stopping()
+            && !self.host.is_stopping()
         {
-            let wait = if now_ms < copy.followed_until_ms.get() { TopicWait::Watermarks } else { TopicWait::Metadata };
             if let Either::Right((update, _)) =
-                select(pin!(copy.rewatch.wait()), pin!(self.update_of(&copy, wait))).await
+                select(pin!(copy.rewatch.wait()), pin!(self.next_update(&copy, now_ms))).await
                 && !update.is_ok_and(|update| copy.apply(update))
             {
                 break;
@@ -263,32 +258,14 @@ impl Topics {
         self.remove(&copy);
     }
 
-    fn update_of(
-        &self,
-        copy: &TopicCopy,
-        wait: TopicWait,
-    ) -> impl Future<Output = Result<Option<TopicUpdate>, Failure>> {
-        let Topic { row, version, .. } = &*copy.get();
-        self.ask(TopicRequest { tenant: row.queue.tenant, name: Arc::clone(&row.queue.name), seen: *version, wait })
-    }
-
-    async fn ask(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Failure> {
-        match self.shard.store.request(Request::Topic(request)).await? {
-            Answer::Topic(update) => Ok(update.map(|update| *update)),
-            other => unreachable!("asked for a topic, got {other:?}"),
-        }
-    }
-
-    /// Reads a tenant's queues from the store. The list has all that existed at the time of this call.
-    pub(super) async fn list(&self, tenant: TenantId) -> Result<TopicList, Failure> {
-        self.shard.read_list(Read::Topics { tenant, id: None }).await.map(TopicList)
-    }
-
-    /// Reads the queue with this id from the store.
-    async fn row(&self, tenant: TenantId, id: QueueId) -> Result<Option<TopicRow>, Failure> {
-        match self.shard.store.request(Request::Read(Read::Topics { tenant, id: Some(id) })).await? {
-            Answer::Read(ReadAnswer::Topics(mut rows)) => Ok(rows.pop()),
-            other => unreachable!("asked for topics, got {other:?}"),
+    /// Waits for a copy's next update. Its watermarks only count while they are followed.
+    async fn next_update(&self, copy: &TopicCopy, now_ms: Millis) -> Result<Option<TopicUpdate>, Refusal> {
+        let (storage, credential) = (self.host.storage(), copy.watcher.borrow().clone());
+        let (name, seen) = copy.name_and_version();
+        if now_ms < copy.followed_until_ms.get() {
+            storage.wait_for_records(&credential, name, seen).await
+        } else {
+            storage.wait_for_metadata(&credential, name, seen).await
         }
     }
 
@@ -298,29 +275,6 @@ impl Topics {
         QueueOptions {
             topic: Arc::new(TopicOptions { partitions, indexing, ..TopicOptions::default() }),
             ..QueueOptions::implicit()
-        }
-    }
-
-    /// Changes the options of a topic, unless it has been deleted.
-    pub(super) async fn configure(&self, queue: QueueRow, patch: OptionsPatch) -> Result<(), Failure> {
-        self.shard.store.request(Request::ConfigureTopic(queue.into(), patch.into())).await.map(drop)
-    }
-
-    /// Creates a topic and returns its id, or `None` if there is a queue with this name.
-    pub(super) async fn create(
-        &self,
-        tenant: TenantId,
-        name: &str,
-        options: QueueOptions,
-    ) -> Result<Option<QueueId>, Failure> {
-        match self
-            .shard
-            .store
-            .request(Request::CreateTopic { tenant, name: name.into(), options: options.into() })
-            .await?
-        {
-            Answer::TopicCreated(id) => Ok(id),
-            other => unreachable!("asked to create a topic, got {other:?}"),
         }
     }
 }

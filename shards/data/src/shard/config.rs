@@ -1,14 +1,12 @@
 //! The settings of the data shards. The broker computes them once at boot; all shards of the node share them.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
-use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing, sasl::Mechanism};
 use queen_rembus::router::Policy;
-use queen_wire::kafka::REQUEST_ELEMENTS_MAX;
 use ring::digest::{SHA256, digest};
 use rustls::{ClientConfig, sign::SigningKey};
 
-use crate::net::{tls::Tls, upgrade::Address};
+use crate::{kafka::KafkaConfig, net::upgrade::Address};
 
 /// The settings of a node's data shards. Sizes are in bytes and times in milliseconds.
 #[derive(Debug, Clone)]
@@ -60,54 +58,6 @@ impl DataConfig {
     /// unsent responses. It matters when a response has many small items, each of which gets its names and numbers.
     pub(crate) fn rendered_bytes_max(&self) -> usize {
         (self.max_unsent_bytes / 4).max(8 << 20) as usize
-    }
-}
-
-/// The settings of the Kafka listener.
-#[derive(Debug)]
-pub struct KafkaConfig {
-    /// The address to listen on (`QUEEN_KAFKA_ADDR`).
-    pub listen: SocketAddr,
-    /// This broker, as clients are told of it (`QUEEN_KAFKA_NODE_ID`, `QUEEN_KAFKA_ADVERTISED_ADDR`).
-    pub node: KafkaNode,
-    /// The name of its cluster (`QUEEN_KAFKA_CLUSTER`).
-    pub cluster_id: String,
-    /// The intervals of that cluster. `None` without a node id.
-    pub cluster: Option<Timing>,
-    /// The timeouts of consumer groups (`QUEEN_KAFKA_GROUP_…`).
-    pub groups: GroupConfig,
-    /// How long the offsets of an unused group are kept (`QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`). `None` is for ever.
-    pub offsets_retention: Option<Duration>,
-    /// The kind of database, which tools show as the log directory.
-    pub store: &'static str,
-    /// The width of a topic that was not declared with one (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).
-    pub default_partitions: u32,
-    /// The maximum number of connections of all shards (`QUEEN_KAFKA_MAX_CONNECTIONS`).
-    pub max_connections: u64,
-    /// Memory for the requests of all connections (`QUEEN_KAFKA_MAX_BUFFERED_BYTES`).
-    pub max_buffered_bytes: u64,
-    /// The largest request (`QUEEN_KAFKA_MAX_REQUEST_BYTES`).
-    pub max_request_bytes: u64,
-    /// The memory that the process may use, if it has a limit.
-    pub memory_limit_bytes: Option<u64>,
-    /// The mechanisms with which clients authenticate (`QUEEN_KAFKA_SASL`). There are some exactly if the node verifies tokens.
-    pub sasl: Vec<Mechanism>,
-    /// The port's certificate, if it speaks TLS.
-    pub tls: Option<Arc<Tls>>,
-}
-
-/// The memory that an array element of a Kafka request takes while the request is served.
-pub(crate) const KAFKA_ELEMENT_BYTES: usize = 400;
-
-impl KafkaConfig {
-    /// The size of something that has no setting: `bytes`, or a sixteenth of the memory limit if that is less.
-    pub(crate) fn within_limit(&self, bytes: usize) -> usize {
-        self.memory_limit_bytes.map_or(bytes, |limit_bytes| (limit_bytes / 16).min(bytes as u64) as usize)
-    }
-
-    /// The maximum number of array elements in a request.
-    pub(crate) fn elements_max(&self) -> usize {
-        self.within_limit(REQUEST_ELEMENTS_MAX * KAFKA_ELEMENT_BYTES) / KAFKA_ELEMENT_BYTES
     }
 }
 

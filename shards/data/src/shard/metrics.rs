@@ -3,20 +3,22 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
     time::Duration,
 };
 
 use hdrhistogram::Histogram;
-use queen_contracts::{DurableUsage, observation::DeliveryTimes};
+use queen_contracts::observation::DeliveryTimes;
 use queen_ephemeral::Stats;
 use queen_fabric::port::PortCounters;
 use queen_rembus::router::Load;
 
-use crate::shard::{
-    error::Code,
-    hours::{Hours, current_hour},
-    key_counters::{KeyCounters, KeyCounts},
+use crate::{
+    kafka::KafkaObservation,
+    shard::{
+        error::Code,
+        hours::{Hours, current_hour},
+        key_counters::{KeyCounters, KeyCounts},
+    },
 };
 
 /// A request that occupies the executor for this long or longer is a stall. Stalls are counted, and logged with their
@@ -116,28 +118,6 @@ impl DropReason {
         (Self::Value, "value"),
         (Self::Memory, "memory"),
     ];
-}
-
-/// A shard's share in what Kafka's clients do.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct KafkaObservation {
-    pub(crate) connections: u64,
-    pub(crate) connections_refused: u64,
-    /// Connections that were closed because of a client's mistake.
-    pub(crate) connections_failed: u64,
-    pub(crate) buffered_bytes: u64,
-    /// Requests by the name of their API.
-    pub(crate) requests: BTreeMap<&'static str, u64>,
-    /// Partitions that were not written or read, by the name of the error.
-    pub(crate) errors: BTreeMap<&'static str, u64>,
-    pub(crate) produced: DurableUsage,
-    pub(crate) fetched_bytes: u64,
-    /// Groups that have members, and their members.
-    pub(crate) groups: u64,
-    pub(crate) members: u64,
-    pub(crate) rebalances: u64,
-    /// The live brokers. Only the first shard counts them.
-    pub(crate) nodes: u64,
 }
 
 /// A shard's share in what Rembus has to do.

@@ -21,12 +21,12 @@ use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
 use crate::{
+    kafka::KafkaShared,
     net::{budget::UnsentBudget, requests::Turns, tls::Tls},
     shard::{
         config::DataConfig,
         grants::TenantPools,
         health::{Health, Phase},
-        kafka::KafkaShared,
         quotas::DurableQuotas,
         rate::Rates,
         store_health::{StoreHealth, StoreState},

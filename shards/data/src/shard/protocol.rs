@@ -16,11 +16,9 @@ use queen_wire::{
     peer::{Declaration, DepthShare, QueueShare},
 };
 
-use crate::shard::{
-    error::ApiError,
+use crate::{
     kafka::{GroupAsk, GroupResult},
-    metrics::Observation,
-    reply::PopResult,
+    shard::{error::ApiError, metrics::Observation, reply::PopResult},
 };
 
 /// The protocol between data shards.

@@ -15,10 +15,11 @@ use queen_rembus::router::Load;
 use super::{process, queues};
 use crate::{
     http::routes::Route,
+    kafka::KafkaObservation,
     shard::{
         error::Code,
         key_counters::{KeyOpKind, KeyOutcome},
-        metrics::{BUCKETS_US, DropReason, KafkaObservation, Observation},
+        metrics::{BUCKETS_US, DropReason, Observation},
         node::Node,
     },
 };

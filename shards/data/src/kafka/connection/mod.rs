@@ -17,7 +17,6 @@ use std::{
 };
 
 use futures_util::future::LocalBoxFuture;
-use queen_ephemeral::Millis;
 use queen_runtime::{self as rt, Deadline};
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES};
 
@@ -27,9 +26,10 @@ use self::{
     output::Output,
 };
 use super::{
-    Kafka,
+    Host, Kafka,
     client::Client,
     handlers::{self, Hangup, Reply},
+    host::Millis,
 };
 use crate::net::{stream::Stream, timeouts::Slot};
 
@@ -60,8 +60,8 @@ const ROUNDS_PER_TURN: usize = 8;
 /// A request in progress, with the size of its frame. A request that is parked has let go of that.
 type Pending<'c> = (LocalBoxFuture<'c, Result<Reply<'c>, Hangup>>, usize);
 
-struct Connection<'c> {
-    client: &'c Client<'c>,
+struct Connection<'c, H: Host> {
+    client: &'c Client<'c, H>,
     stream: Stream,
     input: Input,
     output: Output,
@@ -82,8 +82,8 @@ struct Connection<'c> {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr) {
-    let (client, timeouts) = (Client::new(kafka, address), &kafka.shard.timeouts);
+pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address: SocketAddr) {
+    let (client, timeouts) = (Client::new(kafka, address), kafka.host.timeouts());
     let (slot, timeout) = timeouts.add_slot();
     let mut connection = Connection {
         client: &client,
@@ -92,7 +92,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr
         output: Output::default(),
         current: None,
         committing: VecDeque::new(),
-        opened_ms: kafka.shard.now_ms(),
+        opened_ms: kafka.host.now_ms(),
         active_ms: None,
         partial_since_ms: 0,
         timeout,
@@ -111,11 +111,11 @@ pub(super) async fn serve(kafka: &Rc<Kafka>, stream: Stream, address: SocketAddr
     }
 }
 
-impl<'c> Connection<'c> {
+impl<'c, H: Host> Connection<'c, H> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let shard = &self.client.kafka.shard;
-        let now_ms = shard.now_ms();
-        if shard.node.is_stopping() {
+        let host = self.client.kafka.host();
+        let now_ms = host.now_ms();
+        if host.is_stopping() {
             self.client.is_leaving.set(true);
         }
         for _ in 0..ROUNDS_PER_TURN {
@@ -164,7 +164,7 @@ impl<'c> Connection<'c> {
     }
 
     fn pause_until(&mut self, until_ms: Millis) {
-        self.pause.set(Some(self.client.kafka.shard.clock.instant(until_ms)));
+        self.pause.set(Some(self.client.kafka.host.instant(until_ms)));
     }
 
     /// Reads once, if there is room. Returns whether anything has happened.
@@ -190,7 +190,7 @@ impl<'c> Connection<'c> {
                 return Ok(false);
             }
         };
-        let mut scratch = client.kafka.shard.scratch.borrow_mut();
+        let mut scratch = client.kafka.host.scratch().borrow_mut();
         let room_bytes = room_bytes.min(scratch.len());
         let Poll::Ready(read) = self.stream.poll_read(cx, &mut scratch[..room_bytes])? else { return Ok(false) };
         if !self.input.has_partial_frame() {
@@ -293,7 +293,7 @@ impl<'c> Connection<'c> {
             rt::sleep(LINGER).await;
         }
         self.stream.finish();
-        let scratch = &self.client.kafka.shard.scratch;
+        let scratch = self.client.kafka.host.scratch();
         let discard_input = async {
             while let Ok(1..) = poll_fn(|cx| self.stream.poll_read_raw(cx, &mut scratch.borrow_mut())).await {
                 rt::yield_now().await;

@@ -14,20 +14,16 @@ use std::{
 };
 
 use futures_channel::oneshot::{self, Sender};
-use queen_ephemeral::Millis;
 use queen_kafka::group::{Group, GroupState};
-use queen_log::{
-    groups::{GroupAction, GroupChange},
-    kafka::groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, PRESENCE_US, Presence},
-    request::Request,
-};
+use queen_log::kafka::groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence};
 use queen_runtime::{self as rt, Notify};
 use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
 
-use super::UNAVAILABLE;
-use crate::{
-    kafka::Kafka,
-    shard::kafka::{GroupAnswer, GroupRequest, GroupResult},
+use super::{GroupAnswer, GroupRequest, GroupResult, UNAVAILABLE, refusal_code};
+use crate::kafka::{
+    Host, Kafka,
+    host::Millis,
+    storage::{Credential, GroupWritten, Storage},
 };
 
 /// The maximum number of requests that wait for a coordinator's next turn.
@@ -45,28 +41,30 @@ const VACANT_MS: u64 = 10_000;
 /// The requests for a coordinator.
 #[derive(Default)]
 pub(super) struct Mailbox {
-    requests: RefCell<VecDeque<(GroupRequest, Sender<GroupResult>)>>,
+    requests: RefCell<VecDeque<(Credential, GroupRequest, Sender<GroupResult>)>>,
     arrived: Notify,
 }
 
 impl Mailbox {
-    pub(super) async fn ask(&self, request: GroupRequest) -> GroupResult {
+    pub(super) async fn ask(&self, credential: Credential, request: GroupRequest) -> GroupResult {
         if self.requests.borrow().len() >= REQUESTS_MAX {
             return Err(UNAVAILABLE);
         }
         let (sender, answer) = oneshot::channel();
-        self.requests.borrow_mut().push_back((request, sender));
+        self.requests.borrow_mut().push_back((credential, request, sender));
         self.arrived.notify();
         answer.await.unwrap_or(Err(UNAVAILABLE))
     }
 
-    fn next(&self) -> Option<(GroupRequest, Sender<GroupResult>)> {
+    fn next(&self) -> Option<(Credential, GroupRequest, Sender<GroupResult>)> {
         self.requests.borrow_mut().pop_front()
     }
 }
 
-struct Coordinator<'k> {
-    kafka: &'k Kafka,
+struct Coordinator<'k, H> {
+    kafka: &'k Kafka<H>,
+    /// What it writes with: the credential of the last request that may have changed something.
+    credential: Credential,
     id: GroupId,
     group: Group<u64>,
     /// When the broker took the group over, and its fence at that time.
@@ -89,12 +87,13 @@ struct Coordinator<'k> {
 }
 
 /// Coordinates a group until it is unused, deleted or another broker's.
-pub(super) async fn run(kafka: Rc<Kafka>, id: GroupId, mailbox: Rc<Mailbox>) {
+pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, credential: Credential, id: GroupId, mailbox: Rc<Mailbox>) {
     let mut coordinator = Coordinator {
         kafka: &kafka,
+        credential,
         id,
         group: Group::new(kafka.config.groups),
-        since_ms: kafka.shard.now_ms(),
+        since_ms: kafka.host.now_ms(),
         fence: kafka.view().fence,
         waiting: HashMap::new(),
         last_token: 0,
@@ -110,7 +109,7 @@ pub(super) async fn run(kafka: Rc<Kafka>, id: GroupId, mailbox: Rc<Mailbox>) {
     let code = coordinator.serve(&mailbox).await.err().unwrap_or(UNAVAILABLE);
     coordinator.count(0, 0);
     kafka.coordinator_has_ended(&coordinator.id);
-    let unserved = mailbox.requests.take().into_iter().map(|(_, sender)| sender);
+    let unserved = mailbox.requests.take().into_iter().map(|(.., sender)| sender);
     coordinator.waiting.into_values().chain(unserved).for_each(|sender| answer(sender, Err(code)));
 }
 
@@ -118,7 +117,7 @@ fn answer(sender: Sender<GroupResult>, result: GroupResult) {
     let _sent_or_gone = sender.send(result);
 }
 
-impl Coordinator<'_> {
+impl<H: Host> Coordinator<'_, H> {
     async fn serve(&mut self, mailbox: &Mailbox) -> Result<(), ErrorCode> {
         self.kafka.check_coordinator(&self.id.name)?;
         // This write fences the previous coordinator.
@@ -130,8 +129,11 @@ impl Coordinator<'_> {
             if !self.kafka.view().is_unbroken(&self.id.name, self.since_ms) {
                 return Err(ErrorCode::NOT_COORDINATOR);
             }
-            let now_ms = self.kafka.shard.now_ms();
-            while let Some((request, sender)) = mailbox.next() {
+            let now_ms = self.kafka.host.now_ms();
+            while let Some((credential, request, sender)) = mailbox.next() {
+                if !matches!(request, GroupRequest::Describe) {
+                    self.credential = credential;
+                }
                 if matches!(request, GroupRequest::Delete) && self.group.members() == 0 {
                     answer(sender, self.delete().await);
                     return Ok(());
@@ -145,7 +147,7 @@ impl Coordinator<'_> {
             if self.group.is_vacant() && now_ms >= self.asked_ms + VACANT_MS {
                 return Ok(());
             }
-            let pause_ms = self.due_ms().saturating_sub(self.kafka.shard.now_ms());
+            let pause_ms = self.due_ms().saturating_sub(self.kafka.host.now_ms());
             rt::timeout(Duration::from_millis(pause_ms), mailbox.arrived.wait()).await;
         }
     }
@@ -236,8 +238,8 @@ impl Coordinator<'_> {
         for (sender, result) in self.after_write.drain(..) {
             answer(sender, written.map(|()| result));
         }
-        // A stable group outlives a failure of the store. Its members only have to commit again.
-        if has_changed || written != Err(UNAVAILABLE) {
+        // A stable group outlives a refusal of storage. Its members only have to commit again.
+        if has_changed || written == Err(ErrorCode::NOT_COORDINATOR) {
             written?;
         }
         for (token, reply) in self.group.take_replies() {
@@ -257,7 +259,7 @@ impl Coordinator<'_> {
 
     /// Writes the presence and the offsets. Returns the generation that the store has.
     async fn write(&mut self) -> Result<i32, ErrorCode> {
-        let (group, now_ms, has_changed) = (&self.group, self.kafka.shard.now_ms(), self.has_presence_changed());
+        let (group, now_ms, has_changed) = (&self.group, self.kafka.host.now_ms(), self.has_presence_changed());
         let (members, generation) = (group.members() as u32, group.generation());
         let presence = Presence {
             state: group.state().name().into(),
@@ -281,13 +283,12 @@ impl Coordinator<'_> {
             renews_presence,
             offsets: mem::take(&mut self.offsets),
         };
-        match self.kafka.ask_store(GroupJob::Write(write)).await? {
-            GroupOutcome::Written { generation, .. } => Ok(generation),
-            GroupOutcome::Fenced(fence) => {
+        match self.kafka.storage().write_group(&self.credential, write).await.map_err(refusal_code)? {
+            GroupWritten::Stored { generation } => Ok(generation),
+            GroupWritten::Fenced(fence) => {
                 self.kafka.shared().fence_seen.fetch_max(fence, Ordering::Relaxed);
                 Err(ErrorCode::NOT_COORDINATOR)
             }
-            _ => unreachable!("the answer matches the request"),
         }
     }
 
@@ -295,16 +296,8 @@ impl Coordinator<'_> {
     async fn delete(&mut self) -> GroupResult {
         // The write shows that no other broker has the group by now.
         self.settle(self.renew_ms).await?;
-        let GroupId { tenant, name } = self.id.clone();
-        let change =
-            GroupChange { tenant, group: name, queue: None, action: GroupAction::Delete { registration: true } };
-        self.kafka
-            .shard
-            .store
-            .request(Request::ChangeGroup(change))
-            .await
-            .map(|_| GroupAnswer::Done)
-            .map_err(|_| UNAVAILABLE)
+        let deleted = self.kafka.storage().delete_group(&self.credential, self.id.name.clone()).await;
+        deleted.map(|()| GroupAnswer::Done).map_err(refusal_code)
     }
 
     /// Updates the shard's totals.

@@ -5,11 +5,15 @@
 
 use std::{rc::Rc, time::Duration};
 
-use queen_log::kafka::groups::{GroupId, GroupJob, GroupOutcome};
+use queen_log::kafka::groups::GroupId;
 use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 
-use crate::{kafka::Kafka, shard::kafka::GroupRequest};
+use super::{GroupRequest, refusal_code};
+use crate::kafka::{
+    Host, Kafka,
+    storage::{Credential, Storage},
+};
 
 /// How long a group without offsets is kept.
 const WITHOUT_OFFSETS: Duration = Duration::from_secs(600);
@@ -17,17 +21,14 @@ const WITHOUT_OFFSETS: Duration = Duration::from_secs(600);
 /// The number of searches within the time for which a group is kept.
 const SEARCHES: u32 = 6;
 
-impl Kafka {
+impl<H: Host> Kafka<H> {
     pub(in crate::kafka) async fn expire_groups(self: Rc<Self>) {
         let interval = self.config.offsets_retention.unwrap_or(Duration::MAX).min(WITHOUT_OFFSETS) / SEARCHES;
-        let micros = |duration: Duration| duration.as_micros() as i64;
-        let (with_offsets_us, without_offsets_us) =
-            (self.config.offsets_retention.map(micros), micros(WITHOUT_OFFSETS));
         loop {
             rt::sleep(interval).await;
             let mut after = None;
-            while let Ok(GroupOutcome::Idle(mut page)) =
-                self.ask_store(GroupJob::Idle { after, with_offsets_us, without_offsets_us }).await
+            while let Ok(mut page) =
+                self.storage().idle_groups(after, self.config.offsets_retention, WITHOUT_OFFSETS).await
                 && !page.is_empty()
             {
                 for group in &page {
@@ -40,15 +41,17 @@ impl Kafka {
 
     async fn expire(self: &Rc<Self>, group: &GroupId) -> Result<(), ErrorCode> {
         self.check_coordinator(&group.name)?;
-        let queues = self.topics.list(group.tenant).await.map_err(|_| super::UNAVAILABLE)?;
-        let offsets = self.stored_offsets(group.clone(), Some(queues.iter().map(|row| row.queue.id).collect())).await?;
+        let (storage, credential) = (self.storage(), Credential { tenant: group.tenant, token: None });
+        let queues = storage.list_topics(&credential).await.map_err(refusal_code)?;
+        let queues = queues.iter().map(|row| row.queue.id).collect();
+        let offsets = storage.offsets(&credential, group.clone(), Some(queues)).await.map_err(refusal_code)?;
         let may_have_offsets = self.config.offsets_retention.is_some();
         if offsets
             .iter()
             .flat_map(|queue| &queue.cursors)
             .all(|cursor| may_have_offsets && cursor.committed().is_some())
         {
-            self.ask_group(group.clone(), GroupRequest::Delete).await?;
+            self.ask_group(credential, group.clone(), GroupRequest::Delete).await?;
             tracing::info!(group = &*group.name, tenant = %group.tenant, "unused Kafka group expired");
         }
         Ok(())

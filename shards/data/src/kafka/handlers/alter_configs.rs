@@ -7,10 +7,10 @@ use queen_kafka::{
 };
 use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_configs as incremental};
 
-use super::{Call, describe_configs::TOPIC, for_each, remove_repeats};
+use super::{Call, Host, describe_configs::TOPIC, for_each, remove_repeats};
 use crate::kafka::topics::Freshness;
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: whole::Request<'a>) -> whole::Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
     let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
     let responses = for_each(&request.resources, async |resource| {
         let key = (resource.resource_type, resource.resource_name);
@@ -24,7 +24,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: whole::Request<'a>) -
 }
 
 pub(super) async fn serve_incremental<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     mut request: incremental::Request<'a>,
 ) -> incremental::Response<'a> {
     let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
@@ -44,7 +44,7 @@ pub(super) async fn serve_incremental<'a>(
 }
 
 async fn alter(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     (resource_type, name): (i8, &str),
     has_repeats: bool,
     validate_only: bool,

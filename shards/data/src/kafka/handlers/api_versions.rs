@@ -5,9 +5,9 @@ use queen_wire::kafka::{
     api_versions::{ApiVersion, Request, Response},
 };
 
-use super::Call;
+use super::{Call, Host};
 
-pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response {
     let (software, version) = (request.client_software_name, request.client_software_version);
     tracing::debug!(from = %call.client.address, software, version, "Kafka client connected");
     Response { api_keys: Api::ALL.iter().copied().map(versions).collect(), ..Response::default() }

@@ -8,13 +8,13 @@ use queen_wire::kafka::{
 };
 
 use super::{
-    Call, check_change,
+    Call, Host, check_change,
     create_topics::{check_width, no_assignments},
     for_each, remove_repeats,
 };
 use crate::kafka::topics::Freshness;
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
     let results = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let grown = async {
@@ -27,7 +27,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Respo
     Response { throttle_time_ms: 0, results: results.await }
 }
 
-async fn grow(call: Call<'_>, topic: &RequestTopic<'_>, validate_only: bool) -> Result<(), KafkaError> {
+async fn grow(call: Call<'_, impl Host>, topic: &RequestTopic<'_>, validate_only: bool) -> Result<(), KafkaError> {
     let RequestTopic { name, count, .. } = *topic;
     let copy = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
     let (width, indexing) = (copy.get().width().cast_signed(), copy.get().row.indexing());

@@ -10,10 +10,10 @@ use queen_wire::kafka::{
     create_topics::{Request, RequestTopic, Response, ResponseConfig, ResponseTopic},
 };
 
-use super::{Call, check_change, for_each, remove_repeats};
-use crate::kafka::topics::Freshness;
+use super::{Call, Host, check_change, for_each, remove_repeats};
+use crate::kafka::{storage::Storage, topics::Freshness};
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
     let topics = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let created = async {
@@ -31,15 +31,15 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Respo
 }
 
 async fn create_topic<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     topic: &RequestTopic<'a>,
     validate_only: bool,
 ) -> Result<ResponseTopic<'a>, KafkaError> {
     let name = topic.name;
     check_name(name)?;
     let exists = || KafkaError::new(ErrorCode::TOPIC_ALREADY_EXISTS, format_args!("Topic '{name}' already exists."));
-    let found = call.kafka.topics.find(call.tenant, &TopicRef::Name(name.into()), Freshness::Confirmed).await;
-    if found.map_err(|failure| call.unavailable(&failure))?.is_some() {
+    let found = call.kafka.topics.find(&call.credential(), &TopicRef::Name(name.into()), Freshness::Confirmed).await;
+    if found.map_err(|refusal| call.refused(refusal))?.is_some() {
         return Err(exists());
     }
     let options = options(call, topic)?;
@@ -64,15 +64,17 @@ async fn create_topic<'a>(
     })
 }
 
-/// Creates a topic, unless its tenant stores too much. Returns its id, or `None` if it exists.
-pub(super) async fn create(call: Call<'_>, name: &str, options: QueueOptions) -> Result<Option<QueueId>, KafkaError> {
-    let room = call.kafka.shard.check_durable_storage(call.tenant);
-    room.map_err(|error| KafkaError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, error.message))?;
-    call.kafka.topics.create(call.tenant, name, options).await.map_err(|failure| call.unavailable(&failure))
+/// Creates a topic. Returns its id, or `None` if it exists.
+pub(super) async fn create(
+    call: Call<'_, impl Host>,
+    name: &str,
+    options: QueueOptions,
+) -> Result<Option<QueueId>, KafkaError> {
+    call.storage().create_topic(&call.credential(), name, options).await.map_err(|refusal| call.refused(refusal))
 }
 
 /// The options of a new topic. Any replication factor is accepted, because replication is up to the database.
-fn options(call: Call<'_>, topic: &RequestTopic<'_>) -> Result<QueueOptions, KafkaError> {
+fn options(call: Call<'_, impl Host>, topic: &RequestTopic<'_>) -> Result<QueueOptions, KafkaError> {
     if !topic.assignments.is_empty() {
         return Err(no_assignments());
     }

@@ -5,10 +5,10 @@ use queen_wire::kafka::{
     delete_groups::{Request, Response, ResponseGroup},
 };
 
-use super::{CHANGES_MAX, Call, for_each, remove_repeats};
-use crate::{kafka::groups::UNAVAILABLE, shard::kafka::GroupRequest};
+use super::{CHANGES_MAX, Call, Host, for_each, remove_repeats};
+use crate::kafka::groups::{GroupRequest, UNAVAILABLE};
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     remove_repeats(&mut request.groups_names, |name| *name);
     let results = for_each(request.groups_names.into_iter().enumerate(), async |(place, name)| {
         let error_code = if place < CHANGES_MAX { delete(call, name).await } else { UNAVAILABLE };
@@ -17,7 +17,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Respo
     Response { throttle_time_ms: 0, results: results.await }
 }
 
-async fn delete(call: Call<'_>, name: &str) -> ErrorCode {
+async fn delete(call: Call<'_, impl Host>, name: &str) -> ErrorCode {
     let code = match call.stored_group(name).await {
         Ok(_) => call.ask_group(name, GroupRequest::Delete).await.err().unwrap_or_default(),
         Err(code) => code,

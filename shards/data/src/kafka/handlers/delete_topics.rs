@@ -4,16 +4,16 @@ use queen_kafka::{
     KafkaError,
     topic::{TopicRef, topic_id},
 };
-use queen_log::{request as log, row::QueueRow};
+use queen_log::row::QueueRow;
 use queen_wire::kafka::{
     Uuid,
     delete_topics::{Request, RequestTopic, Response, ResponseTopic},
 };
 
-use super::{CHANGES_MAX, Call, check_change, for_each, remove_repeats};
-use crate::kafka::topics::Freshness;
+use super::{CHANGES_MAX, Call, Host, check_change, for_each, remove_repeats};
+use crate::kafka::{storage::Storage, topics::Freshness};
 
-pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let mut topics = request.topics;
     topics.extend(request.topic_names.iter().map(|name| RequestTopic { name: Some(name), topic_id: Uuid::ZERO }));
     let repeated = remove_repeats(&mut topics, |topic| (topic.name, topic.topic_id));
@@ -35,11 +35,11 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<
     Response { throttle_time_ms: 0, responses: responses.await }
 }
 
-async fn delete(call: Call<'_>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
+async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
     let copy = call.topic(topic, Freshness::Confirmed).await?;
     let row = copy.get().row.queue.clone();
-    let deleted = call.kafka.shard.store.request(log::Request::Delete { tenant: call.tenant, queue: row.name.clone() });
-    deleted.await.map_err(|failure| call.unavailable(&failure))?;
+    let deleted = call.storage().delete_topic(&call.credential(), row.name.clone()).await;
+    deleted.map_err(|refusal| call.refused(refusal))?;
     call.kafka.topics.remove(&copy);
     Ok(row)
 }

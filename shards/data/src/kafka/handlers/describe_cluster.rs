@@ -6,13 +6,13 @@ use queen_wire::kafka::{
     describe_cluster::{Broker, Request, Response},
 };
 
-use super::Call;
+use super::{Call, Host};
 
 /// The kinds of endpoints.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
-pub(super) async fn serve(call: Call<'_>, request: Request) -> Response<'_> {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request) -> Response<'_> {
     if request.endpoint_type != BROKERS {
         let error_code = if request.endpoint_type == CONTROLLERS {
             ErrorCode::MISMATCHED_ENDPOINT_TYPE

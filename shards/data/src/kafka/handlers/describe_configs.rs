@@ -12,7 +12,7 @@ use queen_wire::kafka::{
     describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},
 };
 
-use super::{Call, for_each, remove_repeats};
+use super::{Call, Host, for_each, remove_repeats};
 use crate::kafka::topics::Freshness;
 
 /// The types of resources.
@@ -21,7 +21,7 @@ const BROKER: i8 = 4;
 
 type Entry = (Definition, Cow<'static, str>, Source);
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
     let results = for_each(&request.resources, async |resource| {
         let (entries, error) = match entries(call, resource).await {
@@ -41,7 +41,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Respo
     Response { throttle_time_ms: 0, results: results.await }
 }
 
-async fn entries(call: Call<'_>, resource: &RequestResource<'_>) -> Result<Vec<Entry>, KafkaError> {
+async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> Result<Vec<Entry>, KafkaError> {
     call.authorize()?;
     let (name, id) = (resource.resource_name, call.kafka.config.node.id);
     let message = match resource.resource_type {
@@ -59,7 +59,7 @@ async fn entries(call: Call<'_>, resource: &RequestResource<'_>) -> Result<Vec<E
     Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message))
 }
 
-fn broker_entries(call: Call<'_>) -> Vec<Entry> {
+fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
     const INT: Kind = Kind::Int(0, i32::MAX);
     let config = &call.kafka.config;
     let entry = |name, kind, value: &dyn ToString, documentation| {

@@ -10,11 +10,8 @@ use queen_wire::kafka::{
     error_message,
 };
 
-use super::{Call, for_each, remove_repeats};
-use crate::{
-    kafka::groups::UNAVAILABLE,
-    shard::kafka::{GroupAnswer, GroupRequest},
-};
+use super::{Call, Host, for_each, remove_repeats};
+use crate::kafka::groups::{GroupAnswer, GroupRequest, UNAVAILABLE};
 
 /// The maximum number of groups that one request describes. The client asks for the others again.
 const GROUPS_MAX: usize = 1000;
@@ -22,7 +19,7 @@ const GROUPS_MAX: usize = 1000;
 /// The first version in which an unknown group is an error.
 const NOT_FOUND_VERSION: i16 = 6;
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     remove_repeats(&mut request.groups, |name| *name);
     let authorized_operations = operations(call.roles, Resource::Group, request.include_authorized_operations);
     let groups = for_each(request.groups.into_iter().enumerate(), async |(place, name)| {
@@ -41,7 +38,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Respo
     Response { throttle_time_ms: 0, groups: groups.await }
 }
 
-async fn describe(call: Call<'_>, name: &str) -> Result<Group<'static>, ErrorCode> {
+async fn describe(call: Call<'_, impl Host>, name: &str) -> Result<Group<'static>, ErrorCode> {
     if let GroupAnswer::Description(Some(group)) = call.ask_group(name, GroupRequest::Describe).await? {
         return Ok(group);
     }

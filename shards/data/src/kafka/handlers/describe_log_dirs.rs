@@ -1,22 +1,17 @@
 //! DescribeLogDirs: the stored bytes of the partitions that this broker leads. Its one directory is the database.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use queen_kafka::topic::width;
-use queen_log::{
-    kafka::request::{TopicRow, index_of},
-    options::Indexing,
-    read::{Read, ReadAnswer},
-    request::{self as log, Answer, Failure},
-};
 use queen_wire::kafka::{
     ErrorCode,
     describe_log_dirs::{LogDir, Request, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, metadata::all_topics};
+use super::{Call, Host, metadata::all_topics};
+use crate::kafka::storage::{Refusal, Storage};
 
-pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response<'static> {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     if let Err(error) = call.authorize() {
         return Response { error_code: error.code, ..Response::default() };
     }
@@ -28,7 +23,7 @@ pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response<'sta
     Response { results: vec![directory], ..Response::default() }
 }
 
-async fn describe(call: Call<'_>, request: &Request<'_>) -> Result<Vec<ResponseTopic<'static>>, Failure> {
+async fn describe(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<ResponseTopic<'static>>, Refusal> {
     let named = request
         .topics
         .iter()
@@ -44,7 +39,7 @@ async fn describe(call: Call<'_>, request: &Request<'_>) -> Result<Vec<ResponseT
         if own.is_empty() {
             continue;
         }
-        let sizes = sizes(call, row).await?;
+        let sizes = call.storage().partition_bytes(&call.credential(), row).await?;
         let partitions = own.iter().map(|index| ResponsePartition {
             partition_index: index.cast_signed(),
             partition_size: sizes.get(index).map_or(0, |bytes| bytes.cast_signed()),
@@ -53,17 +48,4 @@ async fn describe(call: Call<'_>, request: &Request<'_>) -> Result<Vec<ResponseT
         topics.push(ResponseTopic { name: name.to_owned().into(), partitions: partitions.collect() });
     }
     Ok(topics)
-}
-
-/// The stored bytes of a topic's partitions, by index.
-async fn sizes(call: Call<'_>, row: &TopicRow) -> Result<HashMap<u32, u64>, Failure> {
-    let answer = call.kafka.shard.store.request(log::Request::Read(Read::PartitionBytes(row.queue.id))).await?;
-    let Answer::Read(ReadAnswer::PartitionBytes(partitions)) = answer else {
-        unreachable!("the answer matches the request")
-    };
-    let indexed = (0..).zip(partitions).filter_map(|(rank, (name, bytes))| match row.indexing() {
-        Indexing::Numbered => Some((index_of(&name)?, bytes)),
-        Indexing::Ranked => Some((rank, bytes)),
-    });
-    Ok(indexed.collect())
 }

@@ -9,12 +9,12 @@ use queen_wire::kafka::{
     metadata::RequestTopic,
 };
 
-use super::{Call, Hangup, metadata::find_topics};
+use super::{Call, Hangup, Host, metadata::find_topics};
 
 /// The maximum number of partitions on a page.
 const PARTITIONS_MAX: i32 = 2000;
 
-pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
     let start = request.cursor.unwrap_or_default();
     let mut named: Vec<_> =
         request.topics.iter().map(|topic| RequestTopic { name: Some(topic.name), ..Default::default() }).collect();

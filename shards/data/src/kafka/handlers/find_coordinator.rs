@@ -6,7 +6,7 @@ use queen_wire::kafka::{
     find_coordinator::{Coordinator, Request, Response},
 };
 
-use super::{Call, init_producer_id::no_transactions};
+use super::{Call, Host, init_producer_id::no_transactions};
 
 /// The types of keys.
 const GROUP: i8 = 0;
@@ -15,7 +15,7 @@ const TRANSACTION: i8 = 1;
 /// The first version that asks for several keys.
 const BATCHED_VERSION: i16 = 4;
 
-pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let coordinator = |key: &'a str| match find(call, request.key_type, key) {
         Ok(KafkaNode { id, address }) => Coordinator {
             key: key.into(),
@@ -43,9 +43,9 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<
     Response { error_code, error_message, node_id, host, port, ..Response::default() }
 }
 
-fn find(call: Call<'_>, key_type: i8, key: &str) -> Result<KafkaNode, KafkaError> {
+fn find(call: Call<'_, impl Host>, key_type: i8, key: &str) -> Result<KafkaNode, KafkaError> {
     match key_type {
-        GROUP => Ok(call.kafka.view().coordinator(key, call.kafka.shard.now_ms())?.clone()),
+        GROUP => Ok(call.kafka.view().coordinator(key, call.kafka.host.now_ms())?.clone()),
         TRANSACTION => Err(no_transactions(call)),
         other => Err(KafkaError::new(
             ErrorCode::INVALID_REQUEST,

@@ -6,10 +6,10 @@ use queen_wire::kafka::{
     init_producer_id::{Request, Response},
 };
 
-use super::Call;
+use super::{Call, Host};
 use crate::kafka::random;
 
-pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response {
     // Some clients send an empty id for none.
     let is_transactional = request.transactional_id.is_some_and(|id| !id.is_empty());
     match if is_transactional { Err(no_transactions(call)) } else { call.authorize() } {
@@ -19,7 +19,7 @@ pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response {
 }
 
 /// Refuses a transactional producer. Clients give up at once on this code, and would retry others for a minute.
-pub(super) fn no_transactions(call: Call<'_>) -> KafkaError {
+pub(super) fn no_transactions(call: Call<'_, impl Host>) -> KafkaError {
     let reason = "This broker does not support transactions: unset transactional.id";
     call.warn("refused a transactional Kafka producer", reason);
     KafkaError::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason)

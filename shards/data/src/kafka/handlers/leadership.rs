@@ -6,10 +6,10 @@ use queen_wire::kafka::{
     ErrorCode, elect_leaders, list_partition_reassignments as reassignments, offset_for_leader_epoch as epochs,
 };
 
-use super::{Call, for_each};
+use super::{Call, Host, for_each};
 use crate::kafka::topics::Freshness;
 
-pub(super) async fn serve_epochs<'a>(call: Call<'_>, request: epochs::Request<'a>) -> epochs::Response<'a> {
+pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs::Request<'a>) -> epochs::Response<'a> {
     let topics = for_each(&request.topics, async |topic| {
         let copy =
             call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Confirmed).await.map_err(|error| error.code);
@@ -34,7 +34,7 @@ pub(super) async fn serve_epochs<'a>(call: Call<'_>, request: epochs::Request<'a
 
 /// If the request names no partitions, the response only lists those that have needed an election.
 pub(super) async fn serve_election<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     request: elect_leaders::Request<'a>,
 ) -> elect_leaders::Response<'a> {
     let results = for_each(request.topic_partitions.unwrap_or_default(), async |topic| {
@@ -55,7 +55,7 @@ pub(super) async fn serve_election<'a>(
 }
 
 pub(super) async fn serve_reassignments<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     _: reassignments::Request<'a>,
 ) -> reassignments::Response<'a> {
     let error = call.authorize().err().unwrap_or_default();

@@ -5,7 +5,8 @@ use queen_wire::kafka::{
     list_groups::{Group, Request, Response},
 };
 
-use super::Call;
+use super::{Call, Host};
+use crate::kafka::{groups::refusal_code, storage::Storage};
 
 /// The type of all groups.
 const CLASSIC: &str = "classic";
@@ -13,20 +14,21 @@ const CLASSIC: &str = "classic";
 /// Kafka has fewer states and types than this.
 const FILTERS_MAX: usize = 32;
 
-pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Response<'static> {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     match list(call, &request).await {
         Ok(groups) => Response { groups, ..Response::default() },
         Err(error_code) => Response { error_code, ..Response::default() },
     }
 }
 
-async fn list(call: Call<'_>, request: &Request<'_>) -> Result<Vec<Group<'static>>, ErrorCode> {
+async fn list(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<Group<'static>>, ErrorCode> {
     call.authorize().map_err(|error| error.code)?;
     let passes = |filter: &[&str], word: &str| {
         filter.is_empty() || filter.iter().take(FILTERS_MAX).any(|wanted| wanted.eq_ignore_ascii_case(word))
     };
+    let stored = call.storage().list_groups(&call.credential()).await.map_err(refusal_code)?;
     let mut groups = Vec::new();
-    for (name, presence) in call.kafka.list_groups(call.tenant).await?.iter() {
+    for (name, presence) in stored.iter() {
         match call.own_group(name) {
             Err(ErrorCode::NOT_COORDINATOR | ErrorCode::INVALID_GROUP_ID) => continue,
             checked => checked?,

@@ -1,19 +1,17 @@
 //! ListOffsets: the ends of partitions, and offsets by time.
 
 use queen_kafka::topic::{TopicRef, check_leader_epoch};
-use queen_log::{
-    kafka::{batch::NO_TIME, time::TimeTarget},
-    read::{Read, ReadAnswer},
-    request::{self as log, Answer},
-};
-use queen_runtime as rt;
+use queen_log::kafka::{batch::NO_TIME, time::TimeTarget};
 use queen_wire::kafka::{
     ErrorCode,
     list_offsets::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, for_each, remove_repeats};
-use crate::kafka::topics::{Freshness, TopicCopy};
+use super::{Call, Host, for_each, produce::code_of, remove_repeats};
+use crate::kafka::{
+    storage::{Storage, TimedOffset},
+    topics::{Freshness, TopicCopy},
+};
 
 /// The timestamps that stand for something else.
 const LATEST: i64 = -1;
@@ -21,7 +19,7 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 
-pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let copies = for_each(&request.topics, async |topic| {
         call.topic(&TopicRef::Name(topic.name.into()), Freshness::Confirmed).await
     })
@@ -56,7 +54,11 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<
 }
 
 /// The offset with its timestamp, if there is such a record.
-async fn find(call: Call<'_>, topic: &TopicCopy, request: &RequestPartition) -> Result<Option<(u64, i64)>, ErrorCode> {
+async fn find(
+    call: Call<'_, impl Host>,
+    topic: &TopicCopy,
+    request: &RequestPartition,
+) -> Result<TimedOffset, ErrorCode> {
     let index = topic.get().index(request.partition_index)?;
     check_leader_epoch(request.current_leader_epoch)?;
     let (watermarks, head) = (topic.get().watermarks(index), topic.get().head(index));
@@ -72,13 +74,7 @@ async fn find(call: Call<'_>, topic: &TopicCopy, request: &RequestPartition) -> 
     if call.client.is_leaving.get() {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
-    let segment = match call.kafka.shard.store.request(log::Request::Read(Read::SegmentAt(head.id, target))).await {
-        Ok(Answer::Read(ReadAnswer::SegmentAt(segment))) => segment,
-        Ok(other) => unreachable!("asked for a segment, got {other:?}"),
-        Err(failure) => return Err(call.unavailable(&failure).code),
-    };
-    rt::offload(move || segment.map(|segment| segment.find(target)).transpose()).await.map_err(|error| {
-        tracing::error!(partition = %head.id, %error, "cannot search a damaged segment");
-        ErrorCode::KAFKA_STORAGE_ERROR
-    })
+    let partition = topic.get().partition(index);
+    let found = call.storage().find_by_time(&call.credential(), partition, head.id, target).await;
+    found.map_err(|refusal| call.refused(refusal).code)?.map_err(code_of)
 }

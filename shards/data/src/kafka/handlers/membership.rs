@@ -4,10 +4,10 @@ use bytes::Bytes;
 use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SyncRequest};
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
-use super::{Call, Reply};
-use crate::{
-    kafka::random,
-    shard::kafka::{GroupAnswer, GroupRequest},
+use super::{Call, Host, Reply};
+use crate::kafka::{
+    groups::{GroupAnswer, GroupRequest},
+    random,
 };
 
 /// The first version of LeaveGroup that names several members.
@@ -19,7 +19,7 @@ pub(super) fn member(member_id: &str, instance_id: Option<&str>) -> MemberRef {
 
 /// Sends a request that may wait for the other members. `refusal` gives the response for an error.
 fn park<'c>(
-    call: Call<'c>,
+    call: Call<'c, impl Host>,
     group: &str,
     request: GroupRequest,
     refusal: impl FnOnce(ErrorCode) -> GroupReply + 'c,
@@ -39,7 +39,11 @@ fn park<'c>(
     }))
 }
 
-pub(super) fn serve_join<'c>(call: Call<'c>, request: &join_group::Request<'_>, client_id: Option<&str>) -> Reply<'c> {
+pub(super) fn serve_join<'c>(
+    call: Call<'c, impl Host>,
+    request: &join_group::Request<'_>,
+    client_id: Option<&str>,
+) -> Reply<'c> {
     let member_id = request.member_id.to_owned().into();
     let refusal = |error_code| join_group::Response { error_code, member_id, ..Default::default() };
     // The type is stored as text.
@@ -62,7 +66,7 @@ pub(super) fn serve_join<'c>(call: Call<'c>, request: &join_group::Request<'_>, 
     park(call, request.group_id, GroupRequest::Join(join), |code| GroupReply::Join(refusal(code)))
 }
 
-pub(super) fn serve_sync<'c>(call: Call<'c>, request: &sync_group::Request<'_>) -> Reply<'c> {
+pub(super) fn serve_sync<'c>(call: Call<'c, impl Host>, request: &sync_group::Request<'_>) -> Reply<'c> {
     let assignments =
         request.assignments.iter().map(|given| (given.member_id.to_owned(), Bytes::copy_from_slice(given.assignment)));
     let sync = SyncRequest {
@@ -76,13 +80,16 @@ pub(super) fn serve_sync<'c>(call: Call<'c>, request: &sync_group::Request<'_>) 
     park(call, request.group_id, GroupRequest::Sync(sync), refusal)
 }
 
-pub(super) async fn serve_heartbeat(call: Call<'_>, request: heartbeat::Request<'_>) -> heartbeat::Response {
+pub(super) async fn serve_heartbeat(call: Call<'_, impl Host>, request: heartbeat::Request<'_>) -> heartbeat::Response {
     let (member, generation) = (member(request.member_id, request.group_instance_id), request.generation_id);
     let answer = call.ask_group(request.group_id, GroupRequest::Heartbeat { member, generation }).await;
     heartbeat::Response { throttle_time_ms: 0, error_code: answer.err().unwrap_or_default() }
 }
 
-pub(super) async fn serve_leave<'a>(call: Call<'_>, request: leave_group::Request<'a>) -> leave_group::Response<'a> {
+pub(super) async fn serve_leave<'a>(
+    call: Call<'_, impl Host>,
+    request: leave_group::Request<'a>,
+) -> leave_group::Response<'a> {
     let only = (call.version < BATCHED_LEAVE_VERSION).then(|| member(request.member_id, None));
     let members =
         request.members.iter().map(|leaving| member(leaving.member_id, leaving.group_instance_id)).chain(only);

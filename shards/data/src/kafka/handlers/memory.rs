@@ -5,10 +5,10 @@
 use queen_runtime as rt;
 use queen_wire::kafka::{Api, RequestBody, decode_request_within};
 
-use super::{BUDGET_PAUSE, Call, Hangup, UNCHARGED_BYTES};
+use super::{BUDGET_PAUSE, Call, Hangup, Host, UNCHARGED_BYTES};
 use crate::{
+    kafka::config::ELEMENT_BYTES,
     net::requests::{Reservation, Turn},
-    shard::config::KAFKA_ELEMENT_BYTES,
 };
 
 /// What the description of a topic's configs takes.
@@ -20,7 +20,7 @@ pub(super) struct ElementMemory {
     _turn: Option<Turn>,
 }
 
-impl Call<'_> {
+impl<H: Host> Call<'_, H> {
     /// Decodes a request once there is memory to serve it. If that is much, `memory` holds it.
     pub(super) async fn decode<'a, R: RequestBody<'a>>(
         self,
@@ -29,7 +29,7 @@ impl Call<'_> {
     ) -> Result<R, Hangup> {
         let decode = || decode_request_within::<R>(body, self.version, self.kafka.config.elements_max());
         let (request, elements) = decode()?;
-        let bytes = elements * if R::API == Api::DescribeConfigs { DESCRIPTION_BYTES } else { KAFKA_ELEMENT_BYTES };
+        let bytes = elements * if R::API == Api::DescribeConfigs { DESCRIPTION_BYTES } else { ELEMENT_BYTES };
         // These have small responses, or shorten them when memory is short.
         let is_routine = matches!(R::API, Api::Produce | Api::Fetch | Api::Heartbeat) && body.len() <= UNCHARGED_BYTES;
         if is_routine && bytes <= UNCHARGED_BYTES || self.admit(bytes, memory) {
@@ -44,15 +44,15 @@ impl Call<'_> {
 
     /// Whether a request may start whose elements take `bytes`.
     fn admit(self, bytes: usize, memory: &mut Option<Box<ElementMemory>>) -> bool {
-        let shard = &self.kafka.shard;
+        let host = self.kafka.host();
         // Its response cannot be refused, so it is not made while too many others are unread.
-        if shard.node.unsent.is_overdrawn() {
+        if host.unsent().is_overdrawn() {
             return false;
         }
         if bytes <= UNCHARGED_BYTES {
             return true;
         }
-        let (mut reservation, mut turn) = (shard.requests.reservation(), None);
+        let (mut reservation, mut turn) = (host.requests().reservation(), None);
         if !reservation.try_resize(bytes) {
             turn = self.kafka.shared().serving_turns.take();
             if turn.is_none() {

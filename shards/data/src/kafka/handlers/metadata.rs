@@ -9,15 +9,18 @@ use queen_kafka::{
     cluster::Cluster,
     topic::{TopicRef, check_name, is_internal, topic_id, width},
 };
-use queen_log::{kafka::request::TopicRow, request::Failure};
+use queen_log::kafka::request::TopicRow;
 use queen_runtime as rt;
 use queen_wire::kafka::{
     ErrorCode, Uuid,
     metadata::{Broker, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{CHANGES_MAX, Call, Hangup, PARTITION_BYTES, create_topics, for_each, remove_repeats};
-use crate::kafka::topics::{Freshness, TopicList};
+use super::{CHANGES_MAX, Call, Hangup, Host, PARTITION_BYTES, create_topics, for_each, remove_repeats};
+use crate::kafka::{
+    storage::{Refusal, Storage, TopicList},
+    topics::Freshness,
+};
 
 /// The maximum number of partitions in a list of all topics, and in a response about named ones.
 const LISTED_PARTITIONS_MAX: u32 = 200_000;
@@ -26,7 +29,7 @@ const NAMED_PARTITIONS_MAX: u32 = 1_000_000;
 /// Other tasks get their turn after this many partitions of a response.
 const PARTITIONS_PER_TURN: usize = 256;
 
-pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
+pub(super) async fn serve<'a>(call: Call<'a, impl Host>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
     let found = find_topics(call, named, request.allow_auto_topic_creation).await?;
     // A topic itself takes about as much memory as a partition.
@@ -68,7 +71,7 @@ pub(super) async fn serve<'a>(call: Call<'a>, request: Request<'a>) -> Result<Re
     })
 }
 
-fn describe(call: Call<'_>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<'static> {
+fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<'static> {
     let partitions = (0..width(row, call.kafka.config.default_partitions)).map(|index| {
         let leader_id = cluster.leader(&row.queue.name, index).id;
         ResponsePartition {
@@ -89,13 +92,13 @@ fn describe(call: Call<'_>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<
 }
 
 /// The room of a response, in partitions: `partitions_max`, or less under a memory limit. The widest topic always fits.
-fn room_for(call: Call<'_>, partitions_max: u32) -> Cell<u32> {
+fn room_for(call: Call<'_, impl Host>, partitions_max: u32) -> Cell<u32> {
     let partitions = call.kafka.config.within_limit(partitions_max as usize * PARTITION_BYTES) / PARTITION_BYTES;
     Cell::new((partitions as u32).max(queen_log::kafka::request::PARTITIONS_MAX))
 }
 
 /// Takes a topic's partitions from the room that a response has left. Returns `false` if they do not fit.
-fn take_room(call: Call<'_>, room: &Cell<u32>, row: &TopicRow) -> bool {
+fn take_room(call: Call<'_, impl Host>, room: &Cell<u32>, row: &TopicRow) -> bool {
     let left = room.get().checked_sub(width(row, call.kafka.config.default_partitions));
     match left {
         Some(left) => room.set(left),
@@ -133,14 +136,14 @@ pub(super) struct Listed {
 
 impl Listed {
     pub(super) fn iter(&self) -> impl Iterator<Item = &TopicRow> {
-        let rows = self.rows.as_deref().unwrap_or_default();
-        rows.iter().zip(&self.is_shown).filter_map(|(row, is_shown)| is_shown.then_some(row))
+        let rows = self.rows.iter().flat_map(|rows| rows.iter());
+        rows.zip(&self.is_shown).filter_map(|(row, is_shown)| is_shown.then_some(row))
     }
 }
 
 /// The named topics, or all that the client may list.
 pub(super) async fn find_topics<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     named: Option<Vec<RequestTopic<'a>>>,
     allows_creation: bool,
 ) -> Result<Found<'a>, Hangup> {
@@ -152,11 +155,11 @@ pub(super) async fn find_topics<'a>(
 }
 
 /// The topics that the client may list.
-pub(super) async fn all_topics(call: Call<'_>) -> Result<Listed, Failure> {
+pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refusal> {
     if !call.roles.allow(Access::Read) {
         return Ok(Listed::default());
     }
-    let rows = call.kafka.topics.list(call.tenant).await?;
+    let rows = call.storage().list_topics(&call.credential()).await?;
     let mut is_shown: Vec<_> = rows.iter().map(|row| check_name(&row.queue.name).is_ok()).collect();
     let hidden = is_shown.iter().filter(|is_shown| !**is_shown).count();
     if hidden > 0 {
@@ -173,7 +176,7 @@ pub(super) async fn all_topics(call: Call<'_>) -> Result<Listed, Failure> {
 }
 
 async fn named_topics<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     mut topics: Vec<RequestTopic<'a>>,
     allows_creation: bool,
 ) -> Vec<Result<TopicRow, ResponseTopic<'a>>> {
@@ -201,7 +204,7 @@ async fn named_topics<'a>(
 }
 
 async fn find_or_create(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     topic: &TopicRef,
     creations_left: Option<&Cell<usize>>,
 ) -> Result<TopicRow, KafkaError> {

@@ -37,7 +37,6 @@ use queen_kafka::{KafkaError, access, topic::TopicRef};
 use queen_log::{
     kafka::groups::{GroupId, Presence},
     options::OptionsPatch,
-    request::Failure,
     row::QUEUE_MODE,
 };
 use queen_runtime as rt;
@@ -45,15 +44,13 @@ use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
-    Kafka,
+    GroupResult, Host, Kafka,
     client::{Client, Principal},
+    groups::{GroupRequest, refusal_code},
+    storage::{Cause, Credential, Refusal, Storage},
     topics::{Freshness, TopicCopy},
 };
-use crate::{
-    audit::AUDIT_TARGET,
-    net::budget::Charge,
-    shard::kafka::{GroupRequest, GroupResult},
-};
+use crate::{audit::AUDIT_TARGET, net::budget::Charge};
 
 /// The maximum number of topics or groups that one request creates or deletes.
 const CHANGES_MAX: usize = 100;
@@ -124,10 +121,9 @@ impl From<DecodeError> for Hangup {
 }
 
 /// A request, except for its body.
-#[derive(Clone, Copy)]
-struct Call<'c> {
-    kafka: &'c Rc<Kafka>,
-    client: &'c Client<'c>,
+struct Call<'c, H: Host> {
+    kafka: &'c Rc<Kafka<H>>,
+    client: &'c Client<'c, H>,
     tenant: TenantId,
     roles: Roles,
     api: Api,
@@ -135,8 +131,17 @@ struct Call<'c> {
     correlation_id: i32,
 }
 
+// Deriving these would demand them of `H`.
+impl<H: Host> Clone for Call<'_, H> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<H: Host> Copy for Call<'_, H> {}
+
 /// Serves a frame.
-pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<Reply<'c>, Hangup> {
+pub(super) async fn handle<'c>(client: &'c Client<'c, impl Host>, frame: Bytes) -> Result<Reply<'c>, Hangup> {
     let mut memory = None;
     Ok(match (dispatch(client, frame, &mut memory).await?, memory) {
         (Reply::AfterCommit(rest), Some(memory)) => Reply::AfterCommit(Box::pin(async move {
@@ -148,7 +153,7 @@ pub(super) async fn handle<'c>(client: &'c Client<'c>, frame: Bytes) -> Result<R
 }
 
 async fn dispatch<'c>(
-    client: &'c Client<'c>,
+    client: &'c Client<'c, impl Host>,
     frame: Bytes,
     memory: &mut Option<Box<memory::ElementMemory>>,
 ) -> Result<Reply<'c>, Hangup> {
@@ -210,11 +215,19 @@ async fn dispatch<'c>(
     }))
 }
 
-impl Call<'_> {
+impl<'c, H: Host> Call<'c, H> {
+    fn storage(self) -> &'c H::Storage {
+        self.kafka.storage()
+    }
+
+    fn credential(self) -> Credential {
+        self.client.credential(self.tenant)
+    }
+
     fn frame<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
         let frame = Frame::of(self.version, self.correlation_id, response);
         let bytes = frame.chunks[0].len();
-        Frame { charge: (bytes > UNCHARGED_BYTES).then(|| self.kafka.shard.node.unsent.charge_anyway(bytes)), ..frame }
+        Frame { charge: (bytes > UNCHARGED_BYTES).then(|| self.kafka.host.unsent().charge_anyway(bytes)), ..frame }
     }
 
     /// Waits until the node has memory to build a response about this many partitions. A request of a few bytes may ask for
@@ -222,7 +235,7 @@ impl Call<'_> {
     async fn reserve(self, partitions: usize) -> Result<Option<Charge>, Hangup> {
         let bytes = partitions * PARTITION_BYTES;
         loop {
-            match (bytes > UNCHARGED_BYTES).then(|| self.kafka.shard.node.unsent.charge(bytes)) {
+            match (bytes > UNCHARGED_BYTES).then(|| self.kafka.host.unsent().charge(bytes)) {
                 Some(None) if self.client.is_leaving.get() => {
                     return Err(Hangup::Routine("there is no memory for its response"));
                 }
@@ -241,8 +254,8 @@ impl Call<'_> {
     /// Finds a topic, if the client may make this kind of request.
     async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
         self.authorize()?;
-        let found = self.kafka.topics.find(self.tenant, topic, freshness).await;
-        found.map_err(|failure| self.unavailable(&failure))?.ok_or_else(|| topic.unknown().into())
+        let found = self.kafka.topics.find(&self.credential(), topic, freshness).await;
+        found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown().into())
     }
 
     /// The same for a request that names partitions up to this index. Another broker may have just added them.
@@ -261,7 +274,8 @@ impl Call<'_> {
     async fn configure(self, topic: &TopicCopy, patch: OptionsPatch) -> Result<(), KafkaError> {
         let queue = topic.get().row.queue.clone();
         let name = queue.name.clone();
-        self.kafka.topics.configure(queue, patch).await.map_err(|failure| self.unavailable(&failure))?;
+        let configured = self.storage().configure_topic(&self.credential(), queue, patch).await;
+        configured.map_err(|refusal| self.refused(refusal))?;
         self.audit(&name, ErrorCode::NONE);
         self.topic(&TopicRef::Name(name), Freshness::Confirmed).await.map(drop)
     }
@@ -284,24 +298,26 @@ impl Call<'_> {
     /// What the store has of such a group.
     async fn stored_group(self, name: &str) -> Result<Presence, ErrorCode> {
         self.own_group(name)?;
-        let found = self.kafka.stored_groups(self.tenant, Some(name)).await?.pop();
-        found.map(|(_, presence)| presence).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)
+        let found = self.storage().group(&self.credential(), name).await;
+        found.map_err(refusal_code)?.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)
     }
 
     async fn ask_group(self, name: &str, request: GroupRequest) -> GroupResult {
-        self.kafka.ask_group(self.own_group(name)?, request).await
+        self.kafka.ask_group(self.credential(), self.own_group(name)?, request).await
     }
 
-    /// The error for a failure of the store. Its code is one that clients retry for this kind of request.
-    fn unavailable(self, failure: &Failure) -> KafkaError {
-        let code = match self.api {
-            Api::Produce => ErrorCode::NOT_ENOUGH_REPLICAS,
-            Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch => ErrorCode::NOT_LEADER_OR_FOLLOWER,
-            Api::OffsetCommit | Api::OffsetDelete => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+    /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of request.
+    fn refused(self, refusal: Refusal) -> KafkaError {
+        let code = match (refusal.cause, self.api) {
+            (_, Api::OffsetCommit | Api::OffsetDelete) => refusal_code(refusal.clone()),
+            (Cause::Forbidden, _) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            // librdkafka would not retry THROTTLING_QUOTA_EXCEEDED.
+            (Cause::Throttled { .. }, Api::Produce) => ErrorCode::REQUEST_TIMED_OUT,
+            (_, Api::Produce) => ErrorCode::NOT_ENOUGH_REPLICAS,
+            (_, Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             _ => ErrorCode::LEADER_NOT_AVAILABLE,
         };
-        let cause = if *failure == Failure::Overloaded { "overloaded" } else { "unavailable" };
-        KafkaError::new(code, format_args!("The broker's database is {cause}; try again"))
+        KafkaError::new(code, refusal.message)
     }
 
     fn warn(self, event: &'static str, reason: impl fmt::Display) {
@@ -343,7 +359,7 @@ fn remove_repeats<P, K: Hash + Eq>(parts: &mut Vec<P>, key: impl Fn(&P) -> K) ->
 }
 
 /// Checks the topic at this place in a request that changes topics.
-fn check_change(call: Call<'_>, place: usize, is_repeated: bool) -> Result<(), KafkaError> {
+fn check_change(call: Call<'_, impl Host>, place: usize, is_repeated: bool) -> Result<(), KafkaError> {
     call.authorize()?;
     if is_repeated {
         return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));

@@ -1,22 +1,20 @@
 //! OffsetCommit: moves a group's cursors. The coordinator checks the member and writes.
 
 use queen_kafka::topic::{Topic, TopicRef};
-use queen_log::{
-    kafka::{
-        groups::{CommittedOffset, OffsetWrite},
-        request::TopicPartition,
-    },
-    request::{self as log, Answer},
+use queen_log::kafka::{
+    groups::{CommittedOffset, OffsetWrite},
+    request::TopicPartition,
 };
 use queen_wire::kafka::{
     ErrorCode,
     offset_commit::{Request, RequestPartition, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, membership::member};
-use crate::{
-    kafka::{groups::UNAVAILABLE, topics::Freshness},
-    shard::kafka::GroupRequest,
+use super::{Call, Host, membership::member};
+use crate::kafka::{
+    groups::{GroupRequest, UNAVAILABLE, refusal_code},
+    storage::Storage,
+    topics::Freshness,
 };
 
 const METADATA_BYTES_MAX: usize = 4096;
@@ -32,7 +30,7 @@ struct Commit {
     rowless: Vec<(TopicPartition, OffsetWrite)>,
 }
 
-pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let allowed = call.own_group(request.group_id).map(drop);
     // A member has read what it commits. A tool may have seen the topic only through another broker.
     let freshness = if request.generation_id_or_member_epoch < 0 { Freshness::Confirmed } else { Freshness::Cached };
@@ -83,7 +81,7 @@ impl Commit {
         Ok(())
     }
 
-    async fn send(self, call: Call<'_>, request: &Request<'_>) -> Result<(), ErrorCode> {
+    async fn send(self, call: Call<'_, impl Host>, request: &Request<'_>) -> Result<(), ErrorCode> {
         let Self { mut offsets, rowless } = self;
         let commit = |offsets| {
             let (member, generation) =
@@ -94,8 +92,7 @@ impl Commit {
             // Rows are only created for a client that may commit.
             commit(Vec::new()).await?;
             let (partitions, writes): (_, Vec<_>) = step.iter().cloned().unzip();
-            let created = call.kafka.shard.store.request(log::Request::CreatePartitions(call.tenant, partitions)).await;
-            let Ok(Answer::PartitionsCreated(ids)) = created else { return Err(UNAVAILABLE) };
+            let ids = call.storage().create_partitions(&call.credential(), partitions).await.map_err(refusal_code)?;
             for (write, id) in writes.into_iter().zip(ids) {
                 // If the topic is gone, the client's next attempt is told so.
                 offsets.push(OffsetWrite { partition: Some(id.ok_or(UNAVAILABLE)?), ..write });

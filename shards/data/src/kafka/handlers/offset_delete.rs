@@ -6,13 +6,13 @@ use queen_wire::kafka::{
     offset_delete::{Request, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::Call;
-use crate::{
-    kafka::topics::Freshness,
-    shard::kafka::{GroupAnswer, GroupRequest},
+use super::{Call, Host};
+use crate::kafka::{
+    groups::{GroupAnswer, GroupRequest},
+    topics::Freshness,
 };
 
-pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let response = match delete(call, &request).await {
         Ok(topics) => Response { topics, ..Response::default() },
         Err(error_code) => Response { error_code, ..Response::default() },
@@ -21,7 +21,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, request: Request<'a>) -> Response<
     response
 }
 
-async fn delete<'a>(call: Call<'_>, request: &Request<'a>) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
+async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
     call.stored_group(request.group_id).await?;
     let (mut topics, mut deletions) = (Vec::new(), Vec::new());
     for topic in &request.topics {

@@ -14,9 +14,10 @@ use queen_wire::kafka::{
     offset_fetch::{Request, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, PARTITION_BYTES, for_each, remove_repeats};
+use super::{Call, Host, PARTITION_BYTES, for_each, remove_repeats};
 use crate::kafka::{
-    groups::UNAVAILABLE,
+    groups::{UNAVAILABLE, refusal_code},
+    storage::Storage,
     topics::{Freshness, TopicCopy},
 };
 
@@ -30,7 +31,7 @@ const RESPONSE_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Offsets by the name of their topic and the index of their partition.
 type Offsets = BTreeMap<String, BTreeMap<u32, CommittedOffset>>;
 
-pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let mut room_bytes = call.kafka.config.within_limit(RESPONSE_BYTES_MAX);
     if call.version < BATCHED_VERSION {
         let ResponseGroup { topics, error_code, .. } =
@@ -46,7 +47,7 @@ pub(super) async fn serve<'a>(call: Call<'_>, mut request: Request<'a>) -> Respo
 }
 
 async fn serve_group<'a>(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     group: &'a str,
     wanted: Option<Vec<RequestTopic<'a>>>,
     room_bytes: &mut usize,
@@ -85,7 +86,7 @@ async fn serve_group<'a>(
 
 /// A group's offsets in these topics, or in all.
 async fn read(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     group: &str,
     wanted: Option<&[RequestTopic<'_>]>,
     room_bytes: &mut usize,
@@ -96,7 +97,8 @@ async fn read(
     }
     let names = wanted.unwrap_or_default().iter().map(|topic| TopicRef::Name(topic.name.into()));
     let named = find_all(call, names).await?;
-    let stored = call.kafka.stored_offsets(group, wanted.map(|_| named.into_keys().collect())).await?;
+    let queues = wanted.map(|_| named.into_keys().collect());
+    let stored = call.storage().offsets(&call.credential(), group, queues).await.map_err(refusal_code)?;
     let notes: usize = stored.iter().flat_map(|offsets| &offsets.cursors).map(|cursor| cursor.note.len()).sum();
     let partitions: usize = stored.iter().map(|offsets| offsets.ranges.0.len() + offsets.cursors.len()).sum();
     *room_bytes = room_bytes.saturating_sub(notes + partitions * PARTITION_BYTES);
@@ -114,14 +116,14 @@ async fn read(
 
 /// Those of the topics that exist.
 async fn find_all(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     topics: impl Iterator<Item = TopicRef>,
 ) -> Result<HashMap<QueueId, Rc<TopicCopy>>, ErrorCode> {
-    let mut copies = HashMap::new();
+    let (credential, mut copies) = (call.credential(), HashMap::new());
     for found in
-        for_each(topics, async |topic| call.kafka.topics.find(call.tenant, &topic, Freshness::Confirmed).await).await
+        for_each(topics, async |topic| call.kafka.topics.find(&credential, &topic, Freshness::Confirmed).await).await
     {
-        copies.extend(found.map_err(|_| UNAVAILABLE)?.map(|copy| (copy.get().row.queue.id, Rc::clone(&copy))));
+        copies.extend(found.map_err(refusal_code)?.map(|copy| (copy.get().row.queue.id, Rc::clone(&copy))));
     }
     Ok(copies)
 }

@@ -1,9 +1,6 @@
-//! Produce: checks the batches, hands them to the log without a copy, and answers when they are durable.
+//! Produce: checks the batches, hands them to storage without a copy, and answers when they are durable.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    time::Instant,
-};
+use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use queen_contracts::DurableUsage;
@@ -18,10 +15,9 @@ use queen_log::{
         batch::RecordBatch,
         compression::Codec,
         producers::Pipeline,
-        request::{BatchOffsets, PartitionError, ProducePart, ProduceRequest},
+        request::{BatchOffsets, PartitionError, ProducePart},
     },
     record::Producer,
-    request::{self as log, Answer, Failure},
 };
 use queen_runtime as rt;
 use queen_wire::kafka::{
@@ -29,10 +25,11 @@ use queen_wire::kafka::{
     produce::{RecordError, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Frame, Hangup, Reply};
-use crate::{
-    kafka::{topics::Freshness, unix_ms},
-    shard::quotas::Excess,
+use super::{Call, Frame, Hangup, Host, Reply};
+use crate::kafka::{
+    storage::{Cause, PerPartition, Refusal, Storage},
+    topics::Freshness,
+    unix_ms,
 };
 
 /// The records of an uncompressed batch up to this size are checked on the shard.
@@ -56,6 +53,9 @@ pub(in crate::kafka) struct ProducerState {
     proven_codecs: [bool; Codec::ALL.len()],
 }
 
+/// What storage says of the batches of a request.
+type Appended = Result<PerPartition<BatchOffsets>, Refusal>;
+
 /// A response in the making, with the batches that have passed their checks.
 #[derive(Default)]
 struct Draft {
@@ -75,7 +75,7 @@ struct Origin {
     usage: DurableUsage,
 }
 
-pub(super) async fn serve<'c>(call: Call<'c>, request: Request<'_>, frame: &Bytes) -> Reply<'c> {
+pub(super) async fn serve<'c>(call: Call<'c, impl Host>, request: Request<'_>, frame: &Bytes) -> Reply<'c> {
     let (mut draft, acks) = (Draft::default(), request.acks);
     for topic in &request.topic_data {
         draft.add_topic(call, topic, acks, frame).await;
@@ -102,7 +102,7 @@ pub(super) async fn serve<'c>(call: Call<'c>, request: Request<'_>, frame: &Byte
 
 impl Draft {
     /// Checks the batches for one topic.
-    async fn add_topic(&mut self, call: Call<'_>, request: &RequestTopic<'_>, acks: i16, frame: &Bytes) {
+    async fn add_topic(&mut self, call: Call<'_, impl Host>, request: &RequestTopic<'_>, acks: i16, frame: &Bytes) {
         let topic = TopicRef::new(request.name, request.topic_id);
         let index_max = request.partition_data.iter().map(|partition| partition.index).max();
         let copy = match acks {
@@ -148,45 +148,29 @@ impl Draft {
         self.response.responses.push(ResponseTopic { name, topic_id, partition_responses: responses });
     }
 
-    /// Hands the batches to the log, unless there are none or the tenant may not write them now.
-    fn submit(&mut self, call: Call<'_>) -> Option<impl Future<Output = Result<Answer, Failure>> + use<>> {
-        let (shard, parts) = (&call.kafka.shard, std::mem::take(&mut self.parts));
+    /// Hands the batches to storage, unless there are none or it refuses them at once.
+    fn submit<H: Host>(&mut self, call: Call<'_, H>) -> Option<impl Future<Output = Appended> + use<H>> {
+        let parts = std::mem::take(&mut self.parts);
         if parts.is_empty() {
             return None;
         }
-        let error = if shard.grants.is_push_maintenance() {
-            KafkaError::new(ErrorCode::NOT_ENOUGH_REPLICAS, "The broker is in maintenance; try again")
-        } else {
-            match shard.charge_durable(call.tenant, || DurableUsage::of_batches(&parts), Instant::now()) {
-                Ok(()) => {
-                    return Some(
-                        shard.store.request(log::Request::Produce(ProduceRequest { tenant: call.tenant, parts })),
-                    );
-                }
-                Err((Excess::Stored { .. }, error)) => {
-                    KafkaError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, error.message)
-                }
-                Err((Excess::Messages { wait_ms } | Excess::Bytes { wait_ms }, error)) => {
-                    self.throttle(call, wait_ms.clamp(1, THROTTLE_MAX_MS));
-                    // librdkafka would not retry THROTTLING_QUOTA_EXCEEDED.
-                    KafkaError::new(ErrorCode::REQUEST_TIMED_OUT, error.message)
-                }
-            }
-        };
-        self.refuse_all(call, &error);
-        None
+        call.storage().append(&call.credential(), parts).map_err(|refusal| self.refuse_all(call, refusal)).ok()
     }
 
     /// Tells the client to pause, and makes it do so (KIP-219).
-    fn throttle(&mut self, call: Call<'_>, pause_ms: u64) {
+    fn throttle(&mut self, call: Call<'_, impl Host>, pause_ms: u64) {
         self.response.throttle_time_ms = pause_ms as i32;
-        call.client.muted_until_ms.set(call.kafka.shard.now_ms() + pause_ms);
+        call.client.muted_until_ms.set(call.kafka.host.now_ms() + pause_ms);
         for (key, producer) in self.origins.iter().filter_map(|origin| origin.sequence) {
             call.client.producer.borrow_mut().throttled.arrived(key, producer);
         }
     }
 
-    fn refuse_all(&mut self, call: Call<'_>, error: &KafkaError) {
+    fn refuse_all(&mut self, call: Call<'_, impl Host>, refusal: Refusal) {
+        if let Cause::Throttled { wait_ms } = refusal.cause {
+            self.throttle(call, wait_ms.clamp(1, THROTTLE_MAX_MS));
+        }
+        let error = call.refused(refusal);
         for origin in &self.origins {
             refuse(
                 call,
@@ -196,12 +180,11 @@ impl Draft {
         }
     }
 
-    /// Fills in what the log has answered.
-    fn complete(&mut self, call: Call<'_>, answer: Result<Answer, Failure>) {
-        let results = match answer {
-            Ok(Answer::Produced(results)) => results,
-            Ok(other) => unreachable!("asked to produce, got {other:?}"),
-            Err(failure) => return self.refuse_all(call, &call.unavailable(&failure)),
+    /// Fills in what storage has answered.
+    fn complete(&mut self, call: Call<'_, impl Host>, appended: Appended) {
+        let results = match appended {
+            Ok(results) => results,
+            Err(refusal) => return self.refuse_all(call, refusal),
         };
         for (origin, result) in self.origins.iter().zip(results) {
             let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
@@ -219,7 +202,7 @@ impl Draft {
     }
 }
 
-fn check_not_behind_throttled(call: Call<'_>, sequence: Option<(u64, Producer)>) -> Result<(), KafkaError> {
+fn check_not_behind_throttled(call: Call<'_, impl Host>, sequence: Option<(u64, Producer)>) -> Result<(), KafkaError> {
     let Some((key, producer)) = sequence else { return Ok(()) };
     let throttled = &mut call.client.producer.borrow_mut().throttled;
     // If this is the throttled batch itself, the others may follow it.
@@ -227,7 +210,7 @@ fn check_not_behind_throttled(call: Call<'_>, sequence: Option<(u64, Producer)>)
     if !throttled.has_predecessor(key, producer) {
         return Ok(());
     }
-    if call.kafka.shard.now_ms() < call.client.muted_until_ms.get() + THROTTLE_MEMORY_MS {
+    if call.kafka.host.now_ms() < call.client.muted_until_ms.get() + THROTTLE_MEMORY_MS {
         return Err(KafkaError::new(
             ErrorCode::REQUEST_TIMED_OUT,
             "An earlier batch was throttled; send that again first",
@@ -238,7 +221,7 @@ fn check_not_behind_throttled(call: Call<'_>, sequence: Option<(u64, Producer)>)
 }
 
 /// Checks a batch, and returns the bytes to store.
-async fn check_batch(call: Call<'_>, bytes: Bytes, rules: BatchRules) -> Result<Bytes, BatchError> {
+async fn check_batch(call: Call<'_, impl Host>, bytes: Bytes, rules: BatchRules) -> Result<Bytes, BatchError> {
     let (batch, codec) = check_header(&bytes, call.version, rules)?;
     let is_proven = call.client.producer.borrow().proven_codecs[codec as usize];
     let time_max_ms = if codec == Codec::None && bytes.len() <= QUICK_BYTES {
@@ -254,7 +237,11 @@ async fn check_batch(call: Call<'_>, bytes: Bytes, rules: BatchRules) -> Result<
     Ok(settle_time(batch, time_max_ms, rules, unix_ms())?.map_or(bytes, Bytes::from))
 }
 
-fn refuse(call: Call<'_>, response: &mut ResponsePartition<'static>, BatchError { error, record }: BatchError) {
+fn refuse(
+    call: Call<'_, impl Host>,
+    response: &mut ResponsePartition<'static>,
+    BatchError { error, record }: BatchError,
+) {
     call.count_error(error.code);
     let record_error = record.map(|index| RecordError {
         batch_index: index.cast_signed(),
@@ -270,7 +257,7 @@ fn refuse(call: Call<'_>, response: &mut ResponsePartition<'static>, BatchError 
     };
 }
 
-/// The code for an error of the log.
+/// The code for the error of a partition.
 pub(super) fn code_of(error: PartitionError) -> ErrorCode {
     match error {
         PartitionError::UnknownTopic => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,

@@ -2,19 +2,19 @@
 //!
 //! It may show another one on the same connection before the first expires (KIP-368).
 
-use std::{rc::Rc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use queen_auth::{Denial, Identity, Refusal, Roles, TenantClaim};
-use queen_ephemeral::Millis;
 use queen_ids::TenantId;
 use queen_kafka::sasl::{Credentials, Mechanism};
 use queen_runtime as rt;
 use queen_wire::kafka::{Api, ErrorCode, error_message, sasl_authenticate, sasl_handshake};
 
-use super::{Call, Frame, Hangup, Reply};
+use super::{Call, Frame, Hangup, Host, Reply};
 use crate::kafka::{
     client::{Client, Principal},
+    host::Millis,
     unix_ms,
 };
 
@@ -48,7 +48,7 @@ struct Exchange {
 
 struct Session {
     user: Box<str>,
-    token: Box<str>,
+    token: Arc<str>,
     identity: Rc<Identity>,
     recheck_ms: Millis,
     ends_ms: Option<Millis>,
@@ -67,6 +67,11 @@ impl SaslState {
         self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
 
+    /// The token of its session.
+    pub(in crate::kafka) fn token(&self) -> Option<Arc<str>> {
+        self.session.as_ref().map(|session| Arc::clone(&session.token))
+    }
+
     /// The subject of the client's token.
     pub(super) fn subject(&self) -> Option<&str> {
         self.session.as_ref()?.identity.subject.as_deref()
@@ -74,12 +79,12 @@ impl SaslState {
 }
 
 /// Whom a request acts for, if the client may make it at this point.
-pub(super) fn admit(client: &Client<'_>, api: Api) -> Result<Principal, Hangup> {
+pub(super) fn admit(client: &Client<'_, impl Host>, api: Api) -> Result<Principal, Hangup> {
     if matches!(api, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) {
         return Ok(Principal { tenant: TenantId::DEFAULT, roles: Roles::NONE });
     }
     if let Some(session) = &mut client.sasl.borrow_mut().session {
-        let now_ms = client.kafka.shard.now_ms();
+        let now_ms = client.kafka.host.now_ms();
         if session.ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms) {
             return Err(Hangup::Routine("its token has expired"));
         }
@@ -96,7 +101,7 @@ pub(super) fn admit(client: &Client<'_>, api: Api) -> Result<Principal, Hangup> 
     })
 }
 
-pub(super) fn serve_handshake<'c>(call: Call<'c>, request: &sasl_handshake::Request<'_>) -> Reply<'c> {
+pub(super) fn serve_handshake<'c>(call: Call<'c, impl Host>, request: &sasl_handshake::Request<'_>) -> Reply<'c> {
     let enabled = &call.kafka.config.sasl;
     let frame = |error_code| {
         let mechanisms = enabled.iter().map(|mechanism| mechanism.name().into()).collect();
@@ -115,7 +120,7 @@ pub(super) fn serve_handshake<'c>(call: Call<'c>, request: &sasl_handshake::Requ
 }
 
 pub(super) async fn serve_authenticate<'c>(
-    call: Call<'c>,
+    call: Call<'c, impl Host>,
     request: sasl_authenticate::Request<'_>,
 ) -> Result<Reply<'c>, Hangup> {
     use sasl_authenticate::Response;
@@ -141,7 +146,7 @@ pub(super) async fn serve_authenticate<'c>(
 }
 
 /// Serves a message without a header. Success is an empty frame.
-pub(super) async fn serve_bare<'c>(client: &Client<'_>, message: &[u8]) -> Result<Reply<'c>, Hangup> {
+pub(super) async fn serve_bare<'c>(client: &Client<'_, impl Host>, message: &[u8]) -> Result<Reply<'c>, Hangup> {
     let frame = |content: &'static [u8]| {
         let length = Bytes::copy_from_slice(&(content.len() as u32).to_be_bytes());
         Reply::Now(Frame { chunks: vec![length, content.into()], charge: None })
@@ -153,7 +158,7 @@ pub(super) async fn serve_bare<'c>(client: &Client<'_>, message: &[u8]) -> Resul
     }
 }
 
-async fn step(client: &Client<'_>, message: &[u8]) -> Result<Step, Hangup> {
+async fn step(client: &Client<'_, impl Host>, message: &[u8]) -> Result<Step, Hangup> {
     let exchange = client.sasl.borrow_mut().exchange.take().expect("the caller has checked");
     if let Some(reason) = exchange.refusal {
         return Ok(Step::Failure(reason));
@@ -187,19 +192,19 @@ async fn step(client: &Client<'_>, message: &[u8]) -> Result<Step, Hangup> {
     Ok(Step::Challenge(challenge))
 }
 
-fn verify(client: &Client<'_>, token: &str) -> Result<Rc<Identity>, Denial> {
+fn verify(client: &Client<'_, impl Host>, token: &str) -> Result<Rc<Identity>, Denial> {
     let authenticator = client.kafka.authenticator.as_ref().expect("SASL is only enabled together with tokens");
     authenticator.borrow_mut().authenticate(Some(token.as_bytes()), unix_ms().cast_unsigned() / 1000)
 }
 
 /// Lets a client act as the bearer of its token. Returns the length of the session, as in [`Step::Success`].
 fn start_session(
-    client: &Client<'_>,
+    client: &Client<'_, impl Host>,
     credentials: &Credentials<'_>,
     identity: Rc<Identity>,
 ) -> Result<u64, &'static str> {
     let tenant = match identity.tenant {
-        _ if !client.kafka.shard.node.config.tenancy_header => TenantId::DEFAULT,
+        _ if !client.kafka.host.has_tenants() => TenantId::DEFAULT,
         TenantClaim::Is(tenant) => tenant,
         TenantClaim::Absent => TenantId::DEFAULT,
         TenantClaim::Malformed => return Err("the token's tenant claim is not a UUID"),
@@ -211,7 +216,7 @@ fn start_session(
         return Err("a connection cannot change its user or its tenant");
     }
     client.principal.set(Some(Principal { tenant, roles: identity.roles }));
-    let now_ms = client.kafka.shard.now_ms();
+    let now_ms = client.kafka.host.now_ms();
     // Clients convert the length to nanoseconds, so it must not be huge.
     let left_ms = |expires_s: u64| expires_s.saturating_mul(1000).saturating_sub(unix_ms().cast_unsigned());
     let length_ms = identity.expires_s.map(|expires_s| left_ms(expires_s).clamp(SESSION_MIN_MS, i32::MAX as u64));

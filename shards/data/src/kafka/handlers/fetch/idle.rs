@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use queen_wire::kafka::LENGTH_BYTES;
 
-use super::{Call, Frame};
+use super::{Call, Frame, Host};
 use crate::kafka::topics::TopicCopy;
 
 /// The maximum size of a response that is kept, which is enough for some 3,000 partitions.
@@ -27,13 +27,13 @@ pub(in crate::kafka) struct IdleFetch {
 
 impl IdleFetch {
     /// Takes the client's last fetch, if it was idle and the shard still follows its topics.
-    pub(super) fn take(call: Call<'_>) -> Option<Self> {
+    pub(super) fn take(call: Call<'_, impl Host>) -> Option<Self> {
         let idle =
             call.client.idle_fetch.take().filter(|idle| idle.version == call.version && call.authorize().is_ok())?;
-        idle.seen.iter().all(|(copy, _)| copy.keep_following(call.kafka.shard.now_ms())).then_some(idle)
+        idle.seen.iter().all(|(copy, _)| copy.keep_following(call.kafka.host.now_ms())).then_some(idle)
     }
 
-    pub(super) fn keep(self, call: Call<'_>) {
+    pub(super) fn keep(self, call: Call<'_, impl Host>) {
         if self.response.len() <= KEPT_BYTES_MAX {
             call.client.idle_fetch.set(Some(self));
         }

@@ -1,7 +1,7 @@
 //! Fetch: reads batches, or waits for them.
 //!
-//! The shard's copies of the topics say which partitions have something new. Only those are read from the log, so a fetch
-//! that waits costs the store role nothing.
+//! The shard's copies of the topics say which partitions have something new. Only those are read from storage, so a fetch
+//! that waits costs it nothing.
 
 mod idle;
 
@@ -16,10 +16,7 @@ use queen_kafka::{
     session::{FetchSet, FetchTopic, positions_hash},
     topic::{Topic, check_leader_epoch},
 };
-use queen_log::{
-    kafka::request::{ConsumeEntry, ConsumeRequest, PartitionBatches, Watermarks},
-    request::{self as log, Answer},
-};
+use queen_log::kafka::request::{ConsumeEntry, PartitionBatches, Watermarks};
 use queen_runtime as rt;
 use queen_wire::kafka::{
     ErrorCode, Records, append_fetch_response,
@@ -27,9 +24,10 @@ use queen_wire::kafka::{
 };
 
 pub(in crate::kafka) use self::idle::IdleFetch;
-use super::{BUDGET_PAUSE, Call, Frame, UNCHARGED_BYTES, produce::code_of};
+use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of};
 use crate::kafka::{
     random,
+    storage::{Cause, Refusal, Storage},
     topics::{Freshness, TopicCopy, until_changed},
 };
 
@@ -50,11 +48,13 @@ struct Round {
     bytes: usize,
     /// Whether waiting cannot improve the response: it has an error, or no room for more.
     is_final: bool,
+    /// Whether there are records that storage does not hand out for now. They may come without a change of their topic.
+    is_withheld: bool,
     /// The place after the last partition that has batches.
     next_rotation: Option<usize>,
 }
 
-pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Frame {
     let [min_bytes, max_bytes] =
         [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
     let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });
@@ -79,14 +79,14 @@ pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
         Some(idle) if !has_changed(call, &idle.seen, deadline).await => Round { seen: idle.seen, ..Round::default() },
         _ => gather(call, &set, min_bytes..=max_bytes, deadline).await,
     };
-    let charge = (round.bytes > UNCHARGED_BYTES).then(|| call.kafka.shard.node.unsent.charge(round.bytes));
+    let charge = (round.bytes > UNCHARGED_BYTES).then(|| call.kafka.host.unsent().charge(round.bytes));
     if let Some(None) = charge {
         round.results.iter_mut().flatten().for_each(|batches| batches.slices.clear());
         rt::sleep(BUDGET_PAUSE).await;
     }
     set.rotation = round.next_rotation.unwrap_or(set.rotation);
     let chunks = respond(call, set, round.results);
-    if round.bytes == 0 && round.reads.is_empty() && !round.is_final && !wait.is_zero() {
+    if round.bytes == 0 && !round.is_withheld && !round.is_final && !wait.is_zero() {
         let response = chunks[0].clone();
         IdleFetch { seen: round.seen, session_id, positions_hash, version: call.version, response }.keep(call);
     }
@@ -94,7 +94,7 @@ pub(super) async fn serve(call: Call<'_>, request: Request<'_>) -> Frame {
 }
 
 /// Looks at the partitions until they have enough bytes, or the time is over.
-async fn gather(call: Call<'_>, set: &FetchSet, bytes: RangeInclusive<usize>, deadline: Instant) -> Round {
+async fn gather(call: Call<'_, impl Host>, set: &FetchSet, bytes: RangeInclusive<usize>, deadline: Instant) -> Round {
     // A fetch that does not wait would miss an update that is on its way.
     let freshness = if Instant::now() < deadline { Freshness::Followed } else { Freshness::Confirmed };
     loop {
@@ -113,14 +113,19 @@ async fn gather(call: Call<'_>, set: &FetchSet, bytes: RangeInclusive<usize>, de
 }
 
 /// Waits for a change of these topics. Returns `false` if there is none by the deadline, or the connection ends.
-async fn has_changed(call: Call<'_>, seen: &[(Rc<TopicCopy>, u64)], deadline: Instant) -> bool {
+async fn has_changed(call: Call<'_, impl Host>, seen: &[(Rc<TopicCopy>, u64)], deadline: Instant) -> bool {
     let changed = rt::timeout(deadline.saturating_duration_since(Instant::now()), until_changed(seen));
     call.client.unless_leaving(changed).await.flatten().is_some()
 }
 
 impl Round {
     /// Looks at the watermarks of a topic's partitions.
-    async fn add_topic(&mut self, call: Call<'_>, FetchTopic { topic, partitions }: &FetchTopic, freshness: Freshness) {
+    async fn add_topic(
+        &mut self,
+        call: Call<'_, impl Host>,
+        FetchTopic { topic, partitions }: &FetchTopic,
+        freshness: Freshness,
+    ) {
         let index_max = partitions.iter().map(|partition| partition.request.partition).max();
         let copy = call.topic_with(topic, index_max, freshness).await.map_err(|error| error.code);
         let topic = copy.as_ref().map(|copy| copy.get());
@@ -141,7 +146,7 @@ impl Round {
         check_leader_epoch(request.current_leader_epoch)?;
         let offset = u64::try_from(request.fetch_offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
         let watermarks = topic.watermarks(index);
-        // The copy may be behind, so only the log can say that an offset is too high.
+        // The copy may be behind, so only storage can say that an offset is too high.
         if offset != watermarks.high {
             let max_bytes = request.partition_max_bytes.max(0) as usize;
             self.reads.push((self.results.len(), ConsumeEntry { from: topic.partition(index), offset, max_bytes }));
@@ -150,18 +155,20 @@ impl Round {
     }
 
     /// Reads the partitions that have something new, beginning at this place.
-    async fn read(&mut self, call: Call<'_>, rotation: usize, max_bytes: usize) {
-        if self.reads.is_empty() || call.kafka.shard.grants.is_pop_maintenance() {
+    async fn read(&mut self, call: Call<'_, impl Host>, rotation: usize, max_bytes: usize) {
+        if self.reads.is_empty() {
             return;
         }
         let first = self.reads.partition_point(|(place, _)| *place < rotation);
         self.reads.rotate_left(first);
         let (places, entries): (Vec<_>, _) = self.reads.drain(..).unzip();
-        let request = log::Request::Consume(ConsumeRequest { tenant: call.tenant, entries, max_bytes });
-        let results = match call.kafka.shard.store.request(request).await {
-            Ok(Answer::Consumed(results)) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
-            Ok(other) => unreachable!("asked for batches, got {other:?}"),
-            Err(failure) => vec![Err(call.unavailable(&failure).code); places.len()],
+        let results = match call.storage().read(&call.credential(), entries, max_bytes).await {
+            Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
+            Err(Refusal { cause: Cause::Maintenance, .. }) => {
+                self.is_withheld = true;
+                return;
+            }
+            Err(refusal) => vec![Err(call.refused(refusal).code); places.len()],
         };
         for (place, result) in places.into_iter().zip(results) {
             self.is_final |= !result.as_ref().is_ok_and(|batches| batches.is_complete);
@@ -181,7 +188,11 @@ fn size_bytes(batches: &PartitionBatches) -> usize {
 }
 
 /// The chunks of the response: its encoded fields, and between them the batches as the cache has them.
-fn respond(call: Call<'_>, mut set: FetchSet, results: Vec<Result<PartitionBatches, ErrorCode>>) -> Vec<Bytes> {
+fn respond(
+    call: Call<'_, impl Host>,
+    mut set: FetchSet,
+    results: Vec<Result<PartitionBatches, ErrorCode>>,
+) -> Vec<Bytes> {
     let (mut results, mut responses, mut records) = (results.into_iter(), Vec::new(), Vec::new());
     for topic in &mut set.topics {
         let mut partitions = Vec::with_capacity(if set.session_id == 0 { topic.partitions.len() } else { 0 });
@@ -215,7 +226,7 @@ fn respond(call: Call<'_>, mut set: FetchSet, results: Vec<Result<PartitionBatch
 }
 
 fn describe(
-    call: Call<'_>,
+    call: Call<'_, impl Host>,
     partition_index: i32,
     result: &Result<PartitionBatches, ErrorCode>,
 ) -> ResponsePartition<'static> {

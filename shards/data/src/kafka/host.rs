@@ -1,0 +1,58 @@
+//! What the Kafka listener needs of the shard that it runs on, apart from storage: a clock, memory budgets, and a way to
+//! the other shards.
+
+use std::{cell::RefCell, io, rc::Rc, time::Instant};
+
+use queen_fabric::ShardId;
+
+use super::{GroupAsk, GroupResult, KafkaShared, Storage};
+use crate::net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts};
+
+/// Milliseconds on the [host's clock](Host::now_ms).
+pub(super) type Millis = u64;
+
+/// An executor that serves Kafka's clients. A node has one or more, its shards.
+pub(crate) trait Host: 'static {
+    /// Where topics, records and offsets are.
+    type Storage: Storage;
+
+    fn storage(&self) -> &Self::Storage;
+
+    /// This shard's number, from 0.
+    fn id(&self) -> ShardId;
+
+    /// The number of shards.
+    fn shards(&self) -> usize;
+
+    fn shared(&self) -> &KafkaShared;
+
+    /// Has another shard serve a request with [`Kafka::ask_here`](super::Kafka::ask_here). Dropping the future ends the
+    /// request there.
+    async fn ask_shard(&self, shard: ShardId, ask: GroupAsk) -> GroupResult;
+
+    /// Milliseconds since a moment that is the same for all shards.
+    fn now_ms(&self) -> Millis;
+
+    /// The instant at which [`now_ms`](Self::now_ms) reads `at_ms`.
+    fn instant(&self, at_ms: Millis) -> Instant;
+
+    /// The deadlines of connections. The host wakes those that are due, and all when the node begins to stop.
+    fn timeouts(&self) -> &Timeouts;
+
+    fn is_stopping(&self) -> bool;
+
+    /// Whether tokens name tenants. Otherwise all clients belong to the default one.
+    fn has_tenants(&self) -> bool;
+
+    /// The shard's part of the budget for requests.
+    fn requests(&self) -> &Rc<RequestBudget>;
+
+    /// The node's budget for responses that clients have not read.
+    fn unsent(&self) -> &UnsentBudget;
+
+    /// The buffer into which all connections of the shard read.
+    fn scratch(&self) -> &RefCell<Box<[u8]>>;
+
+    /// Reports a failure to accept a connection.
+    fn accept_failed(&self, error: &io::Error);
+}

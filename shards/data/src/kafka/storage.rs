@@ -1,0 +1,206 @@
+//! The interface through which Kafka's handlers, topics and coordinators reach storage. It is their only way there,
+//! which `tests/layers.rs` checks.
+
+use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
+
+use queen_ids::TenantId;
+use queen_log::{
+    id::{PartitionId, QueueId},
+    kafka::{
+        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets},
+        request::{
+            BatchOffsets, ConsumeEntry, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow,
+            TopicUpdate,
+        },
+        time::TimeTarget,
+    },
+    options::{OptionsPatch, QueueOptions},
+    row::QueueRow,
+};
+
+/// Whom a call acts for. The names in a call are those of its tenant.
+#[derive(Clone)]
+pub(crate) struct Credential {
+    pub(crate) tenant: TenantId,
+    /// The token that the connection has last authenticated with. `None` if it needs none, or if the broker acts by
+    /// itself.
+    pub(crate) token: Option<Arc<str>>,
+}
+
+impl fmt::Debug for Credential {
+    /// Leaves the token out, so that it cannot reach a log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credential").field("tenant", &self.tenant).field("has_token", &self.token.is_some()).finish()
+    }
+}
+
+/// Why storage has not served a call. The handler chooses the code, because that depends on the kind of request.
+#[derive(Clone, Debug)]
+pub(crate) struct Refusal {
+    pub(crate) cause: Cause,
+    /// A sentence for the client. It gets it if the response has room for one.
+    pub(crate) message: Cow<'static, str>,
+}
+
+/// The kinds of refusals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Storage cannot be reached, or has too much to do. A write may have happened all the same.
+    Unavailable,
+    /// An operator has switched writing or reading off for now. A fetch then finds no records.
+    Maintenance,
+    /// The tenant is over its rate, and may try again after this time. A producer is made to wait that long.
+    Throttled { wait_ms: u64 },
+    /// The credential may not do this, or its tenant stores too much. Trying again does not help.
+    Forbidden,
+}
+
+/// A result for each partition of a call, in their order.
+pub(crate) type PerPartition<T> = Vec<Result<T, PartitionError>>;
+
+/// A tenant's queues, sorted by name. Other requests may share the rows. Kafka may not allow some of the names.
+pub(crate) type TopicList = Box<dyn Deref<Target = [TopicRow]>>;
+
+/// The names of a tenant's groups with their states, which several requests may share.
+pub(crate) type GroupList = Rc<Vec<(String, Presence)>>;
+
+/// The offset and the timestamp of a record, if there is one.
+pub(crate) type TimedOffset = Option<(u64, i64)>;
+
+/// What has become of the write of a group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum GroupWritten {
+    /// It is stored. This is the highest generation that any coordinator has written.
+    Stored { generation: i32 },
+    /// Nothing is stored, because the group has this higher fence.
+    Fenced(i64),
+}
+
+/// Topics, records, groups and the registry of brokers. Each shard has its own instance.
+///
+/// A call that a client causes carries the credential of its connection. Two kinds serve several connections of a
+/// tenant at once: the wait for a topic's next change has the credential of the one that started it, and the write of a
+/// group that of the last one whose request to the coordinator did more than describe it.
+///
+/// Any future may be dropped before it is ready. A write may then still happen.
+pub(crate) trait Storage: 'static {
+    /// A topic, as far as it differs from the version `seen`, or all of it if that is 0. It shows everything that any
+    /// broker had done at the time of the call. `None` if there is no such topic.
+    async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
+
+    /// The same, once the topic's options or its number of partitions differ from the version `seen`. It may also
+    /// return without a change, and does so within a minute.
+    async fn wait_for_metadata(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal>;
+
+    /// As [`wait_for_metadata`](Self::wait_for_metadata), but a change of any watermark ends the wait too. All fetches
+    /// of a shard that wait for a topic share one such call.
+    async fn wait_for_records(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal>;
+
+    /// The queue with this id.
+    async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal>;
+
+    /// All queues that existed at the time of the call.
+    async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal>;
+
+    /// Creates a topic and returns its id, or `None` if there is a queue with this name.
+    async fn create_topic(
+        &self,
+        credential: &Credential,
+        name: &str,
+        options: QueueOptions,
+    ) -> Result<Option<QueueId>, Refusal>;
+
+    /// Changes the options of this very queue, unless it has been deleted.
+    async fn configure_topic(
+        &self,
+        credential: &Credential,
+        queue: QueueRow,
+        patch: OptionsPatch,
+    ) -> Result<(), Refusal>;
+
+    /// Deletes a queue with its records and offsets.
+    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;
+
+    /// Gives partitions their rows, unless they have them. Returns the id of each, or `None` if its topic is gone.
+    async fn create_partitions(
+        &self,
+        credential: &Credential,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<Vec<Option<PartitionId>>, Refusal>;
+
+    /// The stored bytes of a topic's partitions, by index. Empty ones may be missing.
+    async fn partition_bytes(&self, credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal>;
+
+    /// Hands batches over, at once: those for one partition are stored in the order of the calls, whenever the futures
+    /// are polled. The future is ready when they are durable.
+    ///
+    /// A refusal that is known at once is returned at once, so that it holds back the connection's next request.
+    fn append(
+        &self,
+        credential: &Credential,
+        parts: Vec<ProducePart>,
+    ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<Self>, Refusal>;
+
+    /// Reads whole batches, at most `max_bytes` of all entries together, and does not wait for new ones. The very first
+    /// batch is returned whatever its size.
+    async fn read(
+        &self,
+        credential: &Credential,
+        entries: Vec<ConsumeEntry>,
+        max_bytes: usize,
+    ) -> Result<PerPartition<PartitionBatches>, Refusal>;
+
+    /// Finds a record by its timestamp, in a partition that has the row `id`.
+    async fn find_by_time(
+        &self,
+        credential: &Credential,
+        partition: TopicPartition,
+        id: PartitionId,
+        target: TimeTarget,
+    ) -> Result<Result<TimedOffset, PartitionError>, Refusal>;
+
+    /// What the coordinator of a group has last written of it. A group that only HTTP's clients have used is empty.
+    async fn group(&self, credential: &Credential, name: &str) -> Result<Option<Presence>, Refusal>;
+
+    /// The same of all groups.
+    async fn list_groups(&self, credential: &Credential) -> Result<GroupList, Refusal>;
+
+    /// A group's offsets in these queues, or in all.
+    async fn offsets(
+        &self,
+        credential: &Credential,
+        group: GroupId,
+        queues: Option<Vec<QueueId>>,
+    ) -> Result<Vec<QueueOffsets>, Refusal>;
+
+    /// Writes the presence and the offsets of a group, all or nothing.
+    async fn write_group(&self, credential: &Credential, write: GroupWrite) -> Result<GroupWritten, Refusal>;
+
+    /// Deletes a group with its offsets.
+    async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;
+
+    /// The next page after `after` of the groups, of all tenants, that have not been written for a while. Groups with
+    /// offsets are only listed if a while is given for them.
+    async fn idle_groups(
+        &self,
+        after: Option<GroupId>,
+        with_offsets: Option<Duration>,
+        without_offsets: Duration,
+    ) -> Result<Vec<GroupId>, Refusal>;
+
+    /// Renews this broker's row in the registry, unless another live broker has its id. Returns the live brokers.
+    async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal>;
+
+    /// Removes this broker's row from the registry, if it is still its own.
+    async fn remove_node(&self, cluster: &str, row: NodeRow) -> Result<(), Refusal>;
+}

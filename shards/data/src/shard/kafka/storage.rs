@@ -1,0 +1,319 @@
+//! Kafka's storage in the broker: each call is a request over the lane to the store role. The operators' switches and
+//! the tenants' limits are applied here. Of a credential only the tenant matters, because the listener has checked the
+//! token's roles.
+
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    fmt,
+    ops::Deref,
+    rc::Rc,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::FutureExt;
+use queen_contracts::DurableUsage;
+use queen_ids::TenantId;
+use queen_log::{
+    groups::{GroupAction, GroupChange},
+    id::{PartitionId, QueueId},
+    kafka::{
+        groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, NodeRow, Presence, QueueOffsets},
+        request::{
+            BatchOffsets, ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError, ProducePart, ProduceRequest,
+            TopicPartition, TopicRequest, TopicRow, TopicUpdate, TopicWait, index_of,
+        },
+        time::TimeTarget,
+    },
+    options::{Indexing, OptionsPatch, QueueOptions},
+    read::{Read, ReadAnswer},
+    request::{Answer, Failure, Request},
+    row::QueueRow,
+};
+use queen_runtime as rt;
+
+use crate::{
+    kafka::storage::{
+        Cause, Credential, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+    },
+    shard::{Shard, quotas::Excess, store::SharedReads},
+};
+
+const MAINTENANCE: Refusal =
+    Refusal { cause: Cause::Maintenance, message: Cow::Borrowed("The broker is in maintenance; try again") };
+
+/// The store role, as one shard reaches it.
+pub(crate) struct StoreRole {
+    shard: Rc<Shard>,
+    group_lists: SharedReads<TenantId, Result<GroupList, Refusal>>,
+}
+
+impl StoreRole {
+    pub(super) fn new(shard: Rc<Shard>) -> Self {
+        Self { shard, group_lists: SharedReads::default() }
+    }
+
+    async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
+        self.shard.store.request(request).await.map_err(refusal)
+    }
+
+    async fn ask_for_topic(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Refusal> {
+        match self.ask(Request::Topic(request)).await? {
+            Answer::Topic(update) => Ok(update.map(|update| *update)),
+            other => mismatch(other),
+        }
+    }
+}
+
+impl Storage for StoreRole {
+    async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal> {
+        self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Refresh }).await
+    }
+
+    async fn wait_for_metadata(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal> {
+        self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Metadata }).await
+    }
+
+    async fn wait_for_records(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal> {
+        self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Watermarks }).await
+    }
+
+    async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal> {
+        match self.ask(Request::Read(Read::Topics { tenant: credential.tenant, id: Some(id) })).await? {
+            Answer::Read(ReadAnswer::Topics(mut rows)) => Ok(rows.pop()),
+            other => mismatch(other),
+        }
+    }
+
+    async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal> {
+        let list = self.shard.read_list(Read::Topics { tenant: credential.tenant, id: None }).await;
+        Ok(Box::new(SharedTopics(list.map_err(refusal)?)))
+    }
+
+    async fn create_topic(
+        &self,
+        credential: &Credential,
+        name: &str,
+        options: QueueOptions,
+    ) -> Result<Option<QueueId>, Refusal> {
+        let tenant = credential.tenant;
+        let room = self.shard.check_durable_storage(tenant);
+        room.map_err(|error| Refusal { cause: Cause::Forbidden, message: error.message.into() })?;
+        match self.ask(Request::CreateTopic { tenant, name: name.into(), options: options.into() }).await? {
+            Answer::TopicCreated(id) => Ok(id),
+            other => mismatch(other),
+        }
+    }
+
+    async fn configure_topic(&self, _: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<(), Refusal> {
+        self.ask(Request::ConfigureTopic(queue.into(), patch.into())).await.map(drop)
+    }
+
+    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
+        self.ask(Request::Delete { tenant: credential.tenant, queue: name }).await.map(drop)
+    }
+
+    async fn create_partitions(
+        &self,
+        credential: &Credential,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<Vec<Option<PartitionId>>, Refusal> {
+        match self.ask(Request::CreatePartitions(credential.tenant, partitions)).await? {
+            Answer::PartitionsCreated(ids) => Ok(ids),
+            other => mismatch(other),
+        }
+    }
+
+    async fn partition_bytes(&self, _: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal> {
+        let partitions = match self.ask(Request::Read(Read::PartitionBytes(topic.queue.id))).await? {
+            Answer::Read(ReadAnswer::PartitionBytes(partitions)) => partitions,
+            other => mismatch(other),
+        };
+        let indexed = (0..).zip(partitions).filter_map(|(rank, (name, bytes))| match topic.indexing() {
+            Indexing::Numbered => Some((index_of(&name)?, bytes)),
+            Indexing::Ranked => Some((rank, bytes)),
+        });
+        Ok(indexed.collect())
+    }
+
+    fn append(
+        &self,
+        credential: &Credential,
+        parts: Vec<ProducePart>,
+    ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<>, Refusal> {
+        let (shard, tenant) = (&self.shard, credential.tenant);
+        if shard.grants.is_push_maintenance() {
+            return Err(MAINTENANCE);
+        }
+        shard.charge_durable(tenant, || DurableUsage::of_batches(&parts), Instant::now()).map_err(
+            |(excess, error)| {
+                let cause = match excess {
+                    Excess::Stored { .. } => Cause::Forbidden,
+                    Excess::Messages { wait_ms } | Excess::Bytes { wait_ms } => Cause::Throttled { wait_ms },
+                };
+                Refusal { cause, message: error.message.into() }
+            },
+        )?;
+        let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, parts }));
+        Ok(answer.map(|answer| match answer.map_err(refusal)? {
+            Answer::Produced(results) => Ok(results),
+            other => mismatch(other),
+        }))
+    }
+
+    async fn read(
+        &self,
+        credential: &Credential,
+        entries: Vec<ConsumeEntry>,
+        max_bytes: usize,
+    ) -> Result<PerPartition<PartitionBatches>, Refusal> {
+        if self.shard.grants.is_pop_maintenance() {
+            return Err(MAINTENANCE);
+        }
+        let request = Request::Consume(ConsumeRequest { tenant: credential.tenant, entries, max_bytes });
+        match self.shard.store.request(request).await.map_err(refusal)? {
+            Answer::Consumed(results) => Ok(results),
+            other => mismatch(other),
+        }
+    }
+
+    async fn find_by_time(
+        &self,
+        _: &Credential,
+        _: TopicPartition,
+        id: PartitionId,
+        target: TimeTarget,
+    ) -> Result<Result<TimedOffset, PartitionError>, Refusal> {
+        let segment = match self.ask(Request::Read(Read::SegmentAt(id, target))).await? {
+            Answer::Read(ReadAnswer::SegmentAt(segment)) => segment,
+            other => mismatch(other),
+        };
+        let found = rt::offload(move || segment.map(|segment| segment.find(target)).transpose()).await;
+        Ok(found.map_err(|error| {
+            tracing::error!(partition = %id, %error, "cannot search a damaged segment");
+            PartitionError::Damaged
+        }))
+    }
+
+    async fn group(&self, credential: &Credential, name: &str) -> Result<Option<Presence>, Refusal> {
+        let mut found = read_groups(&self.shard, credential.tenant, Some(name)).await?;
+        Ok(found.pop().map(|(_, presence)| presence))
+    }
+
+    /// Those who ask at the same time share a read.
+    async fn list_groups(&self, credential: &Credential) -> Result<GroupList, Refusal> {
+        let read = |shard: Rc<Shard>, tenant| async move { read_groups(&shard, tenant, None).await.map(Rc::new) };
+        let shard = Rc::clone(&self.shard);
+        match self.group_lists.join(&credential.tenant, move |tenant| read(Rc::clone(&shard), tenant)) {
+            Some(list) => list.await.expect("its task runs as long as the shard"),
+            None => read(Rc::clone(&self.shard), credential.tenant).await,
+        }
+    }
+
+    async fn offsets(
+        &self,
+        _: &Credential,
+        group: GroupId,
+        queues: Option<Vec<QueueId>>,
+    ) -> Result<Vec<QueueOffsets>, Refusal> {
+        match run_job(&self.shard, GroupJob::Offsets(group, queues)).await? {
+            GroupOutcome::Offsets(offsets) => Ok(offsets),
+            other => mismatch(other),
+        }
+    }
+
+    async fn write_group(&self, _: &Credential, write: GroupWrite) -> Result<GroupWritten, Refusal> {
+        match run_job(&self.shard, GroupJob::Write(write)).await? {
+            GroupOutcome::Written { generation, .. } => Ok(GroupWritten::Stored { generation }),
+            GroupOutcome::Fenced(fence) => Ok(GroupWritten::Fenced(fence)),
+            other => mismatch(other),
+        }
+    }
+
+    async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
+        let action = GroupAction::Delete { registration: true };
+        let change = GroupChange { tenant: credential.tenant, group: name, queue: None, action };
+        self.ask(Request::ChangeGroup(change)).await.map(drop)
+    }
+
+    async fn idle_groups(
+        &self,
+        after: Option<GroupId>,
+        with_offsets: Option<Duration>,
+        without_offsets: Duration,
+    ) -> Result<Vec<GroupId>, Refusal> {
+        let micros = |duration: Duration| duration.as_micros() as i64;
+        let (with_offsets_us, without_offsets_us) = (with_offsets.map(micros), micros(without_offsets));
+        match run_job(&self.shard, GroupJob::Idle { after, with_offsets_us, without_offsets_us }).await? {
+            GroupOutcome::Idle(page) => Ok(page),
+            other => mismatch(other),
+        }
+    }
+
+    async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {
+        match run_job(&self.shard, GroupJob::Heartbeat(cluster.into(), row)).await? {
+            GroupOutcome::Nodes(rows) => Ok(rows),
+            other => mismatch(other),
+        }
+    }
+
+    async fn remove_node(&self, cluster: &str, row: NodeRow) -> Result<(), Refusal> {
+        run_job(&self.shard, GroupJob::Leave(cluster.into(), row)).await.map(drop)
+    }
+}
+
+/// A list of topics that other clients may have too.
+struct SharedTopics(Rc<ReadAnswer>);
+
+impl Deref for SharedTopics {
+    type Target = [TopicRow];
+
+    fn deref(&self) -> &[TopicRow] {
+        match &*self.0 {
+            ReadAnswer::Topics(rows) => rows,
+            other => mismatch(other),
+        }
+    }
+}
+
+async fn run_job(shard: &Shard, job: GroupJob) -> Result<GroupOutcome, Refusal> {
+    match shard.store.request(Request::KafkaGroups(job)).await.map_err(refusal)? {
+        Answer::KafkaGroups(outcome) => Ok(outcome),
+        other => mismatch(other),
+    }
+}
+
+/// The groups of a tenant, or the one with this name.
+async fn read_groups(shard: &Shard, tenant: TenantId, name: Option<&str>) -> Result<Vec<(String, Presence)>, Refusal> {
+    match run_job(shard, GroupJob::List(tenant, name.map(Into::into))).await? {
+        GroupOutcome::Groups(groups) => {
+            Ok(groups.into_iter().map(|(name, presence)| (name.to_string(), presence.unwrap_or_default())).collect())
+        }
+        other => mismatch(other),
+    }
+}
+
+/// The client is not told the details, which may name the database.
+fn refusal(failure: Failure) -> Refusal {
+    let message = match failure {
+        Failure::Overloaded => "The broker's database is overloaded; try again",
+        _ => "The broker's database is unavailable; try again",
+    };
+    Refusal { cause: Cause::Unavailable, message: message.into() }
+}
+
+#[track_caller]
+fn mismatch(answer: impl fmt::Debug) -> ! {
+    unreachable!("the store's answer does not match the request: {answer:?}")
+}
