@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::future::select;
-use queen_kafka::registry::{Membership, Standing, Timing, View};
+use queen_kafka::registry::{Membership, RegistryStatus, Timing, View};
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -41,12 +41,12 @@ impl<H: Host> Kafka<H> {
             let renewed = self.storage().renew_node(&self.config.cluster_id, membership.row.clone()).await;
             let rows = renewed.unwrap_or_default();
             match membership.answered(&rows, sent_ms, self.host.now_ms()) {
-                Standing::Member(view) => self.publish(view),
-                Standing::Waiting if rows.is_empty() || std::mem::replace(&mut was_waiting, true) => {}
-                Standing::Waiting => {
+                RegistryStatus::Member(view) => self.publish(view),
+                RegistryStatus::Waiting if rows.is_empty() || std::mem::replace(&mut was_waiting, true) => {}
+                RegistryStatus::Waiting => {
                     tracing::info!("Kafka node id {id} is still registered; waiting for that to expire")
                 }
-                Standing::Duplicate(address) => {
+                RegistryStatus::Duplicate(address) => {
                     self.shared().duplicate.get_or_init(|| address);
                     // An orderly stop hands the ephemeral queues over. The exit code tells why it came.
                     let _stopping = kill_process(getpid(), Signal::TERM);

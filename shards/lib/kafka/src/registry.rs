@@ -59,7 +59,7 @@ impl View {
     /// Whether a group has had the same coordinator all the time since then. If it has been away and has come back, what
     /// this broker remembers of its members is out of date.
     #[must_use]
-    pub fn is_unbroken(&self, group: &str, since_ms: u64) -> bool {
+    pub fn has_kept_coordinator(&self, group: &str, since_ms: u64) -> bool {
         let present = self.cluster.coordinator(group);
         let departed = self.departed.iter().filter(|(_, left_ms)| *left_ms > since_ms).map(|(node, _)| node.clone());
         self.lease_ms.start <= since_ms && Cluster::new(present.clone(), departed).coordinator(group) == present
@@ -68,7 +68,7 @@ impl View {
 
 /// What an answer of the registry means.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum RegistryStatus {
     /// The broker is a member.
     Member(View),
     /// Another row has its id. That may be left from its own crash, and then expires.
@@ -86,33 +86,33 @@ pub struct Membership {
     /// The view after the last answer in which it was a member.
     view: Option<View>,
     /// The fences that the other row with its id has shown.
-    rival_fences: Vec<i64>,
+    duplicate_fences: Vec<i64>,
 }
 
 impl Membership {
     /// One heartbeat of a crashed broker may still arrive. With more, it is alive.
-    const RIVAL_FENCES_MAX: usize = 2;
+    const DUPLICATE_FENCES_MAX: usize = 2;
 
     /// A broker that has not sent a heartbeat yet. `incarnation` is a random number.
     #[must_use]
     pub fn new(own: KafkaNode, incarnation: i64, timing: Timing) -> Self {
         let KafkaNode { id, address: Address { host, port } } = own;
         let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
-        Self { row, timing, view: None, rival_fences: Vec::new() }
+        Self { row, timing, view: None, duplicate_fences: Vec::new() }
     }
 
     /// Takes the live rows, with which a heartbeat that was sent at `sent_ms` is answered.
-    pub fn answered(&mut self, rows: &[NodeRow], sent_ms: u64, now_ms: u64) -> Standing {
+    pub fn answered(&mut self, rows: &[NodeRow], sent_ms: u64, now_ms: u64) -> RegistryStatus {
         let node =
             |row: &NodeRow| KafkaNode { id: row.id, address: Address { host: row.host.clone(), port: row.port } };
-        let Some(own) = rows.iter().find(|row| row.id == self.row.id) else { return Standing::Waiting };
+        let Some(own) = rows.iter().find(|row| row.id == self.row.id) else { return RegistryStatus::Waiting };
         if own.incarnation != self.row.incarnation {
-            self.rival_fences.push(own.fence);
-            self.rival_fences.dedup();
-            let is_alive = self.rival_fences.len() > Self::RIVAL_FENCES_MAX;
-            return if is_alive { Standing::Duplicate(node(own).address) } else { Standing::Waiting };
+            self.duplicate_fences.push(own.fence);
+            self.duplicate_fences.dedup();
+            let is_alive = self.duplicate_fences.len() > Self::DUPLICATE_FENCES_MAX;
+            return if is_alive { RegistryStatus::Duplicate(node(own).address) } else { RegistryStatus::Waiting };
         }
-        self.rival_fences.clear();
+        self.duplicate_fences.clear();
         self.row.fence = own.fence;
         let start_ms = match self.view.as_ref().map(|view| &view.lease_ms) {
             None => now_ms,
@@ -127,7 +127,7 @@ impl Membership {
             departed.extend(before.cluster.nodes().iter().map(|node| (node.clone(), now_ms)).chain(before.departed));
         }
         departed.retain(|(node, _)| rows.iter().all(|row| row.id != node.id));
-        Standing::Member(self.view.insert(View { cluster, lease_ms, fence: Some(own.fence), departed }).clone())
+        RegistryStatus::Member(self.view.insert(View { cluster, lease_ms, fence: Some(own.fence), departed }).clone())
     }
 
     /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire.
@@ -151,7 +151,9 @@ mod tests {
         let mut membership = membership();
         let rows = [membership.row.clone()];
         for (sent_ms, now_ms, lease_ms) in [(0, 5, 5..3000), (1000, 2999, 5..4000), (3500, 4000, 5000..6500)] {
-            let Standing::Member(view) = membership.answered(&rows, sent_ms, now_ms) else { panic!("not a member") };
+            let RegistryStatus::Member(view) = membership.answered(&rows, sent_ms, now_ms) else {
+                panic!("not a member")
+            };
             assert_eq!(view.coordinator("g", lease_ms.end), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
             assert_eq!(view.lease_ms, lease_ms);
         }
@@ -163,9 +165,11 @@ mod tests {
         let rows = [1, 2].map(|id| NodeRow { id, ..membership.row.clone() });
         membership.answered(&rows[..1], 0, 0);
         membership.answered(&rows, 1000, 1000);
-        let Standing::Member(view) = membership.answered(&rows[..1], 2000, 2000) else { panic!("not a member") };
-        assert!(!view.is_unbroken("orders-consumer", 500) && view.is_unbroken("orders-consumer", 2000));
-        assert!((0..20).any(|group| view.is_unbroken(&group.to_string(), 500)), "other groups have stayed");
+        let RegistryStatus::Member(view) = membership.answered(&rows[..1], 2000, 2000) else { panic!("not a member") };
+        assert!(
+            !view.has_kept_coordinator("orders-consumer", 500) && view.has_kept_coordinator("orders-consumer", 2000)
+        );
+        assert!((0..20).any(|group| view.has_kept_coordinator(&group.to_string(), 500)), "other groups have stayed");
     }
 
     #[test]
@@ -173,7 +177,7 @@ mod tests {
         let mut membership = membership();
         let mut answer =
             |fence| membership.answered(&[NodeRow { incarnation: 8, fence, ..membership.row.clone() }], 0, 0);
-        assert!([1, 2, 2, 2].into_iter().all(|fence| answer(fence) == Standing::Waiting));
-        assert!(matches!(answer(3), Standing::Duplicate(_)));
+        assert!([1, 2, 2, 2].into_iter().all(|fence| answer(fence) == RegistryStatus::Waiting));
+        assert!(matches!(answer(3), RegistryStatus::Duplicate(_)));
     }
 }

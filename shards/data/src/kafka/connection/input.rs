@@ -38,7 +38,7 @@ impl RequestMemory {
 
 /// Whether a connection may be read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum ReadLimit {
     /// For this many bytes.
     Available(usize),
     /// Not until one of its own requests is answered.
@@ -76,22 +76,22 @@ impl Input {
     }
 
     /// Whether more may be read.
-    pub(super) fn reserve(&mut self) -> Room {
+    pub(super) fn reserve(&mut self) -> ReadLimit {
         let has_requests = self.held > self.partial.len();
         let is_short = self.memory.is_short();
         if is_short && self.held < RESERVED_BYTES && self.frames.len() < REQUESTS_MAX {
-            return Room::Available(RESERVED_BYTES - self.held);
+            return ReadLimit::Available(RESERVED_BYTES - self.held);
         }
         if has_requests && (is_short || self.frames.len() >= REQUESTS_MAX || self.held >= BYTES_MAX) {
-            return Room::ConnectionIsFull;
+            return ReadLimit::ConnectionIsFull;
         }
         if is_short && self.turn.is_none() {
             self.turn = self.memory.turns.take();
             if self.turn.is_none() {
-                return Room::NodeIsFull;
+                return ReadLimit::NodeIsFull;
             }
         }
-        Room::Available(usize::MAX)
+        ReadLimit::Available(usize::MAX)
     }
 
     /// Adds bytes that have arrived.
@@ -161,10 +161,10 @@ mod tests {
             }
             assert!(
                 [first.reserve(), second.reserve(), quiet.reserve()]
-                    == [Room::Available(usize::MAX), Room::NodeIsFull, Room::Available(RESERVED_BYTES)]
+                    == [ReadLimit::Available(usize::MAX), ReadLimit::NodeIsFull, ReadLimit::Available(RESERVED_BYTES)]
             );
             drop(first);
-            assert!(second.reserve() == Room::Available(usize::MAX) && memory.used() == RESERVED_BYTES);
+            assert!(second.reserve() == ReadLimit::Available(usize::MAX) && memory.used() == RESERVED_BYTES);
         }
     }
 }

@@ -22,7 +22,7 @@ use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES};
 
 pub(super) use self::input::RequestMemory;
 use self::{
-    input::{Input, REQUESTS_MAX, Room},
+    input::{Input, REQUESTS_MAX, ReadLimit},
     output::Output,
 };
 use super::{
@@ -78,7 +78,7 @@ struct Connection<'c, H: Host> {
     timeout: Rc<Slot>,
     pause: Deadline,
     /// Whether the last response says why the connection ends.
-    has_last_word: bool,
+    has_final_response: bool,
 }
 
 /// Serves a connection until it ends.
@@ -97,7 +97,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
         partial_since_ms: 0,
         timeout,
         pause: Deadline::new(),
-        has_last_word: false,
+        has_final_response: false,
     };
     let ended = poll_fn(|cx| connection.poll(cx)).await;
     timeouts.remove_slot(slot);
@@ -179,9 +179,9 @@ impl<'c, H: Host> Connection<'c, H> {
             return Ok(true);
         }
         let room_bytes = match self.input.reserve() {
-            Room::Available(bytes) => bytes,
-            Room::ConnectionIsFull => return Ok(false),
-            Room::NodeIsFull => {
+            ReadLimit::Available(bytes) => bytes,
+            ReadLimit::ConnectionIsFull => return Ok(false),
+            ReadLimit::NodeIsFull => {
                 if self.stream.may_read_now() {
                     // The delay is not the client's fault.
                     self.active_ms = Some(now_ms);
@@ -250,7 +250,7 @@ impl<'c, H: Host> Connection<'c, H> {
             Ok(Reply::Now(frame)) => self.output.push(frame),
             Ok(Reply::Parked(rest)) => self.current = Some((rest, 0)),
             Ok(Reply::Last(frame, hangup)) => {
-                self.has_last_word = true;
+                self.has_final_response = true;
                 self.output.push(frame);
                 self.hang_up(hangup);
             }
@@ -289,7 +289,7 @@ impl<'c, H: Host> Connection<'c, H> {
     /// Waits a moment for the client to close too. Closing with unread input would reset the connection, and the kernel
     /// would drop the last responses.
     async fn linger(mut self) {
-        if self.has_last_word {
+        if self.has_final_response {
             rt::sleep(LINGER).await;
         }
         self.stream.finish();

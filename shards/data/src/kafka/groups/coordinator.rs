@@ -126,7 +126,7 @@ impl<H: Host> Coordinator<'_, H> {
         self.stored.generation = generation;
         loop {
             self.kafka.check_coordinator(&self.id.name)?;
-            if !self.kafka.view().is_unbroken(&self.id.name, self.since_ms) {
+            if !self.kafka.view().has_kept_coordinator(&self.id.name, self.since_ms) {
                 return Err(ErrorCode::NOT_COORDINATOR);
             }
             let now_ms = self.kafka.host.now_ms();

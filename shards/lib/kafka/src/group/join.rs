@@ -4,9 +4,9 @@ use queen_wire::kafka::{ErrorCode, join_group};
 
 use super::{
     Group, GroupState, Join, MEMBERS_MAX, MemberRef, Reply,
+    members::{Member, MemberId, Waiter},
     profile::Profile,
     rebalance::Phase,
-    roster::{Member, MemberId, Waiter},
 };
 
 /// From this version on, a dynamic member first fetches an id and then joins with it.
@@ -47,7 +47,7 @@ impl<T: Copy> Group<T> {
             Some(old_id) => self.replace_static_member(token, &old_id, member, join.version, now_ms),
             None if !has_id && member.instance_id.is_none() && join.version >= MEMBER_ID_REQUIRED_VERSION => {
                 self.replies.push((token, Reply::join_error(ErrorCode::MEMBER_ID_REQUIRED, &member.id)));
-                self.roster.insert_pending(member.id, now_ms + member.profile.session_timeout_ms);
+                self.members.insert_pending(member.id, now_ms + member.profile.session_timeout_ms);
             }
             None => self.add_member(token, member, &join.protocol_type, now_ms),
         }
@@ -63,9 +63,9 @@ impl<T: Copy> Group<T> {
     /// The entry that a join replaces: the sender's own, or that of an earlier process with its instance id.
     fn previous_entry(&self, sender: &MemberRef) -> Result<Option<&Member<T>>, ErrorCode> {
         match &sender.instance_id {
-            None if sender.member_id.is_empty() || self.roster.is_pending(&sender.member_id) => Ok(None),
-            Some(instance_id) if sender.member_id.is_empty() => Ok(self.roster.get_static(instance_id)),
-            _ => self.roster.identify(sender).map(Some),
+            None if sender.member_id.is_empty() || self.members.is_pending(&sender.member_id) => Ok(None),
+            Some(instance_id) if sender.member_id.is_empty() => Ok(self.members.get_static(instance_id)),
+            _ => self.members.identify(sender).map(Some),
         }
     }
 
@@ -75,7 +75,7 @@ impl<T: Copy> Group<T> {
         let prefix = &name[..name.floor_char_boundary(ID_PREFIX_BYTES_MAX)];
         let hex = format!("{:032x}", join.entropy);
         let id = [prefix, &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-");
-        if self.roster.get(&id).is_some() || self.roster.is_pending(&id) {
+        if self.members.get(&id).is_some() || self.members.is_pending(&id) {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         Ok(id.into())
@@ -88,12 +88,12 @@ impl<T: Copy> Group<T> {
         protocol_type: &str,
     ) -> Result<(), ErrorCode> {
         let type_fits =
-            if self.roster.is_empty() { !protocol_type.is_empty() } else { protocol_type == self.protocol_type };
-        if !type_fits || !self.roster.has_common_protocol(&member.profile, previous) {
+            if self.members.is_empty() { !protocol_type.is_empty() } else { protocol_type == self.protocol_type };
+        if !type_fits || !self.members.has_common_protocol(&member.profile, previous) {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        let is_counted = previous.is_some() || self.roster.is_pending(&member.id);
-        if !is_counted && self.roster.ids_in_use() >= MEMBERS_MAX {
+        let is_counted = previous.is_some() || self.members.is_pending(&member.id);
+        if !is_counted && self.members.ids_in_use() >= MEMBERS_MAX {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
         self.check_memory(member.base_bytes(), previous.map_or(0, Member::base_bytes))
@@ -116,7 +116,7 @@ impl<T: Copy> Group<T> {
     /// it joins because it wants to assign again.
     fn rejoin(&mut self, token: T, mut member: Member<T>, now_ms: u64) {
         self.fail_waiter(&member.id, ErrorCode::REBALANCE_IN_PROGRESS);
-        let previous = self.roster.remove(&member.id);
+        let previous = self.members.remove(&member.id);
         let may_be_retry = match self.state() {
             GroupState::CompletingRebalance => true,
             GroupState::Stable => member.id != self.leader,
@@ -134,7 +134,7 @@ impl<T: Copy> Group<T> {
     /// the leader may be assigning to the old id.
     fn replace_static_member(&mut self, token: T, old_id: &str, mut member: Member<T>, version: i16, now_ms: u64) {
         self.fail_waiter(old_id, ErrorCode::FENCED_INSTANCE_ID);
-        let previous = self.roster.remove(old_id);
+        let previous = self.members.remove(old_id);
         let is_leader = previous.id == self.leader;
         if is_leader {
             self.leader = member.id.clone();
@@ -159,7 +159,7 @@ impl<T: Copy> Group<T> {
 
     fn await_next_generation(&mut self, token: T, mut member: Member<T>, now_ms: u64) {
         member.session.waiter = Some(Waiter::Join(token));
-        self.roster.insert(member);
+        self.members.insert(member);
         self.start_rebalance(now_ms);
         self.complete_join_if_ready(now_ms);
     }
@@ -167,8 +167,8 @@ impl<T: Copy> Group<T> {
     fn resume_generation(&mut self, mut member: Member<T>, now_ms: u64) -> join_group::Response<'static> {
         let id = member.id.clone();
         member.session.knows_id = true;
-        self.roster.insert(member);
-        self.roster.renew(&id, now_ms);
+        self.members.insert(member);
+        self.members.renew(&id, now_ms);
         self.join_response(&id)
     }
 
@@ -184,7 +184,7 @@ impl<T: Copy> Group<T> {
             protocol_name: Some(self.protocol_name.clone().into()),
             leader: self.leader.to_string().into(),
             member_id: id.to_string().into(),
-            members: if *id == self.leader { self.roster.iter().map(entry).collect() } else { Vec::new() },
+            members: if *id == self.leader { self.members.iter().map(entry).collect() } else { Vec::new() },
             ..Default::default()
         }
     }

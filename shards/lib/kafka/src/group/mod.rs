@@ -7,18 +7,18 @@
 //! After every change, the caller sends what [`Group::take_replies`] returns and sets its timer to [`Group::due_ms`].
 
 mod join;
+mod members;
 mod messages;
 mod profile;
 mod rebalance;
-mod roster;
 mod sync;
 
 use std::{collections::HashSet, mem};
 
+use members::{Member, MemberId, Members, Waiter};
 pub use messages::{Join, MemberRef, Reply, SyncRequest};
 use queen_wire::kafka::{ErrorCode, consumer_protocol, describe_groups};
 use rebalance::Phase;
-use roster::{Member, MemberId, Roster, Waiter};
 
 /// The most members of a group, including clients that have received an id and not yet joined with it.
 pub const MEMBERS_MAX: usize = 5_000;
@@ -73,7 +73,7 @@ pub struct Group<T> {
     protocol_name: String,
     /// The leader of the current generation. It may have left if a rebalance has begun since.
     leader: MemberId,
-    roster: Roster<T>,
+    members: Members<T>,
     replies: Vec<(T, Reply)>,
 }
 
@@ -87,7 +87,7 @@ impl<T: Copy> Group<T> {
             protocol_type: String::new(),
             protocol_name: String::new(),
             leader: MemberId::default(),
-            roster: Roster::new(),
+            members: Members::new(),
             replies: Vec::new(),
         }
     }
@@ -104,11 +104,11 @@ impl<T: Copy> Group<T> {
     /// Removes a member or a pending id. The instance id alone is enough to name a static member.
     pub fn leave(&mut self, member: &MemberRef, now_ms: u64) -> ErrorCode {
         let id = match &member.instance_id {
-            None if self.roster.is_pending(&member.member_id) => Ok(member.member_id.as_str().into()),
+            None if self.members.is_pending(&member.member_id) => Ok(member.member_id.as_str().into()),
             Some(instance_id) if member.member_id.is_empty() => {
-                self.roster.get_static(instance_id).map(|member| member.id.clone()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)
+                self.members.get_static(instance_id).map(|member| member.id.clone()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)
             }
-            _ => self.roster.identify(member).map(|member| member.id.clone()),
+            _ => self.members.identify(member).map(|member| member.id.clone()),
         };
         match id {
             Ok(id) => {
@@ -125,7 +125,7 @@ impl<T: Copy> Group<T> {
     /// The client is not in the current generation, or that has no assignments yet. As an exception, anybody may commit
     /// to an empty group with a negative generation.
     pub fn check_commit(&mut self, member: &MemberRef, generation: i32, now_ms: u64) -> Result<(), ErrorCode> {
-        if generation < 0 && self.roster.is_empty() {
+        if generation < 0 && self.members.is_empty() {
             return Ok(());
         }
         self.check_in(member, generation, now_ms)?;
@@ -143,11 +143,11 @@ impl<T: Copy> Group<T> {
         T: PartialEq,
     {
         let waiters = [Some(Waiter::Join(token)), Some(Waiter::Sync(token))];
-        let Some(member) = self.roster.iter().find(|member| waiters.contains(&member.session.waiter)) else { return };
+        let Some(member) = self.members.iter().find(|member| waiters.contains(&member.session.waiter)) else { return };
         let (id, can_return) = (member.id.clone(), member.session.knows_id || member.instance_id.is_some());
         self.fail_waiter(&id, ErrorCode::COORDINATOR_NOT_AVAILABLE);
         if can_return {
-            self.roster.renew(&id, now_ms);
+            self.members.renew(&id, now_ms);
         } else {
             self.evict(&id, now_ms);
         }
@@ -158,7 +158,7 @@ impl<T: Copy> Group<T> {
         while let Some(due_ms) = self.due_ms().filter(|due_ms| *due_ms <= now_ms) {
             if self.phase.due_ms() == Some(due_ms) {
                 self.handle_phase_timeout(now_ms);
-            } else if let Some((_, id)) = self.roster.next_expiry().cloned() {
+            } else if let Some((_, id)) = self.members.next_expiry().cloned() {
                 self.evict(&id, now_ms);
             }
         }
@@ -166,7 +166,7 @@ impl<T: Copy> Group<T> {
 
     /// When to call [`Self::tick`] next. Only a vacant group has no deadline.
     pub fn due_ms(&self) -> Option<u64> {
-        let expires_ms = self.roster.next_expiry().map(|(expires_ms, _)| *expires_ms);
+        let expires_ms = self.members.next_expiry().map(|(expires_ms, _)| *expires_ms);
         expires_ms.into_iter().chain(self.phase.due_ms()).min()
     }
 
@@ -197,12 +197,12 @@ impl<T: Copy> Group<T> {
 
     /// The number of members.
     pub fn members(&self) -> usize {
-        self.roster.len()
+        self.members.len()
     }
 
     /// Whether the group has neither members nor pending ids.
     pub fn is_vacant(&self) -> bool {
-        self.roster.ids_in_use() == 0
+        self.members.ids_in_use() == 0
     }
 
     /// The protocol type of the members. An empty group keeps the last one.
@@ -212,7 +212,7 @@ impl<T: Copy> Group<T> {
 
     /// An estimate of the group's size in memory, computed in constant time.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.protocol_type.len() + self.protocol_name.len() + self.roster.memory_bytes()
+        size_of::<Self>() + self.protocol_type.len() + self.protocol_name.len() + self.members.memory_bytes()
     }
 
     /// The entry for DescribeGroups, without group id and operations. Only a stable group shows its protocol, metadata
@@ -231,7 +231,7 @@ impl<T: Copy> Group<T> {
             group_state: self.state().name().into(),
             protocol_type: self.protocol_type.clone().into(),
             protocol_data: protocol.unwrap_or_default().to_owned().into(),
-            members: self.roster.iter().map(describe_member).collect(),
+            members: self.members.iter().map(describe_member).collect(),
             ..Default::default()
         }
     }
@@ -239,7 +239,7 @@ impl<T: Copy> Group<T> {
     /// The topics that the members subscribe to. `None` stands for all: some metadata is not a readable subscription.
     pub fn subscribed_topics(&self) -> Option<HashSet<&str>> {
         let mut all = HashSet::new();
-        for topics in self.roster.iter().flat_map(|member| member.profile.subscriptions()) {
+        for topics in self.members.iter().flat_map(|member| member.profile.subscriptions()) {
             all.extend(topics.filter(|_| self.is_consumer_group())?);
         }
         Some(all)
@@ -251,16 +251,16 @@ impl<T: Copy> Group<T> {
 
     /// Checks that the sender is a member of the current generation, and renews its session.
     fn check_in(&mut self, sender: &MemberRef, generation: i32, now_ms: u64) -> Result<(), ErrorCode> {
-        self.roster.identify(sender)?;
+        self.members.identify(sender)?;
         if generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        self.roster.renew(&sender.member_id, now_ms);
+        self.members.renew(&sender.member_id, now_ms);
         Ok(())
     }
 
     fn check_memory(&self, added_bytes: usize, freed_bytes: usize) -> Result<(), ErrorCode> {
-        if self.roster.memory_bytes() + added_bytes - freed_bytes > GROUP_BYTES_MAX {
+        if self.members.memory_bytes() + added_bytes - freed_bytes > GROUP_BYTES_MAX {
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
         Ok(())
@@ -268,7 +268,7 @@ impl<T: Copy> Group<T> {
 
     /// Answers the member's waiting request, if it has one, with an error.
     fn fail_waiter(&mut self, id: &str, code: ErrorCode) {
-        match self.roster.update(id, |session| session.waiter.take()) {
+        match self.members.update(id, |session| session.waiter.take()) {
             // As in Kafka, a removed member does not get its id back.
             Some(Waiter::Join(token)) if code == ErrorCode::UNKNOWN_MEMBER_ID => {
                 self.replies.push((token, Reply::join_error(code, "")))
@@ -281,9 +281,9 @@ impl<T: Copy> Group<T> {
 
     /// Removes a pending id, or removes a member and rebalances the others.
     fn evict(&mut self, id: &str, now_ms: u64) {
-        if !self.roster.remove_pending(id) {
+        if !self.members.remove_pending(id) {
             self.fail_waiter(id, ErrorCode::UNKNOWN_MEMBER_ID);
-            self.roster.remove(id);
+            self.members.remove(id);
             self.start_rebalance(now_ms);
         }
         self.complete_join_if_ready(now_ms);

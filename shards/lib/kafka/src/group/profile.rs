@@ -68,7 +68,7 @@ impl Profile {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        // The roster has a second copy of the name.
+        // The index of protocols has a second copy of the name.
         let bytes = |protocol: &Protocol| PROTOCOL_OVERHEAD_BYTES + 2 * protocol.name.len() + protocol.metadata.len();
         self.client_id.len() + self.client_host.len() + self.protocols.iter().map(bytes).sum::<usize>()
     }

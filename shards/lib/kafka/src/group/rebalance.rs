@@ -2,7 +2,7 @@
 
 use queen_wire::kafka::ErrorCode;
 
-use super::{Group, GroupState, Reply, roster::Waiter};
+use super::{Group, GroupState, Reply, members::Waiter};
 
 /// The state of a group, with the deadlines that belong to it.
 #[derive(Clone, Copy, Debug)]
@@ -43,12 +43,12 @@ impl<T: Copy> Group<T> {
         if self.state() == GroupState::PreparingRebalance {
             return;
         }
-        for id in self.roster.ids_where(|member| !member.session.is_joining()) {
-            if self.roster[&id].session.waiter.is_some() {
+        for id in self.members.ids_where(|member| !member.session.is_joining()) {
+            if self.members[&id].session.waiter.is_some() {
                 self.fail_waiter(&id, ErrorCode::REBALANCE_IN_PROGRESS);
-                self.roster.renew(&id, now_ms);
+                self.members.renew(&id, now_ms);
             }
-            self.roster.update(&id, |session| {
+            self.members.update(&id, |session| {
                 session.assignment = Vec::new();
                 session.owes_sync = false;
             });
@@ -62,8 +62,8 @@ impl<T: Copy> Group<T> {
 
     pub(super) fn complete_join_if_ready(&mut self, now_ms: u64) {
         let is_ready = match self.phase {
-            Phase::JoinDelay { .. } => self.roster.is_empty(),
-            Phase::Joining { .. } => self.roster.is_empty() || self.roster.have_all_joined(),
+            Phase::JoinDelay { .. } => self.members.is_empty(),
+            Phase::Joining { .. } => self.members.is_empty() || self.members.have_all_joined(),
             _ => false,
         };
         if is_ready {
@@ -87,32 +87,32 @@ impl<T: Copy> Group<T> {
 
     /// Ends the join phase. Dynamic members that have not joined are dropped, and static ones keep their place.
     fn complete_join(&mut self, now_ms: u64) {
-        for id in self.roster.ids_where(|member| !member.session.is_joining() && member.instance_id.is_none()) {
-            self.roster.remove(&id);
+        for id in self.members.ids_where(|member| !member.session.is_joining() && member.instance_id.is_none()) {
+            self.members.remove(&id);
         }
-        if self.roster.is_empty() {
+        if self.members.is_empty() {
             return self.start_generation(Phase::Empty);
         }
         let deadline_ms = self.phase_deadline_ms(now_ms);
-        let joiners = self.roster.ids_where(|member| member.session.is_joining());
+        let joiners = self.members.ids_where(|member| member.session.is_joining());
         let Some(leader) = joiners.iter().find(|id| **id == self.leader).or(joiners.first()) else {
             // Only absent static members are left. The group waits until one returns or all have expired.
             self.phase = Phase::Joining { deadline_ms };
             return;
         };
         self.leader = leader.clone();
-        self.protocol_name = self.roster.elect_protocol(leader).to_owned();
+        self.protocol_name = self.members.elect_protocol(leader).to_owned();
         self.start_generation(Phase::Syncing { deadline_ms });
         for id in joiners {
-            if let Some(Waiter::Join(token)) = self.roster[&id].session.waiter {
+            if let Some(Waiter::Join(token)) = self.members[&id].session.waiter {
                 self.replies.push((token, Reply::Join(self.join_response(&id))));
             }
-            self.roster.update(&id, |session| {
+            self.members.update(&id, |session| {
                 session.waiter = None;
                 session.knows_id = true;
                 session.owes_sync = true;
             });
-            self.roster.renew(&id, now_ms);
+            self.members.renew(&id, now_ms);
         }
     }
 
@@ -123,7 +123,7 @@ impl<T: Copy> Group<T> {
     }
 
     fn evict_unsynced(&mut self, now_ms: u64) {
-        for id in self.roster.ids_where(|member| member.session.owes_sync) {
+        for id in self.members.ids_where(|member| member.session.owes_sync) {
             self.evict(&id, now_ms);
         }
     }
@@ -134,6 +134,6 @@ impl<T: Copy> Group<T> {
 
     /// A phase may take as long as the largest rebalance timeout among the members at its start.
     fn phase_deadline_ms(&self, now_ms: u64) -> u64 {
-        now_ms + self.roster.iter().map(|member| member.profile.rebalance_timeout_ms).max().unwrap_or(0)
+        now_ms + self.members.iter().map(|member| member.profile.rebalance_timeout_ms).max().unwrap_or(0)
     }
 }

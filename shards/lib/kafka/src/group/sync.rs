@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use queen_wire::kafka::{ErrorCode, sync_group};
 
-use super::{Group, GroupState, Reply, SyncRequest, rebalance::Phase, roster::Waiter};
+use super::{Group, GroupState, Reply, SyncRequest, members::Waiter, rebalance::Phase};
 
 impl<T: Copy> Group<T> {
     /// Handles a SyncGroup request. The token gets one [`Reply::Sync`], now or when the sync phase ends.
@@ -30,7 +30,7 @@ impl<T: Copy> Group<T> {
             _ => return Err(ErrorCode::REBALANCE_IN_PROGRESS),
         }
         self.fail_waiter(id, ErrorCode::REBALANCE_IN_PROGRESS);
-        self.roster.update(id, |session| {
+        self.members.update(id, |session| {
             session.waiter = Some(Waiter::Sync(token));
             session.expires_ms = None;
             session.owes_sync = false;
@@ -49,27 +49,27 @@ impl<T: Copy> Group<T> {
             return Err(code);
         }
         for (id, assignment) in assignments {
-            if self.roster.get(id).is_some() {
-                self.roster.update(id, |session| session.assignment = assignment.to_vec());
+            if self.members.get(id).is_some() {
+                self.members.update(id, |session| session.assignment = assignment.to_vec());
             }
         }
-        for id in self.roster.ids_where(|member| member.session.waiter.is_some()) {
+        for id in self.members.ids_where(|member| member.session.waiter.is_some()) {
             self.answer_sync(&id, now_ms);
         }
         Ok(())
     }
 
     fn answer_sync(&mut self, id: &str, now_ms: u64) {
-        let Some(Waiter::Sync(token)) = self.roster.update(id, |session| session.waiter.take()) else {
+        let Some(Waiter::Sync(token)) = self.members.update(id, |session| session.waiter.take()) else {
             unreachable!("only syncs wait after the join phase");
         };
         let response = sync_group::Response {
             protocol_type: Some(self.protocol_type.clone().into()),
             protocol_name: Some(self.protocol_name.clone().into()),
-            assignment: self.roster[id].session.assignment.clone().into(),
+            assignment: self.members[id].session.assignment.clone().into(),
             ..Default::default()
         };
         self.replies.push((token, Reply::Sync(response)));
-        self.roster.renew(id, now_ms);
+        self.members.renew(id, now_ms);
     }
 }

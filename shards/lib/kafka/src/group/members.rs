@@ -11,7 +11,7 @@ use queen_wire::kafka::ErrorCode;
 
 use super::{MemberRef, profile::Profile};
 
-/// Estimates of what an entry takes in the roster's trees, without the strings that it points to.
+/// Estimates of what an entry takes in the trees of [`Members`], without the strings that it points to.
 const MEMBER_OVERHEAD_BYTES: usize = 384;
 const PENDING_ID_OVERHEAD_BYTES: usize = 96;
 
@@ -95,8 +95,8 @@ impl SessionIndex {
 }
 
 #[derive(Debug)]
-pub struct Roster<T> {
-    members: BTreeMap<MemberId, Member<T>>,
+pub struct Members<T> {
+    by_id: BTreeMap<MemberId, Member<T>>,
     /// The ids that clients have been told to join with, and when each expires.
     pending_ids: BTreeMap<MemberId, u64>,
     /// The member that holds each instance id.
@@ -107,10 +107,10 @@ pub struct Roster<T> {
     base_bytes: usize,
 }
 
-impl<T> Roster<T> {
+impl<T> Members<T> {
     pub fn new() -> Self {
         Self {
-            members: BTreeMap::new(),
+            by_id: BTreeMap::new(),
             pending_ids: BTreeMap::new(),
             instances: BTreeMap::new(),
             supporters: BTreeMap::new(),
@@ -120,16 +120,16 @@ impl<T> Roster<T> {
     }
 
     pub fn len(&self) -> usize {
-        self.members.len()
+        self.by_id.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.members.is_empty()
+        self.by_id.is_empty()
     }
 
     /// The number of members and pending ids.
     pub fn ids_in_use(&self) -> usize {
-        self.members.len() + self.pending_ids.len()
+        self.by_id.len() + self.pending_ids.len()
     }
 
     pub fn have_all_joined(&self) -> bool {
@@ -145,7 +145,7 @@ impl<T> Roster<T> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Member<T>> {
-        self.members.values()
+        self.by_id.values()
     }
 
     pub fn ids_where(&self, predicate: impl Fn(&Member<T>) -> bool) -> Vec<MemberId> {
@@ -153,7 +153,7 @@ impl<T> Roster<T> {
     }
 
     pub fn get(&self, id: &str) -> Option<&Member<T>> {
-        self.members.get(id)
+        self.by_id.get(id)
     }
 
     pub fn get_static(&self, instance_id: &str) -> Option<&Member<T>> {
@@ -183,11 +183,11 @@ impl<T> Roster<T> {
         if let Some(instance_id) = &member.instance_id {
             self.instances.insert(instance_id.clone(), member.id.clone());
         }
-        self.members.insert(member.id.clone(), member);
+        self.by_id.insert(member.id.clone(), member);
     }
 
     pub fn remove(&mut self, id: &str) -> Member<T> {
-        let member = self.members.remove(id).expect("the id is a member's");
+        let member = self.by_id.remove(id).expect("the id is a member's");
         self.base_bytes -= member.base_bytes();
         self.sessions.remove(&member);
         for name in member.profile.protocol_names() {
@@ -204,7 +204,7 @@ impl<T> Roster<T> {
     }
 
     pub fn update<R>(&mut self, id: &str, change: impl FnOnce(&mut Session<T>) -> R) -> R {
-        let member = self.members.get_mut(id).expect("the id is a member's");
+        let member = self.by_id.get_mut(id).expect("the id is a member's");
         self.sessions.remove(member);
         let result = change(&mut member.session);
         self.sessions.add(member);
@@ -264,10 +264,10 @@ impl<T> Roster<T> {
     }
 }
 
-impl<T> Index<&str> for Roster<T> {
+impl<T> Index<&str> for Members<T> {
     type Output = Member<T>;
 
     fn index(&self, id: &str) -> &Member<T> {
-        &self.members[id]
+        &self.by_id[id]
     }
 }
