@@ -197,10 +197,3 @@ impl<H: Host> Kafka<H> {
 fn unix_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }
-
-/// 64 random bits.
-fn random() -> u64 {
-    use std::hash::{BuildHasher, RandomState};
-    // Every `RandomState` has other keys, which derive from the system's random numbers.
-    RandomState::new().hash_one(())
-}

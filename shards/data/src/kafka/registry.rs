@@ -12,7 +12,7 @@ use queen_kafka::registry::{Membership, RegistryStatus, Timing, View};
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::{Host, Kafka, Storage, random};
+use super::{Host, Kafka, Storage};
 
 /// How long a stopping broker tries to hand its node id back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 impl<H: Host> Kafka<H> {
     /// Keeps this broker in the registry until the port is closed, and then removes it.
     pub(super) async fn stay_registered(self: Rc<Self>, timing: Timing) {
-        let mut membership = Membership::new(self.config.node.clone(), random().cast_signed(), timing);
+        let mut membership = Membership::new(self.config.node.clone(), rt::random::number().cast_signed(), timing);
         let row = membership.row.clone();
         let (heartbeats, reports) = (self.send_heartbeats(&mut membership), self.report_lease(timing));
         select(pin!(self.closing.wait()), select(pin!(heartbeats), pin!(reports))).await;

@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SyncRequest};
+use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
 use super::{Call, Host, Reply};
-use crate::kafka::{
-    groups::{GroupAnswer, GroupRequest},
-    random,
-};
+use crate::kafka::groups::{GroupAnswer, GroupRequest};
 
 /// The first version of LeaveGroup that names several members.
 const BATCHED_LEAVE_VERSION: i16 = 3;
@@ -61,7 +59,7 @@ pub(super) fn serve_join<'c>(
         protocol_type: request.protocol_type.to_owned(),
         protocols: protocols.collect(),
         version: call.version,
-        entropy: u128::from(random()) << 64 | u128::from(random()),
+        entropy: u128::from_ne_bytes(random::bytes()),
     };
     park(call, request.group_id, GroupRequest::Join(join), |code| GroupReply::Join(refusal(code)))
 }

@@ -26,7 +26,6 @@ use queen_wire::kafka::{
 pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of};
 use crate::kafka::{
-    random,
     storage::{Cause, Refusal, Storage},
     topics::{Freshness, TopicCopy, until_changed},
 };
@@ -68,7 +67,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
         return frame;
     }
     let only_waits = request.topics.is_empty() && request.forgotten_topics_data.is_empty();
-    let new_id = || ((random() >> 33) as i32).max(1);
+    let new_id = || ((rt::random::number() >> 33) as i32).max(1);
     let mut set = match call.client.with_sessions(|sessions, _| sessions.take(request, call.version, new_id)) {
         Ok(set) => set,
         Err(error_code) => return call.frame(&Response { error_code, ..Response::default() }),
