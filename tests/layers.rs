@@ -2,6 +2,8 @@
 //!
 //! Between crates the compiler sees to that. This test does it within a crate. It follows `crate::`, `super::`,
 //! `self::` and what the crate's root re-exports, in imports, in paths and in the arguments of macros.
+//!
+//! It also checks that Kafka's code reaches storage through its interface alone.
 
 use std::{
     collections::HashMap,
@@ -12,13 +14,29 @@ use std::{
 use proc_macro2::{TokenStream, TokenTree};
 use syn::{Item, ItemMod, ItemUse, Macro, UseTree, visit::Visit};
 
+const DATA: &str = "shards/data/src";
+
 /// Crates and their modules, from the lowest layer to the highest. Modules of one layer may use each other.
 const CRATES: &[(&str, &[&[&str]])] = &[
-    (
-        "shards/data/src",
-        &[&["audit", "net"], &["shard"], &["peers"], &["kafka"], &["rembus"], &["http"], &["pump", "run"]],
-    ),
+    (DATA, &[&["audit", "net"], &["kafka"], &["shard"], &["peers"], &["rembus"], &["http"], &["pump", "run"]]),
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
+];
+
+/// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is a layer
+/// above it is not enough: the store's requests and lanes are in other crates.
+const AROUND_KAFKAS_INTERFACE: &[&str] = &[
+    "crate::shard",
+    "queen_contracts::store",
+    "queen_ephemeral",
+    "queen_fabric::lane",
+    "queen_fabric::port",
+    "queen_log::engine",
+    "queen_log::kafka::groups::GroupJob",
+    "queen_log::kafka::groups::GroupOutcome",
+    "queen_log::read",
+    "queen_log::request",
+    "queen_log::store",
+    "queen_store",
 ];
 
 /// The modules of a crate.
@@ -46,22 +64,47 @@ impl Layers {
         Self { ranks: ranks.collect(), exports }
     }
 
-    /// The imports of a file that point up: the line of each, and the module that it names.
-    fn violations(&self, module: &[&str], source: &str) -> Vec<(usize, String)> {
+    /// The paths that a file names, with their lines. Those within the crate begin with `crate` and a module.
+    fn paths(&self, module: &[&str], source: &str) -> Vec<(usize, Vec<String>)> {
         let file = syn::parse_file(source).expect("the file is Rust");
-        let module = module.iter().map(|name| name.to_string()).collect();
+        let module = ["crate"].iter().chain(module).map(|name| name.to_string()).collect();
         let mut imports = Imports { module, paths: Vec::new() };
         imports.visit_file(&file);
-        let rank = self.ranks[&imports.module[0]];
-        let named = imports.paths.into_iter().filter_map(|(line, path)| {
-            let first = path.first()?;
-            Some((line, self.exports.get(first).unwrap_or(first).clone()))
-        });
+        for (_, path) in &mut imports.paths {
+            if let [root, first, ..] = &path[..]
+                && let Some(module) =
+                    self.exports.get(first).filter(|_| root == "crate" && !self.ranks.contains_key(first))
+            {
+                path.insert(1, module.clone());
+            }
+        }
+        imports.paths
+    }
+
+    /// The imports of a file that point up: the line of each, and the module that it names.
+    fn violations(&self, module: &[&str], source: &str) -> Vec<(usize, String)> {
+        let rank = self.ranks[module[0]];
+        let within = self.paths(module, source).into_iter().filter(|(_, path)| path[0] == "crate");
+        let named = within.filter_map(|(line, path)| Some((line, path.get(1)?.clone())));
         named.filter(|(_, module)| self.ranks.get(module).is_some_and(|other| *other > rank)).collect()
+    }
+
+    /// The places where a file of Kafka's code goes around its interface: the line of each, and what it reaches. Importing
+    /// a module that contains such a thing counts too, because any name could follow.
+    fn ways_around(&self, module: &[&str], source: &str) -> Vec<(usize, &'static str)> {
+        let reached = |path: &[String]| {
+            let names = || path.iter().filter(|name| !matches!(name.as_str(), "self" | "*"));
+            AROUND_KAFKAS_INTERFACE
+                .iter()
+                .find(|banned| banned.split("::").zip(names()).all(|(one, other)| one == other))
+        };
+        // `pub(crate)` names nothing.
+        let paths = self.paths(module, source).into_iter().filter(|(_, path)| *path != ["crate"]);
+        paths.filter_map(|(line, path)| Some((line, *reached(&path)?))).collect()
     }
 }
 
-/// The paths within the crate that a file names, from the crate's root on, and their lines.
+/// The paths that a file names, and their lines.
 struct Imports {
     /// The module that is visited.
     module: Vec<String>,
@@ -71,20 +114,19 @@ struct Imports {
 impl Imports {
     fn note(&mut self, path: &[(String, usize)]) {
         let Some((first, line)) = path.first() else { return };
-        let mut from_root = match &**first {
-            "crate" => Vec::new(),
+        let mut whole = match &**first {
             "self" => self.module.clone(),
             "super" => self.module[..self.module.len() - 1].to_vec(),
-            _ => return,
+            other => vec![other.to_owned()],
         };
         for (name, _) in &path[1..] {
             match &**name {
-                "super" => drop(from_root.pop()),
+                "super" => drop(whole.pop()),
                 "self" => {}
-                name => from_root.push(name.to_owned()),
+                name => whole.push(name.to_owned()),
             }
         }
-        self.paths.push((*line, from_root));
+        self.paths.push((*line, whole));
     }
 
     /// Notes paths among the arguments of a macro, which nobody has parsed.
@@ -148,7 +190,7 @@ fn flatten(tree: &UseTree) -> Vec<Vec<(String, usize)>> {
         }
         UseTree::Name(name) => vec![vec![named(&name.ident)]],
         UseTree::Rename(rename) => vec![vec![named(&rename.ident)]],
-        UseTree::Glob(_) => vec![Vec::new()],
+        UseTree::Glob(glob) => vec![vec![("*".to_owned(), glob.star_token.span.start().line)]],
         UseTree::Group(group) => group.items.iter().flat_map(flatten).collect(),
     }
 }
@@ -165,27 +207,81 @@ fn files(folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// The layers of a crate in [`CRATES`].
+fn layers_of(folder: &str) -> Layers {
+    let (_, layers) = CRATES.iter().find(|(known, _)| *known == folder).expect("it is listed");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join("lib.rs");
+    Layers::new(layers, &fs::read_to_string(root).expect("the crate's root"))
+}
+
+/// Calls `check` with the name, the module and the text of each file of a crate, except for its root.
+fn for_each_module(folder: &str, mut check: impl FnMut(&str, &[&str], &str)) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+    for file in files(&root) {
+        let below = file.strip_prefix(&root).expect("it is below").with_extension("");
+        let mut module: Vec<_> = below.iter().map(|name| name.to_str().expect("text")).collect();
+        module.pop_if(|name| *name == "mod");
+        if module != ["lib"] {
+            check(&format!("{folder}/{}.rs", below.display()), &module, &fs::read_to_string(&file).expect("a file"));
+        }
+    }
+}
+
 #[test]
 fn imports_within_a_crate_point_down() {
     let mut found = Vec::new();
-    for (folder, layers) in CRATES {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-        let layers = Layers::new(layers, &fs::read_to_string(root.join("lib.rs")).expect("the crate's root"));
-        for file in files(&root) {
-            let below = file.strip_prefix(&root).expect("it is below").with_extension("");
-            let mut module: Vec<_> = below.iter().map(|name| name.to_str().expect("text")).collect();
-            if module == ["lib"] {
-                continue;
-            }
-            module.pop_if(|name| *name == "mod");
+    for (folder, _) in CRATES {
+        let layers = layers_of(folder);
+        for_each_module(folder, |file, module, source| {
             assert!(layers.ranks.contains_key(module[0]), "{folder}: module {} has no layer in this test", module[0]);
-            let source = fs::read_to_string(&file).expect("a file");
-            for (line, module) in layers.violations(&module, &source) {
-                found.push(format!("{folder}/{}.rs:{line}: uses `{module}`, a layer above", below.display()));
+            for (line, module) in layers.violations(module, source) {
+                found.push(format!("{file}:{line}: uses `{module}`, a layer above"));
             }
-        }
+        });
     }
     assert!(found.is_empty(), "imports that point up:\n{}", found.join("\n"));
+}
+
+#[test]
+fn kafkas_code_reaches_storage_through_its_interface_alone() {
+    let (layers, mut found, mut checked) = (layers_of(DATA), Vec::new(), 0);
+    for_each_module(DATA, |file, module, source| {
+        if module[0] == "kafka" {
+            checked += 1;
+            for (line, reached) in layers.ways_around(module, source) {
+                found.push(format!("{file}:{line}: reaches `{reached}`"));
+            }
+        }
+    });
+    assert!(checked > 0, "Kafka's code has moved");
+    assert!(found.is_empty(), "add a method to `Storage` or `Host` instead:\n{}", found.join("\n"));
+}
+
+#[test]
+fn a_way_around_kafkas_interface_is_found_however_it_is_written() {
+    let (layers, handler) = (layers_of(DATA), ["kafka", "handlers", "produce"]);
+    for (reached, source) in [
+        ("crate::shard", "use crate::shard::Shard;"),
+        ("crate::shard", "fn f(shard: &super::super::super::shard::Shard) {}"),
+        ("crate::shard", "use crate::Node;"),
+        ("crate::shard", "use crate::*;"),
+        ("queen_log::request", "use queen_log::{id::QueueId, request::{self as log, Answer}};"),
+        ("queen_log::request", "fn f() { ask(::queen_log::request::Request::Produce(parts)); }"),
+        ("queen_log::read", "fn f() { assert!(matches!(answer, queen_log::read::ReadAnswer::Topics(_))); }"),
+        ("queen_log::engine", "use queen_log as log;"),
+        ("queen_log::kafka::groups::GroupJob", "use queen_log::kafka::groups::*;"),
+        ("queen_log::kafka::groups::GroupJob", "use queen_log::kafka::{self};"),
+        ("queen_contracts::store", "use queen_contracts::store::StoreAsk;"),
+        ("queen_fabric::port", "struct Lane(queen_fabric::port::Port<P>);"),
+    ] {
+        assert_eq!(layers.ways_around(&handler, source).first(), Some(&(1, reached)), "{source}");
+    }
+    let allowed = "use crate::{KafkaConfig, net::budget::Charge}; pub(crate) use queen_log::kafka::request::TopicRow;";
+    assert_eq!(layers.ways_around(&handler, allowed), []);
+    // The implementation over the store role is what the check has to keep out of the handlers.
+    let real = include_str!("../shards/data/src/shard/kafka/storage.rs");
+    let found: Vec<_> = layers.ways_around(&handler, real).into_iter().map(|(_, reached)| reached).collect();
+    assert!(found.contains(&"crate::shard") && found.contains(&"queen_log::request"), "{found:?}");
 }
 
 #[test]
