@@ -18,6 +18,8 @@ mod observation;
 mod registry;
 mod shared;
 pub(crate) mod storage;
+#[cfg(test)]
+mod tests;
 mod topics;
 
 use std::{

@@ -1,0 +1,401 @@
+//! A storage in memory. It notes every call with its credential, and refuses those that a test tells it to.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    future::{poll_fn, ready},
+    rc::Rc,
+    sync::{Arc, Mutex, MutexGuard},
+    task::{Poll, Waker},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use queen_ids::TenantId;
+use queen_log::{
+    id::{PartitionId, QueueId, Uuid},
+    kafka::{
+        batch::RecordBatch,
+        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets, Ranges},
+        request::{
+            BatchOffsets, ConsumeEntry, Head, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow,
+            TopicUpdate, Watermarks,
+        },
+        time::TimeTarget,
+    },
+    options::{OptionsPatch, QueueOptions},
+    row::QueueRow,
+};
+
+use crate::kafka::storage::{
+    Credential, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+};
+
+/// Clones share their content, also across threads.
+#[derive(Clone, Default)]
+pub(super) struct Memory(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    topics: BTreeMap<(TenantId, Arc<str>), Topic>,
+    groups: HashMap<GroupId, Group>,
+    nodes: BTreeMap<i32, NodeRow>,
+    /// The source of ids and versions.
+    counter: u64,
+    waiting: Vec<Waker>,
+    calls: Vec<(&'static str, Credential)>,
+    /// By the name of the call.
+    refusals: HashMap<&'static str, Refusal>,
+}
+
+struct Topic {
+    row: QueueRow,
+    /// The versions of its last change, and of the last one that was not just new records.
+    version: u64,
+    metadata_version: u64,
+    partitions: BTreeMap<u32, Partition>,
+}
+
+struct Partition {
+    id: PartitionId,
+    batches: Vec<Bytes>,
+    watermarks: Watermarks,
+}
+
+struct Group {
+    presence: Presence,
+    offsets: Vec<QueueOffsets>,
+    written: Instant,
+}
+
+impl Memory {
+    /// The name under which [`refuse_next`](Self::refuse_next) makes the future of an append fail, not the call.
+    pub(super) const COMMIT: &str = "append, when it commits";
+
+    /// The names of the calls since the last time, with their credentials.
+    pub(super) fn take_calls(&self) -> Vec<(&'static str, Credential)> {
+        std::mem::take(&mut self.state().calls)
+    }
+
+    pub(super) fn count_calls(&self, name: &str) -> usize {
+        self.state().calls.iter().filter(|(call, _)| *call == name).count()
+    }
+
+    pub(super) fn refuse_next(&self, name: &'static str, refusal: Refusal) {
+        self.state().refusals.insert(name, refusal);
+    }
+
+    pub(super) fn node_ids(&self) -> Vec<i32> {
+        self.state().nodes.keys().copied().collect()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic")
+    }
+
+    fn begin(&self, name: &'static str, credential: &Credential) -> Result<MutexGuard<'_, State>, Refusal> {
+        let mut state = self.state();
+        state.calls.push((name, credential.clone()));
+        state.refusals.remove(name).map_or(Ok(state), Err)
+    }
+
+    /// A topic, once it is gone or `is_new` says so.
+    async fn wait(&self, key: (TenantId, Arc<str>), is_new: impl Fn(&Topic) -> bool) -> Option<TopicUpdate> {
+        poll_fn(|cx| {
+            let mut state = self.state();
+            let topic = state.topics.get(&key);
+            if topic.is_none_or(&is_new) {
+                return Poll::Ready(topic.map(Topic::update));
+            }
+            state.waiting.push(cx.waker().clone());
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+impl State {
+    /// The version of a change that is about to be made.
+    fn next_version(&mut self) -> u64 {
+        self.waiting.drain(..).for_each(Waker::wake);
+        self.counter += 1;
+        self.counter
+    }
+
+    fn topics_of(&self, tenant: TenantId) -> impl Iterator<Item = &Topic> {
+        self.topics.values().filter(move |topic| topic.row.tenant == tenant)
+    }
+
+    fn topic_of(&mut self, tenant: TenantId, partition: &TopicPartition) -> Result<&mut Topic, PartitionError> {
+        let topic = self.topics.get_mut(&(tenant, Arc::clone(&partition.name)));
+        topic.filter(|topic| topic.row.id == partition.key.topic).ok_or(PartitionError::UnknownTopic)
+    }
+
+    /// A partition that is about to change. It is created if necessary.
+    fn change(&mut self, tenant: TenantId, partition: &TopicPartition) -> Result<&mut Partition, PartitionError> {
+        let version = self.next_version();
+        let topic = self.topic_of(tenant, partition)?;
+        topic.version = version;
+        Ok(topic.partitions.entry(partition.key.index).or_insert_with(|| {
+            topic.metadata_version = version;
+            Partition { id: Uuid::v7(version, 0), batches: Vec::new(), watermarks: Watermarks::default() }
+        }))
+    }
+}
+
+impl Topic {
+    fn update(&self) -> TopicUpdate {
+        let head = |(&index, partition): (&u32, &Partition)| Head {
+            index,
+            id: partition.id,
+            watermarks: partition.watermarks,
+        };
+        TopicUpdate { row: self.row.clone(), version: self.version, heads: self.partitions.iter().map(head).collect() }
+    }
+
+    fn listed(&self) -> TopicRow {
+        let indexes = self.partitions.keys().last().map_or(0, |index| index + 1);
+        TopicRow { queue: self.row.clone(), indexes, partitions: self.partitions.len() as u32 }
+    }
+}
+
+fn batch(bytes: &[u8]) -> RecordBatch<'_> {
+    RecordBatch::first(bytes).expect("a whole batch")
+}
+
+impl Storage for Memory {
+    async fn topic(&self, credential: &Credential, name: Arc<str>, _: u64) -> Result<Option<TopicUpdate>, Refusal> {
+        Ok(self.begin("topic", credential)?.topics.get(&(credential.tenant, name)).map(Topic::update))
+    }
+
+    async fn wait_for_metadata(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal> {
+        drop(self.begin("wait_for_metadata", credential)?);
+        Ok(self.wait((credential.tenant, name), |topic| topic.metadata_version > seen).await)
+    }
+
+    async fn wait_for_records(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal> {
+        drop(self.begin("wait_for_records", credential)?);
+        Ok(self.wait((credential.tenant, name), |topic| topic.version > seen).await)
+    }
+
+    async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal> {
+        let state = self.begin("topic_by_id", credential)?;
+        Ok(state.topics_of(credential.tenant).find(|topic| topic.row.id == id).map(Topic::listed))
+    }
+
+    async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal> {
+        let state = self.begin("list_topics", credential)?;
+        Ok(Box::new(state.topics_of(credential.tenant).map(Topic::listed).collect::<Vec<_>>()))
+    }
+
+    async fn create_topic(
+        &self,
+        credential: &Credential,
+        name: &str,
+        options: QueueOptions,
+    ) -> Result<Option<QueueId>, Refusal> {
+        let (mut state, tenant) = (self.begin("create_topic", credential)?, credential.tenant);
+        if state.topics.contains_key(&(tenant, name.into())) {
+            return Ok(None);
+        }
+        let version = state.next_version();
+        let id = Uuid::v7(version, 0);
+        let row =
+            QueueRow { id, tenant, name: name.into(), namespace: "".into(), task: "".into(), created_us: 0, options };
+        let topic = Topic { row, version, metadata_version: version, partitions: BTreeMap::new() };
+        state.topics.insert((tenant, name.into()), topic);
+        Ok(Some(id))
+    }
+
+    async fn configure_topic(
+        &self,
+        credential: &Credential,
+        queue: QueueRow,
+        patch: OptionsPatch,
+    ) -> Result<(), Refusal> {
+        let mut state = self.begin("configure_topic", credential)?;
+        let version = state.next_version();
+        if let Some(topic) = state.topics.values_mut().find(|topic| topic.row.id == queue.id) {
+            topic.row.options = patch.apply(&topic.row.options, "", "").0;
+            (topic.version, topic.metadata_version) = (version, version);
+        }
+        Ok(())
+    }
+
+    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
+        let mut state = self.begin("delete_topic", credential)?;
+        state.next_version();
+        if let Some(topic) = state.topics.remove(&(credential.tenant, name)) {
+            state.groups.values_mut().for_each(|group| group.offsets.retain(|offsets| offsets.queue != topic.row.id));
+        }
+        Ok(())
+    }
+
+    async fn create_partitions(
+        &self,
+        credential: &Credential,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<Vec<Option<PartitionId>>, Refusal> {
+        let mut state = self.begin("create_partitions", credential)?;
+        Ok(partitions.iter().map(|partition| Some(state.change(credential.tenant, partition).ok()?.id)).collect())
+    }
+
+    async fn partition_bytes(&self, credential: &Credential, row: &TopicRow) -> Result<HashMap<u32, u64>, Refusal> {
+        let state = self.begin("partition_bytes", credential)?;
+        let partitions =
+            state.topics.values().filter(|topic| topic.row.id == row.queue.id).flat_map(|topic| &topic.partitions);
+        Ok(partitions.map(|(&index, partition)| (index, partition.batches.concat().len() as u64)).collect())
+    }
+
+    fn append(
+        &self,
+        credential: &Credential,
+        parts: Vec<ProducePart>,
+    ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<>, Refusal> {
+        let mut state = self.begin("append", credential)?;
+        if let Some(refusal) = state.refusals.remove(Self::COMMIT) {
+            return Ok(ready(Err(refusal)));
+        }
+        let results = parts.iter().map(|part| {
+            let partition = state.change(credential.tenant, &part.to)?;
+            let base = partition.watermarks.high;
+            // A batch begins with its offset.
+            partition.batches.push([&base.to_be_bytes(), &part.bytes[8..]].concat().into());
+            partition.watermarks.high += part.batch().offsets();
+            Ok(BatchOffsets { base, log_start: 0, is_duplicate: false })
+        });
+        Ok(ready(Ok(results.collect())))
+    }
+
+    /// The tests' batches are far below any limit.
+    async fn read(
+        &self,
+        credential: &Credential,
+        entries: Vec<ConsumeEntry>,
+        _: usize,
+    ) -> Result<PerPartition<PartitionBatches>, Refusal> {
+        let mut state = self.begin("read", credential)?;
+        let results = entries.iter().map(|ConsumeEntry { from, offset, .. }| {
+            let partition = state.topic_of(credential.tenant, from)?.partitions.get(&from.key.index);
+            let watermarks = partition.map(|partition| partition.watermarks).unwrap_or_default();
+            if *offset > watermarks.high {
+                return Err(PartitionError::OutOfRange);
+            }
+            let batches = partition.iter().flat_map(|partition| &partition.batches);
+            let slices =
+                batches.filter(|bytes| batch(bytes).base() + batch(bytes).offsets() > *offset).cloned().collect();
+            Ok(PartitionBatches { watermarks, slices, is_complete: true })
+        });
+        Ok(results.collect())
+    }
+
+    /// The tests' batches have one record each.
+    async fn find_by_time(
+        &self,
+        credential: &Credential,
+        partition: TopicPartition,
+        _: PartitionId,
+        target: TimeTarget,
+    ) -> Result<Result<TimedOffset, PartitionError>, Refusal> {
+        let mut state = self.begin("find_by_time", credential)?;
+        Ok(state.topic_of(credential.tenant, &partition).map(|topic| {
+            let batches = topic.partitions[&partition.key.index].batches.iter();
+            let mut records = batches.map(|bytes| (batch(bytes).base(), batch(bytes).time_max_ms()));
+            match target {
+                TimeTarget::From(from_ms) => records.find(|(_, time_ms)| *time_ms >= from_ms),
+                TimeTarget::Latest => records.rev().max_by_key(|(_, time_ms)| *time_ms),
+            }
+        }))
+    }
+
+    async fn group(&self, credential: &Credential, name: &str) -> Result<Option<Presence>, Refusal> {
+        let id = GroupId { tenant: credential.tenant, name: name.into() };
+        Ok(self.begin("group", credential)?.groups.get(&id).map(|group| group.presence.clone()))
+    }
+
+    async fn list_groups(&self, credential: &Credential) -> Result<GroupList, Refusal> {
+        let state = self.begin("list_groups", credential)?;
+        let own = state.groups.iter().filter(|(id, _)| id.tenant == credential.tenant);
+        Ok(Rc::new(own.map(|(id, group)| (id.name.to_string(), group.presence.clone())).collect()))
+    }
+
+    async fn offsets(
+        &self,
+        credential: &Credential,
+        group: GroupId,
+        queues: Option<Vec<QueueId>>,
+    ) -> Result<Vec<QueueOffsets>, Refusal> {
+        let mut offsets = self
+            .begin("offsets", credential)?
+            .groups
+            .get(&group)
+            .map(|group| group.offsets.clone())
+            .unwrap_or_default();
+        offsets.retain(|offsets| queues.as_ref().is_none_or(|queues| queues.contains(&offsets.queue)));
+        Ok(offsets)
+    }
+
+    /// There is one broker, so nobody is fenced.
+    async fn write_group(&self, credential: &Credential, write: GroupWrite) -> Result<GroupWritten, Refusal> {
+        let mut state = self.begin("write_group", credential)?;
+        let before = state.groups.remove(&write.group);
+        let generation = write.presence.generation.max(before.as_ref().map_or(0, |group| group.presence.generation));
+        let mut offsets = before.map(|group| group.offsets).unwrap_or_default();
+        for change in &write.offsets {
+            if offsets.iter().all(|stored| stored.queue != change.queue) {
+                offsets.push(QueueOffsets { queue: change.queue, ranges: Ranges::default(), cursors: Vec::new() });
+            }
+        }
+        let changes = write.changes(offsets.clone());
+        for (queue, ranges) in changes.queues {
+            let stored = offsets.iter_mut().find(|stored| stored.queue == queue).expect("just added");
+            let is_here = |id| write.offsets.iter().any(|change| (change.queue, change.partition) == (queue, Some(id)));
+            let is_moved = |id| changes.moved.iter().any(|row| row.partition == id);
+            stored.ranges = ranges;
+            stored.cursors.retain(|row| !changes.deleted.contains(&row.partition) && !is_moved(row.partition));
+            stored.cursors.extend(changes.moved.iter().filter(|row| is_here(row.partition)).cloned());
+        }
+        let presence = Presence { generation, ..write.presence };
+        state.groups.insert(write.group, Group { presence, offsets, written: Instant::now() });
+        Ok(GroupWritten::Stored { generation })
+    }
+
+    async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
+        self.begin("delete_group", credential)?.groups.remove(&GroupId { tenant: credential.tenant, name });
+        Ok(())
+    }
+
+    /// All are on the first page.
+    async fn idle_groups(
+        &self,
+        after: Option<GroupId>,
+        with_offsets: Option<Duration>,
+        without_offsets: Duration,
+    ) -> Result<Vec<GroupId>, Refusal> {
+        let is_idle = |group: &Group| {
+            let kept = if group.offsets.is_empty() { Some(without_offsets) } else { with_offsets };
+            after.is_none() && kept.is_some_and(|kept| group.written.elapsed() >= kept)
+        };
+        Ok(self.state().groups.iter().filter(|(_, group)| is_idle(group)).map(|(id, _)| id.clone()).collect())
+    }
+
+    async fn renew_node(&self, _: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {
+        let nodes = &mut self.state().nodes;
+        nodes.insert(row.id, NodeRow { fence: row.fence + 1, ..row });
+        Ok(nodes.values().cloned().collect())
+    }
+
+    async fn remove_node(&self, _: &str, row: NodeRow) -> Result<(), Refusal> {
+        self.state().nodes.remove(&row.id);
+        Ok(())
+    }
+}
