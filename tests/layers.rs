@@ -22,8 +22,8 @@ const CRATES: &[(&str, &[&[&str]])] = &[
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
 ];
 
-/// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is a layer
-/// above it is not enough: the store's requests and lanes are in other crates.
+/// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is a
+/// layer above it is not enough: the store's requests and lanes are in other crates.
 const AROUND_KAFKAS_INTERFACE: &[&str] = &[
     "crate::shard",
     "queen_contracts::store",
@@ -89,8 +89,8 @@ impl Layers {
         named.filter(|(_, module)| self.ranks.get(module).is_some_and(|other| *other > rank)).collect()
     }
 
-    /// The places where a file of Kafka's code goes around its interface: the line of each, and what it reaches. Importing
-    /// a module that contains such a thing counts too, because any name could follow.
+    /// The places where a file of Kafka's code goes around its interface: the line of each, and what it reaches.
+    /// Importing a module that contains such a thing counts too, because any name could follow.
     fn ways_around(&self, module: &[&str], source: &str) -> Vec<(usize, &'static str)> {
         let reached = |path: &[String]| {
             let names = || path.iter().filter(|name| !matches!(name.as_str(), "self" | "*"));

@@ -34,7 +34,8 @@ pub struct KafkaConfig {
     pub max_request_bytes: u64,
     /// The memory that the process may use, if it has a limit.
     pub memory_limit_bytes: Option<u64>,
-    /// The mechanisms with which clients authenticate (`QUEEN_KAFKA_SASL`). There are some exactly if the node verifies tokens.
+    /// The mechanisms with which clients authenticate (`QUEEN_KAFKA_SASL`). There are some exactly if the node verifies
+    /// tokens.
     pub sasl: Vec<Mechanism>,
     /// The port's certificate, if it speaks TLS.
     pub tls: Option<Arc<Tls>>,

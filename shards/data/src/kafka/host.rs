@@ -1,5 +1,5 @@
-//! What the Kafka listener needs of the shard that it runs on, apart from storage: a clock, memory budgets, and a way to
-//! the other shards.
+//! What the Kafka listener needs of the shard that it runs on, apart from storage: a clock, memory budgets, and a way
+//! to the other shards.
 
 use std::{cell::RefCell, io, rc::Rc, time::Instant};
 

@@ -1,5 +1,5 @@
-//! The timeouts of a shard's connections. They have no timers of their own: each records its deadline in a [`Slot`], and
-//! the shard calls [`Timeouts::wake_due`] at least twice a second.
+//! The timeouts of a shard's connections. They have no timers of their own: each records its deadline in a [`Slot`],
+//! and the shard calls [`Timeouts::wake_due`] at least twice a second.
 
 use std::{
     cell::{Cell, RefCell},

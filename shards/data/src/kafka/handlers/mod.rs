@@ -306,7 +306,8 @@ impl<'c, H: Host> Call<'c, H> {
         self.kafka.ask_group(self.credential(), self.own_group(name)?, request).await
     }
 
-    /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of request.
+    /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of
+    /// request.
     fn refused(self, refusal: Refusal) -> KafkaError {
         let code = match (refusal.cause, self.api) {
             (_, Api::OffsetCommit | Api::OffsetDelete) => refusal_code(refusal.clone()),

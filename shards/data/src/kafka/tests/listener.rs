@@ -1,7 +1,7 @@
 //! The listener on a port of its own, with two shards that have nothing but what [`Host`] asks for.
 //!
-//! Both run on one executor. Only the first has the port, so requests for the groups of the second are forwarded. Nobody
-//! wakes connections that are due, so a slow machine makes none of them time out.
+//! Both run on one executor. Only the first has the port, so requests for the groups of the second are forwarded.
+//! Nobody wakes connections that are due, so a slow machine makes none of them time out.
 
 use std::{
     cell::{OnceCell, RefCell},

@@ -227,8 +227,8 @@ fn every_call_to_storage_carries_the_credential_of_its_connection() {
         assert!(!format!("{credential:?}").contains(&token), "a log must not show the token");
     }
     let all = "append configure_topic create_partitions create_topic delete_group delete_topic find_by_time group \
-               list_groups list_topics offsets partition_bytes read topic topic_by_id wait_for_metadata wait_for_records \
-               write_group";
+               list_groups list_topics offsets partition_bytes read topic topic_by_id wait_for_metadata \
+               wait_for_records write_group";
     assert_eq!(calls.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>(), all.split(' ').collect());
 }
 

@@ -44,8 +44,8 @@ impl ShardKafka {
         Some(Self::new(host, config, shard.node.auth.as_ref().map(Auth::authenticator)))
     }
 
-    /// Starts to accept connections. Unlike [`open`](Kafka::open) it is not generic, so the listener is compiled in this
-    /// crate and not in the one that runs the shard.
+    /// Starts to accept connections. Unlike [`open`](Kafka::open) it is not generic, so the listener is compiled in
+    /// this crate and not in the one that runs the shard.
     pub(crate) fn open_port(self: &Rc<Self>) -> io::Result<KafkaPort<ShardHost>> {
         self.open()
     }

@@ -1,7 +1,7 @@
 //! Fetch: reads batches, or waits for them.
 //!
-//! The shard's copies of the topics say which partitions have something new. Only those are read from storage, so a fetch
-//! that waits costs it nothing.
+//! The shard's copies of the topics say which partitions have something new. Only those are read from storage, so a
+//! fetch that waits costs it nothing.
 
 mod idle;
 
