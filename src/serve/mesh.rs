@@ -150,7 +150,7 @@ pub(super) fn log(settings: &Settings, config: &MeshConfig, is_shared: bool) {
         );
     } else if config.node.legacy {
         tracing::warn!(
-            "mesh: QUEEN_MESH_LEGACY_HELLO is on: the handshake of an older broker can be captured and replayed"
+            "mesh: QUEEN_MESH_LEGACY_HELLO is on: the handshake of queen-engine can be captured and replayed"
         );
     }
     if settings.mesh.secret.is_some() && settings.mesh.secret == settings.mesh.previous_secret {

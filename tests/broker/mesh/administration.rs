@@ -1,4 +1,4 @@
-//! Older brokers announce changes to their ephemeral queues. A broker applies them to its own queues of the same names.
+//! queen-engine announces changes to its ephemeral queues. A broker applies them to its own queues of the same names.
 
 use queen_ids::TenantId;
 use queen_wire::mesh::{Administration, Message, QueueName};

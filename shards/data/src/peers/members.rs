@@ -41,7 +41,7 @@ impl Peers {
         }
     }
 
-    /// Receives messages of peers from the mesh, for as long as the shard runs. Older brokers announce operations on
+    /// Receives messages of peers from the mesh, for as long as the shard runs. queen-engine announces operations on
     /// ephemeral queues in this way.
     pub(crate) async fn listen_to_mesh(self: Rc<Self>) {
         loop {
@@ -56,7 +56,7 @@ impl Peers {
         }
     }
 
-    /// Carries out an older broker's operation on this shard's queue of the same name.
+    /// Carries out a queen-engine's operation on this shard's queue of the same name.
     fn administer(self: &Rc<Self>, operation: Administration, key: QueueKey) {
         if check_not_inbox(&key.queue).is_err() || name::check("queue", &key.queue).is_err() {
             return tracing::debug!("ignoring an invalid queue name from a peer");

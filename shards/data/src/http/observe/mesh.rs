@@ -1,4 +1,4 @@
-//! The report about the mesh, in the form that operators and the tools of older brokers expect.
+//! The report about the mesh, in the form that operators and the tools of queen-engine expect.
 
 use std::rc::Rc;
 
@@ -19,7 +19,7 @@ use crate::{
     shard::error::ApiError,
 };
 
-/// The name that older brokers have for this transport.
+/// The name that queen-engine has for this transport.
 const TRANSPORT: &str = "tcp-mesh";
 
 impl Edge {
