@@ -15,7 +15,10 @@ mod standby;
 mod transactions;
 mod urls;
 
-use std::process::Command;
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use crate::common::{Broker, Connection, Database, Response, eventually};
 use queen_testing::Process;
@@ -45,9 +48,11 @@ fn port_of(database: &Database) -> u16 {
     database.address().rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("a port")
 }
 
+/// Waits for a status of `/readyz`. It has to come from watching the server, not from the jobs that run once a minute.
 fn until_readiness(broker: &Broker, status: u16) {
-    let mut client = broker.connect();
+    let (mut client, since) = (broker.connect(), Instant::now());
     eventually(&format!("readiness {status}"), || (client.get("/readyz?for=durable").status == status).then_some(()));
+    assert!(since.elapsed() < Duration::from_secs(40), "readiness {status} after {:?}", since.elapsed());
 }
 
 fn push(client: &mut Connection, queue: &str) -> Response {
