@@ -154,7 +154,7 @@ mod tests {
 
     /// An earlier reading used to be ignored for 10 s, and new leases expired at once during that time.
     #[test]
-    fn fault_06_a_clock_that_was_set_back_counts_at_once() {
+    fn a_clock_that_was_set_back_counts_at_once() {
         let mut clock = StoreClock::default();
         clock.read(1_000_000, 0, 10);
         assert_eq!(clock.read(940_100, 90, 120), Some(60_020), "the most that is possible, given when both were taken");

@@ -168,7 +168,7 @@ mod tests {
 
     /// The count of a message that had failed and then succeeded used to pass on to the next one.
     #[test]
-    fn fault_03_each_message_has_a_failure_count_of_its_own() {
+    fn each_message_has_a_failure_count_of_its_own() {
         let (passed, reached) = (at(0, 5, 0, 3), at(0, 5, 2, 3));
         assert_eq!(apply_acks(&passed, 3, &[(0, Completed)]), update(1, NONE, false, None));
         assert_eq!(apply_acks(&passed, 3, &[(0, Completed), (1, Failed)]), update(1, failures(1, 1), true, None));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_03_a_failure_reported_after_the_run_ended_does_not_count() {
+    fn a_failure_reported_after_the_run_ended_does_not_count() {
         let given_back = Position { lease: None, ..at(0, 3, 0, 3) };
         assert_eq!(apply_acks(&given_back, 3, &[(1, Failed)]), update(0, failures(0, 3), true, None));
         assert_eq!(apply_acks(&given_back, 3, &[(1, Dead)]), update(2, NONE, true, Some(1)));
@@ -207,7 +207,7 @@ mod tests {
 
     /// The message that failed last used to be given up, and the cursor passed the other one without a dead letter.
     #[test]
-    fn fault_03_the_lowest_of_several_failing_messages_is_given_up_first() {
+    fn the_lowest_of_several_failing_messages_is_given_up_first() {
         for retry_limit in [0, 1, 3, 100] {
             let tries = retry_limit + 1;
             let in_turn = given_up(retry_limit, |run| vec![[1, 3, 4][(run - 1) as usize % 3]]);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_03_a_message_that_stays_open_does_not_block_the_others_forever() {
+    fn a_message_that_stays_open_does_not_block_the_others_forever() {
         for retry_limit in [1, 3, 100] {
             let failed_once = given_up(retry_limit, |run| vec![if run == 1 { 1 } else { 4 }]);
             assert_eq!(failed_once, (1, TOTAL_FAILURES_FACTOR * (retry_limit + 1)));

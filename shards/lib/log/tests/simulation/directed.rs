@@ -342,7 +342,7 @@ fn a_log_continues_where_the_store_ends_after_a_loss() {
 /// After a failover that lost commits, retried messages used to be reported as duplicates of messages that no longer
 /// existed.
 #[test]
-fn fault_07_lost_messages_are_queued_again_and_those_that_exist_are_duplicates() {
+fn lost_messages_are_queued_again_and_those_that_exist_are_duplicates() {
     let sent = ["a", "b", "c", "d"];
     for together in [false, true] {
         let mut node = Node::new(1);
@@ -370,7 +370,7 @@ fn fault_07_lost_messages_are_queued_again_and_those_that_exist_are_duplicates()
 
 /// The same after another broker has written in place of the lost messages: fewer, as many, or more.
 #[test]
-fn fault_07_lost_messages_are_forgotten_when_others_have_taken_their_offsets() {
+fn lost_messages_are_forgotten_when_others_have_taken_their_offsets() {
     for others in 1..=3 {
         for first in ["b", "new"] {
             let mut node = Node::new(2);
@@ -397,7 +397,7 @@ fn fault_07_lost_messages_are_forgotten_when_others_have_taken_their_offsets() {
 
 /// A pop that waits after the end of the lost messages gets what is written before that end.
 #[test]
-fn fault_07_a_pop_that_waits_after_lost_messages_gets_those_that_replace_them() {
+fn a_pop_that_waits_after_lost_messages_gets_those_that_replace_them() {
     let mut node = Node::new(2);
     for id in ["a", "b", "c"] {
         node.push(0, &[id]);
@@ -419,7 +419,7 @@ fn fault_07_a_pop_that_waits_after_lost_messages_gets_those_that_replace_them() 
 /// For 10 s after the store's clock was set back, new leases used to expire at once: messages were delivered twice, and
 /// acks refused.
 #[test]
-fn fault_06_a_lease_granted_after_the_clock_was_set_back_holds() {
+fn a_lease_granted_after_the_clock_was_set_back_holds() {
     let mut node = Node::new(1);
     node.push(0, &["a"]);
     node.now_us += 1000;
@@ -432,7 +432,7 @@ fn fault_06_a_lease_granted_after_the_clock_was_set_back_holds() {
 /// A lease of 5 s used to last for nine minutes after the store's clock was set back by ten, also if the broker had
 /// restarted.
 #[test]
-fn fault_06_a_lease_expires_on_time_although_the_clock_was_set_back() {
+fn a_lease_expires_on_time_although_the_clock_was_set_back() {
     const LEASE_US: u64 = 5_000_000;
     for starts_again in [false, true] {
         let mut node = Node::new(1);
@@ -454,7 +454,7 @@ fn fault_06_a_lease_expires_on_time_although_the_clock_was_set_back() {
 
 /// A broker that had been idle used to judge leases by the time that it knew before the store's clock was set back.
 #[test]
-fn fault_06_an_idle_broker_asks_for_the_time_before_it_judges_a_lease() {
+fn an_idle_broker_asks_for_the_time_before_it_judges_a_lease() {
     let mut node = Node::new(2);
     node.ask(1, Request::Delete { tenant: TENANT, queue: "other".into() });
     node.now_us += 100_000_000;
@@ -470,7 +470,7 @@ fn fault_06_an_idle_broker_asks_for_the_time_before_it_judges_a_lease() {
 /// An idle broker used to compare the time in an id with the time that it knew before the store's clock was set back.
 /// Other brokers then took the segment for too old to have that id.
 #[test]
-fn fault_06_an_id_pushed_to_an_idle_broker_after_the_clock_was_set_back_is_found_by_another() {
+fn an_id_pushed_to_an_idle_broker_after_the_clock_was_set_back_is_found_by_another() {
     let mut node = Node::new(2);
     node.push(0, &["a"]);
     node.now_us += 100_000_000;
@@ -483,7 +483,7 @@ fn fault_06_an_id_pushed_to_an_idle_broker_after_the_clock_was_set_back_is_found
 
 /// Messages that are stored after the clock was set back have earlier timestamps than the broker's last refresh.
 #[test]
-fn fault_06_a_pop_on_another_broker_gets_messages_stored_after_the_clock_was_set_back() {
+fn a_pop_on_another_broker_gets_messages_stored_after_the_clock_was_set_back() {
     let mut node = Node::new(2);
     node.start_push_to(0, "other", &["a"]);
     node.ask(1, pop(0, true));
@@ -501,7 +501,7 @@ fn fault_06_a_pop_on_another_broker_gets_messages_stored_after_the_clock_was_set
 /// A group that starts with new messages starts at the store's time, even if the broker has not noticed that the clock
 /// was set back.
 #[test]
-fn fault_06_a_new_group_gets_messages_stored_after_the_clock_was_set_back() {
+fn a_new_group_gets_messages_stored_after_the_clock_was_set_back() {
     let mut node = Node::new(1);
     node.push(0, &["a"]);
     node.now_us += 100_000_000;
@@ -519,7 +519,7 @@ fn fault_06_a_new_group_gets_messages_stored_after_the_clock_was_set_back() {
 
 /// Each pop of one old message used to decode its whole segment again.
 #[test]
-fn fault_18_groups_that_read_old_messages_one_at_a_time_keep_their_segment_cached() {
+fn groups_that_read_old_messages_one_at_a_time_keep_their_segment_cached() {
     const SEGMENTS: usize = 100;
     const MESSAGES: usize = 20;
     // About ten segments fit into the cache, and an answer can be as large as one.
@@ -912,7 +912,7 @@ fn a_claim_in_commit_is_delivered_although_pops_are_paused() {
 
 /// The pop that needed the cursor used to be woken and to plan the same write again, endlessly and without an answer.
 #[test]
-fn fault_02_a_pop_whose_cursor_cannot_be_written_fails_or_waits() {
+fn a_pop_whose_cursor_cannot_be_written_fails_or_waits() {
     let (refused, unavailable) = (StoreFailure::Refused("no".into()), StoreFailure::Unavailable("no".into()));
     for (failure, wait_ms) in [(&refused, 0), (&refused, 60_000), (&unavailable, 0), (&unavailable, 60_000)] {
         let mut node = Node::new(1);
@@ -941,7 +941,7 @@ fn fault_02_a_pop_whose_cursor_cannot_be_written_fails_or_waits() {
 /// A commit contains rows of many clients. One row that the store refused used to fail all of them, whenever its client
 /// retried.
 #[test]
-fn fault_02_a_refused_row_fails_only_its_own_request() {
+fn a_refused_row_fails_only_its_own_request() {
     let mut node = Node::new(1);
     let names: Vec<_> = (0..40).map(|number| format!("p{number}")).collect();
     let pushes = |node: &mut Node, id| {
@@ -964,7 +964,7 @@ fn fault_02_a_refused_row_fails_only_its_own_request() {
 
 /// The same for rows that are created together.
 #[test]
-fn fault_02_a_refused_name_fails_only_its_own_request() {
+fn a_refused_name_fails_only_its_own_request() {
     let mut node = Node::new(1);
     node.push(0, &["a"]);
     node.refused = Some("bad");

@@ -73,7 +73,7 @@ fn four_brokers_on_one_store_keep_their_guarantees() {
 /// Lost messages are stored when they are sent again. Messages that still exist are duplicates, no matter which broker
 /// has written since.
 #[test]
-fn fault_07_brokers_keep_their_guarantees_on_a_store_that_loses_messages() {
+fn brokers_keep_their_guarantees_on_a_store_that_loses_messages() {
     for brokers in [2, 3] {
         let _: Totals = for_seeds(10, |seed| World::new(seed, brokers).run_with_losses(3000));
     }

@@ -59,7 +59,7 @@ impl Consumer {
 
 /// The cursor used to count failures without their message, so they counted against whichever message failed next.
 #[test]
-fn fault_03_a_message_is_given_up_only_for_its_own_failures() {
+fn a_message_is_given_up_only_for_its_own_failures() {
     for seed in 0..100 {
         let retry_limit = seed % 4;
         let mut consumer = Consumer::new(seed, retry_limit.cast_signed());
@@ -104,7 +104,7 @@ fn fault_03_a_message_is_given_up_only_for_its_own_failures() {
 /// Messages that failed in turn used to use up each other's retries, and the cursor passed one with the dead letter of
 /// another.
 #[test]
-fn fault_03_no_failing_message_is_passed_without_a_dead_letter() {
+fn no_failing_message_is_passed_without_a_dead_letter() {
     for seed in 0..100 {
         let retry_limit = 1 + seed % 3;
         let mut consumer = Consumer::new(seed, retry_limit.cast_signed());
