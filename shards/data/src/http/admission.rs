@@ -103,7 +103,7 @@ impl Edge {
         Ok(())
     }
 
-    /// What a Rembus component may do whose link begins with this request. `None` if it has to prove its name first.
+    /// The grant of a Rembus component that opens its link with this request. `None` if it has to prove its name first.
     ///
     /// A token says so if there is one, and the proxy that names tenants otherwise.
     pub(crate) fn link_grant(&self, request: &Request<'_>, is_local: bool) -> Result<Option<Grant>, ApiError> {

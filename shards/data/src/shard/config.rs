@@ -74,7 +74,7 @@ pub struct RembusConfig {
     pub overwrites: bool,
     /// Whether anything is passed on from one link to another (`QUEEN_REMBUS_RELAY`).
     pub relays: bool,
-    /// The brokers above, each with the URLs at which it can be reached (`QUEEN_REMBUS_LINKS`).
+    /// The upstream brokers, each with the URLs at which it can be reached (`QUEEN_REMBUS_LINKS`).
     pub links: Vec<Vec<String>>,
     /// How to verify those among them whose port speaks TLS.
     pub tls: Option<Arc<ClientConfig>>,
@@ -86,7 +86,7 @@ pub struct RembusConfig {
     pub is_loopback_open: bool,
     /// What allows a component to register a key, beside tokens (`QUEEN_REMBUS_PIN`).
     pub pin: Option<PinDigest>,
-    /// Proves this broker's name to those above (`QUEEN_REMBUS_KEY`).
+    /// Proves this broker's name to upstream brokers (`QUEEN_REMBUS_KEY`).
     pub key: Option<Arc<dyn SigningKey>>,
 }
 

@@ -148,7 +148,7 @@ pub struct Node {
     pub(crate) rates: Rates,
     pub(crate) tenants: TenantPools,
     pub(crate) quotas: DurableQuotas,
-    /// The topics that Rembus components want, with the tenant whose queues have these names.
+    /// The topics that Rembus components subscribe to, with the tenant whose queues have these names.
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
     /// Counts the partitions that were handed over to other nodes.
     pub(crate) handed: HandoverCounts,

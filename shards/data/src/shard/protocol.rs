@@ -91,7 +91,7 @@ pub enum LinkEvent {
     },
 }
 
-/// What a shard sends another at once about Rembus links.
+/// A batch that one shard relays to another for Rembus links.
 #[derive(Debug)]
 pub enum RelayBatch {
     /// To the router.

@@ -381,7 +381,7 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
     );
 }
 
-/// What Rembus components have and do.
+/// The metrics of Rembus.
 fn rembus_families(page: &mut Page, shards: &[Observation]) {
     let sum = |of: fn(&Load) -> u64| shards.iter().map(|shard| of(&shard.rembus.load)).sum::<u64>();
     for (name, meaning, count) in [
