@@ -3,7 +3,9 @@
 
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
-use crate::common::{Broker, Issuer, SECRET};
+use queen_testing::free_port;
+
+use crate::common::{Broker, Issuer, Response, SECRET, eventually};
 
 #[test]
 fn the_reference_is_up_to_date() {
@@ -37,8 +39,18 @@ fn the_reference_is_up_to_date() {
 /// The families of a broker that has all of them, from its own page.
 fn metrics_markdown() -> String {
     let issuer = Issuer::start();
-    let broker = Broker::start_tls(&[("JWT_ENABLED", "true"), ("JWT_SECRET", SECRET), ("JWT_JWKS_URL", &issuer.url())]);
-    let page = broker.connect().get("/metrics/prometheus");
+    let broker = Broker::start_tls(&[
+        ("JWT_ENABLED", "true"),
+        ("JWT_SECRET", SECRET),
+        ("JWT_JWKS_URL", &issuer.url()),
+        ("QUEEN_MESH_BIND_ADDR", "127.0.0.1"),
+        ("QUEEN_MESH_PORT", &free_port().to_string()),
+        ("QUEEN_MESH_PEERS", &format!("127.0.0.1:{}", free_port())),
+        ("QUEEN_SYNC_SECRET", SECRET),
+    ]);
+    let mut client = broker.connect();
+    let has_peer = |page: &Response| page.text().contains("queen_mesh_peer_connected");
+    let page = eventually("the metrics of the mesh", || Some(client.get("/metrics/prometheus")).filter(has_peer));
     let mut text = String::from(
         "# Metrics\n\n\
          `/metrics/prometheus` has these, in the text format of Prometheus. Some are there only if what they count is \
