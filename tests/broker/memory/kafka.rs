@@ -246,7 +246,9 @@ pub fn try_largest(broker: &Limited, api: Api, wants: &dyn Fn(&str) -> bool) -> 
     };
     let topic = [TOPIC.to_owned()];
     let one = Shape { names: &topic, inner: 1, text: "", bytes: &[] };
-    let names = |count: usize, bytes: usize| (0..count).map(|n| format!("{n:x}{}", noise(bytes))).collect::<Vec<_>>();
+    // Each name that a topic could have costs a read of the store, which takes time and no memory. So most have a `!`.
+    let name = |n: usize, bytes| format!("{}{n:x}{}", if n < 2000 { "" } else { "!" }, noise(bytes));
+    let names = |count: usize, bytes: usize| (0..count).map(|n| name(n, bytes)).collect::<Vec<_>>();
     let padded = |bytes: usize| {
         let mut frame = one.frame(api);
         frame.resize(4 + bytes, 0);

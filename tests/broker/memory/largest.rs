@@ -77,8 +77,8 @@ mod whole {
         assert_eq!((0..).map(&mut push).find(|pushed| pushed.status != 201).expect("a refusal").status, 503);
     }
 
-    fn empty_and_full(settings: &[(&str, &str)]) {
-        try_all(&Limited::start(settings));
+    /// Each input meets a broker whose queues and cache are full already.
+    fn try_all_when_full(settings: &[(&str, &str)]) {
         let broker = Limited::start(settings);
         fill(&broker);
         println!("pops of the largest messages, with {} MiB mapped", broker.mapped_mib());
@@ -88,13 +88,19 @@ mod whole {
 
     #[test]
     #[ignore = "slow: ./test --full faults"]
-    fn every_largest_input_is_served_or_refused_by_name_on_sqlite() {
-        empty_and_full(&[]);
+    fn every_largest_input_is_served_or_refused_by_name_on_an_empty_broker() {
+        try_all(&Limited::start(&[]));
     }
 
     #[test]
     #[ignore = "slow: ./test --full faults"]
-    fn every_largest_input_is_served_or_refused_by_name_on_postgresql() {
-        empty_and_full(&[("DATABASE_URL", &Database::new().url)]);
+    fn every_largest_input_is_served_or_refused_by_name_on_a_full_broker_with_sqlite() {
+        try_all_when_full(&[]);
+    }
+
+    #[test]
+    #[ignore = "slow: ./test --full faults"]
+    fn every_largest_input_is_served_or_refused_by_name_on_a_full_broker_with_postgresql() {
+        try_all_when_full(&[("DATABASE_URL", &Database::new().url)]);
     }
 }
