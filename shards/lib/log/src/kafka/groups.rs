@@ -247,11 +247,13 @@ pub struct OffsetChanges {
 }
 
 impl GroupWrite {
-    /// The queues and the partitions whose stored offsets [`changes`](Self::changes) needs.
+    /// The queues and the partitions whose stored offsets [`changes`](Self::changes) needs. Each is named once: a request
+    /// may repeat a partition in four bytes, and its cursor has up to 4 KiB of metadata.
     #[must_use]
     pub fn scope(&self) -> (Vec<QueueId>, Vec<PartitionId>) {
         let queues = BTreeSet::from_iter(self.offsets.iter().map(|write| write.queue));
-        (queues.into_iter().collect(), self.offsets.iter().filter_map(|write| write.partition).collect())
+        let partitions = BTreeSet::from_iter(self.offsets.iter().filter_map(|write| write.partition));
+        (queues.into_iter().collect(), partitions.into_iter().collect())
     }
 
     /// What differs from the stored offsets. Consumers commit the same ones every few seconds. Queues that the store no
@@ -297,6 +299,19 @@ mod tests {
         for text in ["", "0-1023", "0-0,2-5,99999-99999"] {
             assert_eq!(Ranges::parse(text).to_string(), text);
         }
+    }
+
+    #[test]
+    fn a_partition_that_a_write_repeats_is_read_once() {
+        let (queue, partition) = (QueueId::default(), PartitionId::default());
+        let write = GroupWrite {
+            group: GroupId { tenant: queen_ids::TenantId::DEFAULT, name: "g".into() },
+            fence: None,
+            presence: Presence::default(),
+            renews_presence: false,
+            offsets: vec![OffsetWrite { queue, index: 0, partition: Some(partition), offset: None }; 3],
+        };
+        assert_eq!(write.scope(), (vec![queue], vec![partition]));
     }
 
     #[test]
