@@ -19,7 +19,7 @@ start_aside() {
     nice -n "$@" >"$aside_log" 2>&1 </dev/null &
     aside=$!
     set +m
-    trap 'kill -- "-$aside" 2>/dev/null; rm -f "$aside_log"' EXIT
+    trap 'kill -- "-$aside" 2>/dev/null || true; rm -f "$aside_log"' EXIT
 }
 
 # Waits for that command, prints its output, and fails if it has failed.

@@ -16,7 +16,7 @@ import sys
 import time
 
 IS_SLOW = re.compile(rb"test (.+) has been running for over \d+ seconds")
-HAS_ENDED = re.compile(rb"test (.+?)(?: - should panic)? \.\.\. ")
+RESULT = re.compile(rb"test (.+?)(?: - should panic)? \.\.\. ")
 POLL_S = 0.2
 
 
@@ -38,8 +38,11 @@ def watch(program: subprocess.Popen[bytes], limit_s: float) -> str | None:
             for line in lines:
                 if slow := IS_SLOW.search(line):
                     deadlines[slow[1]] = time.monotonic() + limit_s
-                elif ended := HAS_ENDED.search(line):
+                elif ended := RESULT.search(line):
                     deadlines.pop(ended[1], None)
+            # With one thread there is no remark. The line of the result begins when the test does.
+            if running := RESULT.match(unfinished_line):
+                deadlines.setdefault(running[1], time.monotonic() + limit_s)
         elif has_ended:
             return None
         for name, deadline in deadlines.items():
