@@ -69,7 +69,11 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
                 } else {
                     older_runs.push((address, since_ns..u64::MAX));
                 }
-                wait_for_members(&addresses)?;
+                wait_for_members(&addresses).map_err(|RunError(error)| {
+                    let running = older_runs.iter().filter(|(_, run)| run.end == u64::MAX);
+                    let older: Vec<_> = running.map(|(address, _)| address).collect();
+                    RunError(format!("of {addresses:?}, {older:?} run the older version, and {error}"))
+                })?;
             }
             println!(
                 "round {round} of {rounds}: all brokers run the {version} version, {} pushes answered",
