@@ -37,6 +37,10 @@ const LEASE: Duration = Duration::from_secs(2);
 /// A room without deliveries for this long counts as empty.
 const QUIET: Duration = Duration::from_secs(5);
 
+/// How long pops wait. Both releases can hang if a pop's wait ends while a new owner cannot be reached yet
+/// (docs/operate/upgrade.md), so messages have to come before that.
+const WAIT_MS: u64 = 4_000;
+
 /// Clients that send requests, and clients that reply to them.
 const CALLERS: usize = 2;
 const WORKERS: usize = 2;
@@ -210,8 +214,8 @@ fn call(shared: &Shared, caller: usize) -> u64 {
 /// Replies to requests and gets the next ones in the same exchange.
 fn serve(shared: &Shared, worker: usize) {
     let mut connection = shared.connection(worker + 1);
-    let pop = json!({"queue": CALLS, "partition": "Default", "group": GROUP, "batch": 4, "wait": true, "timeout": 300,
-        "autoAck": true});
+    let pop = json!({"queue": CALLS, "partition": "Default", "group": GROUP, "batch": 4, "wait": true,
+        "timeout": WAIT_MS, "autoAck": true});
     let mut replies = Vec::new();
     while !shared.stop_workers.load(Ordering::Relaxed) {
         let exchange = json!({"pushes": replies, "pop": pop});

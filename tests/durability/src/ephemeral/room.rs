@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{GROUP, LEASE, Outcome, QUEUE, QUIET, ROOMS, Shared, random};
+use super::{GROUP, LEASE, Outcome, QUEUE, QUIET, ROOMS, Shared, WAIT_MS, random};
 use crate::judge::ViolationKind;
 
 /// The messages of a room. Their payloads are consecutive numbers from 0, each sent once.
@@ -67,9 +67,9 @@ pub fn consume(shared: &Shared, room: usize) -> Vec<Event> {
     let mut events = Vec::new();
     let mut last_delivery = Instant::now();
     while !shared.is_draining.load(Ordering::Relaxed) || last_delivery.elapsed() < QUIET {
-        let (batch, timeout_ms) = (random.within(1..=20), random.within(0..=500));
+        let batch = random.within(1..=20);
         let path = format!(
-            "/api/v1/ephemeral/pop?queue={QUEUE}&partition={room}&group={GROUP}&batch={batch}&wait=true&timeout={timeout_ms}"
+            "/api/v1/ephemeral/pop?queue={QUEUE}&partition={room}&group={GROUP}&batch={batch}&wait=true&timeout={WAIT_MS}"
         );
         let (messages, is_answered) = match shared.ask(&mut connection, "GET", &path, None) {
             Outcome::Done(mut answer) => (answer["messages"].take(), true),
