@@ -43,6 +43,11 @@ impl Stop {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
+    /// Whether the flag is set.
+    pub fn is_set(&self) -> bool {
+        self.shared.set.load(Ordering::Acquire)
+    }
+
     /// Returns a future that resolves when the flag is set, on any executor or thread.
     #[must_use]
     pub fn wait(&self) -> StopWait {

@@ -7,7 +7,7 @@ use std::{
     pin::{Pin, pin},
     rc::Rc,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::Poll,
@@ -57,6 +57,7 @@ pub(super) struct MeshRole {
     pub(super) port: PortInit<MeshProtocol>,
     pub(super) stop: Stop,
     pub(super) leave_notice: LeaveNotice,
+    pub(super) listening: Weak<ListenCountdown>,
 }
 
 /// Set once peers have been told that this node leaves. No executor ends before that.
@@ -78,7 +79,21 @@ impl LeaveNotice {
 impl MeshRole {
     pub(super) async fn run(self) -> Result<(), ServeError> {
         let leave_notice = self.leave_notice;
-        let outcome = queen_mesh::run(self.config, self.port.open(), self.stop.wait(), || leave_notice.set()).await;
+        // A member owns partitions, and peers forward requests to it. So it joins only once its shards listen.
+        while !self.stop.is_set() && self.listening.upgrade().is_some_and(|listening| !listening.shards_listen()) {
+            rt::sleep(Duration::from_millis(1)).await;
+        }
+        let mut mesh = pin!(queen_mesh::run(self.config, self.port.open(), self.stop.wait(), || leave_notice.set()));
+        // Its first poll opens its port.
+        let outcome = match poll_fn(|cx| Poll::Ready(mesh.as_mut().poll(cx))).await {
+            Poll::Ready(outcome) => outcome,
+            Poll::Pending => {
+                if let Some(listening) = self.listening.upgrade() {
+                    listening.one_listens();
+                }
+                mesh.await
+            }
+        };
         // Without a mesh, there are no peers to tell.
         leave_notice.set();
         outcome.map_err(ServeError::MeshListen)
@@ -133,7 +148,7 @@ impl Launcher {
             let _store = hosted.store.map(|role| spawn_hosted(Box::pin(role.run())));
             let _drain = hosted.drain.map(|drain| rt::spawn_local(drain.run()));
             let _mesh = hosted.mesh.map(|role| spawn_hosted(Box::pin(role.run())));
-            let served = queen_data::run(init, stop, || listening.shard_listens()).await;
+            let served = queen_data::run(init, stop, || listening.one_listens()).await;
             served.map_err(|source| ServeError::Listen { shard, source })?;
             failed.replace(Ok(()))?;
             leave_notice.wait().await;
@@ -180,14 +195,18 @@ impl Launcher {
     }
 }
 
-/// Counts the shards that do not listen yet. The last one to listen logs the driver and the node's address.
+/// Counts the shards that do not listen yet, and the mesh. The last one to listen logs the driver and the node's address.
 pub(super) struct ListenCountdown {
     pub(super) missing: AtomicUsize,
     pub(super) address: SocketAddr,
 }
 
 impl ListenCountdown {
-    fn shard_listens(&self) {
+    fn shards_listen(&self) -> bool {
+        self.missing.load(Ordering::Acquire) <= 1
+    }
+
+    fn one_listens(&self) {
         if self.missing.fetch_sub(1, Ordering::AcqRel) == 1 {
             roles::log_driver();
             tracing::info!("listening on {}", self.address);

@@ -132,12 +132,14 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         time: Duration::from_millis(settings.process.drain_ms),
     });
     let leave_notice = LeaveNotice::default();
+    let listening = Arc::new(ListenCountdown { missing: AtomicUsize::new(shards + 1), address: reserved.address() });
     let mut mesh_lanes = lanes::<MeshProtocol>(shards + ROLE_COUNT, MeshOptions::default());
     let mut mesh_role = Some(MeshRole {
         config: mesh_config,
         port: mesh_lanes.pop().expect("a port for every shard and the roles"),
         stop: stop.clone(),
         leave_notice: leave_notice.clone(),
+        listening: Arc::downgrade(&listening),
     });
     let store_peers = mesh_lanes.pop().filter(|_| mesh_alone.is_none());
     let mut store_lanes = lanes::<StoreProtocol>(shards + 1, MeshOptions::default());
@@ -156,7 +158,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
             counts_iowait: cores.counts_iowait,
             ..ExecutorOptions::default()
         },
-        listening: Arc::new(ListenCountdown { missing: AtomicUsize::new(shards), address: reserved.address() }),
+        listening,
     };
 
     let _memory = MemoryReleaser::start().map_err(ServeError::Memory)?;

@@ -114,6 +114,10 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_request() {
             broker.signal(Signal::TERM);
             assert_eq!(broker.wait().code(), Some(0));
             broker.start_again();
+            let log = broker.log();
+            let (_, start) = log.rsplit_once("queen starts").expect("a boot line");
+            let (before, _) = start.split_once("listening on").expect("the broker listens");
+            assert!(!before.contains("connected to peer"), "it joined before it listened: {before}");
             load.balancer.set_address(index, broker.address());
             eventually("the broker's return", || load.balancer.uses(index).then_some(()));
             load.wait_for(500);
