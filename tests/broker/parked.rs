@@ -31,7 +31,8 @@ enum Disconnect {
 
 #[test]
 fn every_parked_pop_is_woken_and_disconnected_clients_leave_no_trace() {
-    let parked = parkable();
+    let (files, _turn) = common::allow_open_files(OPEN_FILES);
+    let parked = parkable(files);
     let broker = Broker::start(&[]);
     broker.limit_open_files(OPEN_FILES);
 
@@ -61,8 +62,7 @@ fn every_parked_pop_is_woken_and_disconnected_clients_leave_no_trace() {
 
 /// How many pops can wait within the open-file limits of both sides: [`PARKED`], unless the machine allows fewer files
 /// per process.
-fn parkable() -> usize {
-    let files = common::allow_open_files(OPEN_FILES);
+fn parkable(files: u64) -> usize {
     let parked = PARKED.min(files as usize * 3 / 4);
     if parked < PARKED {
         println!("the hard limit of open files is {files}: {parked} pops wait, not {PARKED}");

@@ -412,7 +412,8 @@ const BYTES_EACH_MAX: u64 = 2 * 4096;
 
 #[test]
 fn ten_thousand_open_requests_all_get_their_replies() {
-    let open = (common::allow_open_files(20_000) as usize).saturating_sub(500).min(OPEN);
+    let (files, _turn) = common::allow_open_files(20_000);
+    let open = (files as usize).saturating_sub(500).min(OPEN);
     let broker = Broker::start(&[]);
     let resident_before = broker.resident_bytes();
     let mut requesters: Vec<Connection> = (0..open).map(|_| broker.connect()).collect();

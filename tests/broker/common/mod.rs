@@ -13,15 +13,18 @@ pub use queen_testing::{
 };
 pub use tokens::{Issuer, SECRET, in_s, signing_key, token, token_by};
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the open-file limit of this process to its hard limit, because other tests share it. Returns how many of `count`
-/// files that allows.
-pub fn allow_open_files(count: u64) -> u64 {
+/// Raises the open-file limit of this process to its hard limit, and returns how many of `count` files that allows. Tests
+/// share the limit, so those that need many files take turns: the next one waits until the guard is dropped.
+pub fn allow_open_files(count: u64) -> (u64, MutexGuard<'static, ()>) {
+    static TURN: Mutex<()> = Mutex::new(());
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .expect("a soft limit can be raised to the hard one");
-    maximum.map_or(count, |most| most.min(count))
+    (maximum.map_or(count, |most| most.min(count)), TURN.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// The arguments with which this program runs only the calling test.

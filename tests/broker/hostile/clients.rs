@@ -136,7 +136,7 @@ fn requests_beyond_the_read_ahead_limit_wait_for_the_parked_pop_before_them() {
 
 #[test]
 fn thousands_of_idle_connections_do_not_affect_other_clients() {
-    allow_open_files(10_000);
+    let _turn = allow_open_files(10_000);
     let fixture = Fixture::new();
     let idle: Vec<Connection> = (0..4_000).map(|_| fixture.connect()).collect();
     eventually("4,000 accepted connections", || (fixture.broker.connections() >= 4_001).then_some(()));

@@ -211,7 +211,7 @@ fn slow_and_silent_handshakes_time_out() {
 #[test]
 fn ten_thousand_half_open_handshakes_leave_room_for_a_peer() {
     const CONNECTIONS: usize = 10_000;
-    let allowed = allow_open_files(CONNECTIONS as u64 + 1_000);
+    let (allowed, _turn) = allow_open_files(CONNECTIONS as u64 + 1_000);
     let connections = CONNECTIONS.min(allowed as usize - 500);
     let (mut broker, port) = broker(&[]);
     let before = broker.open_files();
