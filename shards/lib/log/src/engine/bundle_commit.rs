@@ -96,7 +96,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Handles a bundle of which nothing was written. Its transactions are planned again, from rows that are read again.
+    /// Handles a bundle that was not written. Its transactions read their rows again and are planned again.
     fn bundle_rejected(&mut self, plan: BundlePlan, part: Option<BundlePart>) {
         let culprit = part.and_then(|part| plan.owner(part));
         for append in plan.appends {

@@ -158,7 +158,7 @@ impl<T: Copy> Log<T> {
         self.ops.wake(&Wait::Append(partition));
     }
 
-    /// Handles a batch of which the store has certainly written nothing. Its requests fail, or are retried.
+    /// Handles a batch that is known not to be written. Its requests fail, or are retried.
     pub(super) fn not_committed(&mut self, job: JobId, plan: Plan, failure: &StoreFailure) {
         self.commits.ended(job);
         let retry = matches!(failure, StoreFailure::Refused(_)) && self.commits.bisect(&plan, self.mono_us);
