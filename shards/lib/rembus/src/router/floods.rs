@@ -209,7 +209,7 @@ fn extended_list(list: Option<&[u8]>, more: usize) -> Vec<u8> {
     extended_list
 }
 
-/// The encoded elements of a list. None if there is no list.
+/// The encoded elements of a list. A missing list counts as an empty one.
 pub(super) fn items(list: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
     let mut reader = Reader::new(list.unwrap_or_default());
     let count = reader.array().unwrap_or(0);
