@@ -83,17 +83,13 @@ impl MeshRole {
         while !self.stop.is_set() && self.listening.upgrade().is_some_and(|listening| !listening.shards_listen()) {
             rt::sleep(Duration::from_millis(1)).await;
         }
-        let mut mesh = pin!(queen_mesh::run(self.config, self.port.open(), self.stop.wait(), || leave_notice.set()));
-        // Its first poll opens its port.
-        let outcome = match poll_fn(|cx| Poll::Ready(mesh.as_mut().poll(cx))).await {
-            Poll::Ready(outcome) => outcome,
-            Poll::Pending => {
-                if let Some(listening) = self.listening.upgrade() {
-                    listening.one_listens();
-                }
-                mesh.await
+        let listening = || {
+            if let Some(listening) = self.listening.upgrade() {
+                listening.one_listens();
             }
         };
+        let left = || leave_notice.set();
+        let outcome = queen_mesh::run(self.config, self.port.open(), self.stop.wait(), listening, left).await;
         // Without a mesh, there are no peers to tell.
         leave_notice.set();
         outcome.map_err(ServeError::MeshListen)

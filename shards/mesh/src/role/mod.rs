@@ -71,8 +71,8 @@ pub struct MeshConfig {
     pub listen: SocketAddr,
 }
 
-/// Runs the mesh until the future is dropped. When `stop` resolves, peers are told that this node leaves, and then
-/// `left` is called.
+/// Runs the mesh until the future is dropped. `listening` is called once its port is open. When `stop` resolves, peers
+/// are told that this node leaves, and then `left` is called.
 ///
 /// # Errors
 ///
@@ -81,6 +81,7 @@ pub async fn run(
     config: MeshConfig,
     port: Port<MeshProtocol>,
     stop: impl Future<Output = ()>,
+    listening: impl FnOnce(),
     left: impl FnOnce(),
 ) -> io::Result<()> {
     let listener = config.alone.is_none().then(|| TcpListener::bind(config.listen)).transpose()?;
@@ -93,6 +94,7 @@ pub async fn run(
         rt::spawn_local(Rc::clone(&role).accept(listener)),
     ];
     role.act();
+    listening();
     stop.await;
     role.node.borrow_mut().leave(role.now_ms());
     role.act();
