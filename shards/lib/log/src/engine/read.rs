@@ -17,11 +17,12 @@ pub(super) struct LargeReads {
 
 impl LargeReads {
     /// Returns the read if it may start now, and keeps it otherwise.
-    fn admit(&mut self, key: OpKey, read: Read) -> Option<Read> {
+    fn admit(&mut self, key: OpKey, read: Read, is_wanted: impl Fn(OpKey) -> bool) -> Option<Read> {
         if !matches!(read, Read::Traces { .. } | Read::Messages(_) | Read::Message(_)) {
             return Some(read);
         }
         if self.running.is_some() {
+            self.waiting.retain(|(key, _)| is_wanted(*key));
             self.waiting.push_back((key, read));
             return None;
         }
@@ -37,8 +38,7 @@ impl LargeReads {
 
 impl<T: Copy> Log<T> {
     pub(super) fn start_read(&mut self, key: OpKey, read: Option<Read>) -> StepResult {
-        self.large_reads.waiting.retain(|(key, _)| self.ops.get(*key).is_some());
-        if let Some(read) = read.and_then(|read| self.large_reads.admit(key, read)) {
+        if let Some(read) = read.and_then(|read| self.large_reads.admit(key, read, |key| self.ops.get(key).is_some())) {
             self.start(Job::Read(key), Work::Read(read));
         }
         StepResult::Pending
