@@ -11,12 +11,13 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// # Panics
 /// After [`TIMEOUT`], with `what` in the message.
 pub fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
+    let began = Instant::now();
     loop {
         if let Some(found) = probe() {
             return found;
         }
-        assert!(Instant::now() < deadline, "timed out after {TIMEOUT:?} waiting for {what}");
-        std::thread::sleep(Duration::from_millis(5));
+        assert!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting for {what}");
+        // A long wait asks less often, since probes take CPU time from the other tests.
+        std::thread::sleep((began.elapsed() / 20).clamp(Duration::from_millis(5), Duration::from_millis(50)));
     }
 }
