@@ -1,7 +1,9 @@
 # shellcheck shell=bash
-# Stages with their times, for ./test and the scripts in .ci.
+# Stages with their times, for ./test and the scripts in .ci, which run under `set -e`.
 
-# stage TITLE COMMAND...: runs a command, and prints how long it took. Under `set -e` a failure ends the script.
+failed_stages=()
+
+# stage TITLE COMMAND...: runs a command, and prints how long it took. A failure ends the script.
 stage() {
     local title=$1 began=$SECONDS
     shift
@@ -10,24 +12,53 @@ stage() {
     printf -- '-- %s: %d s\n' "$title" $((SECONDS - began))
 }
 
-# start_aside NICENESS COMMAND...: starts a command that gets the CPU time that the tests leave while they wait. It is for
-# compilers: tests themselves could miss their deadlines. It ends with this shell.
+# check TITLE COMMAND...: a stage that no later one needs. It runs in a subshell, and its failure waits for `verdict`.
+check() {
+    # In a condition, the subshell would go on after a command that fails.
+    set +e
+    (
+        set -e
+        stage "$@"
+    )
+    local status=$?
+    set -e
+    if ((status != 0)); then
+        printf -- '-- %s: FAILED\n' "$1"
+        failed_stages+=("$1")
+    fi
+}
+
+# Fails if a check has, and names them.
+verdict() {
+    ((${#failed_stages[@]} > 0)) || return 0
+    printf 'FAILED: %s\n' "${failed_stages[@]}" >&2
+    return 1
+}
+
+# start_aside COMMAND...: starts a command beside the stages that follow, one at a time. It ends with this shell.
 start_aside() {
     aside_log=$(mktemp)
     # A process group of its own, to end it whole.
     set -m
-    nice -n "$@" >"$aside_log" 2>&1 </dev/null &
+    run_aside "$@" >"$aside_log" 2>&1 </dev/null &
     aside=$!
     set +m
     trap 'kill -- "-$aside" 2>/dev/null || true; rm -f "$aside_log"' EXIT
 }
 
-# Waits for that command, prints its output, and fails if it has failed.
+run_aside() {
+    set +m
+    failed_stages=()
+    "$@"
+    verdict
+}
+
+# wait_for_aside TITLE: waits for that command and prints its output. A failure waits for `verdict`.
 wait_for_aside() {
-    local status=0
-    wait "$aside" || status=$?
+    local began=$SECONDS
+    wait "$aside" || failed_stages+=("$1")
     trap - EXIT
     cat "$aside_log"
     rm -f "$aside_log"
-    return "$status"
+    printf -- '-- waiting for %s: %d s\n' "$1" $((SECONDS - began))
 }

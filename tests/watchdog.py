@@ -52,8 +52,9 @@ def watch(program: subprocess.Popen[bytes], limit_s: float) -> str | None:
 
 def main() -> int:
     limit_s, *command = sys.argv[1:]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as program:
-        # In a session of its own, it does not get the terminal's signals.
+    # Not a session: Linux may share CPU time among those equally, and compilers beside the tests are to get less.
+    with subprocess.Popen(command, stdout=subprocess.PIPE, preexec_fn=os.setpgrp) as program:  # noqa: PLW1509
+        # In a process group of its own, it does not get the terminal's signals.
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, lambda number, _: os.killpg(program.pid, number))
         if name := watch(program, float(limit_s)):
