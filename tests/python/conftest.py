@@ -35,7 +35,7 @@ PORTS = range(20_000 + WORKER, 32_000, WORKERS)
 class Broker:
     """A running broker."""
 
-    def __init__(self, data_dir, scheme="http", settings=None, program=None):
+    def __init__(self, data_dir, scheme="http", settings=None, program=None, arguments=()):
         cores = sorted(os.sched_getaffinity(0))[:2]
         environment = {
             "NO_COLOR": "1",
@@ -50,7 +50,7 @@ class Broker:
         self._listening = threading.Event()
         self.url = None
         self._process = subprocess.Popen(
-            [program or os.environ["QUEEN_BIN"]], env=environment, stdin=subprocess.DEVNULL,
+            [program or os.environ["QUEEN_BIN"], *arguments], env=environment, stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, errors="replace",
         )
         self._reader = threading.Thread(target=self._read_log, daemon=True)

@@ -9,12 +9,15 @@ import sqlite3
 import ssl
 import subprocess
 import urllib.request
+import uuid
 from pathlib import Path
 
 import pytest
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from credentials import SECRET, certify, token
-from kafka_wire import TOPIC, Wire, ok
+from kafka_wire import LATEST, TOPIC, Wire, ok
+
+from perf.lib.apache_kafka import ApacheKafka
 
 # The number of partitions of the topic that the fixture `wire` creates.
 WIDTH = 3
@@ -31,19 +34,21 @@ def listener_settings(port):
 class Node(Broker):
     """A broker that keeps its Kafka address when it restarts. `ca` is the authority of its certificate, if any."""
 
-    def __init__(self, data_dir, ca=None, program=None, **settings):
+    def __init__(self, data_dir, ca=None, program=None, flag_host=None, **settings):
         [self.port] = free_ports(1)
         self.address = f"127.0.0.1:{self.port}"
         self.ca = ca
         self._data_dir = data_dir
-        self._settings = {**listener_settings(self.port), "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **settings}
-        super().__init__(data_dir, settings=self._settings, program=program)
+        self._arguments = ["--kafka", f"{flag_host}:{self.port}"] if flag_host else []
+        listener = {} if flag_host else listener_settings(self.port)
+        self._settings = {**listener, "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **settings}
+        super().__init__(data_dir, settings=self._settings, program=program, arguments=self._arguments)
 
     def restart(self):
         """Kills the broker if it still runs, and starts this build in its place."""
         self.kill()
         print("".join(self.log))
-        super().__init__(self._data_dir, settings=self._settings)
+        super().__init__(self._data_dir, settings=self._settings, arguments=self._arguments)
 
     @contextlib.contextmanager
     def frozen(self):
@@ -160,3 +165,45 @@ def secure_node(start_node, tmp_path):
 def store(request):
     """The settings for each of the two databases."""
     return {"DATABASE_URL": request.getfixturevalue("database")} if request.param == "postgres" else {}
+
+
+class Oracle(ApacheKafka):
+    """Apache Kafka, which a test connects to as to a node."""
+
+    def __init__(self, properties=None):
+        # The tests' records are older than its retention, so its clean-up must not start.
+        super().__init__({"log.initial.task.delay.ms": 3_600_000, **(properties or {})})
+
+    def connect(self):
+        return Wire(self.port)
+
+
+@pytest.fixture(scope="module")
+def apache_kafka():
+    """Apache Kafka, which the tests of a module share. So each of them needs names of its own."""
+    with Oracle() as oracle:
+        yield oracle
+
+
+@pytest.fixture(params=["node", pytest.param("apache_kafka", marks=pytest.mark.full)])
+def either_broker(request):
+    return request.getfixturevalue(request.param)
+
+
+def new_name():
+    return uuid.uuid4().hex
+
+
+def wait_for_width(wire, topic, width):
+    """Apache Kafka answers a change of a topic before the partitions have their leaders."""
+    for index in range(width):
+        eventually("a leader", lambda: wire.offset(LATEST, index, topic=topic).error_code == 0)
+    assert wire.width(topic) == width
+
+
+def create_ready(wire, width):
+    """Creates a topic that takes records at once, and returns its name."""
+    name = new_name()
+    ok(wire.create(name, width))
+    wait_for_width(wire, name, width)
+    return name

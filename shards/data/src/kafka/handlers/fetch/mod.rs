@@ -13,21 +13,27 @@ use std::{
 
 use bytes::Bytes;
 use queen_kafka::{
-    session::{FetchSet, FetchTopic, positions_hash},
+    session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
     topic::{Topic, check_leader_epoch},
 };
-use queen_log::kafka::request::{ConsumeEntry, PartitionBatches, Watermarks};
+use queen_log::kafka::{
+    batch::RecordBatch,
+    request::{ConsumeEntry, PartitionBatches, Watermarks},
+};
 use queen_runtime as rt;
 use queen_wire::kafka::{
     ErrorCode, Records, append_fetch_response,
-    fetch::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
+    fetch::{Request, Response, ResponsePartition, ResponseTopic},
 };
 
 pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of};
-use crate::kafka::{
-    storage::{Cause, Refusal, Storage},
-    topics::{Freshness, TopicCopy, until_changed},
+use crate::{
+    kafka::{
+        storage::{Cause, Refusal, Storage},
+        topics::{Freshness, TopicCopy, until_changed},
+    },
+    net::budget::Charge,
 };
 
 const WAIT_MAX_MS: i32 = 30_000;
@@ -40,8 +46,8 @@ const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 struct Round {
     /// One for each partition, in the order of the set.
     results: Vec<Result<PartitionBatches, ErrorCode>>,
-    /// The partitions that have to be read, with their places in `results`.
-    reads: Vec<(usize, ConsumeEntry)>,
+    /// The partitions that have to be read.
+    reads: Vec<Read>,
     /// The topics, with the versions that the results rest on.
     seen: Vec<(Rc<TopicCopy>, u64)>,
     bytes: usize,
@@ -49,8 +55,16 @@ struct Round {
     is_final: bool,
     /// Whether there are records that storage does not hand out for now. They may come without a change of their topic.
     is_withheld: bool,
-    /// The place after the last partition that has batches.
-    next_rotation: Option<usize>,
+    /// The place of the first partition, in the order of their turns, that has batches.
+    first_served: Option<usize>,
+}
+
+/// A partition that may have something new.
+struct Read {
+    turn: u64,
+    /// Its place in the results.
+    place: usize,
+    entry: ConsumeEntry,
 }
 
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Frame {
@@ -78,18 +92,16 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
         Some(idle) if !has_changed(call, &idle.seen, deadline).await => Round { seen: idle.seen, ..Round::default() },
         _ => gather(call, &set, min_bytes..=max_bytes, deadline).await,
     };
-    let charge = (round.bytes > UNCHARGED_BYTES).then(|| call.kafka.host.unsent().charge(round.bytes));
-    if let Some(None) = charge {
-        round.results.iter_mut().flatten().for_each(|batches| batches.slices.clear());
-        rt::sleep(BUDGET_PAUSE).await;
+    let charge = round.fit_to_budget(call).await;
+    if round.bytes > 0 {
+        set.move_to_back(round.results.iter().map(has_batches));
     }
-    set.rotation = round.next_rotation.unwrap_or(set.rotation);
     let chunks = respond(call, set, round.results);
     if round.bytes == 0 && !round.is_withheld && !round.is_final && !wait.is_zero() {
         let response = chunks[0].clone();
         IdleFetch { seen: round.seen, session_id, positions_hash, version: call.version, response }.keep(call);
     }
-    Frame { chunks, charge: charge.flatten() }
+    Frame { chunks, charge }
 }
 
 /// Looks at the partitions until they have enough bytes, or the time is over.
@@ -101,7 +113,7 @@ async fn gather(call: Call<'_, impl Host>, set: &FetchSet, bytes: RangeInclusive
         for topic in &set.topics {
             round.add_topic(call, topic, freshness).await;
         }
-        round.read(call, set.rotation, *bytes.end()).await;
+        round.read(call, *bytes.end()).await;
         round.is_final |= round.results.is_empty();
         let is_over = Instant::now() >= deadline || call.client.is_leaving.get();
         if round.is_final || round.bytes >= *bytes.start() || is_over || !has_changed(call, &round.seen, deadline).await
@@ -131,7 +143,7 @@ impl Round {
         self.results.reserve(partitions.len());
         for partition in partitions {
             let result = match &topic {
-                Ok(topic) => self.look_at(topic, &partition.request),
+                Ok(topic) => self.look_at(topic, partition),
                 Err(code) => Err(**code),
             };
             self.is_final |= result.is_err();
@@ -140,7 +152,8 @@ impl Round {
         self.seen.extend(copy.iter().map(|copy| (Rc::clone(copy), copy.get().version)));
     }
 
-    fn look_at(&mut self, topic: &Topic, request: &RequestPartition) -> Result<Watermarks, ErrorCode> {
+    fn look_at(&mut self, topic: &Topic, partition: &FetchPartition) -> Result<Watermarks, ErrorCode> {
+        let request = &partition.request;
         let index = topic.index(request.partition)?;
         check_leader_epoch(request.current_leader_epoch)?;
         let offset = u64::try_from(request.fetch_offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
@@ -148,19 +161,19 @@ impl Round {
         // The copy may be behind, so only storage can say that an offset is too high.
         if offset != watermarks.high {
             let max_bytes = request.partition_max_bytes.max(0) as usize;
-            self.reads.push((self.results.len(), ConsumeEntry { from: topic.partition(index), offset, max_bytes }));
+            let entry = ConsumeEntry { from: topic.partition(index), offset, max_bytes };
+            self.reads.push(Read { turn: partition.turn(), place: self.results.len(), entry });
         }
         Ok(watermarks)
     }
 
-    /// Reads the partitions that have something new, beginning at this place.
-    async fn read(&mut self, call: Call<'_, impl Host>, rotation: usize, max_bytes: usize) {
+    /// Reads the partitions that have something new, in the order of their turns.
+    async fn read(&mut self, call: Call<'_, impl Host>, max_bytes: usize) {
         if self.reads.is_empty() {
             return;
         }
-        let first = self.reads.partition_point(|(place, _)| *place < rotation);
-        self.reads.rotate_left(first);
-        let (places, entries): (Vec<_>, _) = self.reads.drain(..).unzip();
+        self.reads.sort_unstable_by_key(|read| read.turn);
+        let (places, entries): (Vec<_>, _) = self.reads.drain(..).map(|read| (read.place, read.entry)).unzip();
         let results = match call.storage().read(&call.credential(), entries, max_bytes).await {
             Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
             Err(Refusal { cause: Cause::Maintenance, .. }) => {
@@ -175,11 +188,38 @@ impl Round {
                 && !batches.slices.is_empty()
             {
                 self.bytes += size_bytes(batches);
-                self.next_rotation = Some(place + 1);
+                self.first_served.get_or_insert(place);
             }
             self.results[place] = result;
         }
     }
+
+    /// Charges the batches to the node's budget for unsent responses. If that has no room for them, the response is delayed
+    /// and keeps only the first batch, if there is room for that.
+    async fn fit_to_budget(&mut self, call: Call<'_, impl Host>) -> Option<Charge> {
+        let charge = |bytes| (bytes > UNCHARGED_BYTES).then(|| call.kafka.host.unsent().charge(bytes));
+        let charged = charge(self.bytes);
+        if !matches!(charged, Some(None)) {
+            return charged.flatten();
+        }
+        let mut kept = None;
+        for (place, result) in self.results.iter_mut().enumerate() {
+            let Ok(PartitionBatches { slices, .. }) = result else { continue };
+            let first = slices.drain(..).next().filter(|_| self.first_served == Some(place));
+            if let Some(mut first) = first {
+                first.truncate(RecordBatch::first(&first).expect("slices are whole batches").bytes().len());
+                let charged = charge(first.len());
+                slices.extend((!matches!(charged, Some(None))).then_some(first));
+                kept = charged.flatten();
+            }
+        }
+        rt::sleep(BUDGET_PAUSE).await;
+        kept
+    }
+}
+
+fn has_batches(result: &Result<PartitionBatches, ErrorCode>) -> bool {
+    result.as_ref().is_ok_and(|batches| !batches.slices.is_empty())
 }
 
 fn size_bytes(batches: &PartitionBatches) -> usize {
@@ -197,7 +237,7 @@ fn respond(
         let mut partitions = Vec::with_capacity(if set.session_id == 0 { topic.partitions.len() } else { 0 });
         for (partition, result) in topic.partitions.iter_mut().zip(&mut results) {
             let has_changed = partition.report(result.as_ref().ok().map(|batches| batches.watermarks));
-            let has_batches = result.as_ref().is_ok_and(|batches| !batches.slices.is_empty());
+            let has_batches = has_batches(&result);
             if has_changed || has_batches {
                 partitions.push(describe(call, partition.request.partition, &result));
             }
