@@ -28,7 +28,7 @@ use crate::{
     identity::{self, IdentityError},
     log,
     memory::fit_to_process,
-    settings::{self, SettingError, Settings},
+    settings::{self, KafkaFlag, SettingError, Settings},
     signals::{self, Stop},
 };
 
@@ -114,13 +114,15 @@ impl BootError {
 /// Runs what the command line asks for. To serve, it boots and then calls `serve`.
 pub fn run(serve: impl FnOnce(Ready) -> Exit) -> Exit {
     match cli::parse(env::args_os().skip(1)) {
-        Ok(cli::Command::Serve) => boot_and_serve(serve),
-        Ok(cli::Command::CheckConfig) => match read_settings() {
+        Ok(cli::Command::Serve { kafka }) => boot_and_serve(kafka.as_ref(), serve),
+        Ok(cli::Command::CheckConfig { kafka }) => match read_settings(kafka.as_ref()) {
             Ok(mut settings) => {
                 if let Some(warning) = fit_to_process(&mut settings).warning() {
                     print_error(&format!("warning: {warning}"));
                 }
-                env_file_warnings().iter().for_each(|warning| print_error(&format!("warning: {warning}")));
+                for warning in env_file_warnings().iter().chain(&settings.kafka.overridden) {
+                    print_error(&format!("warning: {warning}"));
+                }
                 match check_machine(&settings) {
                     Exit::Clean => print(&settings::effective(&settings)),
                     wrong => wrong,
@@ -131,16 +133,16 @@ pub fn run(serve: impl FnOnce(Ready) -> Exit) -> Exit {
         Ok(cli::Command::Help) => print(&cli::help()),
         Ok(cli::Command::HelpMarkdown) => print(&settings::markdown()),
         Ok(cli::Command::Version) => print(&cli::version()),
-        Err(unknown) => {
-            print_error(&unknown.to_string());
+        Err(wrong) => {
+            print_error(&wrong.to_string());
             Exit::Configuration
         }
     }
 }
 
-fn boot_and_serve(serve: impl FnOnce(Ready) -> Exit) -> Exit {
+fn boot_and_serve(kafka: Option<&KafkaFlag>, serve: impl FnOnce(Ready) -> Exit) -> Exit {
     memory::disable_huge_pages();
-    let settings = match read_settings() {
+    let settings = match read_settings(kafka) {
         Ok(settings) => settings,
         Err(exit) => return exit,
     };
@@ -159,9 +161,10 @@ fn boot_and_serve(serve: impl FnOnce(Ready) -> Exit) -> Exit {
 }
 
 /// Reads the settings from the environment. Errors go to stderr as plain text, because how to log is a setting itself.
-fn read_settings() -> Result<Settings, Exit> {
+fn read_settings(kafka: Option<&KafkaFlag>) -> Result<Settings, Exit> {
     let lookup = |name: &str| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
-    Settings::from_env(lookup).map_err(|errors: Vec<SettingError>| {
+    let settings = kafka.map_or_else(|| Settings::from_env(lookup), |flag| flag.settings(lookup));
+    settings.map_err(|errors: Vec<SettingError>| {
         for error in errors {
             print_error(&error.to_string());
         }
@@ -197,7 +200,7 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
             None => tracing::warn!("unknown setting {name}; --help lists all settings"),
         }
     }
-    for warning in env_file_warnings() {
+    for warning in env_file_warnings().iter().chain(&settings.kafka.overridden) {
         tracing::warn!("{warning}");
     }
     for warning in &settings.kafka.warnings {

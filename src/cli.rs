@@ -1,20 +1,28 @@
-//! The command line: four flags and nothing else, since every setting is an environment variable.
+//! The command line: a few flags, since every setting is an environment variable.
 //!
-//! Called by `main`, once.
+//! clap reads it. The texts are our own, because scripts rely on them, and clap's would repeat a secret that was given by
+//! mistake. Called by `boot`, once.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
+use clap::{Arg, ArgAction, ArgMatches, error::ErrorKind, value_parser};
 use queen_wire::pem::HIDDEN;
 
-use crate::settings;
+use crate::settings::{self, BadKafkaFlag, KafkaFlag};
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
     /// Run the broker.
-    Serve,
+    Serve {
+        /// `--kafka`
+        kafka: Option<KafkaFlag>,
+    },
     /// Print the effective settings, or what is wrong with them.
-    CheckConfig,
+    CheckConfig {
+        /// `--kafka`
+        kafka: Option<KafkaFlag>,
+    },
     /// Print the usage and all settings.
     Help,
     /// Print the table of settings for the reference.
@@ -23,42 +31,70 @@ pub enum Command {
     Version,
 }
 
-/// An unknown argument.
+/// What is wrong with a command line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown argument {:?}; use --help, --version or --check-config; settings are environment variables", self.shown())]
-pub struct UnknownArgument(pub OsString);
+pub enum UsageError {
+    /// An unknown argument.
+    #[error("unknown argument {:?}; use --help, --version or --check-config; settings are environment variables", shown(.0))]
+    Unknown(OsString),
+    /// `--kafka` has no value, or is repeated.
+    #[error("--kafka takes one address, as in --kafka localhost:9092")]
+    KafkaCount,
+    /// `--kafka` has a wrong value.
+    #[error(transparent)]
+    Kafka(#[from] BadKafkaFlag),
+}
 
-impl UnknownArgument {
-    /// The argument without a value that may be a secret. A short number is none.
-    fn shown(&self) -> String {
-        let argument = settings::redacted(&self.0.to_string_lossy());
-        match argument.split_once('=') {
-            Some((name, value)) if value.parse::<u16>().is_err() => format!("{name}={HIDDEN}"),
-            _ => argument,
-        }
+/// An argument without a value that may be a secret. A short number is none.
+fn shown(argument: &OsStr) -> String {
+    let argument = settings::redacted(&argument.to_string_lossy());
+    match argument.split_once('=') {
+        Some((name, value)) if value.parse::<u16>().is_err() => format!("{name}={HIDDEN}"),
+        _ => argument,
     }
 }
 
-/// Parses the arguments, without the program's own name. Of several, the first that is not `--check-config` decides, so
-/// that `--check-config --help` prints the help.
+fn grammar() -> clap::Command {
+    // Unlike clap's own flags, these may be repeated and remember where they stood first.
+    let flag = |name| Arg::new(name).long(name).action(ArgAction::Append).num_args(0).default_missing_value("");
+    clap::Command::new("queen").no_binary_name(true).disable_help_flag(true).args([
+        Arg::new("kafka").long("kafka").value_parser(value_parser!(OsString)),
+        flag("check-config"),
+        flag("help").short('h'),
+        flag("help-markdown"),
+        flag("version").short('V'),
+    ])
+}
+
+/// What clap makes of the arguments, or the first one that it does not know.
+fn matches(arguments: &[OsString]) -> Result<ArgMatches, UsageError> {
+    // clap's error has only a part of such an argument.
+    let has_unknown = |arguments: &[OsString]| {
+        let error = grammar().try_get_matches_from(arguments).err();
+        error.is_some_and(|error| matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::TooManyValues))
+    };
+    grammar().try_get_matches_from(arguments).map_err(|_| {
+        let unknown = (0..arguments.len()).find(|&last| has_unknown(&arguments[..=last]));
+        unknown.map_or(UsageError::KafkaCount, |at| UsageError::Unknown(arguments[at].clone()))
+    })
+}
+
+/// Parses the arguments, without the program's own name. The first flag that only prints a text decides, so that
+/// `--check-config --help` prints the help.
 ///
 /// # Errors
-/// The first unknown argument.
-pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Command, UnknownArgument> {
-    let mut command = Command::Serve;
-    for argument in arguments {
-        let asked = match argument.to_str() {
-            Some("--help" | "-h") => Command::Help,
-            Some("--help-markdown") => Command::HelpMarkdown,
-            Some("--version" | "-V") => Command::Version,
-            Some("--check-config") => Command::CheckConfig,
-            _ => return Err(UnknownArgument(argument)),
-        };
-        if matches!(command, Command::Serve | Command::CheckConfig) {
-            command = asked;
-        }
-    }
-    Ok(command)
+/// The first argument that is unknown, or a wrong `--kafka`.
+pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Command, UsageError> {
+    let matches = matches(&arguments.collect::<Vec<_>>())?;
+    let kafka =
+        matches.get_one::<OsString>("kafka").map(|text| KafkaFlag::parse(&text.to_string_lossy())).transpose()?;
+    let texts = [("help", Command::Help), ("help-markdown", Command::HelpMarkdown), ("version", Command::Version)];
+    let given = texts.into_iter().filter_map(|(name, command)| Some((matches.index_of(name)?, command)));
+    Ok(match given.min_by_key(|(index, _)| *index) {
+        Some((_, command)) => command,
+        None if matches.contains_id("check-config") => Command::CheckConfig { kafka },
+        None => Command::Serve { kafka },
+    })
 }
 
 /// What `--version` prints.
@@ -75,8 +111,12 @@ pub fn help() -> String {
         "\
 queen {version}: a message broker, one pinned executor per core
 
-Usage: queen [--check-config | --help | --version]
+Usage: queen [--kafka HOST:PORT] [--check-config | --help | --version]
 
+  --kafka HOST:PORT
+                   serve Kafka's clients too, which reach this broker at HOST:PORT. The port is open
+                   on loopback only if HOST is loopback, such as localhost. New topics get 8
+                   partitions, unless QUEEN_KAFKA_DEFAULT_PARTITIONS is set
   --check-config   print the effective settings and exit 0, or what is wrong and exit 2
   --help-markdown  print the settings below as a table in Markdown
   --help, --version
@@ -98,18 +138,18 @@ which must not be empty.
 mod tests {
     use super::*;
 
-    fn parsed(arguments: &[&str]) -> Result<Command, UnknownArgument> {
+    fn parsed(arguments: &[&str]) -> Result<Command, UsageError> {
         parse(arguments.iter().map(OsString::from))
     }
 
     #[test]
     fn no_argument_serves() {
-        assert_eq!(parsed(&[]), Ok(Command::Serve));
+        assert_eq!(parsed(&[]), Ok(Command::Serve { kafka: None }));
     }
 
     #[test]
     fn each_word_is_its_command() {
-        assert_eq!(parsed(&["--check-config"]), Ok(Command::CheckConfig));
+        assert_eq!(parsed(&["--check-config"]), Ok(Command::CheckConfig { kafka: None }));
         assert_eq!(parsed(&["--help"]), Ok(Command::Help));
         assert_eq!(parsed(&["-h"]), Ok(Command::Help));
         assert_eq!(parsed(&["--help-markdown"]), Ok(Command::HelpMarkdown));
@@ -126,7 +166,26 @@ mod tests {
     #[test]
     fn an_unknown_argument_is_named_wherever_it_stands() {
         for arguments in [&["--port=1"][..], &["--help", "--port=1"]] {
-            assert_eq!(parsed(arguments), Err(UnknownArgument("--port=1".into())));
+            assert_eq!(parsed(arguments), Err(UsageError::Unknown("--port=1".into())));
+        }
+        for argument in ["--help=1", "--check", "serve", "-x", "-", ""] {
+            assert_eq!(parsed(&["--kafka", "a:1", argument, "-y"]), Err(UsageError::Unknown(argument.into())));
+        }
+    }
+
+    #[test]
+    fn of_several_flags_that_print_a_text_the_first_decides() {
+        assert_eq!(parsed(&["--version", "--help", "--version"]), Ok(Command::Version));
+        assert_eq!(parsed(&["--check-config", "--check-config", "-h", "-V"]), Ok(Command::Help));
+    }
+
+    #[test]
+    fn kafka_takes_one_address() {
+        let kafka = || KafkaFlag::parse("a:1").ok();
+        assert_eq!(parsed(&["--kafka", "a:1"]), Ok(Command::Serve { kafka: kafka() }));
+        assert_eq!(parsed(&["--kafka=a:1", "--check-config"]), Ok(Command::CheckConfig { kafka: kafka() }));
+        for arguments in [&["--kafka"][..], &["--kafka", "--check-config"], &["--kafka=a:1", "--kafka=a:2"]] {
+            assert_eq!(parsed(arguments), Err(UsageError::KafkaCount));
         }
     }
 }

@@ -101,7 +101,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     if let Some(address) = rembus.listen {
         tracing::info!("rembus: components are served on {address}, too");
     }
-    let kafka_reserved = reserve_other("QUEEN_KAFKA_ADDR", settings.kafka.listen.filter(|_| settings.kafka.enabled))?;
+    let kafka_setting = if settings.kafka.is_by_flag { "--kafka" } else { "QUEEN_KAFKA_ADDR" };
+    let kafka_reserved = reserve_other(kafka_setting, settings.kafka.listen.filter(|_| settings.kafka.enabled))?;
     let kafka = kafka_reserved.as_ref().map(|port| kafka::config(&settings, port.address(), kafka_tls));
     let config = data_config(&settings, reserved.address(), max_connections, rembus, kafka);
     let lines = roles::lines(&roles, shards);

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use queen_kafka::{cluster::Address, sasl::Mechanism};
+use queen_kafka::{cluster::Address, sasl::Mechanism, topic::DefaultWidth};
 
 use super::{Contradiction, SettingError, Settings, half_a_certificate};
 
@@ -20,6 +20,10 @@ pub struct Kafka {
     pub advertised: Option<Address>,
     /// `QUEEN_KAFKA_DEFAULT_PARTITIONS`
     pub default_partitions: u64,
+    /// The same, with where it comes from.
+    pub default_width: DefaultWidth,
+    /// `QUEEN_KAFKA_AUTO_CREATE_TOPICS`
+    pub auto_creates_topics: bool,
     /// `QUEEN_KAFKA_MAX_CONNECTIONS`
     pub max_connections: u64,
     /// `QUEEN_KAFKA_MAX_BUFFERED_BYTES`
@@ -54,6 +58,10 @@ pub struct Kafka {
     pub ttl_ms: u64,
     /// What is wrong with these settings while the listener is off. It does not stop the boot.
     pub warnings: Vec<String>,
+    /// Whether `--kafka` has opened the listener.
+    pub is_by_flag: bool,
+    /// A warning for each variable that the flag overrides.
+    pub overridden: Vec<String>,
 }
 
 impl Kafka {
@@ -144,7 +152,8 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
     }
     if kafka.advertised.is_none() {
         let expected = "set to the host and port at which clients reach this broker, such as localhost:9092: they dial it \
-                        after their first request. QUEEN_KAFKA_ADDR is another thing, the address to bind";
+                        after their first request. QUEEN_KAFKA_ADDR is another thing, the address to bind. \
+                        --kafka HOST:PORT sets both";
         refuse("QUEEN_KAFKA_ADVERTISED_ADDR", "", expected, "QUEEN_KAFKA");
     }
     if kafka.forwards_sni_host && kafka.tls_certificate.is_none() {

@@ -7,6 +7,7 @@
 mod env_file;
 pub mod jwt;
 pub mod kafka;
+mod kafka_flag;
 mod kind;
 mod mesh;
 mod redact;
@@ -21,8 +22,10 @@ use std::{fmt, net::IpAddr, path::PathBuf};
 pub use env_file::env_file_warnings;
 use jwt::Jwt;
 pub use kafka::Kafka;
+pub use kafka_flag::{BadKafkaFlag, KafkaFlag};
 pub use mesh::Mesh;
 use queen_fabric::placement::CpuList;
+use queen_kafka::topic::DefaultWidth;
 use queen_runtime::DriverChoice;
 use queen_wire::pem::shown_path;
 pub use redact::redacted;
@@ -271,6 +274,9 @@ impl Settings {
             if let Err(error) = row.read(lookup, &mut settings) {
                 errors.push(error);
             }
+        }
+        if lookup("QUEEN_KAFKA_DEFAULT_PARTITIONS").is_some() {
+            settings.kafka.default_width = DefaultWidth::Set(settings.kafka.default_partitions as u32);
         }
         // A setting with an error has no value to compare others with.
         errors.extend(

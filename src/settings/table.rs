@@ -737,7 +737,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("false"),
         unit: "",
-        meaning: "Whether to serve Kafka's clients, on the durable queues.",
+        meaning: "Whether to serve Kafka's clients, on the durable queues. `--kafka HOST:PORT` sets this and the next two.",
         kind: Kind::Boolean(field!(kafka.enabled)),
     },
     Setting {
@@ -762,8 +762,16 @@ pub(super) const TABLE: &[Setting] = &[
         "",
         1..=100_000,
         kafka.default_partitions,
-        "The number of partitions of a topic that was not created with one."
+        "The number of partitions that a topic gets, for good, if it is not created with one. With `--kafka` the default is 8, except for queues from earlier releases."
     ),
+    Setting {
+        name: "QUEEN_KAFKA_AUTO_CREATE_TOPICS",
+        aliases: &[],
+        unset: Unset::Value("true"),
+        unit: "",
+        meaning: "Whether a Kafka client that may write creates a topic by asking for it.",
+        kind: Kind::Boolean(field!(kafka.auto_creates_topics)),
+    },
     integer!(
         "QUEEN_KAFKA_MAX_CONNECTIONS",
         "4096",

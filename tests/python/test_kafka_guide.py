@@ -15,8 +15,10 @@ import console  # noqa: E402
 
 
 @pytest.mark.parametrize("with_java", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_the_commands_of_the_guide_print_what_it_shows(node, with_java):
-    page = (ROOT / "docs/guide/kafka.md").read_text().replace("localhost:9092", node.address)
+def test_the_commands_of_the_guide_print_what_it_shows(start_node, with_java):
+    page = (ROOT / "docs/guide/kafka.md").read_text()
+    node = start_node(flag_host=re.search(r"cargo run --release -- --kafka (\S+):9092", page)[1])
+    page = page.replace("localhost:9092", node.address)
     if not with_java:
         page = re.sub(r"## A consumer group in Java.*?(?=\n## )", "", page, flags=re.DOTALL)
     console.run(page.replace("libs/*", f"{JARS}/*"), int(node.url.rsplit(":", 1)[1]), limit_s=120)

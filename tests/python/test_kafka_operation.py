@@ -14,6 +14,7 @@ BAD_VALUES = {
     "ADDR": ["9092", "127.0.0.1:70000"],
     "ADVERTISED_ADDR": ["", " ", "0.0.0.0:9092", "[::]:9092", "host", "host:0", "host:70000", ":9092", "::1:9092"],
     "DEFAULT_PARTITIONS": ["0", "100001", "many"],
+    "AUTO_CREATE_TOPICS": ["perhaps"],
     "MAX_CONNECTIONS": ["15", "1000001"],
     "TLS_CERT": ["without-a-key.pem"],
     "TLS_KEY": ["without-a-certificate.pem"],

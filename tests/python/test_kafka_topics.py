@@ -1,6 +1,5 @@
 """Metadata, and how topics are created, described and deleted."""
 
-import pytest
 from kafka_batches import batch
 from kafka_node import WIDTH
 from kafka_wire import BROKER_RESOURCE, LATEST, TOPIC, VERSIONS, Code, metadata_request, new_topic, ok, request
@@ -33,21 +32,6 @@ def test_metadata_creates_a_topic_only_if_it_may_and_describes_it_at_once(wire):
     assert wire.topic_names() == [TOPIC]
     assert len(ok(wire.describe("new", create=True)).partitions) == 1024
     assert len(ok(wire.describe("of-an-old-client", version=3)).partitions) == 1024
-
-
-def test_one_metadata_request_creates_a_hundred_topics_at_most(start_node):
-    wire = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS="1").connect()
-    question = metadata_request([f"topic-{number}" for number in range(101)], create=True)
-    assert sorted(topic.error_code for topic in wire.ask(question).topics) == [0] * 100 + [Code.LEADER_NOT_AVAILABLE]
-    assert [topic.error_code for topic in wire.ask(question).topics] == [0] * 101
-
-
-@pytest.mark.full
-def test_a_list_of_all_topics_leaves_out_what_exceeds_200_000_partitions(node):
-    wire = node.connect()
-    for name in "abc":
-        ok(wire.create(name, 100_000))
-    assert len(wire.topic_names()) == 2
 
 
 def test_an_illegal_name_is_invalid_for_admin_requests_and_unknown_for_data(wire):
@@ -93,7 +77,7 @@ def test_a_topic_that_is_refused_or_only_validated_changes_nothing(wire):
         ({"configs": {"cleanup.policy": "tidy"}}, Code.INVALID_CONFIG),
         ({"configs": {"max.message.bytes": str((64 << 20) + 1)}}, Code.INVALID_CONFIG),
         ({"width": 100_001}, Code.INVALID_PARTITIONS),
-        ({"width": -1, "assignments": [{"partition_index": 0, "broker_ids": [0]}]}, Code.INVALID_REPLICA_ASSIGNMENT),
+        ({"width": -1, "assignments": [{"partition_index": 0, "broker_ids": [9]}]}, Code.INVALID_REPLICA_ASSIGNMENT),
     ]:
         for validate_only in True, False:
             assert wire.create(**{"name": "new", **fields}, validate_only=validate_only).error_code == code, fields

@@ -4,6 +4,9 @@
 use queen_log::options::{QueueOptions, TopicOptions};
 use serde_json::{Map, Value, json};
 
+/// Marks the queues that no earlier release has written. Those releases drop it when they configure a queue.
+const HAS_NEW_DEFAULTS: &str = "has_new_defaults";
+
 /// Generates `write` and `read`, which use the names of the fields. A missing name means the default, and an unknown
 /// name is skipped, so that older and newer brokers can read each other's options.
 macro_rules! options {
@@ -17,6 +20,9 @@ macro_rules! options {
             if *topic != TopicOptions::default() {
                 map.insert("topic".to_owned(), json!(*topic));
             }
+            if !topic.is_from_earlier_release {
+                map.insert(HAS_NEW_DEFAULTS.to_owned(), true.into());
+            }
             Value::Object(map).to_string()
         }
 
@@ -28,7 +34,8 @@ macro_rules! options {
                 options.$field = value;
             })+
             let topic = map.remove("topic").and_then(|topic| serde_json::from_value::<TopicOptions>(topic).ok());
-            options.topic = topic.unwrap_or_default().into();
+            let is_from_earlier_release = !map.contains_key(HAS_NEW_DEFAULTS);
+            options.topic = TopicOptions { is_from_earlier_release, ..topic.unwrap_or_default() }.into();
             options
         }
     };
@@ -74,9 +81,16 @@ mod tests {
             QueueOptions { lease_s: -5, retention_sink_hold: true, ttl_s: i64::MAX, ..QueueOptions::implicit() };
         assert_eq!(read(&write(&options)), options);
         assert_eq!(
-            read("{\"lease_s\": 7, \"new\": [], \"ttl_s\": \"x\"}"),
+            read("{\"lease_s\": 7, \"new\": [], \"ttl_s\": \"x\", \"has_new_defaults\": true}"),
             QueueOptions { lease_s: 7, ..QueueOptions::default() }
         );
         assert_eq!(read("nothing"), QueueOptions::default());
+    }
+
+    #[test]
+    fn a_queue_from_an_earlier_release_stays_one_when_its_options_are_replaced() {
+        let replace = queen_log::options::OptionsPatch { replace: true, ..Default::default() };
+        let (replaced, ..) = replace.apply(&read("{\"lease_s\": 7}"), "", "");
+        assert!(read(&write(&replaced)).topic.is_from_earlier_release);
     }
 }

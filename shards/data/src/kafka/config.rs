@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing, sasl::Mechanism};
+use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing, sasl::Mechanism, topic::DefaultWidth};
 use queen_wire::kafka::REQUEST_ELEMENTS_MAX;
 
 use crate::net::tls::Tls;
@@ -25,7 +25,9 @@ pub struct KafkaConfig {
     /// The kind of database, which tools show as the log directory.
     pub store: &'static str,
     /// The width of a topic that was not declared with one (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).
-    pub default_partitions: u32,
+    pub default_partitions: DefaultWidth,
+    /// Whether a client creates a topic by asking for it (`QUEEN_KAFKA_AUTO_CREATE_TOPICS`).
+    pub auto_creates_topics: bool,
     /// The maximum number of connections of all shards (`QUEEN_KAFKA_MAX_CONNECTIONS`).
     pub max_connections: u64,
     /// Memory for the requests of all connections (`QUEEN_KAFKA_MAX_BUFFERED_BYTES`).

@@ -11,6 +11,7 @@
 mod client;
 mod config;
 mod connection;
+mod first_contact;
 mod groups;
 mod handlers;
 mod host;

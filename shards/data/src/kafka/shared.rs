@@ -1,6 +1,9 @@
 //! What the shards of a node share for Kafka's clients.
 
-use std::sync::{OnceLock, atomic::AtomicI64};
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicI64},
+};
 
 use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
@@ -24,6 +27,8 @@ pub(crate) struct KafkaShared {
     pub(super) view: ArcSwap<View>,
     /// The highest fence that has stopped a write. The next heartbeat gets a higher one, whatever the clock says.
     pub(super) fence_seen: AtomicI64,
+    /// Whether the log has the hint about the default number of partitions.
+    pub(super) has_hinted_at_width: AtomicBool,
     /// Another live broker with this one's node id. The node stops if there is one.
     pub(crate) duplicate: OnceLock<Address>,
 }
@@ -37,6 +42,7 @@ impl KafkaShared {
             serving_turns: Turns::default(),
             view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),
             fence_seen: AtomicI64::new(0),
+            has_hinted_at_width: AtomicBool::new(false),
             duplicate: OnceLock::new(),
         }
     }

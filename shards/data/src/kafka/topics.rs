@@ -15,10 +15,10 @@ use std::{
 
 use futures_util::future::{Either, select};
 use queen_ids::TenantId;
-use queen_kafka::topic::{Topic, TopicRef, check_name};
+use queen_kafka::topic::{DefaultWidth, Topic, TopicRef, check_name};
 use queen_log::{
     kafka::request::TopicUpdate,
-    options::{Indexing, QueueOptions, TopicOptions, TopicPatch},
+    options::{Indexing, QueueOptions, TopicOptions},
     row::QueueRow,
 };
 use queen_runtime::{self as rt, Notify};
@@ -26,8 +26,9 @@ use slab::Slab;
 
 use super::{
     Host,
+    first_contact::{FirstContact, is_settled},
     host::Millis,
-    storage::{Credential, Refusal, Storage},
+    storage::{Credential, Refusal, Storage, TopicList},
 };
 
 /// The maximum number of copies. Beyond it, the one that has been unused for longest is dropped.
@@ -36,6 +37,9 @@ const TOPICS_MAX: usize = 10_000;
 /// A copy is kept for this long after its last use, and its watermarks are followed for this long after the last fetch
 /// began. No fetch waits as long.
 const IDLE_MS: u64 = 60_000;
+
+/// The copy of a topic whose first contact could not be stored is used for this long. Then that is tried again.
+const UNSETTLED_MS: u64 = 2000;
 
 /// How recent a copy has to be.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,6 +59,8 @@ pub(super) struct TopicCopy {
     is_dropped: Cell<bool>,
     used_ms: Cell<Millis>,
     followed_until_ms: Cell<Millis>,
+    /// When it has to be loaded anew, if the topic was not [settled](is_settled).
+    expires_ms: Option<Millis>,
     /// The credential of its watch: that of the client that has loaded it, or has last had it followed anew.
     watcher: RefCell<Credential>,
     /// Makes the task start its watch again.
@@ -128,13 +134,31 @@ pub(super) async fn until_changed(seen: &[(Rc<TopicCopy>, u64)]) {
 /// The copies of a shard, each under its name and under its id.
 pub(super) struct Topics<H> {
     host: Rc<H>,
-    default_width: u32,
+    default_width: DefaultWidth,
+    first_contact: Rc<FirstContact<H>>,
     copies: RefCell<HashMap<(TenantId, TopicRef), Rc<TopicCopy>>>,
 }
 
 impl<H: Host> Topics<H> {
-    pub(super) fn new(host: Rc<H>, default_width: u32) -> Rc<Self> {
-        Rc::new(Self { host, default_width, copies: RefCell::default() })
+    pub(super) fn new(host: Rc<H>, default_width: DefaultWidth) -> Rc<Self> {
+        let first_contact = FirstContact::new(Rc::clone(&host), default_width);
+        Rc::new(Self { host, default_width, first_contact, copies: RefCell::default() })
+    }
+
+    /// All queues of a tenant.
+    pub(super) async fn list(&self, credential: &Credential) -> Result<TopicList, Refusal> {
+        self.first_contact.list(credential).await
+    }
+
+    /// The row of a topic, for a request that only needs to know whether it exists. This makes no copy and stores nothing.
+    pub(super) async fn row(&self, credential: &Credential, topic: &TopicRef) -> Result<Option<QueueRow>, Refusal> {
+        let storage = self.host.storage();
+        let row = match topic {
+            TopicRef::Name(name) if check_name(name).is_err() => None,
+            TopicRef::Name(name) => storage.topic(credential, Arc::clone(name), 0).await?.map(|update| update.row),
+            TopicRef::Id(id) => storage.topic_by_id(credential, *id).await?.map(|row| row.queue),
+        };
+        Ok(row.filter(|row| check_name(&row.name).is_ok()))
     }
 
     /// Finds a topic of a tenant.
@@ -146,6 +170,10 @@ impl<H: Host> Topics<H> {
     ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let now_ms = self.host.now_ms();
         let found = match (self.cached(credential.tenant, topic), freshness) {
+            (Some(copy), _) if copy.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) => {
+                self.remove(&copy);
+                Box::pin(self.load(credential, topic, None)).await?
+            }
             (Some(copy), Freshness::Cached) => Some(copy),
             (Some(copy), Freshness::Followed) if copy.keep_following(now_ms) => Some(copy),
             (copy, _) => Box::pin(self.load(credential, topic, copy)).await?,
@@ -185,16 +213,7 @@ impl<H: Host> Topics<H> {
             TopicRef::Id(id) => storage.topic_by_id(credential, *id).await?.map(|row| row.queue.name),
         };
         let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
-        let read = || storage.topic(credential, Arc::clone(&name), 0);
-        let mut update = read().await?;
-        // At a queue's first contact with Kafka, the names of its partitions decide on their indexes for good.
-        while let Some(undecided) = update.as_ref().filter(|update| update.row.options.topic.indexing.is_none())
-            && let Some(row) = storage.topic_by_id(credential, undecided.row.id).await?
-        {
-            let patch = TopicPatch { indexing: Some(row.indexing()), ..TopicPatch::default() };
-            storage.configure_topic(credential, row.queue, patch.into()).await?;
-            update = read().await?;
-        }
+        let update = self.first_contact.topic(credential, name).await?;
         let copy = update.map(|update| self.insert(credential, update));
         Ok(copy.filter(|copy| copy.keys().contains(&(credential.tenant, topic.clone()))))
     }
@@ -212,6 +231,7 @@ impl<H: Host> Topics<H> {
             self.remove(&oldest.expect("there are many"));
         }
         let copy = Rc::new(TopicCopy {
+            expires_ms: (!is_settled(&update.row.options.topic)).then(|| self.host.now_ms() + UNSETTLED_MS),
             topic: RefCell::new(Topic::new(update, self.default_width)),
             is_dropped: Cell::new(false),
             used_ms: Cell::new(self.host.now_ms()),
@@ -226,13 +246,20 @@ impl<H: Host> Topics<H> {
     }
 
     /// Drops a copy. The next request for its topic asks storage.
-    pub(super) fn remove(&self, copy: &TopicCopy) {
+    fn remove(&self, copy: &TopicCopy) {
         if !copy.is_dropped.replace(true) {
             for key in copy.keys() {
                 self.copies.borrow_mut().remove(&key);
             }
             copy.rewatch.notify();
             copy.wake_fetches();
+        }
+    }
+
+    /// Drops the copy of a queue that has been deleted, if there is one.
+    pub(super) fn forget(&self, row: &QueueRow) {
+        if let Some(copy) = self.cached(row.tenant, &TopicRef::Name(Arc::clone(&row.name))) {
+            self.remove(&copy);
         }
     }
 
@@ -269,9 +296,14 @@ impl<H: Host> Topics<H> {
         }
     }
 
+    /// Notes that a topic has been created with the default width.
+    pub(super) fn note_default_width(&self, name: &str) {
+        self.first_contact.note_default_width(name, self.default_width.of_new());
+    }
+
     /// The options of a new topic. Its width is stored, so that it does not change with the broker's default.
     pub(super) fn options(&self, width: Option<u32>) -> QueueOptions {
-        let (partitions, indexing) = (Some(width.unwrap_or(self.default_width)), Some(Indexing::Numbered));
+        let (partitions, indexing) = (Some(width.unwrap_or(self.default_width.of_new())), Some(Indexing::Numbered));
         QueueOptions {
             topic: Arc::new(TopicOptions { partitions, indexing, ..TopicOptions::default() }),
             ..QueueOptions::implicit()

@@ -68,14 +68,17 @@ pub fn operations(roles: Roles, resource: Resource, is_requested: bool) -> i32 {
     const DELETE: (u8, Access) = (6, Access::Admin);
     const ALTER: (u8, Access) = (7, Access::ReadWrite);
     const DESCRIBE: (u8, Access) = (8, Access::Open);
+    const CLUSTER_ACTION: (u8, Access) = (9, Access::Admin);
     const DESCRIBE_CONFIGS: (u8, Access) = (10, Access::Read);
     const ALTER_CONFIGS: (u8, Access) = (11, Access::ReadWrite);
     const IDEMPOTENT_WRITE: (u8, Access) = (12, Access::Push);
     let all: &[_] = match resource {
         _ if !is_requested => return i32::MIN,
         Resource::Topic => &[READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS],
-        Resource::Group => &[READ, DELETE, DESCRIBE],
-        Resource::Cluster => &[CREATE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE],
+        Resource::Group => &[READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS],
+        Resource::Cluster => {
+            &[CREATE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE]
+        }
     };
     all.iter().filter(|(_, access)| roles.allow(*access)).map(|(bit, _)| 1 << bit).sum()
 }

@@ -4,6 +4,7 @@
 //! the connections. This crate decides what is valid, what is allowed and what a session remembers.
 
 pub mod access;
+pub mod assignment;
 pub mod cluster;
 pub mod config;
 pub mod group;

@@ -9,13 +9,14 @@ use queen_log::{
         groups::{CommittedOffset, OffsetWrite, QueueOffsets},
         request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
     },
-    options::Indexing,
+    options::{Indexing, TopicOptions},
 };
 use queen_wire::kafka::{ErrorCode, Uuid};
 
 use crate::{KafkaError, config::BatchRules};
 
-const NAME_BYTES_MAX: usize = 249;
+/// The maximum length of a topic's name.
+pub const NAME_BYTES_MAX: usize = 249;
 
 /// The topics in which Apache Kafka keeps its own state. They do not exist here, and cannot be created.
 const INTERNAL: [&str; 4] = ["__consumer_offsets", "__transaction_state", "__cluster_metadata", "__share_group_state"];
@@ -83,11 +84,48 @@ impl TopicRef {
     }
 }
 
-/// The number of partitions that a queue has as a topic. `default` applies if it was not declared with a number.
+/// The number of partitions that topics get if they are not declared with one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DefaultWidth {
+    /// The operator has set it (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).
+    Set(u32),
+    /// [`WIDE`](Self::WIDE).
+    #[default]
+    Wide,
+    /// [`NARROW`](Self::NARROW) (`queen --kafka`), except for queues from an earlier release. Producers may have spread
+    /// their keys over the wide default there.
+    Narrow,
+}
+
+impl DefaultWidth {
+    /// The default of the variable, in all releases.
+    pub const WIDE: u32 = 1024;
+    /// A width that suits Kafka's tools.
+    pub const NARROW: u32 = 8;
+
+    /// The width of a new topic.
+    #[must_use]
+    pub fn of_new(self) -> u32 {
+        match self {
+            Self::Set(width) => width,
+            Self::Wide => Self::WIDE,
+            Self::Narrow => Self::NARROW,
+        }
+    }
+
+    /// The width of a queue that has none stored.
+    #[must_use]
+    pub fn of(self, topic: &TopicOptions) -> u32 {
+        if self == Self::Narrow && topic.is_from_earlier_release { Self::WIDE } else { self.of_new() }
+    }
+}
+
+/// The number of partitions that a queue has as a topic. `default` applies if it has no number stored.
 #[must_use]
-pub fn width(row: &TopicRow, default: u32) -> u32 {
+pub fn width(row: &TopicRow, default: DefaultWidth) -> u32 {
+    let topic = &row.queue.options.topic;
     match row.indexing() {
-        Indexing::Numbered => row.queue.options.topic.partitions.unwrap_or(default).max(row.indexes),
+        Indexing::Numbered => topic.partitions.unwrap_or_else(|| default.of(topic)).max(row.indexes),
         Indexing::Ranked => row.partitions.max(1),
     }
 }
@@ -114,13 +152,13 @@ pub struct Topic {
     /// The version of the last update.
     pub version: u64,
     heads: HashMap<u32, Head>,
-    default_width: u32,
+    default_width: DefaultWidth,
 }
 
 impl Topic {
     /// A topic from its first update.
     #[must_use]
-    pub fn new(update: TopicUpdate, default_width: u32) -> Self {
+    pub fn new(update: TopicUpdate, default_width: DefaultWidth) -> Self {
         let (row, rules) =
             (TopicRow { queue: update.row.clone(), indexes: 0, partitions: 0 }, BatchRules::of(&update.row.options));
         let mut topic = Self { row, rules, version: 0, heads: HashMap::new(), default_width };

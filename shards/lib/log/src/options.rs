@@ -60,7 +60,7 @@ pub struct QueueOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TopicOptions {
-    /// The number of partitions that it was declared with.
+    /// The number of partitions that it was declared with, or has got at its first contact with Kafka.
     pub partitions: Option<u32>,
     /// The topic configs that were set, by Kafka's names.
     pub configs: BTreeMap<String, String>,
@@ -68,6 +68,10 @@ pub struct TopicOptions {
     pub indexing: Option<Indexing>,
     /// Whether HTTP's consumers get the values of Kafka's records instead of envelopes.
     pub plain_payloads: bool,
+    /// Whether an earlier release has created or configured the queue. Kafka's clients may then know it with a width that
+    /// was not stored.
+    #[serde(skip)]
+    pub is_from_earlier_release: bool,
 }
 
 /// Which partition of a queue is the Kafka partition *n*.
@@ -85,6 +89,8 @@ pub enum Indexing {
 pub struct TopicPatch {
     /// The number of partitions, if it is higher than before.
     pub partitions: Option<u32>,
+    /// The number of partitions, unless the queue has one.
+    pub first_partitions: Option<u32>,
     /// Configs to set, or with `None` to remove.
     pub configs: Vec<(String, Option<String>)>,
     /// `kafkaPartitions`, unless the queue has a value.
@@ -101,7 +107,7 @@ impl From<TopicPatch> for OptionsPatch {
 
 impl TopicPatch {
     fn apply(self, topic: &mut TopicOptions) {
-        topic.partitions = topic.partitions.max(self.partitions);
+        topic.partitions = topic.partitions.or(self.first_partitions).max(self.partitions);
         topic.indexing = topic.indexing.or(self.indexing);
         self.plain_payloads.apply(&mut topic.plain_payloads, false);
         for (name, value) in self.configs {

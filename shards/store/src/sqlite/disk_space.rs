@@ -242,6 +242,8 @@ fn spare_pages(job: &Job) -> u64 {
         Job::Log(Work::Commit(batch)) => !batch.appends.is_empty(),
         Job::Log(Work::Bundles(bundles)) => bundles::appended_bytes(bundles) > 0,
         Job::Log(Work::Create(creates)) => creates.iter().any(|create| !matches!(create, Create::Group { .. })),
+        // Kafka's consumers cannot read a queue with named partitions before that is stored.
+        Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
         Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Declare(_) => true,
         _ => false,
     };

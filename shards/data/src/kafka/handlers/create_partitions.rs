@@ -1,17 +1,13 @@
 //! CreatePartitions: raises the width of topics. The new partitions get their rows with their first records.
 
-use queen_kafka::{KafkaError, topic::TopicRef};
+use queen_kafka::{KafkaError, assignment, topic::TopicRef};
 use queen_log::options::{Indexing, TopicPatch};
 use queen_wire::kafka::{
     ErrorCode,
     create_partitions::{Request, RequestTopic, Response, ResponseTopic},
 };
 
-use super::{
-    Call, Host, check_change,
-    create_topics::{check_width, no_assignments},
-    for_each, remove_repeats,
-};
+use super::{Call, Host, check_change, create_topics::check_width, for_each, remove_repeats};
 use crate::kafka::topics::Freshness;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
@@ -44,8 +40,7 @@ async fn grow(call: Call<'_, impl Host>, topic: &RequestTopic<'_>, validate_only
         return invalid("The partitions of this queue have names: push to a new name over HTTP to add one");
     }
     let patch = TopicPatch { partitions: Some(check_width(count)?), ..TopicPatch::default() };
-    if topic.assignments.as_ref().is_some_and(|assignments| !assignments.is_empty()) {
-        return Err(no_assignments());
-    }
+    let assignments = topic.assignments.as_deref().unwrap_or_default();
+    assignment::check_added(assignments, (count - width) as usize, &call.kafka.view().cluster)?;
     if validate_only { Ok(()) } else { call.configure(&copy, patch.into()).await }
 }

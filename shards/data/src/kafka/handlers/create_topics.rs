@@ -1,7 +1,7 @@
 //! CreateTopics: creates queues with a width and topic configs.
 
 use queen_kafka::{
-    KafkaError, config,
+    KafkaError, assignment, config,
     topic::{TopicRef, check_name, topic_id},
 };
 use queen_log::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
@@ -11,7 +11,7 @@ use queen_wire::kafka::{
 };
 
 use super::{Call, Host, check_change, for_each, remove_repeats};
-use crate::kafka::{storage::Storage, topics::Freshness};
+use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
@@ -38,16 +38,20 @@ async fn create_topic<'a>(
     let name = topic.name;
     check_name(name)?;
     let exists = || KafkaError::new(ErrorCode::TOPIC_ALREADY_EXISTS, format_args!("Topic '{name}' already exists."));
-    let found = call.kafka.topics.find(&call.credential(), &TopicRef::Name(name.into()), Freshness::Confirmed).await;
+    let found = call.kafka.topics.row(&call.credential(), &TopicRef::Name(name.into())).await;
     if found.map_err(|refusal| call.refused(refusal))?.is_some() {
         return Err(exists());
     }
-    let options = options(call, topic)?;
+    let width = assignment::requested_width(topic, &call.kafka.view().cluster)?.map(check_width).transpose()?;
+    let options = options(call, topic, width)?;
     let id = if validate_only {
         QueueId::default()
     } else {
         create(call, name, options.clone()).await?.ok_or_else(exists)?
     };
+    if width.is_none() && !validate_only {
+        call.kafka.topics.note_default_width(name);
+    }
     let configs = config::describe(&options).map(|(definition, value, source)| ResponseConfig {
         name: definition.name.into(),
         value: Some(value),
@@ -74,12 +78,12 @@ pub(super) async fn create(
 }
 
 /// The options of a new topic. Any replication factor is accepted, because replication is up to the database.
-fn options(call: Call<'_, impl Host>, topic: &RequestTopic<'_>) -> Result<QueueOptions, KafkaError> {
-    if !topic.assignments.is_empty() {
-        return Err(no_assignments());
-    }
-    let options =
-        call.kafka.topics.options((topic.num_partitions != -1).then(|| check_width(topic.num_partitions)).transpose()?);
+fn options(
+    call: Call<'_, impl Host>,
+    topic: &RequestTopic<'_>,
+    width: Option<u32>,
+) -> Result<QueueOptions, KafkaError> {
+    let options = call.kafka.topics.options(width);
     let patch = config::patch(&options, |configs| {
         topic.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
     })?;
@@ -93,9 +97,4 @@ pub(super) fn check_width(count: i32) -> Result<u32, KafkaError> {
             format_args!("A topic has 1 to {PARTITIONS_MAX} partitions, not {count}"),
         )
     })
-}
-
-pub(super) fn no_assignments() -> KafkaError {
-    let message = "Every broker serves every partition: give a number of partitions instead of an assignment";
-    KafkaError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
 }

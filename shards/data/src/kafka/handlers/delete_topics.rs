@@ -11,7 +11,7 @@ use queen_wire::kafka::{
 };
 
 use super::{CHANGES_MAX, Call, Host, check_change, for_each, remove_repeats};
-use crate::kafka::{storage::Storage, topics::Freshness};
+use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let mut topics = request.topics;
@@ -36,10 +36,10 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 }
 
 async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
-    let copy = call.topic(topic, Freshness::Confirmed).await?;
-    let row = copy.get().row.queue.clone();
+    let found = call.kafka.topics.row(&call.credential(), topic).await;
+    let row = found.map_err(|refusal| call.refused(refusal))?.ok_or_else(|| topic.unknown())?;
     let deleted = call.storage().delete_topic(&call.credential(), row.name.clone()).await;
     deleted.map_err(|refusal| call.refused(refusal))?;
-    call.kafka.topics.remove(&copy);
+    call.kafka.topics.forget(&row);
     Ok(row)
 }

@@ -61,6 +61,7 @@ async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> R
 
 fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
     const INT: Kind = Kind::Int(0, i32::MAX);
+    const TEXT: Kind = Kind::Word(&[]);
     let config = &call.kafka.config;
     let entry = |name, kind, value: &dyn ToString, documentation| {
         (
@@ -69,8 +70,21 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
             Source::Broker,
         )
     };
+    let protocol = match (config.sasl.is_empty(), config.tls.is_some()) {
+        (true, false) => "PLAINTEXT",
+        (true, true) => "SSL",
+        (false, false) => "SASL_PLAINTEXT",
+        (false, true) => "SASL_SSL",
+    };
+    let advertised = format!("{protocol}://{}", config.node.address);
     vec![
-        entry("auto.create.topics.enable", Kind::Boolean, &true, "Clients that may write create topics by using them."),
+        entry("advertised.listeners", TEXT, &advertised, "QUEEN_KAFKA_ADVERTISED_ADDR"),
+        entry(
+            "auto.create.topics.enable",
+            Kind::Boolean,
+            &config.auto_creates_topics,
+            "QUEEN_KAFKA_AUTO_CREATE_TOPICS",
+        ),
         entry("broker.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
         entry("default.replication.factor", INT, &1, "Replication is up to the database."),
         entry("delete.topic.enable", Kind::Boolean, &true, "Clients with the role admin may delete topics."),
@@ -87,10 +101,11 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
             &config.groups.session_min_ms,
             "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
         ),
+        entry("listeners", TEXT, &format!("{protocol}://{}", config.listen), "QUEEN_KAFKA_ADDR"),
         entry("log.retention.ms", Kind::Long(-1), &-1, "Topics keep their records unless they have a retention.ms."),
         entry("max.connections", INT, &config.max_connections, "QUEEN_KAFKA_MAX_CONNECTIONS"),
         entry("node.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
-        entry("num.partitions", INT, &config.default_partitions, "QUEEN_KAFKA_DEFAULT_PARTITIONS"),
+        entry("num.partitions", INT, &config.default_partitions.of_new(), "QUEEN_KAFKA_DEFAULT_PARTITIONS"),
     ]
 }
 

@@ -1,41 +1,77 @@
 //! DescribeLogDirs: the stored bytes of the partitions that this broker leads. Its one directory is the database.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap};
 
-use queen_kafka::topic::width;
+use queen_kafka::topic::{NAME_BYTES_MAX, width};
+use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_wire::kafka::{
     ErrorCode,
     describe_log_dirs::{LogDir, Request, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, metadata::all_topics};
+use super::{
+    Call, Hangup, Host,
+    metadata::{Listed, Room, all_topics},
+};
 use crate::kafka::storage::{Refusal, Storage};
 
-pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
+/// The memory that a partition takes in the response, built and encoded. A topic takes as much, and its name twice.
+const PARTITION_BYTES: usize = 64;
+
+/// The partitions that a request names, by topic. `None` stands for all.
+type Named<'a> = Option<HashMap<&'a str, BTreeSet<u32>>>;
+
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Result<Response<'static>, Hangup> {
     if let Err(error) = call.authorize() {
-        return Response { error_code: error.code, ..Response::default() };
+        return Ok(Response { error_code: error.code, ..Response::default() });
     }
+    let named: Named<'_> = request.topics.map(|topics| {
+        let mut named = HashMap::<_, BTreeSet<_>>::new();
+        for topic in topics {
+            named.entry(topic.topic).or_default().extend(topic.partitions.into_iter().map(i32::cast_unsigned));
+        }
+        named
+    });
+    let described = match all_topics(call).await {
+        Ok(mut listed) => {
+            let _memory = call.reserve_bytes(keep_what_fits(call, &mut listed, &named)).await?;
+            describe(call, &listed, &named).await
+        }
+        Err(refusal) => Err(refusal),
+    };
     let directory = LogDir { log_dir: call.kafka.config.store.into(), ..LogDir::default() };
-    let directory = match describe(call, &request).await {
+    let directory = match described {
         Ok(topics) => LogDir { topics, ..directory },
         Err(_) => LogDir { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..directory },
     };
-    Response { results: vec![directory], ..Response::default() }
+    Ok(Response { results: vec![directory], ..Response::default() })
 }
 
-async fn describe(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<ResponseTopic<'static>>, Refusal> {
-    let named = request
-        .topics
-        .iter()
-        .flatten()
-        .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic, index.cast_unsigned())));
-    let (named, view, config) = (named.collect::<HashSet<_>>(), call.kafka.view(), &call.kafka.config);
+/// Keeps the topics that are asked for and fit into the response. Returns the memory that they take.
+fn keep_what_fits(call: Call<'_, impl Host>, listed: &mut Listed, named: &Named<'_>) -> usize {
+    let size = |name_bytes: usize, partitions: usize| 2 * name_bytes + (1 + partitions) * PARTITION_BYTES;
+    let (mut room, mut total_bytes) = (Room::new(call, size(NAME_BYTES_MAX, PARTITIONS_MAX as usize)), 0);
+    listed.retain(|row| {
+        let partitions = match named {
+            Some(named) => named.get(&*row.queue.name).map_or(0, BTreeSet::len),
+            None => width(row, call.kafka.config.default_partitions) as usize,
+        };
+        let bytes = size(row.queue.name.len(), partitions);
+        let is_kept = partitions > 0 && room.take(call, bytes);
+        total_bytes += if is_kept { bytes } else { 0 };
+        is_kept
+    });
+    total_bytes
+}
+
+async fn describe(
+    call: Call<'_, impl Host>,
+    listed: &Listed,
+    named: &Named<'_>,
+) -> Result<Vec<ResponseTopic<'static>>, Refusal> {
     let mut topics = Vec::new();
-    for row in all_topics(call).await?.iter() {
-        let name = &*row.queue.name;
-        let wanted = (0..width(row, config.default_partitions))
-            .filter(|&index| request.topics.is_none() || named.contains(&(name, index)));
-        let own: Vec<_> = wanted.filter(|&index| view.cluster.leader(name, index).id == config.node.id).collect();
+    for row in listed.iter() {
+        let own = own_partitions(call, row, named);
         if own.is_empty() {
             continue;
         }
@@ -45,7 +81,18 @@ async fn describe(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Ve
             partition_size: sizes.get(index).map_or(0, |bytes| bytes.cast_signed()),
             ..ResponsePartition::default()
         });
-        topics.push(ResponseTopic { name: name.to_owned().into(), partitions: partitions.collect() });
+        topics.push(ResponseTopic { name: row.queue.name.to_string().into(), partitions: partitions.collect() });
     }
     Ok(topics)
+}
+
+/// The partitions of a topic that are asked for, and that this broker leads.
+fn own_partitions(call: Call<'_, impl Host>, row: &TopicRow, named: &Named<'_>) -> Vec<u32> {
+    let (name, view, config) = (&*row.queue.name, call.kafka.view(), &call.kafka.config);
+    let all = 0..width(row, config.default_partitions);
+    let is_own = |index: &u32| view.cluster.leader(name, *index).id == config.node.id;
+    match named {
+        Some(named) => named[name].range(all).copied().filter(is_own).collect(),
+        None => all.filter(is_own).collect(),
+    }
 }

@@ -5,7 +5,7 @@
 use queen_runtime as rt;
 use queen_wire::kafka::{Api, RequestBody, decode_request_within};
 
-use super::{BUDGET_PAUSE, Call, Hangup, Host, UNCHARGED_BYTES};
+use super::{BUDGET_PAUSE, CHANGES_MAX, Call, Hangup, Host, UNCHARGED_BYTES};
 use crate::{
     kafka::config::ELEMENT_BYTES,
     net::requests::{Reservation, Turn},
@@ -13,6 +13,9 @@ use crate::{
 
 /// What the description of a topic's configs takes.
 const DESCRIPTION_BYTES: usize = 8 * 1024;
+
+/// What the response about a new topic takes, with its configs.
+const NEW_TOPIC_BYTES: usize = 1024;
 
 /// What the elements of a request hold of the budget, until it is answered.
 pub(super) struct ElementMemory {
@@ -29,7 +32,11 @@ impl<H: Host> Call<'_, H> {
     ) -> Result<R, Hangup> {
         let decode = || decode_request_within::<R>(body, self.version, self.kafka.config.elements_max());
         let (request, elements) = decode()?;
-        let bytes = elements * if R::API == Api::DescribeConfigs { DESCRIPTION_BYTES } else { ELEMENT_BYTES };
+        let bytes = match R::API {
+            Api::DescribeConfigs => elements * DESCRIPTION_BYTES,
+            Api::CreateTopics => elements * ELEMENT_BYTES + elements.min(CHANGES_MAX) * NEW_TOPIC_BYTES,
+            _ => elements * ELEMENT_BYTES,
+        };
         // These have small responses, or shorten them when memory is short.
         let is_routine = matches!(R::API, Api::Produce | Api::Fetch | Api::Heartbeat) && body.len() <= UNCHARGED_BYTES;
         if is_routine && bytes <= UNCHARGED_BYTES || self.admit(bytes, memory) {

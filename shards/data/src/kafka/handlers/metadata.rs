@@ -7,45 +7,51 @@ use queen_kafka::{
     KafkaError,
     access::{Resource, operations},
     cluster::Cluster,
-    topic::{TopicRef, check_name, is_internal, topic_id, width},
+    topic::{NAME_BYTES_MAX, TopicRef, check_name, is_internal, topic_id, width},
 };
-use queen_log::kafka::request::TopicRow;
+use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_runtime as rt;
 use queen_wire::kafka::{
-    ErrorCode, Uuid,
+    ErrorCode, MetadataTopics, Uuid,
     metadata::{Broker, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{CHANGES_MAX, Call, Hangup, Host, PARTITION_BYTES, create_topics, for_each, remove_repeats};
+use super::{CHANGES_MAX, Call, Frame, Hangup, Host, PARTITION_BYTES, create_topics, for_each, remove_repeats};
 use crate::kafka::{
-    storage::{Refusal, Storage, TopicList},
+    storage::{Refusal, TopicList},
     topics::Freshness,
 };
 
-/// The maximum number of partitions in a list of all topics, and in a response about named ones.
-const LISTED_PARTITIONS_MAX: u32 = 200_000;
-const NAMED_PARTITIONS_MAX: u32 = 1_000_000;
+/// The most bytes that the topics of a response take. With its other fields it stays below the largest frame that clients
+/// accept, which for librdkafka is 100,000,000 bytes.
+const TOPICS_BYTES_MAX: usize = 99_900_000;
 
 /// Other tasks get their turn after this many partitions of a response.
 const PARTITIONS_PER_TURN: usize = 256;
 
-pub(super) async fn serve<'a>(call: Call<'a, impl Host>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Result<Frame, Hangup> {
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
-    let found = find_topics(call, named, request.allow_auto_topic_creation).await?;
-    // A topic itself takes about as much memory as a partition.
-    let sizes = found.iter().flatten().map(|row| 1 + width(row, call.kafka.config.default_partitions) as usize);
-    let _memory = call.reserve(sizes.sum()).await?;
+    let mut found = find_topics(call, named, request.allow_auto_topic_creation).await?;
+    let width_of = |row: &TopicRow| width(row, call.kafka.config.default_partitions) as usize;
+    let sizer = MetadataTopics::sizer(call.version);
+    let bytes_of = |row: &TopicRow| sizer(row.queue.name.len(), width_of(row));
+    let mut room = Room::new(call, sizer(NAME_BYTES_MAX, PARTITIONS_MAX as usize));
+    found.retain(|row| room.take(call, bytes_of(row)));
+    let refused_bytes = |topic: &ResponseTopic<'_>| sizer(topic.name.as_deref().map_or(0, str::len), 0);
+    let bytes = found.iter().map(|topic| topic.map_or_else(refused_bytes, bytes_of)).sum();
+    // One topic at a time is built before it is encoded.
+    let widest = found.iter().flatten().map(width_of).max().unwrap_or(0);
+    let _memory = call.reserve_bytes(bytes + widest * PARTITION_BYTES).await?;
     let cluster = &call.kafka.view().cluster;
     let topic_authorized_operations =
         operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
-    let (mut topics, mut in_this_turn) = (Vec::with_capacity(found.iter().count()), 0);
+    let (mut topics, mut in_this_turn) = (MetadataTopics::with_capacity(call.version, bytes), 0);
     for topic in found.iter() {
-        let topic = match topic {
-            Ok(row) => ResponseTopic { topic_authorized_operations, ..describe(call, cluster, row) },
-            Err(refusal) => refusal.clone(),
-        };
-        in_this_turn += 1 + topic.partitions.len();
-        topics.push(topic);
+        match topic {
+            Ok(row) => topics.push(&ResponseTopic { topic_authorized_operations, ..describe(call, cluster, row) }),
+            Err(refusal) => topics.push(refusal),
+        }
+        in_this_turn += 1 + topic.map_or(0, width_of);
         if in_this_turn >= PARTITIONS_PER_TURN {
             in_this_turn = 0;
             rt::yield_now().await;
@@ -53,22 +59,23 @@ pub(super) async fn serve<'a>(call: Call<'a, impl Host>, request: Request<'a>) -
     }
     let brokers = cluster.nodes().iter().map(|node| Broker {
         node_id: node.id,
-        host: node.address.host.clone().into(),
+        host: node.address.host.as_str().into(),
         port: node.address.port.into(),
         rack: None,
     });
-    Ok(Response {
+    let response = Response {
         brokers: brokers.collect(),
         cluster_id: Some(call.kafka.config.cluster_id.as_str().into()),
         controller_id: cluster.controller(),
-        topics,
         cluster_authorized_operations: operations(
             call.roles,
             Resource::Cluster,
             request.include_cluster_authorized_operations,
         ),
         ..Response::default()
-    })
+    };
+    let chunks = topics.into_frame(call.correlation_id, &response).map(Into::into).into();
+    Ok(call.charged(Frame { chunks, charge: None }))
 }
 
 fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<'static> {
@@ -91,23 +98,27 @@ fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> Res
     }
 }
 
-/// The room of a response, in partitions: `partitions_max`, or less under a memory limit. The widest topic always fits.
-fn room_for(call: Call<'_, impl Host>, partitions_max: u32) -> Cell<u32> {
-    let partitions = call.kafka.config.within_limit(partitions_max as usize * PARTITION_BYTES) / PARTITION_BYTES;
-    Cell::new((partitions as u32).max(queen_log::kafka::request::PARTITIONS_MAX))
-}
+/// The bytes that a response has left for topics.
+pub(super) struct Room(usize);
 
-/// Takes a topic's partitions from the room that a response has left. Returns `false` if they do not fit.
-fn take_room(call: Call<'_, impl Host>, room: &Cell<u32>, row: &TopicRow) -> bool {
-    let left = room.get().checked_sub(width(row, call.kafka.config.default_partitions));
-    match left {
-        Some(left) => room.set(left),
-        None => call.warn(
-            "left topics out of a Kafka response",
-            "they have too many partitions; consider a lower QUEEN_KAFKA_DEFAULT_PARTITIONS",
-        ),
+impl Room {
+    /// A frame, or less under a memory limit. The widest topic, which takes `widest_bytes`, always fits.
+    pub(super) fn new(call: Call<'_, impl Host>, widest_bytes: usize) -> Self {
+        Self(call.kafka.config.within_limit(TOPICS_BYTES_MAX).max(widest_bytes))
     }
-    left.is_some()
+
+    /// Takes the bytes of a topic. Returns `false` if it does not fit.
+    pub(super) fn take(&mut self, call: Call<'_, impl Host>, bytes: usize) -> bool {
+        let left = self.0.checked_sub(bytes);
+        match left {
+            Some(left) => self.0 = left,
+            None => call.warn(
+                "left topics out of a Kafka response",
+                "they have too many partitions; consider a lower QUEEN_KAFKA_DEFAULT_PARTITIONS",
+            ),
+        }
+        left.is_some()
+    }
 }
 
 /// The topics of a request.
@@ -125,6 +136,26 @@ impl<'a> Found<'a> {
         };
         named.iter().map(Result::as_ref).chain(all.into_iter().flat_map(Listed::iter).map(Ok))
     }
+
+    /// Leaves out the topics that do not fit. A client that has named one asks for it again.
+    fn retain(&mut self, mut fits: impl FnMut(&TopicRow) -> bool) {
+        let topics = match self {
+            Self::All(listed) => return listed.retain(fits),
+            Self::Named(topics) => topics,
+        };
+        for topic in topics {
+            if let Ok(row) = topic
+                && !fits(row)
+            {
+                *topic = Err(ResponseTopic {
+                    error_code: ErrorCode::LEADER_NOT_AVAILABLE,
+                    name: Some(row.queue.name.to_string().into()),
+                    topic_id: topic_id(row.queue.id),
+                    ..ResponseTopic::default()
+                });
+            }
+        }
+    }
 }
 
 /// The topics that a client may list. Their rows are shared with other clients, which may be many.
@@ -138,6 +169,12 @@ impl Listed {
     pub(super) fn iter(&self) -> impl Iterator<Item = &TopicRow> {
         let rows = self.rows.iter().flat_map(|rows| rows.iter());
         rows.zip(&self.is_shown).filter_map(|(row, is_shown)| is_shown.then_some(row))
+    }
+
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&TopicRow) -> bool) {
+        for (row, is_shown) in self.rows.iter().flat_map(|rows| rows.iter()).zip(&mut self.is_shown) {
+            *is_shown = *is_shown && keeps(row);
+        }
     }
 }
 
@@ -159,18 +196,14 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
     if !call.roles.allow(Access::Read) {
         return Ok(Listed::default());
     }
-    let rows = call.storage().list_topics(&call.credential()).await?;
-    let mut is_shown: Vec<_> = rows.iter().map(|row| check_name(&row.queue.name).is_ok()).collect();
+    let rows = call.kafka.topics.list(&call.credential()).await?;
+    let is_shown: Vec<_> = rows.iter().map(|row| check_name(&row.queue.name).is_ok()).collect();
     let hidden = is_shown.iter().filter(|is_shown| !**is_shown).count();
     if hidden > 0 {
         call.warn(
             "left queues out of the list of Kafka topics",
             format_args!("{hidden} have names that Kafka does not allow"),
         );
-    }
-    let room = room_for(call, LISTED_PARTITIONS_MAX);
-    for (row, is_shown) in rows.iter().zip(&mut is_shown) {
-        *is_shown = *is_shown && take_room(call, &room, row);
     }
     Ok(Listed { rows: Some(rows), is_shown })
 }
@@ -186,15 +219,9 @@ async fn named_topics<'a>(
     };
     remove_repeats(&mut topics, reference);
     let creations_left = (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(CHANGES_MAX));
-    let room = room_for(call, NAMED_PARTITIONS_MAX);
     for_each(topics, async |topic| {
-        let error_code = match find_or_create(call, &reference(&topic), creations_left.as_ref()).await {
-            Ok(row) if take_room(call, &room, &row) => return Ok(row),
-            Ok(_) => ErrorCode::LEADER_NOT_AVAILABLE,
-            Err(error) => error.code,
-        };
-        Err(ResponseTopic {
-            error_code,
+        find_or_create(call, &reference(&topic), creations_left.as_ref()).await.map_err(|error| ResponseTopic {
+            error_code: error.code,
             name: topic.name.map(Into::into),
             topic_id: topic.topic_id,
             ..ResponseTopic::default()
@@ -214,11 +241,20 @@ async fn find_or_create(
         && !is_internal(name)
     {
         check_name(name)?;
-        if let Some(left) = creations_left {
-            // The client asks for the others again.
-            left.set(left.get().checked_sub(1).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?);
-            create_topics::create(call, name, call.kafka.topics.options(None)).await?;
-            found = call.topic(topic, Freshness::Cached).await;
+        match creations_left {
+            Some(left) if call.kafka.config.auto_creates_topics => {
+                // The client asks for the others again.
+                left.set(left.get().checked_sub(1).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?);
+                if create_topics::create(call, name, call.kafka.topics.options(None)).await?.is_some() {
+                    call.kafka.topics.note_default_width(name);
+                }
+                found = call.topic(topic, Freshness::Cached).await;
+            }
+            Some(_) => call.warn(
+                "did not create a Kafka topic",
+                format_args!("a client has asked for {name}, but QUEEN_KAFKA_AUTO_CREATE_TOPICS is false"),
+            ),
+            None => {}
         }
     }
     Ok(found?.get().row.clone())

@@ -53,7 +53,7 @@ use super::{
 use crate::{audit::AUDIT_TARGET, net::budget::Charge};
 
 /// The maximum number of topics or groups that one request creates or deletes.
-const CHANGES_MAX: usize = 100;
+const CHANGES_MAX: usize = 10_000;
 
 const GROUP_CHARS_MAX: usize = 255;
 
@@ -182,7 +182,10 @@ async fn dispatch<'c>(
         Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &call.decode(body, memory).await?)),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, call.decode(body, memory).await?).await,
-        Api::Metadata => call.frame(&Box::pin(metadata::serve(call, call.decode(body, memory).await?)).await?),
+        Api::Metadata => Box::pin(metadata::serve(call, call.decode(body, memory).await?)).await?,
+        Api::DescribeLogDirs => {
+            call.frame(&Box::pin(describe_log_dirs::serve(call, call.decode(body, memory).await?)).await?)
+        }
         Api::DescribeTopicPartitions => {
             call.frame(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
         }
@@ -198,7 +201,6 @@ async fn dispatch<'c>(
         Api::DescribeCluster => serve!(describe_cluster::serve),
         Api::DescribeConfigs => serve!(describe_configs::serve),
         Api::DescribeGroups => serve!(describe_groups::serve),
-        Api::DescribeLogDirs => serve!(describe_log_dirs::serve),
         Api::ElectLeaders => serve!(leadership::serve_election),
         Api::FindCoordinator => serve!(find_coordinator::serve),
         Api::Heartbeat => serve!(membership::serve_heartbeat),
@@ -225,15 +227,17 @@ impl<'c, H: Host> Call<'c, H> {
     }
 
     fn frame<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
-        let frame = Frame::of(self.version, self.correlation_id, response);
-        let bytes = frame.chunks[0].len();
+        self.charged(Frame::of(self.version, self.correlation_id, response))
+    }
+
+    /// Counts a frame towards the node's budget for unsent responses, if it is large.
+    fn charged(self, frame: Frame) -> Frame {
+        let bytes = frame.chunks.iter().map(Bytes::len).sum();
         Frame { charge: (bytes > UNCHARGED_BYTES).then(|| self.kafka.host.unsent().charge_anyway(bytes)), ..frame }
     }
 
-    /// Waits until the node has memory to build a response about this many partitions. A request of a few bytes may ask for
-    /// many.
-    async fn reserve(self, partitions: usize) -> Result<Option<Charge>, Hangup> {
-        let bytes = partitions * PARTITION_BYTES;
+    /// Waits until the node has this much memory to build a response. A request of a few bytes may ask for a large one.
+    async fn reserve_bytes(self, bytes: usize) -> Result<Option<Charge>, Hangup> {
         loop {
             match (bytes > UNCHARGED_BYTES).then(|| self.kafka.host.unsent().charge(bytes)) {
                 Some(None) if self.client.is_leaving.get() => {

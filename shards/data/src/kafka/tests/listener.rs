@@ -19,6 +19,7 @@ use queen_kafka::{
     cluster::{Address, KafkaNode},
     group::GroupConfig,
     sasl::Mechanism,
+    topic::DefaultWidth,
 };
 use queen_runtime::{Executor, ExecutorOptions, JoinHandle, ReservedPort, reserve_port};
 use queen_testing::TIMEOUT;
@@ -94,7 +95,8 @@ fn config(listen: SocketAddr) -> KafkaConfig {
         groups: GroupConfig { join_delay_ms: 0, session_min_ms: 1, session_max_ms: 3_600_000 },
         offsets_retention: None,
         store: "memory",
-        default_partitions: 1,
+        default_partitions: DefaultWidth::Set(1),
+        auto_creates_topics: true,
         max_connections: 100,
         max_buffered_bytes: BUDGET_BYTES,
         max_request_bytes: 1 << 20,

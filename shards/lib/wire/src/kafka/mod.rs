@@ -27,6 +27,7 @@ mod api;
 mod error_code;
 mod field;
 mod frame;
+mod metadata_topics;
 mod reader;
 mod schema;
 #[cfg(test)]
@@ -76,4 +77,5 @@ pub use frame::{
     LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, decode_request,
     decode_request_within, decode_response, next_frame,
 };
+pub use metadata_topics::MetadataTopics;
 pub use reader::{DecodeError, REQUEST_ELEMENTS_MAX};

@@ -19,6 +19,11 @@ impl<'a> Writer<'a> {
         Self { format, out, frame_start, gaps: Vec::new(), gap_bytes: 0 }
     }
 
+    /// One for a part that fills a gap of a frame.
+    pub fn begin_part(out: &'a mut Vec<u8>, format: Format) -> Self {
+        Self { format, frame_start: out.len(), out, gaps: Vec::new(), gap_bytes: 0 }
+    }
+
     /// Fills in the frame's length and returns the positions of its gaps.
     pub fn finish_frame(self) -> Vec<usize> {
         let (prefix, frame) = self.out[self.frame_start..].split_at_mut(LENGTH_BYTES);
@@ -52,9 +57,15 @@ impl<'a> Writer<'a> {
     /// Writes the length of a byte field and leaves its content out.
     #[inline]
     pub fn gap(&mut self, len: usize) {
+        self.array_gap(len, len);
+    }
+
+    /// Writes the length of an array and leaves its elements out, which take `bytes`.
+    #[inline]
+    pub fn array_gap(&mut self, len: usize, bytes: usize) {
         self.length(Some(len));
         self.gaps.push(self.out.len());
-        self.gap_bytes += len;
+        self.gap_bytes += bytes;
     }
 
     /// Writes the length of an array or a byte field.
