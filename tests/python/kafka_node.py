@@ -174,6 +174,10 @@ class Oracle(ApacheKafka):
         # The tests' records are older than its retention, so its clean-up must not start.
         super().__init__({"log.initial.task.delay.ms": 3_600_000, **(properties or {})})
 
+    def _format_storage(self, properties):
+        # It only shows this config if it is set.
+        return super()._format_storage({"advertised.listeners": f"CLIENT://{self.address}", **properties})
+
     def connect(self):
         return Wire(self.port)
 

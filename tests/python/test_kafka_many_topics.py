@@ -55,7 +55,9 @@ def test_one_request_creates_grows_configures_or_deletes_150_topics(either_broke
 
 @pytest.mark.full
 def test_one_request_changes_ten_thousand_topics(start_node, store):
-    check_changes(start_node(**store).connect(), CHANGES_MAX)
+    wire = start_node(**store).connect()
+    wire.socket.settimeout(5 * TIMEOUT_S)
+    check_changes(wire, CHANGES_MAX)
 
 
 @pytest.mark.full
