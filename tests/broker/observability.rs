@@ -358,17 +358,18 @@ fn wait_for_metric(broker: &Broker, line: &str) {
 fn the_metrics_show_what_consumers_of_durable_queues_have_left() {
     let broker = Broker::start(&[("QUEEN_METRICS_QUEUES_MAX", "1")]);
     let mut client = broker.connect();
-    for (queue, messages) in [("orders \"eu\"", 3), ("other", 1)] {
+    for (queue, messages) in [("orders \"eu\"", 3), ("other", 2)] {
         let items = vec![json!({ "queue": queue, "payload": 1 }); messages];
         assert_eq!(client.post("/api/v1/push", json!({ "items": items }).to_string()).status, 201);
     }
     let popped = client.get("/api/v1/pop/queue/orders%20%22eu%22?batch=1&autoAck=true").json();
     assert_eq!(popped["messages"].as_array().map(Vec::len), Some(1), "{popped}");
+    assert_eq!(client.get("/api/v1/pop/queue/other?batch=1&autoAck=true").status, 200);
     let named = r#"{queue="orders \"eu\"",group="__QUEUE_MODE__"}"#;
     wait_for_metric(&broker, &format!("queen_durable_pending_messages{named} 2"));
     wait_for_metric(&broker, r#"queen_durable_pending_messages{queue="",group=""} 1"#);
     wait_for_metric(&broker, &format!("queen_durable_dead_letters{named} 0"));
-    wait_for_metric(&broker, r#"queen_delivery_seconds_count{kind="durable"} 1"#);
+    wait_for_metric(&broker, r#"queen_delivery_seconds_count{kind="durable"} 2"#);
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub struct GroupFindings {
     pub name: Arc<str>,
     /// The group.
     pub group: Arc<str>,
-    /// Whether it is registered or has a cursor. Queue mode is listed in any case.
+    /// Whether it is registered, has a cursor, or is queue mode and has popped. Queue mode is listed in any case.
     pub is_known: bool,
     /// What it has yet to consume.
     pub backlog: Backlog,

@@ -15,6 +15,7 @@ use queen_kafka::session::Sessions;
 
 use super::{
     Host, Kafka,
+    deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
     host::Millis,
     storage::Credential,
@@ -33,6 +34,7 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) sasl: RefCell<SaslState>,
     pub(super) producer: RefCell<ProducerState>,
     pub(super) idle_fetch: Cell<Option<IdleFetch>>,
+    pub(super) deliveries: Deliveries,
     /// No request of it starts before this time, because its tenant is over its rate.
     pub(super) muted_until_ms: Cell<Millis>,
     /// Whether its connection ends once the requests that have arrived are answered.
@@ -57,6 +59,7 @@ impl<'k, H: Host> Client<'k, H> {
             sasl: RefCell::default(),
             producer: RefCell::default(),
             idle_fetch: Cell::new(None),
+            deliveries: Deliveries::new(),
             muted_until_ms: Cell::new(0),
             is_leaving: Cell::new(false),
             sessions: RefCell::default(),

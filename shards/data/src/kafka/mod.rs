@@ -12,6 +12,7 @@ mod client;
 mod config;
 mod connection;
 mod first_contact;
+mod deliveries;
 mod groups;
 mod handlers;
 mod host;

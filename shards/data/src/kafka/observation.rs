@@ -1,8 +1,9 @@
 //! The counters that `/status` and the metrics show of the Kafka listener.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Instant};
 
-use queen_contracts::DurableUsage;
+use queen_contracts::{DurableUsage, observation::TimeHistogram};
+use queen_wire::kafka::Api;
 
 /// A shard's share in what Kafka's clients do.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +15,7 @@ pub(crate) struct KafkaObservation {
     pub(crate) buffered_bytes: u64,
     /// Requests by the name of their API.
     pub(crate) requests: BTreeMap<&'static str, u64>,
+    pub(crate) request_times: RequestTimes,
     /// Partitions that were not written or read, by the name of the error.
     pub(crate) errors: BTreeMap<&'static str, u64>,
     pub(crate) produced: DurableUsage,
@@ -24,4 +26,31 @@ pub(crate) struct KafkaObservation {
     pub(crate) rebalances: u64,
     /// The live brokers. Only the first shard counts them.
     pub(crate) nodes: u64,
+}
+
+/// When a request has started.
+#[derive(Clone, Copy)]
+pub(super) struct RequestStart(Api, Instant);
+
+impl RequestStart {
+    /// The start of the request in this frame, unless it is of no known API.
+    pub(super) fn now(frame: &[u8]) -> Option<Self> {
+        Some(Self(Api::from_key(i16::from_be_bytes(*frame.first_chunk()?))?, Instant::now()))
+    }
+}
+
+/// How long requests have taken, in the order of [`Api::ALL`]. Empty until there is one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestTimes(Vec<TimeHistogram>);
+
+impl RequestTimes {
+    /// Records that the response to a request is ready.
+    pub(super) fn record(&mut self, RequestStart(api, started): RequestStart) {
+        self.0.resize_with(Api::ALL.len(), TimeHistogram::default);
+        self.0[api as usize].record(started.elapsed().as_micros() as u64, 1);
+    }
+
+    pub(crate) fn of(&self, api: Api) -> Option<&TimeHistogram> {
+        self.0.get(api as usize)
+    }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use hdrhistogram::Histogram;
-use queen_contracts::observation::DeliveryTimes;
+use queen_contracts::observation::TimeHistogram;
 use queen_ephemeral::Stats;
 use queen_fabric::port::PortCounters;
 use queen_rembus::router::Load;
@@ -84,7 +84,7 @@ pub struct Observation {
     pub(crate) members_version: u64,
     pub(crate) routes: Vec<RouteTimes>,
     /// The deliveries of ephemeral messages.
-    pub(crate) delivered: DeliveryTimes,
+    pub(crate) delivered: TimeHistogram,
     pub(crate) engine: Stats,
     pub(crate) lanes: PortCounters,
     pub(crate) store: PortCounters,

@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, sync::Arc};
 
-use queen_contracts::observation::DeliveryTimes;
+use queen_contracts::observation::TimeHistogram;
 use queen_ephemeral::{Claim, Delivery, Sink, WaiterId};
 use queen_fabric::port::Port;
 use queen_wire::json::write::{append_string, append_u64};
@@ -31,7 +31,7 @@ pub(crate) struct ResponseSink {
     immediate: RefCell<ImmediateDelivery>,
     /// The error for waiters that are released now. `None` answers pops with an empty list.
     release_error: RefCell<Option<ApiError>>,
-    delivery_times: RefCell<DeliveryTimes>,
+    delivery_times: RefCell<TimeHistogram>,
     port: Port<DataProtocol>,
     node: Arc<Node>,
 }
@@ -70,7 +70,7 @@ impl ResponseSink {
     }
 
     /// How long messages had waited in this shard's queues when they were first delivered to each group.
-    pub(crate) fn delivery_times(&self) -> DeliveryTimes {
+    pub(crate) fn delivery_times(&self) -> TimeHistogram {
         *self.delivery_times.borrow()
     }
 

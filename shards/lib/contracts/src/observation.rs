@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-pub use queen_log::delivery::{DELIVERY_BOUNDS_US, DeliveryTimes};
+pub use queen_log::histogram::{TIME_BOUNDS_US, TimeHistogram};
 
 /// What a consumer group has yet to consume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ impl Backlogs {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreObservation {
     /// The deliveries of durable messages.
-    pub delivered: DeliveryTimes,
+    pub delivered: TimeHistogram,
     /// The backlogs as they were last counted. Empty before that.
     pub backlogs: Arc<Backlogs>,
 }

@@ -10,10 +10,10 @@
 
 pub mod browse;
 pub mod bundle;
-pub mod delivery;
 pub mod engine;
 pub mod expiries;
 pub mod groups;
+pub mod histogram;
 pub mod id;
 pub mod kafka;
 pub mod key;

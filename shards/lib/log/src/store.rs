@@ -451,6 +451,8 @@ pub enum Admin {
     Group(GroupStep),
     /// Reads or writes Kafka's groups: [`AdminOutcome::KafkaGroups`].
     KafkaGroups(Arc<GroupJob>),
+    /// Notes that these queues are popped without a group: [`AdminOutcome::QueueModeNoted`].
+    NoteQueueMode(Vec<QueueId>),
     /// Stores a trace: [`AdminOutcome::Traced`].
     Trace(Arc<NewTrace>),
     /// Removes expired keys, receipts and traces: [`AdminOutcome::Pruned`].
@@ -502,6 +504,8 @@ pub enum AdminOutcome {
     Group(GroupChanged),
     /// The outcome of the job.
     KafkaGroups(GroupOutcome),
+    /// It is noted.
+    QueueModeNoted,
     /// The trace is stored.
     Traced,
     /// Expired keys, receipts and traces were removed.

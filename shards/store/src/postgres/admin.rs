@@ -12,7 +12,7 @@ use super::{
     create::{self, NewQueue},
     groups, kafka_groups, keys, load,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
-    retain,
+    queue_mode, retain,
     session::{QueryError, Session, Sql},
     traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
@@ -102,6 +102,10 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(session, step).await?)),
         Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(session, job).await?)),
+        Admin::NoteQueueMode(queues) => {
+            queue_mode::set(session, &queues.iter().copied().map(Id).collect::<Vec<_>>(), true).await?;
+            Ok(AdminOutcome::QueueModeNoted)
+        }
         Admin::Trace(new) => {
             traces::store(session, new).await?;
             Ok(AdminOutcome::Traced)

@@ -292,7 +292,12 @@ pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupC
             let Some(queue) = queues.first() else { return Ok(changed) };
             seek(session, *queue, group, partition.as_deref(), *to).await?
         }
-        GroupAction::Delete { registration } => session.query(&DELETE, &[&queues, &&**group, registration]).await?,
+        GroupAction::Delete { registration } => {
+            if &**group == QUEUE_MODE {
+                super::queue_mode::set(session, &queues, false).await?;
+            }
+            session.query(&DELETE, &[&queues, &&**group, registration]).await?
+        }
         GroupAction::StartFrom(from_us) => session.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
     };
     for row in &rows {

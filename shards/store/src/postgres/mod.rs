@@ -55,6 +55,7 @@ mod messages;
 mod parameters;
 mod pool;
 mod primary;
+mod queue_mode;
 mod read;
 mod registry;
 mod retain;

@@ -34,6 +34,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_7.sql")),
     Migration::Additive(include_str!("schema_3_8.sql")),
     Migration::Additive(include_str!("schema_3_9.sql")),
+    Migration::Additive(include_str!("schema_3_10.sql")),
 ];
 
 /// The version that this broker writes.

@@ -56,7 +56,7 @@ const GROUPS: Sql = Sql {
             UNION ALL
             SELECT p.queue_id, d.group_name, false, 0, NULL, 1 FROM page p
             CROSS JOIN LATERAL (SELECT group_name FROM queen.dead_letter WHERE partition_id = p.id OFFSET 0) d)
-        SELECT q.id, q.tenant, q.name, c.group_name, c.is_known, c.pending,
+        SELECT q.id, q.tenant, q.name, c.group_name, c.is_known OR c.group_name = $1 AND q.has_queue_mode, c.pending,
             (extract(epoch FROM clock_timestamp()) * 1000000)::int8 - c.oldest_us, c.dead
         FROM (SELECT queue_id, group_name, bool_or(is_known) AS is_known, sum(pending)::int8 AS pending,
                 min(oldest_us) AS oldest_us, sum(dead)::int8 AS dead

@@ -170,12 +170,11 @@ impl Survey {
         findings.end
     }
 
-    /// Ranks the groups of a queue. Queue mode only counts where it is used, or where there is no other group.
+    /// Ranks the groups of a queue. Queue mode only counts where it is used: Kafka's clients read some topics without
+    /// any group.
     fn finish_queue(&mut self, names_max: usize) {
-        let groups = mem::take(&mut self.last_queue);
-        let has_groups = groups.iter().any(|group| group.is_known);
-        for group in groups {
-            if &*group.group != QUEUE_MODE || group.is_known || !has_groups || group.backlog.dead > 0 {
+        for group in mem::take(&mut self.last_queue) {
+            if &*group.group != QUEUE_MODE || group.is_known || group.backlog.dead > 0 {
                 self.ranking.add(group, names_max);
             }
         }
@@ -250,10 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn queue_mode_is_listed_where_it_is_used_or_where_nobody_else_consumes() {
+    fn queue_mode_is_only_listed_where_it_is_used() {
         let used = GroupFindings { is_known: true, ..found(3, QUEUE_MODE, 7) };
         let page = vec![found(1, "g", 1), found(1, QUEUE_MODE, 9), found(2, QUEUE_MODE, 9), found(3, "g", 1), used];
         let backlogs = ranked(vec![page], 10);
-        assert_eq!(names(&backlogs), [("q1", "g", 1), ("q2", QUEUE_MODE, 9), ("q3", QUEUE_MODE, 7), ("q3", "g", 1)]);
+        assert_eq!(names(&backlogs), [("q1", "g", 1), ("q3", QUEUE_MODE, 7), ("q3", "g", 1)]);
     }
 }

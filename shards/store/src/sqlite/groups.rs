@@ -164,6 +164,9 @@ fn change_on(connection: &Connection, queue: QueueId, group: &str, action: &Grou
             (moved, 0)
         }
         GroupAction::Delete { registration } => {
+            if group == QUEUE_MODE {
+                super::queue_mode::set(connection, queue, false)?;
+            }
             let cursors = connection
                 .prepare_cached(
                     "DELETE FROM cursor WHERE group_name = ?2

@@ -22,6 +22,7 @@ mod keys;
 mod letters;
 mod load;
 mod messages;
+mod queue_mode;
 mod read;
 mod retain;
 mod summary;
@@ -92,6 +93,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_8.sql")),
     // 5.9: the expired leases of a cursor's messages.
     Migration::Additive(include_str!("schema_5_9.sql")),
+    // 5.10: the use of queue mode, and leader epochs.
+    Migration::Additive(include_str!("schema_5_10.sql")),
 ];
 
 /// The version that this broker writes.

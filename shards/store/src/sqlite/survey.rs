@@ -15,7 +15,8 @@ use crate::{
 
 const PARTITIONS: &str = "
     SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(
-        (SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0), q.tenant, q.name
+        (SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0), q.tenant, q.name,
+        q.has_queue_mode
     FROM partition p JOIN queue q ON q.id = p.queue_id
     WHERE (p.queue_id, p.number) > (?1, ?2) ORDER BY p.queue_id, p.number LIMIT ?3";
 
@@ -36,7 +37,7 @@ const GROUPS: &str = "
         FROM queue_group g WHERE g.queue_id = :queue AND g.group_name <> :queue_mode AND NOT EXISTS (
             SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = g.group_name)
         UNION ALL
-        SELECT :queue_mode, 0, :log_start WHERE NOT EXISTS (
+        SELECT :queue_mode, :has_queue_mode, :log_start WHERE NOT EXISTS (
             SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = :queue_mode))
     UNION ALL
     SELECT d.group_name, 0, 0, NULL, count(*) FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name";
@@ -54,6 +55,7 @@ struct Partition {
     tenant: TenantId,
     /// The queue's name.
     name: Arc<str>,
+    has_queue_mode: bool,
 }
 
 /// Surveys a page of partitions.
@@ -70,7 +72,7 @@ pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) ->
         let rows = find_groups.query_map(
             named_params! {
                 ":id": of.id, ":queue": of.queue.0, ":log_start": of.log_start, ":next": of.next,
-                ":queue_mode": QUEUE_MODE
+                ":queue_mode": QUEUE_MODE, ":has_queue_mode": of.has_queue_mode
             },
             |row| group(row, of, now_us),
         )?;
@@ -96,6 +98,7 @@ fn partition(row: &Row<'_>) -> Result<Partition> {
         next: row.get(4)?,
         tenant: row.get(5).map(TenantId)?,
         name: columns::text(row, 6)?,
+        has_queue_mode: row.get(7)?,
     })
 }
 

@@ -8,9 +8,10 @@ use std::{
 
 use queen_contracts::{
     mesh::{Counts, Report},
-    observation::StoreObservation,
+    observation::{StoreObservation, TIME_BOUNDS_US, TimeHistogram},
 };
 use queen_rembus::router::Load;
+use queen_wire::kafka::Api;
 
 use super::{process, queues};
 use crate::{
@@ -46,6 +47,17 @@ impl Page {
         let _ = writeln!(self.text, " {value}");
     }
 
+    /// The samples of one histogram in a family.
+    pub(super) fn histogram(&mut self, name: &str, label: (&str, &dyn Display), times: &TimeHistogram) {
+        let bucket = format!("{name}_bucket");
+        for (bound_us, count) in TIME_BOUNDS_US.into_iter().zip(times.at_most()) {
+            self.sample(&bucket, &[label, ("le", &(bound_us as f64 / 1e6))], count);
+        }
+        self.sample(&bucket, &[label, ("le", &"+Inf")], times.count());
+        self.sample(&format!("{name}_sum"), &[label], times.sum_us() as f64 / 1e6);
+        self.sample(&format!("{name}_count"), &[label], times.count());
+    }
+
     /// A family with one sample and no labels.
     fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
         self.family(name, kind, help);
@@ -79,6 +91,7 @@ pub(super) fn render(node: &Node, shards: &[Observation], mesh: &Report, store: 
     ephemeral_families(&mut page, node, shards);
     rembus_families(&mut page, shards);
     kafka_families(&mut page, shards);
+    kafka_request_durations(&mut page, shards);
     mesh_families(&mut page, mesh);
     shard_families(&mut page, shards);
     lane_families(&mut page, shards);
@@ -379,6 +392,23 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
         "Partitions of Kafka requests that were not written or read, by error.",
         |kafka| &kafka.errors,
     );
+}
+
+fn kafka_request_durations(page: &mut Page, shards: &[Observation]) {
+    let name = "queen_kafka_request_duration_seconds";
+    page.family(
+        name,
+        "histogram",
+        "Time from the start of a Kafka request to its response, by API. It includes the wait of a Fetch for records, and \
+         that of a JoinGroup or SyncGroup for the other members.",
+    );
+    for &api in Api::ALL {
+        let mut times = TimeHistogram::default();
+        shards.iter().filter_map(|shard| shard.kafka.request_times.of(api)).for_each(|of_shard| times.add(of_shard));
+        if times.count() > 0 {
+            page.histogram(name, ("api", &api.name()), &times);
+        }
+    }
 }
 
 /// The metrics of Rembus.

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Formatter, Result, Write};
 
-use queen_contracts::observation::{Backlog, Backlogs, DELIVERY_BOUNDS_US, DeliveryTimes, StoreObservation};
+use queen_contracts::observation::{Backlog, Backlogs, TimeHistogram, StoreObservation};
 
 use super::prometheus::Page;
 use crate::shard::{metrics::Observation, node::Node};
@@ -26,19 +26,14 @@ pub(super) fn delivery_times(page: &mut Page, shards: &[Observation], store: &St
     page.family(
         name,
         "histogram",
-        "Time from a push to the first delivery of the message to each consumer group. Redeliveries are not counted, nor \
-         are durable messages that are older than the group or its last seek.",
+        "Time from a push to the first delivery of the message to each consumer group, or to each Kafka consumer. \
+         Redeliveries are not counted, nor are durable messages that are older than the group or its last seek, nor \
+         Kafka's replays.",
     );
-    let mut ephemeral = DeliveryTimes::default();
+    let mut ephemeral = TimeHistogram::default();
     shards.iter().for_each(|shard| ephemeral.add(&shard.delivered));
     for (kind, times) in [("durable", &store.delivered), ("ephemeral", &ephemeral)] {
-        let bucket = format!("{name}_bucket");
-        for (bound_us, count) in DELIVERY_BOUNDS_US.into_iter().zip(times.at_most()) {
-            page.sample(&bucket, &[("kind", &kind), ("le", &(bound_us as f64 / 1e6))], count);
-        }
-        page.sample(&bucket, &[("kind", &kind), ("le", &"+Inf")], times.count());
-        page.sample(&format!("{name}_sum"), &[("kind", &kind)], times.sum_us() as f64 / 1e6);
-        page.sample(&format!("{name}_count"), &[("kind", &kind)], times.count());
+        page.histogram(name, ("kind", &kind), times);
     }
 }
 

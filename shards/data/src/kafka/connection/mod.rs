@@ -30,6 +30,7 @@ use super::{
     client::Client,
     handlers::{self, Hangup, Reply},
     host::Millis,
+    observation::RequestStart,
 };
 use crate::net::{stream::Stream, timeouts::Slot};
 
@@ -57,8 +58,8 @@ const LINGER: Duration = Duration::from_millis(100);
 /// Rounds of reading, handling and writing before other tasks get their turn.
 const ROUNDS_PER_TURN: usize = 8;
 
-/// A request in progress, with the size of its frame. A request that is parked has let go of that.
-type Pending<'c> = (LocalBoxFuture<'c, Result<Reply<'c>, Hangup>>, usize);
+/// A request in progress, with the size of its frame and its start. A request that is parked has let go of its frame.
+type Pending<'c> = (LocalBoxFuture<'c, Result<Reply<'c>, Hangup>>, usize, Option<RequestStart>);
 
 struct Connection<'c, H: Host> {
     client: &'c Client<'c, H>,
@@ -173,7 +174,7 @@ impl<'c, H: Host> Connection<'c, H> {
         if client.is_leaving.get() {
             return Ok(false);
         }
-        if matches!(self.current, Some((_, 0))) && self.input.held_bytes() > PARKED_BYTES_MAX {
+        if matches!(self.current, Some((_, 0, _))) && self.input.held_bytes() > PARKED_BYTES_MAX {
             // What is piled up behind a parked request would keep memory from other clients for minutes.
             self.hang_up(Hangup::Routine("it has sent too much behind a request that waits for its group"));
             return Ok(true);
@@ -215,18 +216,19 @@ impl<'c, H: Host> Connection<'c, H> {
             if self.current.is_none() {
                 self.start_request(now_ms);
             }
-            let (reply, request) = if let Some((handler, _)) = self.committing.front_mut()
+            let (reply, request) = if let Some((handler, ..)) = self.committing.front_mut()
                 && let Poll::Ready(reply) = handler.as_mut().poll(cx)
             {
                 (reply, self.committing.pop_front())
-            } else if let Some((handler, _)) = &mut self.current
+            } else if let Some((handler, ..)) = &mut self.current
                 && let Poll::Ready(reply) = handler.as_mut().poll(cx)
             {
                 (reply, self.current.take())
             } else {
                 break;
             };
-            self.take_reply(reply, request.expect("just polled").1);
+            let (_, frame_bytes, start) = request.expect("just polled");
+            self.take_reply(reply, frame_bytes, start);
             (has_moved, self.active_ms) = (true, Some(now_ms));
         }
         has_moved
@@ -239,16 +241,20 @@ impl<'c, H: Host> Connection<'c, H> {
             self.pause_until(self.client.muted_until_ms.get());
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
-            self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes));
+            let start = RequestStart::now(&frame).filter(|_| !self.client.sasl.borrow().expects_bare_message());
+            self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes, start));
             self.active_ms = Some(now_ms);
         }
     }
 
-    fn take_reply(&mut self, reply: Result<Reply<'c>, Hangup>, frame_bytes: usize) {
+    fn take_reply(&mut self, reply: Result<Reply<'c>, Hangup>, frame_bytes: usize, start: Option<RequestStart>) {
+        if let (Ok(Reply::Now(_) | Reply::Last(..)), Some(start)) = (&reply, start) {
+            self.client.kafka.counters.borrow_mut().request_times.record(start);
+        }
         match reply {
-            Ok(Reply::AfterCommit(rest)) => return self.committing.push_back((rest, frame_bytes)),
+            Ok(Reply::AfterCommit(rest)) => return self.committing.push_back((rest, frame_bytes, start)),
             Ok(Reply::Now(frame)) => self.output.push(frame),
-            Ok(Reply::Parked(rest)) => self.current = Some((rest, 0)),
+            Ok(Reply::Parked(rest)) => self.current = Some((rest, 0, start)),
             Ok(Reply::Last(frame, hangup)) => {
                 self.has_final_response = true;
                 self.output.push(frame);

@@ -63,7 +63,7 @@ enum Step {
 }
 
 impl SaslState {
-    pub(super) fn expects_bare_message(&self) -> bool {
+    pub(in crate::kafka) fn expects_bare_message(&self) -> bool {
         self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
 

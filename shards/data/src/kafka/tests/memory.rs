@@ -293,7 +293,7 @@ impl Storage for Memory {
             let batches = partition.iter().flat_map(|partition| &partition.batches);
             let slices =
                 batches.filter(|bytes| batch(bytes).base() + batch(bytes).offsets() > *offset).cloned().collect();
-            Ok(PartitionBatches { watermarks, slices, is_complete: true })
+            Ok(PartitionBatches { watermarks, slices, is_complete: true, ..PartitionBatches::default() })
         });
         Ok(results.collect())
     }

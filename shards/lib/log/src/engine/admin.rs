@@ -120,8 +120,8 @@ impl<T: Copy> Log<T> {
                     self.finish(key, Answer::Traced(id));
                 }
             }
-            AdminOutcome::Retained { .. } | AdminOutcome::Pruned { .. } => {
-                panic!("a client's operation was answered with an outcome of retention")
+            AdminOutcome::Retained { .. } | AdminOutcome::Pruned { .. } | AdminOutcome::QueueModeNoted => {
+                panic!("a client's operation was answered with an outcome of the log's own work")
             }
         }
     }

@@ -62,6 +62,8 @@ pub(super) struct Partition {
     /// The last job that started before the cached messages were dropped. It may have read messages that the store has
     /// lost since.
     pub(super) forgotten_by: JobId,
+    /// The offset from which on the messages have arrived while it was cached, and no Kafka consumer has got them here.
+    pub(super) fetched_until: u64,
     pub(super) index: Index,
     pub(super) producers: ProducerState,
     segments: BTreeMap<SegmentKey, CachedSegment>,
@@ -150,6 +152,7 @@ impl Partition {
             known_by: 0,
             confirmed_by: 0,
             forgotten_by: 0,
+            fetched_until: row.next,
             index: Index::starting_at(row.next, row.stamp_us),
             producers: ProducerState::of(row),
             segments: BTreeMap::new(),
@@ -346,6 +349,7 @@ impl Cache {
         partition.unconfirmed = None;
         // Where lost messages were read, the log seemed to start behind them. Its row or the next read will tell.
         partition.log_start = 0;
+        partition.fetched_until = partition.fetched_until.min(next);
         for (_, cached) in std::mem::take(&mut partition.segments) {
             self.subtract(&cached);
         }

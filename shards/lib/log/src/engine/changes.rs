@@ -93,6 +93,7 @@ impl<T: Copy> Log<T> {
         let group = &mut self.groups[key];
         group.changed_by = self.jobs.last();
         group.scan = Scan::None;
+        group.is_noted = false;
         let mut waiting = Vec::new();
         for partition in partitions {
             if group.is_busy(partition) {

@@ -94,8 +94,11 @@ impl<T: Copy> Log<T> {
             MessagePlan::New { offset } => Some(*offset),
             MessagePlan::SegmentDuplicate { .. } | MessagePlan::StoredDuplicate { .. } => None,
         });
-        // Pushes and transactions are due after the timeout.
-        Some(Arrival { end: new? + 1, at_us: self.ops.get(part.op)?.due_us - self.config.timeout_us })
+        let op = self.ops.get(part.op)?;
+        // Of a Kafka batch, only the first message is listed.
+        let count = if let Kind::Produce(produce) = &op.kind { produce.request.parts[part.part].batch().offsets() } else { 1 };
+        // Requests that write are due after the timeout.
+        Some(Arrival { end: new? + count, at_us: op.due_us - self.config.timeout_us })
     }
 
     fn part_done(&mut self, key: OpKey, part: usize, result: PushPartResult, log_start: u64) {
@@ -298,28 +301,9 @@ impl<T: Copy> Log<T> {
         }
         for Slice { segment, from, to } in &run.slices {
             if segment.stamp_us >= group_since_us {
-                self.measure_delivery(partition, segment.stamp_us, run.redelivered_below.max(*from), *to);
+                self.measure_delivery(partition, segment.stamp_us, run.redelivered_below.max(*from)..*to, |_| 0);
             }
         }
         run
-    }
-
-    /// Measures how long consecutive messages of one segment have waited for their delivery: those that were pushed here
-    /// since they came, and all others since their timestamp.
-    fn measure_delivery(&mut self, partition: PartitionSlot, stamp_us: i64, mut from: u64, to: u64) {
-        let (mono_us, now_us) = (self.mono_us, self.now_us());
-        let cached = self.cache[partition].segment(from);
-        let arrivals = cached.map_or(&[][..], |cached| &cached.arrivals);
-        let first = arrivals.partition_point(|arrival| arrival.end <= from);
-        for Arrival { end, at_us } in &arrivals[first..] {
-            if from < to {
-                let end = to.min(*end);
-                self.reports.add_deliveries(mono_us.saturating_sub(*at_us), end - from);
-                from = end;
-            }
-        }
-        if from < to {
-            self.reports.add_deliveries(u64::try_from(now_us - stamp_us).unwrap_or(0), to - from);
-        }
     }
 }

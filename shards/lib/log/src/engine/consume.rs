@@ -1,10 +1,12 @@
 //! Consume: reads batches for Kafka's consumers, as slices of the cache.
 
+use std::ops::Range;
+
 use queen_ids::TenantId;
 
 use super::{Log, StepResult, operations::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
 use crate::{
-    kafka::request::{ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError},
+    kafka::request::{ConsumeEntry, ConsumeRequest, ConsumerState, PartitionBatches, PartitionError},
     request::Answer,
     segment::Format,
     store::Load,
@@ -13,21 +15,28 @@ use crate::{
 /// One request has at most this many partitions read or converted at a time.
 const LOADS_MAX: u32 = 16;
 
-/// What a request may still take.
+/// What a request may still take, and what it has taken.
 struct Budget {
     bytes: usize,
     /// Whether it has found a batch, or is waiting for one.
     has_first: bool,
     wait_for_more: bool,
+    taken: Vec<(PartitionSlot, Range<u64>, ConsumerState)>,
 }
 
 impl<T: Copy> Log<T> {
     pub(super) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
         let wait_for_more = self.may_wait_for_more(key);
-        let mut budget = Budget { bytes: request.max_bytes, has_first: false, wait_for_more };
+        let mut budget = Budget { bytes: request.max_bytes, has_first: false, wait_for_more, taken: Vec::new() };
         let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
         let results = results.collect();
-        if self.ops[key].waits() > 0 { StepResult::Pending } else { StepResult::Answer(Answer::Consumed(results)) }
+        if self.ops[key].waits() > 0 {
+            return StepResult::Pending;
+        }
+        for (partition, offsets, consumer) in budget.taken {
+            self.measure_fetch(partition, offsets, &consumer);
+        }
+        StepResult::Answer(Answer::Consumed(results))
     }
 
     /// Reads one entry. The result does not count if the operation has to wait for something.
@@ -57,6 +66,9 @@ impl<T: Copy> Log<T> {
         // While other brokers keep writing, some row is always stale.
         if !(budget.wait_for_more && self.reread_partition(key, partition)) {
             self.take_batches(key, partition, entry, budget, &mut found)?;
+        }
+        if !found.slices.is_empty() {
+            budget.taken.push((partition, entry.offset..found.next, entry.consumer));
         }
         Ok(found)
     }
@@ -91,6 +103,7 @@ impl<T: Copy> Log<T> {
             budget.bytes = budget.bytes.saturating_sub(slice.len());
             budget.has_first = true;
             found.slices.push(slice);
+            found.next = next;
         }
         found.is_complete = offset >= found.watermarks.high;
         Ok(())

@@ -65,6 +65,8 @@ impl<T: Copy> Log<T> {
             (Job::Admin(op) | Job::Read(op), Err(failure)) => self.fail(op, &failure),
             (Job::Read(op), Ok(Done::Read(ReadAnswer::Positions(page)))) => self.positions_read(op, page),
             (Job::Read(op), Ok(Done::Read(answer))) => self.finish(op, Answer::Read(answer)),
+            (Job::NoteQueueMode(_), Ok(_)) => {}
+            (Job::NoteQueueMode(queues), Err(_)) => self.queue_mode_not_noted(&queues),
             (Job::Clock, Ok(Done::Loaded(Loaded::Clock(now_us)))) => {
                 self.clock.end_request();
                 self.read_clock(now_us);

@@ -32,6 +32,8 @@ pub(super) struct Group {
     pub(super) name: Arc<str>,
     /// Its registration, once it has one.
     pub(super) row: Option<GroupRow>,
+    /// Whether its pops have been [noted](super::queue_mode), if they have to be.
+    pub(super) is_noted: bool,
     pub(super) scan: Scan,
     /// The last job that started before an operator's change of the group was known. What it has read or written may be
     /// overwritten.
@@ -175,6 +177,7 @@ impl Group {
             queue,
             name,
             row,
+            is_noted: false,
             scan: Scan::None,
             changed_by: 0,
             changed_us: 0,

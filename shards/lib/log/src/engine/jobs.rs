@@ -12,7 +12,7 @@ use super::{
     operations::{OpKey, Wait},
 };
 use crate::{
-    id::PartitionId,
+    id::{PartitionId, QueueId},
     key::KeyName,
     store::{Create, JobId, Load, Work},
 };
@@ -33,6 +33,7 @@ pub(super) enum Job {
     Own(OpKey, Load),
     Admin(OpKey),
     Read(OpKey),
+    NoteQueueMode(Vec<QueueId>),
     Horizon,
     Clock,
     Refresh,

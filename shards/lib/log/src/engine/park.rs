@@ -39,6 +39,7 @@ impl<T: Copy> Log<T> {
         pop: &mut PopOp,
         one: Option<(GroupSlot, PartitionSlot)>,
     ) -> StepResult {
+        self.note_queue_mode(&pop.groups);
         if self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }

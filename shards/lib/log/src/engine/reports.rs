@@ -7,7 +7,7 @@ use super::{
     damage::{DamageReports, DamagedSegment},
     hints::News,
 };
-use crate::{delivery::DeliveryTimes, id::PartitionId, request::Skipped};
+use crate::{histogram::TimeHistogram, id::PartitionId, request::Skipped};
 
 /// The reports that the caller has not taken yet, and the delivery times.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Reports {
     /// What new groups skip.
     skipped: Vec<Skipped>,
     news: Vec<News>,
-    delivery_times: DeliveryTimes,
+    delivery_times: TimeHistogram,
 }
 
 impl Reports {
@@ -72,7 +72,7 @@ impl<T: Copy> Log<T> {
     /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the
     /// group are not counted.
     #[must_use]
-    pub fn delivery_times(&self) -> DeliveryTimes {
+    pub fn delivery_times(&self) -> TimeHistogram {
         self.reports.delivery_times
     }
 }

@@ -121,6 +121,17 @@ pub struct ConsumeEntry {
     pub offset: u64,
     /// Maximum size in bytes of this entry.
     pub max_bytes: usize,
+    /// Who reads.
+    pub consumer: ConsumerState,
+}
+
+/// What is known of the consumer of a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConsumerState {
+    /// For how long it has been connected.
+    pub connected_for_us: u64,
+    /// The offset after the last record that it has got on that connection, or 0.
+    pub delivered_until: u64,
 }
 
 /// The batches of one entry.
@@ -130,6 +141,8 @@ pub struct PartitionBatches {
     pub watermarks: Watermarks,
     /// Whole batches, in order. They share their memory with the cache.
     pub slices: Vec<Bytes>,
+    /// The offset after them, if there are any.
+    pub next: u64,
     /// Whether they reach the high watermark.
     pub is_complete: bool,
 }

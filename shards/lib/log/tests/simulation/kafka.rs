@@ -13,7 +13,7 @@ use queen_log::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
         producers::Pipeline,
         request::{
-            BatchOffsets, ConsumeEntry, ConsumeRequest, PartitionError, PartitionKey, ProducePart, ProduceRequest,
+            BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, PartitionKey, ProducePart, ProduceRequest,
             TopicPartition,
         },
     },
@@ -223,7 +223,8 @@ impl World {
     fn read(&mut self, broker: usize) {
         let Some(&(index, offset, _)) = self.told.get(self.random.below(self.told.len() + 1)) else { return };
         let request = if self.random.chance(50) {
-            let entries = vec![ConsumeEntry { from: partition(index), offset, max_bytes: self.random.below(500) }];
+            let (max_bytes, consumer) = (self.random.below(500), ConsumerState::default());
+            let entries = vec![ConsumeEntry { from: partition(index), offset, max_bytes, consumer }];
             Request::Consume(ConsumeRequest { tenant: TENANT, entries, max_bytes: 400 })
         } else {
             let entries =

@@ -602,6 +602,7 @@ impl Store {
             Admin::Retain(retain) => self.retain(retain, now_us),
             Admin::Group(step) => AdminOutcome::Group(self.change_group(step, now_us)),
             Admin::KafkaGroups(_) => unreachable!("the tests of the databases cover these"),
+            Admin::NoteQueueMode(_) => AdminOutcome::QueueModeNoted,
             Admin::Trace(_) => AdminOutcome::Traced,
             Admin::Prune { .. } => {
                 self.receipts.retain(|_, until_us| *until_us > now_us);

@@ -57,6 +57,7 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.one_of_many_partitions().await;
     subject.groups().await;
     subject.kafka_groups().await;
+    subject.notes().await;
     subject.traces().await;
     subject.whole_tables().await;
     subject.removals().await;
@@ -289,6 +290,11 @@ impl Subject<'_> {
         run(OTHERS, GroupJob::List(TENANT, None)).await;
         run(OTHERS, GroupJob::List(TENANT, Some("kafka".into()))).await;
         run(OTHERS, GroupJob::Idle { after: None, with_offsets_us: None, without_offsets_us: 0 }).await;
+    }
+
+    /// What the log stores by itself.
+    async fn notes(&self) {
+        self.meter.admin(1, Admin::NoteQueueMode(vec![self.queue()])).await;
     }
 
     async fn traces(&self) {

@@ -30,7 +30,7 @@ pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of};
 use crate::{
     kafka::{
-        storage::{Cause, Refusal, Storage},
+        storage::{Cause, Refusal},
         topics::{Freshness, TopicCopy, until_changed},
     },
     net::budget::Charge,
@@ -161,7 +161,7 @@ impl Round {
         // The copy may be behind, so only storage can say that an offset is too high.
         if offset != watermarks.high {
             let max_bytes = request.partition_max_bytes.max(0) as usize;
-            let entry = ConsumeEntry { from: topic.partition(index), offset, max_bytes };
+            let entry = ConsumeEntry { from: topic.partition(index), offset, max_bytes, consumer: Default::default() };
             self.reads.push(Read { turn: partition.turn(), place: self.results.len(), entry });
         }
         Ok(watermarks)
@@ -174,7 +174,7 @@ impl Round {
         }
         self.reads.sort_unstable_by_key(|read| read.turn);
         let (places, entries): (Vec<_>, _) = self.reads.drain(..).map(|read| (read.place, read.entry)).unzip();
-        let results = match call.storage().read(&call.credential(), entries, max_bytes).await {
+        let results = match call.client.deliveries.read(call.storage(), &call.credential(), entries, max_bytes).await {
             Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
             Err(Refusal { cause: Cause::Maintenance, .. }) => {
                 self.is_withheld = true;

@@ -1,8 +1,13 @@
-//! How long messages wait for their delivery.
+//! Histograms of times, for the metrics: how long messages wait for their delivery, and requests for their responses.
 
-/// Upper bounds of the buckets of [`DeliveryTimes`], in microseconds. They are close enough around 2 ms to tell a p99
+/// Upper bounds of the buckets of [`TimeHistogram`], in microseconds. They are close enough around 2 ms to tell a p99
 /// below that from one above, and reach up to leases and outages of an hour.
-pub const DELIVERY_BOUNDS_US: [u64; 24] = [
+pub const TIME_BOUNDS_US: [u64; 29] = [
+    50,
+    100,
+    150,
+    250,
+    350,
     500,
     1_000,
     1_500,
@@ -29,28 +34,27 @@ pub const DELIVERY_BOUNDS_US: [u64; 24] = [
     3_600_000_000,
 ];
 
-/// A histogram of the times from the push of a message to its first delivery to each consumer group. The queues in memory
-/// have one too, so that both kinds are measured alike.
+/// A histogram of times. Durable and ephemeral queues both use it, so that their deliveries are measured alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DeliveryTimes {
-    /// The number of messages in each bucket. The last one has those above all bounds.
-    buckets: [u64; DELIVERY_BOUNDS_US.len() + 1],
+pub struct TimeHistogram {
+    /// The number of times in each bucket. The last one has those above all bounds.
+    buckets: [u64; TIME_BOUNDS_US.len() + 1],
     sum_us: u64,
     /// The last time that was recorded, and its bucket. Messages that were pushed together have the same time.
     last: (u64, usize),
 }
 
-impl DeliveryTimes {
-    /// Records that `messages` have waited for `waited_us`.
-    pub fn record(&mut self, waited_us: u64, messages: u64) {
+impl TimeHistogram {
+    /// Records that `count` messages or requests have waited for `waited_us`.
+    pub fn record(&mut self, waited_us: u64, count: u64) {
         if self.last.0 != waited_us {
-            self.last = (waited_us, DELIVERY_BOUNDS_US.partition_point(|&bound_us| bound_us < waited_us));
+            self.last = (waited_us, TIME_BOUNDS_US.partition_point(|&bound_us| bound_us < waited_us));
         }
-        self.buckets[self.last.1] += messages;
-        self.sum_us = self.sum_us.saturating_add(waited_us.saturating_mul(messages));
+        self.buckets[self.last.1] += count;
+        self.sum_us = self.sum_us.saturating_add(waited_us.saturating_mul(count));
     }
 
-    /// Adds the messages of another histogram.
+    /// Adds the times of another histogram.
     pub fn add(&mut self, other: &Self) {
         for (count, other) in self.buckets.iter_mut().zip(other.buckets) {
             *count += other;
@@ -58,15 +62,15 @@ impl DeliveryTimes {
         self.sum_us = self.sum_us.saturating_add(other.sum_us);
     }
 
-    /// For each of [`DELIVERY_BOUNDS_US`], the number of messages that have waited no longer than that.
+    /// For each of [`TIME_BOUNDS_US`], the number of times that are no longer than that.
     pub fn at_most(&self) -> impl Iterator<Item = u64> {
-        self.buckets[..DELIVERY_BOUNDS_US.len()].iter().scan(0, |sum, count| {
+        self.buckets[..TIME_BOUNDS_US.len()].iter().scan(0, |sum, count| {
             *sum += count;
             Some(*sum)
         })
     }
 
-    /// The number of messages.
+    /// The number of times.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
@@ -85,14 +89,14 @@ mod tests {
 
     #[test]
     fn a_time_is_in_every_bucket_from_its_own_on() {
-        let mut times = DeliveryTimes::default();
+        let mut times = TimeHistogram::default();
         times.record(2_000, 3);
         times.record(2_001, 1);
         times.record(u64::MAX, 1);
         let at_most: Vec<_> = times.at_most().collect();
-        assert_eq!(at_most[..5], [0, 0, 0, 3, 4], "the bounds are 0.5, 1, 1.5, 2 and 2.5 ms");
+        assert_eq!(at_most[5..10], [0, 0, 0, 3, 4], "the bounds are 0.5, 1, 1.5, 2 and 2.5 ms");
         assert_eq!((at_most.last(), times.count(), times.sum_us()), (Some(&4), 5, u64::MAX));
-        let mut sum = DeliveryTimes::default();
+        let mut sum = TimeHistogram::default();
         sum.record(0, 1);
         sum.add(&times);
         assert_eq!((sum.count(), sum.at_most().next()), (6, Some(1)));
