@@ -164,7 +164,8 @@ pub fn positions_hash(request: &Request<'_>) -> Option<u64> {
     let hashes = request.topics.iter().flat_map(|topic| {
         let seed = xxh3_64_with_seed(topic.topic.as_bytes(), xxh3_64(&topic.topic_id.0.to_le_bytes()));
         topic.partitions.iter().map(move |at| {
-            let position = [at.partition.into(), at.current_leader_epoch.into(), at.fetch_offset];
+            let position =
+                [at.partition.into(), at.current_leader_epoch.into(), at.last_fetched_epoch.into(), at.fetch_offset];
             xxh3_64_with_seed(position.map(i64::to_le_bytes).as_flattened(), seed)
         })
     });

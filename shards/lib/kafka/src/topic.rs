@@ -1,11 +1,12 @@
 //! Topics: their names and ids, and what a data shard knows of one.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_log::{
     id::{self, QueueId},
     kafka::{
+        epochs::LeaderEpochs,
         groups::{CommittedOffset, OffsetWrite, QueueOffsets},
         request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
     },
@@ -130,18 +131,6 @@ pub fn width(row: &TopicRow, default: DefaultWidth) -> u32 {
     }
 }
 
-/// Checks the leader epoch that a client assumes. It is always 0, and -1 stands for any.
-///
-/// # Errors
-/// The code for an epoch that is too high or too low.
-pub fn check_leader_epoch(epoch: i32) -> Result<(), ErrorCode> {
-    match epoch {
-        -1 | 0 => Ok(()),
-        1.. => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
-        _ => Err(ErrorCode::FENCED_LEADER_EPOCH),
-    }
-}
-
 /// A data shard's copy of a topic.
 #[derive(Debug)]
 pub struct Topic {
@@ -159,8 +148,8 @@ impl Topic {
     /// A topic from its first update.
     #[must_use]
     pub fn new(update: TopicUpdate, default_width: DefaultWidth) -> Self {
-        let (row, rules) =
-            (TopicRow { queue: update.row.clone(), indexes: 0, partitions: 0 }, BatchRules::of(&update.row.options));
+        let row = TopicRow { queue: update.row.clone(), indexes: 0, partitions: 0, leader_epochs: BTreeMap::new() };
+        let rules = BatchRules::of(&update.row.options);
         let mut topic = Self { row, rules, version: 0, heads: HashMap::new(), default_width };
         topic.apply(update);
         topic
@@ -178,6 +167,10 @@ impl Topic {
         }
         for head in update.heads {
             self.row.indexes = self.row.indexes.max(head.index + 1);
+            match head.epochs.current() {
+                0 => self.row.leader_epochs.remove(&head.index),
+                epoch => self.row.leader_epochs.insert(head.index, epoch),
+            };
             self.heads.insert(head.index, head);
         }
         self.row.partitions = self.heads.len() as u32;
@@ -206,7 +199,25 @@ impl Topic {
     /// A partition that has a row.
     #[must_use]
     pub fn head(&self, index: u32) -> Option<Head> {
-        self.heads.get(&index).copied()
+        self.heads.get(&index).cloned()
+    }
+
+    /// The leader epochs of a partition.
+    #[must_use]
+    pub fn epochs(&self, index: u32) -> LeaderEpochs {
+        self.heads.get(&index).map(|head| head.epochs.clone()).unwrap_or_default()
+    }
+
+    /// Checks the leader epoch that a client assumes. -1 stands for any.
+    ///
+    /// # Errors
+    /// The code for an epoch that is too high or too low.
+    pub fn check_leader_epoch(&self, index: u32, epoch: i32) -> Result<(), ErrorCode> {
+        match epoch.cmp(&self.row.leader_epoch(index)) {
+            Ordering::Less if epoch != -1 => Err(ErrorCode::FENCED_LEADER_EPOCH),
+            Ordering::Greater => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+            Ordering::Less | Ordering::Equal => Ok(()),
+        }
     }
 
     /// The write that commits an offset in a partition, or deletes it.

@@ -9,6 +9,7 @@ use queen_ids::TenantId;
 use crate::{
     expiries::Expiries,
     id::{LeaseId, PartitionId, QueueId, Uuid},
+    kafka::epochs::LeaderEpochs,
     options::QueueOptions,
 };
 
@@ -55,6 +56,8 @@ pub struct PartitionRow {
     pub ahead_us: i64,
     /// Whether the newest segment has a [tail](crate::kafka::producers).
     pub has_tail: bool,
+    /// Where the store has lost messages.
+    pub epochs: LeaderEpochs,
 }
 
 /// A consumer group's registration on a queue.

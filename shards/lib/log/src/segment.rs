@@ -108,12 +108,23 @@ impl Segment {
     }
 
     /// A segment of batches, which get the offsets from `base` on.
-    pub(crate) fn of_batches(base: u64, stamp_us: i64, mut bytes: Vec<u8>) -> Self {
+    pub(crate) fn of_batches(base: u64, stamp_us: i64, bytes: Vec<u8>) -> Self {
+        Self::of_batches_in(0, base, stamp_us, bytes)
+    }
+
+    /// A copy whose batches have this leader epoch, unless its own have it.
+    pub(crate) fn with_leader_epoch(&self, epoch: i32) -> Option<Self> {
+        let Body::Batches { bytes, .. } = &self.body else { return None };
+        let differs = RecordBatch::first(bytes)?.leader_epoch() != epoch;
+        differs.then(|| Self::of_batches_in(epoch, self.base, self.stamp_us, bytes.to_vec()))
+    }
+
+    fn of_batches_in(leader_epoch: i32, base: u64, stamp_us: i64, mut bytes: Vec<u8>) -> Self {
         let (mut ends, mut end) = (Vec::new(), BatchEnd { at: 0, next: base });
         while let Some(batch) = RecordBatch::first(&bytes[end.at..]) {
             let start = end;
             end = BatchEnd { at: start.at + batch.bytes().len(), next: start.next + batch.offsets() };
-            batch::set_base(&mut bytes[start.at..], start.next);
+            batch::set_base(&mut bytes[start.at..], start.next, leader_epoch);
             ends.push(end);
         }
         // Shrinking would not free the spare capacity, which the cache does not count.

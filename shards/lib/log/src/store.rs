@@ -22,6 +22,7 @@ use crate::{
     id::{LeaseId, PartitionId, QueueId},
     kafka::{
         convert::Conversion,
+        epochs::SuspectedLoss,
         groups::{GroupId, GroupJob, GroupOutcome},
     },
     key::{KeyName, KeyRange, KeyRow},
@@ -217,7 +218,7 @@ pub enum Loaded {
         safe_us: i64,
         /// The partitions that have new segments.
         partitions: Vec<ChangedPartition>,
-        /// Partitions that were created, or whose log starts later. A store that only one broker uses reports none.
+        /// Partitions that were created, whose log starts later, or that have a new epoch. A store that only one broker uses reports none.
         starts: Vec<ChangedStart>,
         /// Queues that were created or changed.
         queues: Vec<QueueRow>,
@@ -242,7 +243,7 @@ pub struct ChangedPartition {
     pub stamp_us: i64,
 }
 
-/// A partition that was created, or whose oldest messages retention has removed.
+/// A partition that was created, has a new epoch, or whose oldest messages retention has removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedStart {
     /// Its queue.
@@ -251,6 +252,8 @@ pub struct ChangedStart {
     pub partition: PartitionId,
     /// The oldest offset that is kept.
     pub log_start: u64,
+    /// Its current leader epoch.
+    pub epoch: i32,
 }
 
 /// Writes that commit atomically.
@@ -451,6 +454,9 @@ pub enum Admin {
     Group(GroupStep),
     /// Reads or writes Kafka's groups: [`AdminOutcome::KafkaGroups`].
     KafkaGroups(Arc<GroupJob>),
+    /// Stores the [epochs](SuspectedLoss::epochs_after) of partitions of a queue: [`AdminOutcome::EpochsBegun`]. A
+    /// partition whose row is lost gets a new one, with the id beside it.
+    BeginEpochs(QueueId, Vec<(PartitionId, SuspectedLoss)>),
     /// Notes that these queues are popped without a group: [`AdminOutcome::QueueModeNoted`].
     NoteQueueMode(Vec<QueueId>),
     /// Stores a trace: [`AdminOutcome::Traced`].
@@ -504,6 +510,8 @@ pub enum AdminOutcome {
     Group(GroupChanged),
     /// The outcome of the job.
     KafkaGroups(GroupOutcome),
+    /// The partitions as they are now. There are none if their queue is gone.
+    EpochsBegun(Vec<PartitionRow>),
     /// It is noted.
     QueueModeNoted,
     /// The trace is stored.

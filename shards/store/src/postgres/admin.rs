@@ -10,7 +10,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     create::{self, NewQueue},
-    groups, kafka_groups, keys, load,
+    epochs, groups, kafka_groups, keys, load,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     queue_mode, retain,
     session::{QueryError, Session, Sql},
@@ -102,6 +102,9 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(session, step).await?)),
         Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(session, job).await?)),
+        Admin::BeginEpochs(queue, losses) => {
+            Ok(AdminOutcome::EpochsBegun(epochs::begin(session, *queue, losses).await?))
+        }
         Admin::NoteQueueMode(queues) => {
             queue_mode::set(session, &queues.iter().copied().map(Id).collect::<Vec<_>>(), true).await?;
             Ok(AdminOutcome::QueueModeNoted)

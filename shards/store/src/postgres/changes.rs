@@ -3,7 +3,10 @@
 //! A broker asks periodically while a consumer waits, and for every pop that finds nothing. Mostly nothing has changed,
 //! and one statement tells that.
 
-use queen_log::store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded};
+use queen_log::{
+    kafka::epochs::LeaderEpochs,
+    store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded},
+};
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
@@ -56,8 +59,10 @@ const CHANGED_PARTITIONS: Sql = Sql {
     ),
     types: &[Type::INT8],
 };
-const CHANGED_STARTS: Sql =
-    Sql { text: "SELECT queue_id, id, log_start FROM queen.partition WHERE changed_us >= $1", types: &[Type::INT8] };
+const CHANGED_STARTS: Sql = Sql {
+    text: "SELECT queue_id, id, log_start, leader_epochs FROM queen.partition WHERE changed_us >= $1",
+    types: &[Type::INT8],
+};
 const CHANGED_QUEUES: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.changed_us >= $1"),
     types: &[Type::INT8],
@@ -91,7 +96,13 @@ pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, Qu
             });
         }
         for row in of_starts {
-            starts.push(ChangedStart { queue: id(&row, 0)?, partition: id(&row, 1)?, log_start: count(&row, 2)? });
+            let epoch = LeaderEpochs::from_text(get(&row, 3)?).current();
+            starts.push(ChangedStart {
+                queue: id(&row, 0)?,
+                partition: id(&row, 1)?,
+                log_start: count(&row, 2)?,
+                epoch,
+            });
         }
         for row in of_queues {
             queues.push(values::queue(&row, 0)?);

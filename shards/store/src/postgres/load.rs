@@ -172,7 +172,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&PARTITION_BY_ID, &[&Id(*partition)]).await?;
             Loaded::PartitionById(match rows.first() {
                 Some(row) => {
-                    let (partition, queue) = (values::partition(row, 0)?, values::queue(row, 10)?);
+                    let (partition, queue) = (values::partition(row, 0)?, values::queue(row, 11)?);
                     let with_groups = with_groups(session, vec![queue]).await?.pop();
                     with_groups.map(|(queue, groups)| (partition, queue, groups))
                 }

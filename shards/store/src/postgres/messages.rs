@@ -105,7 +105,7 @@ pub(super) async fn list(session: &Session, list: &MessageList) -> Result<Messag
         &i64::from(list.partitions_max()),
     ];
     let rows = session.query(&PARTITIONS, &parameters).await?;
-    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, 10)?)));
+    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, 11)?)));
     let partitions = with_groups(session, found.collect::<Result<_, QueryError>>()?, now_us).await?;
     let mut browser = Browser::new(list, partitions, now_us);
     while let Some(read) = browser.next_read() {

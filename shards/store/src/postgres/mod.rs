@@ -41,6 +41,7 @@ mod create;
 mod declarations;
 mod dial;
 mod encoding;
+mod epochs;
 mod faults;
 mod groups;
 mod housekeeping;

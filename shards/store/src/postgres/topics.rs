@@ -1,6 +1,6 @@
 //! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_log::{
@@ -13,6 +13,7 @@ use queen_log::{
 use tokio_postgres::types::Type;
 
 use super::{
+    epochs,
     lookup::queue_by_id,
     session::{QueryError, Session, Sql},
     values::{self, Id, get, queue_columns},
@@ -24,11 +25,11 @@ macro_rules! topics {
         concat!(
             "SELECT ",
             queue_columns!(),
-            ", p.indexes, p.partitions FROM ",
+            ", p.indexes, p.partitions, p.has_epochs FROM ",
             $queues,
             " q CROSS JOIN LATERAL (
                 SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes,
-                    least(count(*), 100000)::int4 AS partitions
+                    least(count(*), 100000)::int4 AS partitions, count(leader_epochs) > 0 AS has_epochs
                 FROM queen.partition WHERE queue_id = q.id) p
             WHERE q.tenant = $1 ORDER BY q.name LIMIT 200000"
         )
@@ -82,9 +83,16 @@ pub(super) async fn list(
             queue: values::queue(row, 0)?,
             indexes: get::<i32>(row, 7)?.cast_unsigned(),
             partitions: get::<i32>(row, 8)?.cast_unsigned(),
+            leader_epochs: BTreeMap::new(),
         })
     };
-    rows.iter().map(topic).collect()
+    let mut topics: Vec<_> = rows.iter().map(topic).collect::<Result<_, QueryError>>()?;
+    let mut with_epochs = Vec::new();
+    for (topic, row) in topics.iter_mut().zip(&rows) {
+        with_epochs.extend(get::<bool>(row, 9)?.then_some(topic));
+    }
+    epochs::add_to(session, with_epochs).await?;
+    Ok(topics)
 }
 
 pub(super) async fn segment_at(

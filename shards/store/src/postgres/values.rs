@@ -7,6 +7,7 @@ use queen_ids::TenantId;
 use queen_log::{
     expiries::Expiries,
     id::Uuid,
+    kafka::epochs::LeaderEpochs,
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
 };
 use tokio_postgres::{
@@ -60,7 +61,8 @@ macro_rules! queue_columns {
 /// The columns of [`partition`], from [`partition_from`].
 macro_rules! partition_columns {
     () => {
-        "p.id, p.number, p.queue_id, p.name, p.log_start, n.next, n.stamp_us, n.ahead_us, n.mark, n.has_tail"
+        "p.id, p.number, p.queue_id, p.name, p.log_start, n.next, n.stamp_us, n.ahead_us, n.mark, n.has_tail,
+         p.leader_epochs"
     };
 }
 /// A partition `p` and its newest segment `n`. The partition is a row of the table, or of a [subquery](super::lookup).
@@ -178,6 +180,7 @@ pub(super) fn partition(row: &Row, at: usize) -> Result<PartitionRow, QueryError
         ahead_us: get::<Option<i64>>(row, at + 7)?.unwrap_or(0),
         mark: get(row, at + 8)?,
         has_tail: get::<Option<bool>>(row, at + 9)?.unwrap_or(false),
+        epochs: LeaderEpochs::from_text(get(row, at + 10)?),
     })
 }
 

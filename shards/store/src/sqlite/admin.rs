@@ -11,7 +11,7 @@ use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 use super::{
     columns::{self, CURSOR},
     create::{self, NewQueue},
-    groups, kafka_groups, keys, queue_mode, retain, traces,
+    epochs, groups, kafka_groups, keys, queue_mode, retain, traces,
 };
 use crate::{options_text, random};
 
@@ -33,6 +33,9 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(connection, step, now_us)?)),
         Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(connection, job, now_us)?)),
+        Admin::BeginEpochs(queue, losses) => {
+            Ok(AdminOutcome::EpochsBegun(epochs::begin(connection, *queue, losses, now_us)?))
+        }
         Admin::NoteQueueMode(queues) => {
             queues.iter().try_for_each(|queue| queue_mode::set(connection, *queue, true))?;
             Ok(AdminOutcome::QueueModeNoted)

@@ -6,6 +6,7 @@ use queen_ids::TenantId;
 use queen_log::{
     expiries::Expiries,
     id::Uuid,
+    kafka::epochs::LeaderEpochs,
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
@@ -16,7 +17,7 @@ use crate::options_text;
 pub(super) const QUEUE: &str = "q.id, q.tenant, q.name, q.namespace, q.task, q.created_us, q.options";
 /// The columns of [`partition`], to be followed by [`PARTITION_FROM`].
 pub(super) const PARTITION: &str = "p.id, p.number, p.queue_id, p.name, p.log_start, s.next, s.stamp_us, s.ahead_us, \
-    s.mark, coalesce(length(s.tail), 0) > 0";
+    s.mark, coalesce(length(s.tail), 0) > 0, p.leader_epochs";
 /// A partition and its newest segment.
 pub(super) const PARTITION_FROM: &str = "partition p LEFT JOIN segment s
     ON s.partition_id = p.id AND s.base = (SELECT max(n.base) FROM segment n WHERE n.partition_id = p.id)";
@@ -71,6 +72,7 @@ pub(super) fn partition(row: &Row<'_>) -> Result<PartitionRow> {
         ahead_us: row.get::<_, Option<i64>>(7)?.unwrap_or(0),
         mark: row.get(8)?,
         has_tail: row.get(9)?,
+        epochs: LeaderEpochs::from_text(row.get_ref(10)?.as_str_or_null()?),
     })
 }
 

@@ -13,6 +13,7 @@ mod control;
 mod create;
 mod declarations;
 mod disk_space;
+mod epochs;
 mod filter;
 mod groups;
 #[cfg(test)]

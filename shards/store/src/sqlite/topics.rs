@@ -1,6 +1,6 @@
 //! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_log::{
@@ -14,6 +14,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
 use super::{
     columns::{self, QUEUE},
+    epochs,
     filter::equals_if,
 };
 
@@ -26,12 +27,18 @@ pub(super) fn list(connection: &Connection, tenant: TenantId, id: Option<QueueId
         .prepare_cached(&format!(
             "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
                 WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT)),
-                (SELECT min(count(*), 100000) FROM partition p WHERE p.queue_id = q.id)
+                (SELECT min(count(*), 100000) FROM partition p WHERE p.queue_id = q.id),
+                EXISTS (SELECT 1 FROM partition p WHERE p.queue_id = q.id AND p.leader_epochs IS NOT NULL)
              FROM queue q WHERE q.tenant = ?1 AND {} ORDER BY q.name LIMIT 200000",
             equals_if("q.id", "?2", id.is_some())
         ))?
         .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
-            Ok(TopicRow { queue: columns::queue(row)?, indexes: row.get(7)?, partitions: row.get(8)? })
+            let (queue, leader_epochs) = (columns::queue(row)?, BTreeMap::new());
+            let mut topic = TopicRow { queue, indexes: row.get(7)?, partitions: row.get(8)?, leader_epochs };
+            if row.get(9)? {
+                epochs::add_to(connection, &mut topic)?;
+            }
+            Ok(topic)
         })?
         .collect()
 }

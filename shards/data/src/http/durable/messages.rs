@@ -223,6 +223,7 @@ mod tests {
             mark: None,
             ahead_us: 0,
             has_tail: false,
+            epochs: Default::default(),
         };
         let mut record = Vec::new();
         encode(&mut record, &Record { id: Some(b"t"), payload: b"[1.50]", ..Record::default() });

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Formatter, Result, Write};
 
-use queen_contracts::observation::{Backlog, Backlogs, TimeHistogram, StoreObservation};
+use queen_contracts::observation::{Backlog, Backlogs, StoreObservation, TimeHistogram};
 
 use super::prometheus::Page;
 use crate::shard::{metrics::Observation, node::Node};

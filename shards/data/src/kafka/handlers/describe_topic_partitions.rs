@@ -44,7 +44,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             ResponsePartition {
                 partition_index,
                 leader_id,
-                leader_epoch: 0,
+                leader_epoch: row.leader_epoch(partition_index.cast_unsigned()),
                 replica_nodes,
                 isr_nodes,
                 ..Default::default()

@@ -1,7 +1,8 @@
-//! OffsetForLeaderEpoch, ElectLeaders and ListPartitionReassignments. The log is in one database, so every partition is in
-//! its first epoch, has the right leader, and never moves.
+//! OffsetForLeaderEpoch, ElectLeaders and ListPartitionReassignments. The log is in one database, so every partition has
+//! the right leader and never moves. It only gets [a new epoch](queen_log::kafka::epochs) if the database loses records.
 
-use queen_kafka::topic::{TopicRef, check_leader_epoch};
+use queen_kafka::topic::{Topic, TopicRef};
+use queen_log::kafka::epochs::EpochEnd;
 use queen_wire::kafka::{
     ErrorCode, elect_leaders, list_partition_reassignments as reassignments, offset_for_leader_epoch as epochs,
 };
@@ -14,22 +15,24 @@ pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs:
         let copy =
             call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Confirmed).await.map_err(|error| error.code);
         let partitions = topic.partitions.iter().map(|request| {
-            let watermarks =
-                copy.clone().and_then(|copy| Ok(copy.get().watermarks(copy.get().index(request.partition)?)));
             let response = epochs::ResponsePartition { partition: request.partition, ..Default::default() };
-            match watermarks
-                .and_then(|watermarks| check_leader_epoch(request.current_leader_epoch).map(|()| watermarks.high))
-            {
-                Ok(end) if request.leader_epoch == 0 => {
-                    epochs::ResponsePartition { leader_epoch: 0, end_offset: end.cast_signed(), ..response }
+            match copy.clone().and_then(|copy| end_of_epoch(&copy.get(), request)) {
+                Ok(Some(EpochEnd { epoch, offset })) => {
+                    epochs::ResponsePartition { leader_epoch: epoch, end_offset: offset.cast_signed(), ..response }
                 }
-                Ok(_) => response,
+                Ok(None) => response,
                 Err(error_code) => epochs::ResponsePartition { error_code, ..response },
             }
         });
         epochs::ResponseTopic { topic: topic.topic.into(), partitions: partitions.collect() }
     });
     epochs::Response { throttle_time_ms: 0, topics: topics.await }
+}
+
+fn end_of_epoch(topic: &Topic, request: &epochs::RequestPartition) -> Result<Option<EpochEnd>, ErrorCode> {
+    let index = topic.index(request.partition)?;
+    topic.check_leader_epoch(index, request.current_leader_epoch)?;
+    Ok(topic.epochs(index).end_of(request.leader_epoch, topic.watermarks(index).high))
 }
 
 /// If the request names no partitions, the response only lists those that have needed an election.

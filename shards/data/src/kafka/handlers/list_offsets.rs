@@ -1,6 +1,6 @@
 //! ListOffsets: the ends of partitions, and offsets by time.
 
-use queen_kafka::topic::{TopicRef, check_leader_epoch};
+use queen_kafka::topic::TopicRef;
 use queen_log::kafka::{batch::NO_TIME, time::TimeTarget};
 use queen_wire::kafka::{
     ErrorCode,
@@ -42,7 +42,9 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             };
             partitions.push(match found {
                 Ok(Some((offset, timestamp))) => {
-                    ResponsePartition { offset: offset.cast_signed(), timestamp, leader_epoch: 0, ..response }
+                    let index = partition.partition_index.cast_unsigned();
+                    let leader_epoch = copy.as_ref().map_or(-1, |copy| copy.get().epochs(index).at(offset));
+                    ResponsePartition { offset: offset.cast_signed(), timestamp, leader_epoch, ..response }
                 }
                 Ok(None) => response,
                 Err(error_code) => ResponsePartition { error_code, ..response },
@@ -60,7 +62,7 @@ async fn find(
     request: &RequestPartition,
 ) -> Result<TimedOffset, ErrorCode> {
     let index = topic.get().index(request.partition_index)?;
-    check_leader_epoch(request.current_leader_epoch)?;
+    topic.get().check_leader_epoch(index, request.current_leader_epoch)?;
     let (watermarks, head) = (topic.get().watermarks(index), topic.get().head(index));
     let target = match request.timestamp {
         LATEST => return Ok(Some((watermarks.high, NO_TIME))),

@@ -84,7 +84,7 @@ fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> Res
         ResponsePartition {
             partition_index: index.cast_signed(),
             leader_id,
-            leader_epoch: 0,
+            leader_epoch: row.leader_epoch(index),
             replica_nodes: vec![leader_id],
             isr_nodes: vec![leader_id],
             ..ResponsePartition::default()

@@ -264,6 +264,7 @@ pub(super) fn code_of(error: PartitionError) -> ErrorCode {
         PartitionError::OutOfOrder => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         PartitionError::OldEpoch => ErrorCode::INVALID_PRODUCER_EPOCH,
         PartitionError::OutOfRange => ErrorCode::OFFSET_OUT_OF_RANGE,
+        PartitionError::OldLeaderEpoch => ErrorCode::FENCED_LEADER_EPOCH,
         PartitionError::Damaged => ErrorCode::KAFKA_STORAGE_ERROR,
         PartitionError::Unavailable => ErrorCode::NOT_ENOUGH_REPLICAS,
         PartitionError::InDoubt => ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,

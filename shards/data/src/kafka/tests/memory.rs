@@ -148,13 +148,19 @@ impl Topic {
             index,
             id: partition.id,
             watermarks: partition.watermarks,
+            epochs: Default::default(),
         };
         TopicUpdate { row: self.row.clone(), version: self.version, heads: self.partitions.iter().map(head).collect() }
     }
 
     fn listed(&self) -> TopicRow {
         let indexes = self.partitions.keys().last().map_or(0, |index| index + 1);
-        TopicRow { queue: self.row.clone(), indexes, partitions: self.partitions.len() as u32 }
+        TopicRow {
+            queue: self.row.clone(),
+            indexes,
+            partitions: self.partitions.len() as u32,
+            leader_epochs: Default::default(),
+        }
     }
 }
 

@@ -317,6 +317,7 @@ mod tests {
                 mark: None,
                 ahead_us: 0,
                 has_tail: false,
+                epochs: Default::default(),
             },
             groups: Vec::new(),
         }

@@ -120,7 +120,10 @@ impl<T: Copy> Log<T> {
                     self.finish(key, Answer::Traced(id));
                 }
             }
-            AdminOutcome::Retained { .. } | AdminOutcome::Pruned { .. } | AdminOutcome::QueueModeNoted => {
+            AdminOutcome::Retained { .. }
+            | AdminOutcome::Pruned { .. }
+            | AdminOutcome::EpochsBegun(_)
+            | AdminOutcome::QueueModeNoted => {
                 panic!("a client's operation was answered with an outcome of the log's own work")
             }
         }

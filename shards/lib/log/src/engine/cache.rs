@@ -18,6 +18,7 @@ use super::{
 use crate::{
     id::{PartitionId, QueueId},
     kafka::{
+        epochs::LeaderEpochs,
         producers::{Entry, Producers},
         request::Watermarks,
     },
@@ -49,6 +50,7 @@ pub(super) struct Partition {
     pub(super) ahead_us: i64,
     /// The mark of its newest segment, if there is one. Not valid while the row is stale.
     pub(super) mark: Option<i64>,
+    pub(super) epochs: LeaderEpochs,
     /// Another broker has written, so the row has to be read again before the next append.
     pub(super) stale: bool,
     /// Where the cached messages ended, with the last timestamp, when another broker wrote after them. They are valid
@@ -146,6 +148,7 @@ impl Partition {
             stamp_us: row.stamp_us,
             ahead_us: row.ahead_us,
             mark: row.mark,
+            epochs: row.epochs.clone(),
             stale: false,
             unconfirmed: None,
             inflight: InflightAppends::default(),
@@ -172,6 +175,18 @@ impl Partition {
     pub(super) fn segment_in(&self, format: Format, offset: u64) -> Option<&CachedSegment> {
         let (&(found, _), cached) = self.segments.range(..=(format, offset)).next_back()?;
         (found == format && offset < cached.segment.next()).then_some(cached)
+    }
+
+    /// Gives the cached batches that hold an offset their leader epoch. It is not stored with them, because a loss may be
+    /// noticed after they were written.
+    pub(super) fn set_leader_epoch(&mut self, offset: u64) {
+        if self.epochs.current() > 0
+            && let Some((_, cached)) =
+                self.segments.range_mut((Format::Batches, 0)..=(Format::Batches, offset)).next_back()
+            && let Some(segment) = cached.segment.with_leader_epoch(self.epochs.at(cached.segment.base))
+        {
+            cached.segment = Arc::new(segment);
+        }
     }
 
     /// The cached segment that holds an offset, as the store has it.
@@ -694,6 +709,7 @@ mod tests {
             stamp_us: 0,
             mark: None,
             has_tail: false,
+            epochs: Default::default(),
             ahead_us: 0,
         };
         let key = cache.put_partition(&row, queue);

@@ -69,6 +69,7 @@ impl<T: Copy> Log<T> {
         self.key_reads.check(count(|job| matches!(job, Job::Keys(_))));
         let clock_requests = count(|job| matches!(job, Job::Horizon | Job::Clock));
         assert_eq!(usize::from(self.clock.is_requested()), clock_requests, "requests for the time in flight");
+        self.losses.check(count(|job| matches!(job, Job::Epochs(..))));
         self.refresh.check(count(|job| matches!(job, Job::Refresh)));
         self.retention.check(count(|job| matches!(job, Job::Retain | Job::RetentionQueues)));
         self.large_reads.check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
@@ -124,6 +125,7 @@ impl<T: Copy> Log<T> {
             Wait::CreateQueue(..) | Wait::CreatePartition(..) | Wait::CreateGroup(..) => {
                 jobs.iter().any(|job| matches!(job, Job::Create(rows) if rows.iter().any(|(ends, _)| ends == wait)))
             }
+            Wait::Epochs(queue) => jobs.iter().any(|job| matches!(job, Job::Epochs(of, _) if of == queue)),
             Wait::Scan(group) => {
                 self.groups.get(*group).is_some_and(|group| matches!(group.scan, Scan::Partitions | Scan::Cursors))
             }

@@ -96,7 +96,8 @@ impl<T: Copy> Log<T> {
         });
         let op = self.ops.get(part.op)?;
         // Of a Kafka batch, only the first message is listed.
-        let count = if let Kind::Produce(produce) = &op.kind { produce.request.parts[part.part].batch().offsets() } else { 1 };
+        let count =
+            if let Kind::Produce(produce) = &op.kind { produce.request.parts[part.part].batch().offsets() } else { 1 };
         // Requests that write are due after the timeout.
         Some(Arrival { end: new? + count, at_us: op.due_us - self.config.timeout_us })
     }

@@ -6,7 +6,10 @@ use queen_ids::TenantId;
 
 use super::{Log, StepResult, operations::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
 use crate::{
-    kafka::request::{ConsumeEntry, ConsumeRequest, ConsumerState, PartitionBatches, PartitionError},
+    kafka::{
+        epochs::LeaderEpochs,
+        request::{ConsumeEntry, ConsumeRequest, ConsumerState, PartitionBatches, PartitionError, Watermarks},
+    },
     request::Answer,
     segment::Format,
     store::Load,
@@ -50,18 +53,22 @@ impl<T: Copy> Log<T> {
         let Resolution::Found(queue) = self.resolve_topic(key, tenant, &entry.from) else {
             return Err(PartitionError::UnknownTopic);
         };
-        let Resolution::Found(partition) = self.resolve_index(key, queue, entry.from.key.index, false) else {
-            let empty = PartitionBatches { is_complete: true, ..PartitionBatches::default() };
-            return if entry.offset == 0 { Ok(empty) } else { Err(PartitionError::OutOfRange) };
-        };
-        let watermarks = self.cache[partition].watermarks();
-        let mut found = PartitionBatches { watermarks, ..PartitionBatches::default() };
-        if entry.offset > watermarks.high {
-            // Another broker may have written up to there.
-            return if self.is_confirmed(key, partition) { Err(PartitionError::OutOfRange) } else { Ok(found) };
+        if self.await_epochs(key, queue) {
+            return Ok(PartitionBatches::default());
         }
-        if entry.offset < watermarks.log_start {
-            return Err(PartitionError::OutOfRange);
+        let Resolution::Found(partition) = self.resolve_index(key, queue, entry.from.key.index, false) else {
+            let empty = check_position(entry, Watermarks::default(), &LeaderEpochs::default())?;
+            return Ok(PartitionBatches { is_complete: empty.divergence.is_none(), ..empty });
+        };
+        let row = &self.cache[partition];
+        // Another broker may have written up to there.
+        let is_ahead = entry.offset > row.next || entry.consumer.last_epoch > Some(row.epochs.current());
+        if is_ahead && !self.is_confirmed(key, partition) {
+            return Ok(PartitionBatches::default());
+        }
+        let mut found = check_position(entry, self.cache[partition].watermarks(), &self.cache[partition].epochs)?;
+        if found.divergence.is_some() {
+            return Ok(found);
         }
         // While other brokers keep writing, some row is always stale.
         if !(budget.wait_for_more && self.reread_partition(key, partition)) {
@@ -83,6 +90,7 @@ impl<T: Copy> Log<T> {
     ) -> Result<(), PartitionError> {
         let (mut offset, mut room) = (entry.offset, entry.max_bytes.min(budget.bytes));
         while offset < found.watermarks.high && (room > 0 || !budget.has_first) {
+            self.cache[partition].set_leader_epoch(offset);
             let row = &self.cache[partition];
             let Some(cached) = row.segment_in(Format::Batches, offset) else {
                 let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
@@ -108,4 +116,17 @@ impl<T: Copy> Log<T> {
         found.is_complete = offset >= found.watermarks.high;
         Ok(())
     }
+}
+
+/// A result without batches, unless the consumer's position is wrong.
+fn check_position(
+    entry: &ConsumeEntry,
+    watermarks: Watermarks,
+    epochs: &LeaderEpochs,
+) -> Result<PartitionBatches, PartitionError> {
+    let divergence = entry.consumer.divergence(entry.offset, epochs, watermarks.high)?;
+    if entry.offset < watermarks.log_start || entry.offset > watermarks.high && divergence.is_none() {
+        return Err(PartitionError::OutOfRange);
+    }
+    Ok(PartitionBatches { watermarks, divergence, ..PartitionBatches::default() })
 }

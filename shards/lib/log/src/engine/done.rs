@@ -12,7 +12,7 @@ use super::{
 use crate::{
     read::ReadAnswer,
     request::{Answer, Failure},
-    store::{Done, JobId, Load, Loaded, StoreFailure},
+    store::{AdminOutcome, Done, JobId, Load, Loaded, StoreFailure},
 };
 
 impl<T: Copy> Log<T> {
@@ -24,8 +24,8 @@ impl<T: Copy> Log<T> {
         self.mono_us = mono_us;
         let number = job;
         let job = self.jobs.end(number);
-        if let Job::Load(Load::PartitionById(id)) = &job {
-            self.topics.partition_read(*id);
+        if let Job::Load(load) = &job {
+            self.topics.load_ended(load);
         }
         if let Job::Read(op) = job {
             self.read_ended(op);
@@ -65,6 +65,10 @@ impl<T: Copy> Log<T> {
             (Job::Admin(op) | Job::Read(op), Err(failure)) => self.fail(op, &failure),
             (Job::Read(op), Ok(Done::Read(ReadAnswer::Positions(page)))) => self.positions_read(op, page),
             (Job::Read(op), Ok(Done::Read(answer))) => self.finish(op, Answer::Read(answer)),
+            (Job::Epochs(queue, _), Ok(Done::Admin(AdminOutcome::EpochsBegun(rows)))) => {
+                self.epochs_begun(queue, &rows)
+            }
+            (Job::Epochs(queue, losses), Err(failure)) => self.epochs_not_begun(queue, losses, &failure),
             (Job::NoteQueueMode(_), Ok(_)) => {}
             (Job::NoteQueueMode(queues), Err(_)) => self.queue_mode_not_noted(&queues),
             (Job::Clock, Ok(Done::Loaded(Loaded::Clock(now_us)))) => {

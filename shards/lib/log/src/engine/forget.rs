@@ -83,8 +83,10 @@ impl<T: Copy> Log<T> {
 
     /// Tells the log that a standby has taken over. Every partition is read again before it is used, so that no cursor
     /// moves past messages that are only in the cache. So is every cursor, which may be further back there.
+    /// Topics that are watched are read at once, so that their consumers hear of a loss.
     pub fn store_was_replaced(&mut self) {
         self.cache.mark_all_stale();
+        self.forget_topics();
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.forget_cursors(group);
         }
@@ -122,8 +124,8 @@ impl<T: Copy> Log<T> {
     /// They are valid if it is the same segment. If there is none, retention has removed it and all before it.
     pub(super) fn confirm_messages(&mut self, id: PartitionId, end: u64, newest: Option<&IndexRow>) {
         let Some(key) = self.cache.partition_by_id(id) else { return };
-        let partition = &mut self.cache[key];
-        let Some(known) = partition.unconfirmed.take_if(|(next, _)| *next == end) else { return };
+        let partition = &self.cache[key];
+        let Some(known) = partition.unconfirmed.filter(|(next, _)| *next == end) else { return };
         // Two segments may have the same timestamp if the store's clock was set back.
         let is_cached = |newest: &IndexRow| {
             let cached = newest.next.checked_sub(1).and_then(|last| partition.stored_segment(last));
@@ -132,11 +134,13 @@ impl<T: Copy> Log<T> {
         };
         if newest.is_some_and(|newest| (newest.next, newest.stamp_us) != known || !is_cached(newest)) {
             let (next, stamp_us, mark) = (partition.next, partition.stamp_us, partition.mark);
+            self.suspect_loss(key);
             self.forget_messages(key, next, stamp_us);
             // Only messages before the newest segment were lost. The next append has to follow that one.
             self.cache[key].mark = mark;
             self.evaluate_groups(key);
         }
+        self.cache[key].unconfirmed = None;
     }
 
     /// Removes the queue of a partition that no longer exists in the store: the queue was deleted.

@@ -5,7 +5,10 @@
 //! just as many messages meanwhile. After that, what was to follow the first segment is planned again.
 
 use super::{Log, batch::AppendPlan, operations::OpKey, table::PartitionSlot};
-use crate::{record::Records, store::JobId};
+use crate::{
+    record::Records,
+    store::{JobId, Load},
+};
 
 /// The appends of a partition that are being built or in commit.
 #[derive(Debug, Default)]
@@ -110,7 +113,12 @@ impl<T: Copy> Log<T> {
         if next <= partition.next {
             // Its row will tell. If messages were lost, the operations that wait behind them have the row read.
             let (is_same, is_stale) = (stamp_us == partition.stamp_us, partition.stale);
-            let is_news = !is_stale && self.has_lost(key, next, is_same);
+            let (id, queue) = (partition.id, partition.queue);
+            let has_lost = self.has_lost(key, next, is_same);
+            if has_lost && self.has_kafka_clients(queue) {
+                self.read_for_topic(queue, Load::PartitionById(id));
+            }
+            let is_news = !is_stale && has_lost;
             if is_news {
                 self.cache[key].stale = true;
                 self.evaluate_groups(key);
@@ -120,6 +128,7 @@ impl<T: Copy> Log<T> {
         partition.stale = true;
         partition.known_by = self.jobs.last();
         self.cache.advance(key, next, stamp_us);
+        self.confirm_for_kafka(key);
         self.evaluate_groups(key);
         true
     }

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     id::{PartitionId, QueueId},
+    kafka::epochs::SuspectedLoss,
     key::KeyName,
     store::{Create, JobId, Load, Work},
 };
@@ -33,6 +34,7 @@ pub(super) enum Job {
     Own(OpKey, Load),
     Admin(OpKey),
     Read(OpKey),
+    Epochs(QueueId, Vec<SuspectedLoss>),
     NoteQueueMode(Vec<QueueId>),
     Horizon,
     Clock,

@@ -51,6 +51,7 @@ impl<T: Copy> Log<T> {
                 }
                 None => {
                     absent = true;
+                    self.suspect_lost_rows(*id);
                     self.partition_is_gone(*id);
                 }
             },
@@ -163,12 +164,7 @@ impl<T: Copy> Log<T> {
 
     /// Caches a partition's row. Groups whose candidates are known check the partition.
     pub(super) fn put_partition(&mut self, row: &PartitionRow, queue: QueueSlot) -> PartitionSlot {
-        if let Some(key) = self.cache.partition_by_id(row.id)
-            && let mark = self.cache[key].mark
-            && self.has_lost(key, row.next, mark.is_none() || mark == row.mark)
-        {
-            self.forget_messages(key, row.next, row.stamp_us);
-        }
+        self.check_for_loss(row, queue);
         let before = self.cache.partition_by_id(row.id).map(|key| self.cache[key].next);
         let new = before.is_none();
         let key = self.cache.put_partition(row, queue);
@@ -185,6 +181,7 @@ impl<T: Copy> Log<T> {
                 self.mark_cursors_unread(key, queue);
             }
         }
+        self.confirm_for_kafka(key);
         self.evaluate_groups(key);
         key
     }

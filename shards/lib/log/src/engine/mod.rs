@@ -53,6 +53,7 @@ mod keys;
 mod kind;
 mod loaded;
 mod locks;
+mod losses;
 mod members;
 mod operations;
 mod park;
@@ -90,6 +91,7 @@ use self::{
     key_reads::KeyReads,
     kind::{AckOp, FetchOp, Kind, PartState, PopOp, PushOp, RequeueOp},
     locks::Locks,
+    losses::Losses,
     members::KafkaMembers,
     operations::Operations,
     positions::GroupsOp,
@@ -179,6 +181,7 @@ pub struct Log<T> {
     large_reads: LargeReads,
     refresh: Refresh,
     retention: Retention,
+    losses: Losses,
 
     reports: Reports,
     counters: Counters,
@@ -264,6 +267,7 @@ impl<T: Copy> Log<T> {
             large_reads: LargeReads::default(),
             refresh: Refresh::default(),
             retention: Retention::default(),
+            losses: Losses::default(),
             reports: Reports::default(),
             counters: Counters::default(),
         }
@@ -390,6 +394,7 @@ impl<T: Copy> Log<T> {
         self.emit_commit();
         self.emit_bundles();
         self.emit_key_reads();
+        self.emit_losses();
         self.start_refresh();
         self.start_retention();
         self.cache.shrink(self.config.cache_bytes);
@@ -419,6 +424,7 @@ impl<T: Copy> Log<T> {
             group,
             self.refresh.due_us(),
             self.retention.due_us(),
+            self.losses.due_us(),
             self.commits.next_due_us(self.mono_us),
             self.waitlists.store_retry_due_us(),
         ];

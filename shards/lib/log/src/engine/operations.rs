@@ -63,6 +63,7 @@ pub(super) enum Wait {
     CreateQueue(TenantId, Arc<str>),
     CreatePartition(QueueId, Arc<str>),
     CreateGroup(QueueId, Arc<str>),
+    Epochs(QueueId),
     Scan(GroupSlot),
     Append(PartitionSlot),
     Lock(Lock),

@@ -205,6 +205,9 @@ impl<T: Copy> Log<T> {
             }
             return;
         };
+        if start.epoch != self.cache[key].epochs.current() {
+            self.read_for_topic(queue, Load::PartitionById(start.partition));
+        }
         let partition = &self.cache[key];
         if start.log_start <= partition.log_start || partition.forgotten_by >= self.jobs.current() {
             return;

@@ -44,8 +44,11 @@ impl<T: Copy> Log<T> {
 
     /// Reads a partition's row again for an operation, if the cached one is stale. If the store may have another
     /// segment where the cached messages end, reads that segment's index too. During an append it does neither, because
-    /// the results could not be used. Returns whether the operation has to wait.
+    /// the results could not be used. Returns whether the operation has to wait, for that or for the epoch after a loss.
     pub(super) fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+        if self.await_epochs(key, self.cache[partition].queue) {
+            return true;
+        }
         let row = &self.cache[partition];
         if row.inflight.any() {
             return false;
@@ -181,6 +184,6 @@ impl<T: Copy> Log<T> {
 }
 
 /// The index of the newest segment that begins below an offset.
-fn newest_below(partition: PartitionId, below: u64) -> Load {
+pub(super) fn newest_below(partition: PartitionId, below: u64) -> Load {
     Load::Indexes { partition, since_us: i64::MAX, below }
 }

@@ -33,8 +33,8 @@ pub(super) struct Topics {
     views: BTreeMap<QueueSlot, TopicView>,
     /// The last version that any of them got.
     version: u64,
-    /// Partitions that a refresh has found, while their rows are being read.
-    unread: BTreeMap<PartitionId, QueueSlot>,
+    /// The reads in flight without which a view is not up to date: of new partitions, and of what may be lost.
+    unread: HashMap<Load, QueueSlot>,
 }
 
 /// The Kafka partitions of a queue. Unlike the cache, it keeps those that retention has emptied.
@@ -79,9 +79,9 @@ fn is_ranked(row: &QueueRow) -> bool {
 }
 
 impl Topics {
-    /// Notes that the read of a partition's row has ended.
-    pub(super) fn partition_read(&mut self, id: PartitionId) {
-        self.unread.remove(&id);
+    /// Notes that a read has ended.
+    pub(super) fn load_ended(&mut self, load: &Load) {
+        self.unread.remove(load);
     }
 
     /// The queues that somebody watches.
@@ -150,14 +150,16 @@ impl<T: Copy> Log<T> {
         };
         if self.read_view(key, queue)
             || mem::take(&mut op.needs_new_partitions) && self.await_new_partitions(key, queue)
+            || wait == TopicWait::Refresh && self.await_epochs(key, queue)
         {
             return StepResult::Pending;
         }
         let view = self.topics.views.get_mut(&queue).expect("just read");
-        let mut changed = view.heads.range(seen + 1..).map(|(_, head)| *head).peekable();
+        let mut changed = view.heads.range(seen + 1..).map(|(_, head)| head).peekable();
         let has_news = view.metadata_version > seen || wait == TopicWait::Watermarks && changed.peek().is_some();
         if has_news || op.until_us <= self.mono_us {
-            let update = TopicUpdate { row: view.row.clone(), version: self.topics.version, heads: changed.collect() };
+            let update =
+                TopicUpdate { row: view.row.clone(), version: self.topics.version, heads: changed.cloned().collect() };
             return StepResult::Answer(Answer::Topic(Some(Box::new(update))));
         }
         view.watches.push((key, wait));
@@ -186,17 +188,22 @@ impl<T: Copy> Log<T> {
 
     /// Reads the row of a partition that a refresh has found.
     pub(super) fn read_new_partition(&mut self, queue: QueueSlot, id: PartitionId) {
-        if self.is_topic(queue) {
-            self.topics.unread.insert(id, queue);
-        }
-        self.read(Load::PartitionById(id));
+        self.read_for_topic(queue, Load::PartitionById(id));
     }
 
-    /// Makes an operation wait for such rows of a queue. Returns whether there are any.
+    /// Reads something that requests for the present state of a topic wait for.
+    pub(super) fn read_for_topic(&mut self, queue: QueueSlot, load: Load) {
+        if self.has_kafka_clients(queue) {
+            self.topics.unread.insert(load.clone(), queue);
+        }
+        self.read(load);
+    }
+
+    /// Makes an operation wait for such reads of a queue. Returns whether there are any.
     fn await_new_partitions(&mut self, key: OpKey, queue: QueueSlot) -> bool {
-        let unread: Vec<_> = self.topics.unread.iter().filter(|(_, of)| **of == queue).map(|(id, _)| *id).collect();
-        for &id in &unread {
-            self.ops.wait(key, Wait::Load(Load::PartitionById(id)));
+        let unread: Vec<_> = self.topics.unread.iter().filter(|(_, of)| **of == queue).map(|(load, _)| load).collect();
+        for &load in &unread {
+            self.ops.wait(key, Wait::Load(load.clone()));
         }
         !unread.is_empty()
     }
@@ -240,7 +247,7 @@ impl<T: Copy> Log<T> {
         self.wake_watches(queue, |_| true);
     }
 
-    /// Tells the watches if a partition is new, or its watermarks have changed.
+    /// Tells the watches if a partition is new, or its watermarks or epochs have changed.
     pub(super) fn publish_head(&mut self, partition: PartitionSlot) {
         let row = &self.cache[partition];
         let Some(view) = self.topics.views.get_mut(&row.queue) else { return };
@@ -256,7 +263,7 @@ impl<T: Copy> Log<T> {
             }
         };
         let Some(index) = index else { return };
-        let head = Head { index, id: row.id, watermarks: row.watermarks() };
+        let head = Head { index, id: row.id, watermarks: row.watermarks(), epochs: row.epochs.clone() };
         if view.versions.get(&index).is_some_and(|version| view.heads[version] == head) {
             return;
         }

@@ -77,6 +77,12 @@ impl<'a> RecordBatch<'a> {
         u64::from_be_bytes(self.field(0))
     }
 
+    /// The leader epoch in which it was stored.
+    #[must_use]
+    pub fn leader_epoch(self) -> i32 {
+        i32::from_be_bytes(self.field(LEADER_EPOCH_AT))
+    }
+
     /// How many offsets it takes.
     #[must_use]
     pub fn offsets(self) -> u64 {
@@ -161,10 +167,10 @@ impl<'a> RecordBatch<'a> {
     }
 }
 
-/// Sets the base offset of the batch at the start of `batch`, and its leader epoch, which is always 0.
-pub(crate) fn set_base(batch: &mut [u8], base: u64) {
+/// Sets the base offset of the batch at the start of `batch`, and its leader epoch.
+pub(crate) fn set_base(batch: &mut [u8], base: u64, leader_epoch: i32) {
     set(batch, 0, &base.to_be_bytes());
-    set(batch, LEADER_EPOCH_AT, &[0; 4]);
+    set(batch, LEADER_EPOCH_AT, &leader_epoch.to_be_bytes());
 }
 
 fn set(batch: &mut [u8], at: usize, field: &[u8]) {
@@ -308,7 +314,7 @@ mod tests {
             BatchRecord { time_ms: i64::MIN, value: Some(b""), ..BatchRecord::default() },
         ];
         let mut bytes = written(&records);
-        set_base(&mut bytes, 7);
+        set_base(&mut bytes, 7, 0);
         let batch = RecordBatch::first(&bytes).unwrap();
         assert!(batch.is_intact());
         assert_eq!((batch.base(), batch.offsets(), batch.time_max_ms(), batch.producer()), (7, 2, 9, None));

@@ -7,6 +7,7 @@ pub mod batch;
 pub mod compression;
 pub mod convert;
 pub mod envelope;
+pub mod epochs;
 pub mod groups;
 pub mod producers;
 pub mod request;

@@ -1,11 +1,14 @@
 //! The requests that Kafka's handlers make of the log, and their answers.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use queen_ids::TenantId;
 
-use super::batch::RecordBatch;
+use super::{
+    batch::RecordBatch,
+    epochs::{EpochEnd, LeaderEpochs},
+};
 use crate::{
     id::{PartitionId, QueueId},
     options::Indexing,
@@ -51,6 +54,8 @@ pub enum PartitionError {
     OldEpoch,
     /// The offset is below the log start or above the high watermark.
     OutOfRange,
+    /// The partition has a newer leader epoch than the consumer assumes.
+    OldLeaderEpoch,
     /// The stored segment is damaged.
     Damaged,
     /// The store is unavailable. Nothing was written.
@@ -128,10 +133,34 @@ pub struct ConsumeEntry {
 /// What is known of the consumer of a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConsumerState {
+    /// The leader epoch that it takes the partition to be in, if it says.
+    pub current_epoch: Option<i32>,
+    /// The leader epoch of the record before its position, if it says.
+    pub last_epoch: Option<i32>,
     /// For how long it has been connected.
     pub connected_for_us: u64,
     /// The offset after the last record that it has got on that connection, or 0.
     pub delivered_until: u64,
+}
+
+impl ConsumerState {
+    /// Checks the consumer's epochs, at this position. Returns where it has to go back to, if it has read lost records.
+    ///
+    /// # Errors
+    /// [`PartitionError::OldLeaderEpoch`], or [`PartitionError::OutOfRange`] for a record of an unknown epoch.
+    pub fn divergence(
+        &self,
+        offset: u64,
+        epochs: &LeaderEpochs,
+        high: u64,
+    ) -> Result<Option<EpochEnd>, PartitionError> {
+        if self.current_epoch.is_some_and(|epoch| epoch < epochs.current()) {
+            return Err(PartitionError::OldLeaderEpoch);
+        }
+        let Some(last_epoch) = self.last_epoch else { return Ok(None) };
+        let end = epochs.end_of(last_epoch, high).ok_or(PartitionError::OutOfRange)?;
+        Ok((end.epoch < last_epoch || end.offset < offset).then_some(end))
+    }
 }
 
 /// The batches of one entry.
@@ -145,6 +174,8 @@ pub struct PartitionBatches {
     pub next: u64,
     /// Whether they reach the high watermark.
     pub is_complete: bool,
+    /// Where the consumer has to go back to. There are no batches then.
+    pub divergence: Option<EpochEnd>,
 }
 
 /// The offsets that a partition has. One without a row has the default.
@@ -195,7 +226,7 @@ pub struct TopicUpdate {
 }
 
 /// A Kafka partition that has a row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// Its index.
     pub index: u32,
@@ -203,6 +234,8 @@ pub struct Head {
     pub id: PartitionId,
     /// The offsets that it has.
     pub watermarks: Watermarks,
+    /// Its leader epochs.
+    pub epochs: LeaderEpochs,
 }
 
 /// A queue in a list of topics.
@@ -214,9 +247,23 @@ pub struct TopicRow {
     pub indexes: u32,
     /// The number of its partitions, counted up to [`PARTITIONS_MAX`].
     pub partitions: u32,
+    /// The current leader epochs by index, except those that are 0.
+    pub leader_epochs: BTreeMap<u32, i32>,
 }
 
 impl TopicRow {
+    /// The current leader epoch of a partition.
+    #[must_use]
+    pub fn leader_epoch(&self, index: u32) -> i32 {
+        self.leader_epochs.get(&index).copied().unwrap_or(0)
+    }
+
+    /// Notes the epochs of the partition with this name, before which `rank` others were created.
+    pub fn add_epochs(&mut self, name: &str, rank: u32, epochs: &LeaderEpochs) {
+        let index = if self.indexing() == Indexing::Ranked { Some(rank) } else { index_of(name) };
+        self.leader_epochs.extend(index.map(|index| (index, epochs.current())));
+    }
+
     /// How its partitions get their indexes. If that is not stored yet, their names decide.
     #[must_use]
     pub fn indexing(&self) -> Indexing {

@@ -231,7 +231,7 @@ impl Node {
     }
 
     /// The store loses the messages of the partition `p` from an offset on.
-    fn lose(&mut self, from: u64) {
+    pub fn lose(&mut self, from: u64) {
         let partition = self.store.partition(TENANT, "q", "p").expect("the partition exists").id;
         self.store.lose(partition, from);
         self.now_us += 1;

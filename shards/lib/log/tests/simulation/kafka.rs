@@ -13,8 +13,8 @@ use queen_log::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
         producers::Pipeline,
         request::{
-            BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, PartitionKey, ProducePart, ProduceRequest,
-            TopicPartition,
+            BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, PartitionKey, ProducePart,
+            ProduceRequest, TopicPartition,
         },
     },
     options::QueueOptions,

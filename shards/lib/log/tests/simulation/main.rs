@@ -9,6 +9,7 @@ mod changes;
 mod clients;
 mod damage;
 mod directed;
+mod epochs;
 mod expiries;
 mod kafka;
 mod letters;

@@ -10,7 +10,10 @@ use queen_log::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation},
     groups::{ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupStep, SeekTarget},
     id::{PartitionId, QueueId, Uuid},
-    kafka::producers::is_snapshot,
+    kafka::{
+        epochs::{Cut, LogEnd, SuspectedLoss},
+        producers::is_snapshot,
+    },
     key::{KeyName, KeyRow},
     options::QueueOptions,
     read::ReadAnswer,
@@ -278,8 +281,14 @@ impl Store {
         let groups = self.changed_groups.iter().filter(|(_, at_us)| **at_us >= since_us);
         let groups: Vec<_> = groups.filter_map(|((queue, group), _)| self.changed_group(*queue, group)).collect();
         let starts = self.partitions.values().filter(|row| self.started[&row.id] >= since_us);
-        let starts: Vec<_> =
-            starts.map(|row| ChangedStart { queue: row.queue, partition: row.id, log_start: row.log_start }).collect();
+        let starts: Vec<_> = starts
+            .map(|row| ChangedStart {
+                queue: row.queue,
+                partition: row.id,
+                log_start: row.log_start,
+                epoch: row.epochs.current(),
+            })
+            .collect();
         let is_quiet =
             partitions.is_empty() && starts.is_empty() && queues.is_empty() && dropped.is_empty() && groups.is_empty();
         let is_recent = (now_us - HORIZON_LAG_MAX_US..=now_us).contains(&since_us);
@@ -523,6 +532,7 @@ impl Store {
                     mark: None,
                     ahead_us: 0,
                     has_tail: false,
+                    epochs: Default::default(),
                 };
                 self.partitions.insert(*id, row.clone());
                 self.started.insert(*id, now_us);
@@ -602,6 +612,10 @@ impl Store {
             Admin::Retain(retain) => self.retain(retain, now_us),
             Admin::Group(step) => AdminOutcome::Group(self.change_group(step, now_us)),
             Admin::KafkaGroups(_) => unreachable!("the tests of the databases cover these"),
+            Admin::BeginEpochs(queue, losses) => {
+                let rows = losses.iter().filter_map(|(id, loss)| self.begin_epoch(*queue, *id, loss, now_us));
+                AdminOutcome::EpochsBegun(rows.collect())
+            }
             Admin::NoteQueueMode(_) => AdminOutcome::QueueModeNoted,
             Admin::Trace(_) => AdminOutcome::Traced,
             Admin::Prune { .. } => {
@@ -609,6 +623,29 @@ impl Store {
                 AdminOutcome::Pruned { more: false }
             }
         }
+    }
+
+    fn begin_epoch(
+        &mut self,
+        queue: QueueId,
+        id: PartitionId,
+        loss: &SuspectedLoss,
+        now_us: i64,
+    ) -> Option<PartitionRow> {
+        let partition = Create::Partition { id, queue, name: Arc::clone(&loss.partition) };
+        let Created::Partition(mut row) = self.create(&partition, now_us) else { return None };
+        let cut = |end: &LogEnd| {
+            let newer = self.segments_of(row.id).find(|segment| segment.stamp_us > end.stamp_us);
+            Cut { offset: newer.map_or(row.next, |newer| newer.base), next_stamp_us: newer.map(|newer| newer.stamp_us) }
+        };
+        if let Some(epochs) = loss.epochs_after(&row.epochs, &loss.ends.iter().map(cut).collect::<Vec<_>>(), now_us) {
+            assert!(self.has_lost, "an epoch begins only after a loss");
+            assert!(epochs.current() > row.epochs.current(), "epochs only rise");
+            row.epochs = epochs;
+            self.partitions.insert(row.id, row.clone());
+            self.started.insert(row.id, now_us);
+        }
+        Some(row)
     }
 
     fn changed_group(&self, queue: QueueId, group: &Arc<str>) -> Option<ChangedGroup> {

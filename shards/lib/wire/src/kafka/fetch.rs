@@ -71,6 +71,13 @@ messages! {
         preferred_read_replica: i32 [11..] = -1,
         records: Records<'a>,
     }
+    tagged { 0 => diverging_epoch: EpochEndOffset }
+
+    /// Where a consumer that has read lost records has to go on.
+    struct EpochEndOffset {
+        epoch: i32 = -1,
+        end_offset: i64 = -1,
+    }
 
     /// A transaction whose records a `read_committed` consumer skips.
     struct AbortedTransaction {

@@ -2,7 +2,7 @@
 //!
 //! Each API has a module with a `Request`, a `Response` and their parts. Fields are named as in the JSON schemas of
 //! Apache Kafka 4.1, which define their meaning. Decoded messages borrow from their frame. Record batches are opaque
-//! bytes. Tagged fields are skipped when read and never written.
+//! bytes. Tagged fields are skipped when read and never written, except the few that are declared.
 //!
 //! To add an API, declare its messages in a new module (`schema.rs` has the notation) and add a row to `api.rs`.
 //!

@@ -1,6 +1,6 @@
 //! Reads the primitives of a frame in place. Every length is checked here before anything is allocated for it.
 
-use super::api::Format;
+use super::{api::Format, field::Field};
 
 /// The most array elements in one request, over all of its arrays.
 ///
@@ -113,20 +113,41 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
+        self.tagged_fields(|_, _| Ok(()))
+    }
+
+    /// Reads the field with this tag into `value`, if it is there, and skips all other tagged fields.
+    pub fn tagged_field<T: Field<'a>>(&mut self, tag: u8, value: &mut T) -> Result<(), DecodeError> {
+        let format = self.format;
+        self.tagged_fields(|found, bytes| {
+            if found == u32::from(tag) {
+                *value = T::read(&mut Reader::for_response(bytes, format))?;
+            }
+            Ok(())
+        })
+    }
+
+    #[inline]
+    fn tagged_fields(
+        &mut self,
+        mut each: impl FnMut(u32, &'a [u8]) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
         if !self.format.is_flexible {
             return Ok(());
         }
         match self.varint()? {
             0 => Ok(()),
-            count @ ..=TAGGED_FIELDS_MAX => (0..count).try_for_each(|_| self.skip_tagged_field()),
+            count @ ..=TAGGED_FIELDS_MAX => {
+                (0..count).try_for_each(|_| self.next_tagged_field().and_then(|(tag, bytes)| each(tag, bytes)))
+            }
             _ => Err(DecodeError::TooManyTaggedFields),
         }
     }
 
     #[cold]
-    fn skip_tagged_field(&mut self) -> Result<(), DecodeError> {
-        let (_tag, len) = (self.varint()?, self.varint()?);
-        self.take(len as usize).map(drop)
+    fn next_tagged_field(&mut self) -> Result<(u32, &'a [u8]), DecodeError> {
+        let (tag, len) = (self.varint()?, self.varint()?);
+        Ok((tag, self.take(len as usize)?))
     }
 
     #[inline]

@@ -9,7 +9,8 @@
 /// ```
 ///
 /// A field outside its versions is not written, and has its default after reading. An `Option` defaults to `None`.
-/// The lifetime of a struct that borrows must be called `'a`.
+/// A struct may be followed by one tagged field, as `tagged { 0 => name: Type }`, which is written unless it has its
+/// default. The lifetime of a struct that borrows must be called `'a`.
 macro_rules! messages {
     (
         $api:ident: $request:ty => $response:ty;
@@ -18,6 +19,7 @@ macro_rules! messages {
             struct $name:ident $(<$lifetime:lifetime>)? {
                 $($field:ident: $type:ty $([$versions:pat])? $({nullable $nullable:pat})? $(= $default:expr)?,)*
             }
+            $(tagged { $tag:literal => $tagged:ident: $tagged_type:ty })?
         )*
     ) => {
         use super::{Api, DecodeError, api::Format, field::Field, reader::Reader, writer::Writer};
@@ -38,12 +40,16 @@ macro_rules! messages {
                     #[doc = concat!("Versions: ", messages!(@first $(stringify!($versions),)? "all"))]
                     pub $field: $type,
                 )*
+                $(
+                    /// Versions: the flexible ones
+                    pub $tagged: $tagged_type,
+                )?
             }
 
             impl $(<$lifetime>)? Default for $name $(<$lifetime>)? {
                 #[inline]
                 fn default() -> Self {
-                    Self { $($field: messages!(@first $($default,)? Default::default()),)* }
+                    Self { $($field: messages!(@first $($default,)? Default::default()),)* $($tagged: Default::default())? }
                 }
             }
 
@@ -66,7 +72,7 @@ macro_rules! messages {
                             return Err(DecodeError::UnexpectedNull);
                         })?
                     })*
-                    reader.skip_tagged_fields()?;
+                    messages!(@first $(reader.tagged_field($tag, &mut value.$tagged),)? reader.skip_tagged_fields())?;
                     Ok(value)
                 }
 
@@ -80,14 +86,14 @@ macro_rules! messages {
                             value => Field::write(value, writer),
                         }
                     })*
-                    writer.no_tagged_fields();
+                    messages!(@first $(writer.tagged_field($tag, &self.$tagged),)? writer.no_tagged_fields());
                 }
             }
 
             #[cfg(test)]
             impl $(<$lifetime>)? super::tests::Sample for $name $(<$lifetime>)? {
                 fn sample(random: &mut queen_testing::Random) -> Self {
-                    Self { $($field: super::tests::Sample::sample(random),)* }
+                    Self { $($field: super::tests::Sample::sample(random),)* $($tagged: super::tests::Sample::sample(random))? }
                 }
             }
         )*

@@ -1,6 +1,6 @@
 //! Appends one frame to a buffer, primitive by primitive.
 
-use super::{LENGTH_BYTES, api::Format, reader::STRING_BYTES_MAX};
+use super::{LENGTH_BYTES, api::Format, field::Field, reader::STRING_BYTES_MAX};
 
 /// A frame under construction. Its methods write null for `None`.
 pub struct Writer<'a> {
@@ -85,9 +85,33 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Writes the tagged fields of a struct that has one. Its default is left out.
+    #[inline]
+    pub fn tagged_field<'f, T: Field<'f> + Default + PartialEq>(&mut self, tag: u8, value: &T) {
+        if !self.format.is_flexible || *value == T::default() {
+            return self.no_tagged_fields();
+        }
+        let mut bytes = Vec::new();
+        value.write(&mut Writer {
+            format: self.format,
+            out: &mut bytes,
+            frame_start: 0,
+            gaps: Vec::new(),
+            gap_bytes: 0,
+        });
+        for number in [1, tag.into(), bytes.len()] {
+            self.varint(number);
+        }
+        self.raw(&bytes);
+    }
+
     #[inline]
     fn compact_length(&mut self, len: Option<usize>) {
-        let mut value = len.map_or(0, |len| len + 1);
+        self.varint(len.map_or(0, |len| len + 1));
+    }
+
+    #[inline]
+    fn varint(&mut self, mut value: usize) {
         while value >= 0x80 {
             self.out.push(value as u8 | 0x80);
             value >>= 7;

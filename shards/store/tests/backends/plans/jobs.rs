@@ -10,6 +10,7 @@ use queen_log::{
     groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
     id::Uuid,
     kafka::{
+        epochs::{LeaderEpochs, LogEnd, SuspectedLoss},
         groups::{CommittedOffset, GroupId, GroupJob, GroupWrite, OffsetWrite, Presence},
         time::TimeTarget,
     },
@@ -295,6 +296,10 @@ impl Subject<'_> {
     /// What the log stores by itself.
     async fn notes(&self) {
         self.meter.admin(1, Admin::NoteQueueMode(vec![self.queue()])).await;
+        let ends = vec![LogEnd { next: u64::MAX, stamp_us: i64::MAX / 2 }];
+        let loss = SuspectedLoss { partition: "0".into(), ends, epochs: LeaderEpochs::default() };
+        self.meter.admin(1, Admin::BeginEpochs(self.queue(), vec![(id(), loss)])).await;
+        self.meter.read(self.width, Read::Topics { tenant: TENANT, id: Some(self.queue()) }).await;
     }
 
     async fn traces(&self) {

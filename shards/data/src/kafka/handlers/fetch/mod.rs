@@ -3,6 +3,7 @@
 //! The shard's copies of the topics say which partitions have something new. Only those are read from storage, so a
 //! fetch that waits costs it nothing.
 
+mod epochs;
 mod idle;
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use queen_kafka::{
     session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
-    topic::{Topic, check_leader_epoch},
+    topic::Topic,
 };
 use queen_log::kafka::{
     batch::RecordBatch,
@@ -155,13 +156,13 @@ impl Round {
     fn look_at(&mut self, topic: &Topic, partition: &FetchPartition) -> Result<Watermarks, ErrorCode> {
         let request = &partition.request;
         let index = topic.index(request.partition)?;
-        check_leader_epoch(request.current_leader_epoch)?;
+        topic.check_leader_epoch(index, request.current_leader_epoch)?;
         let offset = u64::try_from(request.fetch_offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
-        let watermarks = topic.watermarks(index);
+        let (watermarks, consumer) = (topic.watermarks(index), epochs::consumer_of(request));
         // The copy may be behind, so only storage can say that an offset is too high.
-        if offset != watermarks.high {
+        if offset != watermarks.high || epochs::may_have_diverged(&consumer, topic, index, offset) {
             let max_bytes = request.partition_max_bytes.max(0) as usize;
-            let entry = ConsumeEntry { from: topic.partition(index), offset, max_bytes, consumer: Default::default() };
+            let entry = ConsumeEntry { from: topic.partition(index), offset, max_bytes, consumer };
             self.reads.push(Read { turn: partition.turn(), place: self.results.len(), entry });
         }
         Ok(watermarks)
@@ -238,7 +239,7 @@ fn respond(
         for (partition, result) in topic.partitions.iter_mut().zip(&mut results) {
             let has_changed = partition.report(result.as_ref().ok().map(|batches| batches.watermarks));
             let has_batches = has_batches(&result);
-            if has_changed || has_batches {
+            if has_changed || has_batches || result.as_ref().is_ok_and(|batches| batches.divergence.is_some()) {
                 partitions.push(describe(call, partition.request.partition, &result));
             }
             if has_batches {
@@ -275,6 +276,7 @@ fn describe(
             response.high_watermark = batches.watermarks.high.cast_signed();
             response.last_stable_offset = response.high_watermark;
             response.log_start_offset = batches.watermarks.log_start.cast_signed();
+            response.diverging_epoch = epochs::diverging_epoch(batches.divergence);
             if let bytes @ 1.. = size_bytes(batches) {
                 call.kafka.counters.borrow_mut().fetched_bytes += bytes as u64;
                 response.records = Records::External(bytes);

@@ -1,0 +1,180 @@
+//! Turns the losses that this broker notices into [leader epochs](crate::kafka::epochs).
+//!
+//! The store is told what was known here of a partition, finds out what it lacks of that, and stores the epochs in the
+//! partition's row. Until it has, nothing of the queue is read or appended to. Other brokers get the epochs with the row.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    sync::Arc,
+};
+
+use super::{
+    Log, News,
+    jobs::Job,
+    operations::{OpKey, Wait},
+    resolve::newest_below,
+    table::{PartitionSlot, QueueSlot},
+};
+use crate::{
+    id::{PartitionId, QueueId},
+    kafka::epochs::{LogEnd, SuspectedLoss},
+    row::PartitionRow,
+    store::{Admin, StoreFailure, Work},
+};
+
+/// Maximum number of partitions in one piece of work.
+const PARTITIONS_MAX: usize = 100;
+
+/// The pause after a failure, unless an operation waits.
+const RETRY_US: u64 = 1_000_000;
+
+/// The losses that the store has yet to look at, by queue.
+#[derive(Debug, Default)]
+pub(super) struct Losses(BTreeMap<QueueId, QueueLosses>);
+
+#[derive(Debug, Default)]
+struct QueueLosses {
+    unsent: BTreeSet<SuspectedLoss>,
+    is_in_flight: bool,
+    due_us: u64,
+}
+
+impl Losses {
+    pub(super) fn due_us(&self) -> Option<u64> {
+        self.0.values().filter(|losses| !losses.is_in_flight).map(|losses| losses.due_us).min()
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Has the store check what is known here of a partition.
+    pub(super) fn suspect_loss(&mut self, key: PartitionSlot) {
+        let row = &self.cache[key];
+        let ends = row.unconfirmed.into_iter().chain([(row.next, row.stamp_us)]);
+        let loss = SuspectedLoss {
+            partition: Arc::clone(&row.name),
+            ends: ends.map(|(next, stamp_us)| LogEnd { next, stamp_us }).collect(),
+            epochs: row.epochs.clone(),
+        };
+        self.losses.0.entry(self.cache.queue_of(key).row.id).or_default().unsent.insert(loss);
+    }
+
+    /// Handles a partition that the store does not have. Its queue was deleted, or its row is lost, and perhaps those of
+    /// others too.
+    pub(super) fn suspect_lost_rows(&mut self, id: PartitionId) {
+        let queue = self.cache.partition_by_id(id).map(|key| self.cache[key].queue);
+        let Some(queue) = queue.filter(|&queue| self.has_kafka_clients(queue)) else { return };
+        for key in self.cache.partitions_of(queue) {
+            if self.cache[key].next > 0 || self.cache[key].epochs.current() > 0 {
+                self.suspect_loss(key);
+            }
+        }
+    }
+
+    /// Compares a partition's row with what is cached, before it is cached itself.
+    pub(super) fn check_for_loss(&mut self, row: &PartitionRow, queue: QueueSlot) {
+        let Some(key) = self.cache.partition_by_id(row.id) else {
+            if let Some(lost) = self.cache.partition(queue, &row.name) {
+                // Its row was lost, and another broker has made a new one.
+                self.suspect_loss(lost);
+                self.reports.add_lost(self.cache[lost].id);
+                self.forget_partitions(queue, &[lost]);
+                self.forget_topic(queue);
+            }
+            return;
+        };
+        if !row.epochs.follows(&self.cache[key].epochs) {
+            self.suspect_loss(key);
+        }
+        let mark = self.cache[key].mark;
+        if self.has_lost(key, row.next, mark.is_none() || mark == row.mark) {
+            self.suspect_loss(key);
+            self.forget_messages(key, row.next, row.stamp_us);
+        }
+        let partition = &mut self.cache[key];
+        if row.epochs.current() >= partition.epochs.current() && row.epochs != partition.epochs {
+            partition.epochs = row.epochs.clone();
+            // If the row is too old to tell whether cached messages are lost, the next one will.
+            partition.stale = true;
+        }
+    }
+
+    /// Asks the store whether it still has the messages that were last written or read here, now that another broker has
+    /// written behind them. Consumers at other brokers depend on that, even if no request here does.
+    pub(super) fn confirm_for_kafka(&mut self, key: PartitionSlot) {
+        let row = &self.cache[key];
+        if let Some((end, _)) = row.unconfirmed
+            && self.has_kafka_clients(row.queue)
+            && end.checked_sub(1).is_some_and(|last| row.stored_segment(last).is_some())
+        {
+            self.read_for_topic(row.queue, newest_below(row.id, end));
+        }
+    }
+
+    /// Whether Kafka's clients have used a queue, at any broker.
+    pub(super) fn has_kafka_clients(&self, queue: QueueSlot) -> bool {
+        self.cache[queue].row.options.topic.indexing.is_some() || self.is_topic(queue)
+    }
+
+    /// Makes an operation wait until the epochs of a queue are stored. Returns whether it has to.
+    pub(super) fn await_epochs(&mut self, key: OpKey, queue: QueueSlot) -> bool {
+        let id = self.cache[queue].row.id;
+        let Some(losses) = self.losses.0.get_mut(&id) else { return false };
+        losses.due_us = 0;
+        self.ops.wait(key, Wait::Epochs(id));
+        true
+    }
+
+    /// Sends the losses that are due to the store.
+    pub(super) fn emit_losses(&mut self) {
+        let mut due = Vec::new();
+        for (&queue, losses) in &mut self.losses.0 {
+            if !losses.is_in_flight && losses.due_us <= self.mono_us {
+                losses.is_in_flight = true;
+                due.push((queue, iter::from_fn(|| losses.unsent.pop_first()).take(PARTITIONS_MAX).collect::<Vec<_>>()));
+            }
+        }
+        for (queue, losses) in due {
+            let with_ids = losses.iter().map(|loss| (self.new_id(), loss.clone())).collect();
+            self.start(Job::Epochs(queue, losses), Work::Admin(Admin::BeginEpochs(queue, with_ids)));
+        }
+    }
+
+    pub(super) fn epochs_begun(&mut self, id: QueueId, rows: &[PartitionRow]) {
+        if let Some(queue) = self.cache.queue_by_id(id) {
+            for row in rows {
+                self.put_partition(row, queue);
+            }
+            let row = &self.cache[queue].row;
+            self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
+        }
+        let losses = self.losses.0.get_mut(&id).expect("they stay while they are in flight");
+        losses.is_in_flight = false;
+        // Without rows, the queue is gone.
+        if losses.unsent.is_empty() || rows.is_empty() {
+            self.losses.0.remove(&id);
+            self.ops.wake(&Wait::Epochs(id));
+        }
+    }
+
+    pub(super) fn epochs_not_begun(&mut self, id: QueueId, sent: Vec<SuspectedLoss>, failure: &StoreFailure) {
+        if let StoreFailure::Refused(_) = failure {
+            // It would refuse them again, and the queue must not stop for good.
+            self.losses.0.remove(&id);
+            return self.ops.wake(&Wait::Epochs(id));
+        }
+        let losses = self.losses.0.get_mut(&id).expect("they stay while they are in flight");
+        losses.unsent.extend(sent);
+        (losses.is_in_flight, losses.due_us) = (false, self.mono_us + RETRY_US);
+        self.fail_all(&Wait::Epochs(id), failure);
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Losses {
+    /// Checks them against the number of their jobs in flight.
+    pub(super) fn check(&self, jobs: usize) {
+        assert_eq!(self.0.values().filter(|losses| losses.is_in_flight).count(), jobs, "losses in flight");
+        assert!(self.0.values().all(|losses| losses.is_in_flight || !losses.unsent.is_empty()), "a queue has losses");
+    }
+}
