@@ -1,6 +1,7 @@
 """Apache Kafka from its published jars: one node on free ports, with its data in a temporary directory.
 
-The comparisons measure it, and the tests use it as an oracle. The jars also hold the Java client and Kafka's tools.
+The comparisons measure it, and the tests use it as an oracle. The jars also hold the Java client, Kafka's tools and
+MirrorMaker 2.
 """
 
 import base64
@@ -17,6 +18,7 @@ VERSION = "4.1.1"
 ARTIFACTS = (
     ("org.apache.kafka", "kafka_2.13", VERSION),
     ("org.apache.kafka", "kafka-tools", VERSION),
+    ("org.apache.kafka", "connect-mirror", VERSION),
     ("org.slf4j", "slf4j-simple", "1.7.36"),
 )
 
@@ -42,10 +44,11 @@ def jars():
     """The directory of the jars. Fetches them with Maven if they are missing."""
     need_commands({"javac": "default-jdk-headless", "mvn": "maven"})
     directory = target_dir() / "kafka" / f"jars-{VERSION}"
-    if directory.exists():
+    named = {f"{name}-{version}.jar" for _, name, version in ARTIFACTS}
+    if all((directory / name).exists() for name in named):
         return directory
     print(f"fetching Apache Kafka {VERSION} into {directory}", flush=True)
-    directory.parent.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     coordinates = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
     dependencies = "".join(f"<dependency>{coordinates(*artifact)}</dependency>" for artifact in ARTIFACTS)
     with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
@@ -54,7 +57,9 @@ def jars():
             f"<dependencies>{dependencies}</dependencies></project>"
         )
         run(["mvn", "-q", "dependency:copy-dependencies", "-DincludeScope=runtime", "-DoutputDirectory=jars"], scratch)
-        pathlib.Path(scratch, "jars").rename(directory)
+        # The named ones come last, because they stand for all.
+        for jar in sorted(pathlib.Path(scratch, "jars").iterdir(), key=lambda jar: jar.name in named):
+            jar.rename(directory / jar.name)
     return directory
 
 

@@ -11,8 +11,8 @@
 mod client;
 mod config;
 mod connection;
-mod first_contact;
 mod deliveries;
+mod first_contact;
 mod groups;
 mod handlers;
 mod host;
