@@ -30,20 +30,25 @@ def record(partition, number):
     return Record(f"{partition}-{number}".encode(), b"%d" % number, (("origin", b"test"),), TIME_MS + number)
 
 
+def until_ok(ask, *arguments, **options):
+    """Apache Kafka takes a moment to open a new partition."""
+    eventually(f"success of {ask.__name__}", lambda: ask(*arguments, **options).error_code == 0)
+
+
 def fill(wire):
     for topic, (width, configs) in TOPICS.items():
         ok(wire.create(topic, width, configs))
     for topic, (width, _) in TOPICS.items():
         for partition in range(width):
-            eventually("a leader", lambda at=(partition, topic): wire.offset(LATEST, *at).error_code == 0)
+            until_ok(wire.offset, LATEST, partition, topic=topic)
             records = (record(partition, number) for number in range(RECORDS))
             wire.append(batch(*records, attributes=GZIP), partition, topic=topic)
     topics = [{"name": TOPIC, "partitions": [{"partition_index": n, "offset": DELETED} for n in range(3)]}]
     for partition in wire.ask(request("DeleteRecords", 2, topics=topics, timeout_ms=30_000)).topics[0].partitions:
         ok(partition)
     for group, offset in (Group(wire), RECORDS), (Group(wire, "behind"), BEHIND_AT):
-        eventually("a coordinator", lambda group=group: group.coordinator().error_code == 0)
-        eventually("a commit", lambda it=(group, offset): it[0].commit(dict.fromkeys(range(3), it[1])).error_code == 0)
+        until_ok(group.coordinator)
+        until_ok(group.commit, dict.fromkeys(range(3), offset))
 
 
 def start_mirror_maker(kafka, node, directory):
@@ -83,7 +88,7 @@ def test_topics_and_groups_arrive_and_consumers_go_on_at_queen(start_node, tmp_p
             numbers = range(DELETED if topic == TOPIC else 0, RECORDS)
             assert wire.records(partition, topic=topic) == [record(partition, number) for number in numbers]
     assert all(offset <= BEHIND_AT - DELETED for offset in Group(wire, "behind").offsets().values())
-    assert all(name.endswith(".internal") for name in set(wire.topic_names()) - set(TOPICS))
+    assert {name for name in wire.topic_names() if not name.endswith(".internal")} == {*TOPICS, "heartbeats"}
 
     for partition in range(3):
         wire.append(batch(record(partition, RECORDS)), partition)
