@@ -11,7 +11,7 @@
 //! timers     the armed timers, by time
 //! source     a polled descriptor; net, poll_set and precise_timer use it
 //! resolve    from a host name to a connection
-//! offload    long computations, on a thread of their own
+//! offload    long computations, on a helper thread for each executor
 //! random     random numbers from the operating system
 //! file       small files that settings name
 //! ```

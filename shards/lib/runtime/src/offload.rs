@@ -1,9 +1,9 @@
-//! Runs computations that would hold up an executor, such as codecs on large bodies, on a thread of their own.
+//! Runs computations that would hold up an executor, such as codecs on large bodies, on a helper thread.
+//!
+//! Each executor has its own helper. So there are as many as there are cores in use, they share no queue, and what one
+//! executor offloads does not delay another.
 
-use std::{
-    sync::{LazyLock, mpsc},
-    thread,
-};
+use std::{sync::mpsc, thread};
 
 use async_task::{Builder, Runnable};
 use rustix::{
@@ -11,10 +11,14 @@ use rustix::{
     thread::{sched_getaffinity, sched_setaffinity},
 };
 
-/// The queue of the thread, which starts with the first computation.
-static QUEUE: LazyLock<mpsc::Sender<Runnable>> = LazyLock::new(|| {
+thread_local! {
+    /// The queue of this thread's helper, which starts with the first computation and ends with this thread.
+    static QUEUE: mpsc::Sender<Runnable> = start_helper();
+}
+
+fn start_helper() -> mpsc::Sender<Runnable> {
     let (sender, queue) = mpsc::channel::<Runnable>();
-    // If the thread cannot be started, sending fails and the callers do the work.
+    // If the thread cannot be started, sending fails and the caller does the work.
     let _started = thread::Builder::new().name("queen-offload".into()).spawn(move || {
         // It has inherited the core of the executor that started it.
         let _unpinned = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
@@ -23,17 +27,47 @@ static QUEUE: LazyLock<mpsc::Sender<Runnable>> = LazyLock::new(|| {
         }
     });
     sender
-});
+}
 
-/// Runs `work` on another thread, after the computations before it. Dropping the future cancels it unless it has begun.
-/// The caller must limit how many it starts.
+/// Runs `work` on this thread's helper, after the computations before it. Dropping the future cancels it unless it has
+/// begun. The caller must limit how many it starts.
 pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // The task never waits, so it is scheduled only once, and on this thread.
     let schedule = |runnable| {
-        if let Err(mpsc::SendError(runnable)) = QUEUE.send(runnable) {
+        if let Err(mpsc::SendError(runnable)) = QUEUE.with(|queue| queue.send(runnable)) {
             runnable.run();
         }
     };
     let (runnable, task) = Builder::new().propagate_panic(true).spawn(|()| async { work() }, schedule);
     runnable.schedule();
     task.await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+        time::Duration,
+    };
+
+    use super::*;
+
+    #[test]
+    fn the_computations_of_two_threads_run_at_the_same_time() {
+        let ((to_first, at_first), (to_second, at_second)) = (mpsc::channel(), mpsc::channel());
+        thread::scope(|scope| {
+            for (to_other, from_other) in [(to_second, at_first), (to_first, at_second)] {
+                scope.spawn(move || {
+                    let mut meeting = pin!(offload(move || {
+                        to_other.send(()).expect("the other waits");
+                        from_other.recv_timeout(Duration::from_secs(30)).expect("the other runs too");
+                    }));
+                    while meeting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+                        thread::yield_now();
+                    }
+                });
+            }
+        });
+    }
 }
