@@ -9,7 +9,10 @@
 //! The integers of a batch are big endian, those of a record are zigzag varints. The records are compressed as one. The
 //! CRC-32C covers everything from the attributes on, so the base offset can be set without computing it again.
 
-use super::compression::{Codec, DecodeError};
+use super::{
+    compression::{Codec, DecodeError},
+    scan::{RecordOutline, Scanner},
+};
 use crate::record::{Producer, Reader, put_zigzag};
 
 /// Size of a batch without its records.
@@ -119,13 +122,28 @@ impl<'a> RecordBatch<'a> {
         self.attributes() & TRANSACTIONAL != 0
     }
 
-    /// Its latest timestamp, in milliseconds since 1970. Some producers leave that out; then it is the first one.
+    /// What its header says is its latest timestamp. Some producers leave that to the broker, and send [`NO_TIME`].
+    #[must_use]
+    pub fn declared_time_max_ms(self) -> i64 {
+        i64::from_be_bytes(self.field(TIME_MAX_AT))
+    }
+
+    /// Its latest timestamp, in milliseconds since 1970. If the header has none, the first one stands in for it.
     #[must_use]
     pub fn time_max_ms(self) -> i64 {
-        match i64::from_be_bytes(self.field(TIME_MAX_AT)) {
-            NO_TIME => i64::from_be_bytes(self.field(BASE_TIME_AT)),
+        match self.declared_time_max_ms() {
+            NO_TIME => self.base_time_ms(),
             time_ms => time_ms,
         }
+    }
+
+    fn base_time_ms(self) -> i64 {
+        i64::from_be_bytes(self.field(BASE_TIME_AT))
+    }
+
+    /// The timestamp of all its records, if it has one that replaces their own.
+    fn append_time_ms(self) -> Option<i64> {
+        (self.attributes() & APPEND_TIME != 0).then(|| self.time_max_ms())
     }
 
     /// Its idempotent producer, with the sequence number of the first record.
@@ -149,14 +167,36 @@ impl<'a> RecordBatch<'a> {
         batch
     }
 
-    /// Calls `each` with the offset delta and the content of every record, after decompressing them if necessary.
+    /// Whether a [scan](Self::scan) up to [`QUICK_PLAIN_BYTES`](super::compression::QUICK_PLAIN_BYTES) is quick enough
+    /// for an executor, and has a chance to reach the end.
+    #[must_use]
+    pub fn is_quick_to_scan(self) -> bool {
+        self.codec().is_some_and(|codec| codec.is_quick(&self.0[HEADER_BYTES..]))
+    }
+
+    /// Checks the form of every record and calls `each` with its outline. The records pass as a stream, and may have
+    /// `plain_bytes_max` bytes within the limits of their codec. Returns how many they have.
+    ///
+    /// # Errors
+    /// [`DecodeError`]. `each` may have been called for some records by then.
+    pub fn scan(self, plain_bytes_max: usize, mut each: impl FnMut(RecordOutline)) -> Result<usize, DecodeError> {
+        let (codec, append_time_ms) = (self.codec().ok_or(DecodeError::Codec)?, self.append_time_ms());
+        let mut scanner = Scanner::new(self.count(), self.base_time_ms());
+        let plain_bytes = codec.stream(&self.0[HEADER_BYTES..], plain_bytes_max, &mut |piece| {
+            scanner.push(piece, |record| {
+                each(RecordOutline { time_ms: append_time_ms.unwrap_or(record.time_ms), ..record });
+            })
+        })?;
+        scanner.finish().map(|()| plain_bytes)
+    }
+
+    /// Calls `each` with the offset delta and the content of every record, after decompressing all if necessary.
     ///
     /// # Errors
     /// [`DecodeError`]. `each` may have been called for some records by then.
     pub fn for_each_record(self, mut each: impl FnMut(u32, BatchRecord<'_>)) -> Result<(), DecodeError> {
         let plain = self.codec().ok_or(DecodeError::Codec)?.decompress(&self.0[HEADER_BYTES..])?;
-        let base_time_ms = i64::from_be_bytes(self.field(BASE_TIME_AT));
-        let append_time_ms = (self.attributes() & APPEND_TIME != 0).then(|| self.time_max_ms());
+        let (base_time_ms, append_time_ms) = (self.base_time_ms(), self.append_time_ms());
         let (mut reader, mut count) = (Reader(&plain), 0);
         while !reader.0.is_empty() && count < self.count() {
             let record = reader.batch_record(count, base_time_ms).ok_or(DecodeError::Record(count))?;

@@ -11,4 +11,5 @@ pub mod epochs;
 pub mod groups;
 pub mod producers;
 pub mod request;
+pub mod scan;
 pub mod time;

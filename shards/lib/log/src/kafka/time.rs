@@ -50,9 +50,9 @@ impl TimedSegment {
         let batch = segment.batches_from(base).find(|batch| batch.time_max_ms() >= from_ms);
         let batch = batch.ok_or(SegmentError::Damaged { base, what: "its timestamps differ from its row" })?;
         let mut found = None;
-        let decoded = batch.for_each_record(|delta, record| {
+        let decoded = batch.scan(usize::MAX, |record| {
             if record.time_ms >= from_ms {
-                found.get_or_insert((batch.base() + u64::from(delta), record.time_ms));
+                found.get_or_insert((batch.base() + u64::from(record.index), record.time_ms));
             }
         });
         Ok(decoded.ok().and(found).unwrap_or((batch.base(), batch.time_max_ms())))
