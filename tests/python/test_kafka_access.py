@@ -184,25 +184,12 @@ def exceed(node, limits):
     node.call("PUT", f"system/durable/quota/{TENANTS[0]}", limits)
     end, deadline = 0, time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
-        # A new connection each time, because a throttled one would slow down to the allowed rate.
         wire = node.connect(token(role="admin", tenant_id=TENANTS[0]))
         answer = wire.ask(produce_request({0: batch(*[bytes(1000)] * 10)}))
         if produced(answer)[0].error_code:
             return wire, answer, end
         end += 10
     pytest.fail("the limits never took effect")
-
-
-@pytest.mark.parametrize("limits", [{"maxMsgsPerSec": 10}, {"maxBytesPerSec": 10_000}], ids=["messages", "bytes"])
-def test_a_tenant_over_its_rate_is_throttled_and_others_are_not(node, tenants, limits):
-    started = time.monotonic()
-    wire, answer, end = exceed(node, limits)
-    assert produced(answer)[0].error_code == Code.REQUEST_TIMED_OUT and 0 < answer.throttle_time_ms <= 30_000
-    unlimited = tenants[1].ask(produce_request({0: batch(*[bytes(1000)] * 100)}))
-    assert (produced(unlimited)[0].error_code, unlimited.throttle_time_ms) == (0, 0)
-    assert ok(wire.offset(LATEST)).offset == end
-    assert time.monotonic() - started > 0.9 * answer.throttle_time_ms / 1000, "a throttled connection is not read"
-    eventually("an accepted batch", lambda: wire.produce(batch(b"a")).error_code == 0)
 
 
 def test_a_tenant_over_its_storage_can_read_but_not_produce(node, tenants):

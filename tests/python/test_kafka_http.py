@@ -1,6 +1,8 @@
 """Both protocols on one queue: what each sees of the other's messages, partitions and options."""
 
+import contextlib
 import json
+import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 
@@ -115,12 +117,19 @@ UNREADABLE_BATCHES = {
 
 
 @pytest.mark.parametrize("fault", UNREADABLE_BATCHES)
-def test_a_batch_that_does_not_decode_becomes_one_dead_letter(node, wire, fault):
+def test_a_batch_that_does_not_decode_becomes_one_dead_letter(node, wire, fault, tmp_path):
     unreadable = UNREADABLE_BATCHES[fault]()
-    # The broker opens only the first compressed batch of a connection.
     wire.append(batch(*[b"before"] * 70, attributes=GZIP))
-    wire.append(unreadable)
+    wire.append(batch(b"a", b"b", b"c"))
     wire.append(batch(b"after"))
+    # Only earlier releases have stored such batches. A segment: format, form, length as a varint, and the bytes.
+    node.stop()
+    length = bytes(len(unreadable) >> shift & 0x7F | 0x80 for shift in (0, 7, 14)) + b"\0"
+    with contextlib.closing(sqlite3.connect(tmp_path / "node-0/queen.db")) as database, database:
+        data = b"\2\0" + length + (70).to_bytes(8, "big") + unreadable[8:]
+        assert database.execute("UPDATE segment SET data = ? WHERE base = 70", [data]).rowcount == 1
+    node.restart()
+    wire = node.connect()
     assert node.pop_data(71) == [envelope(b"before")] * 70 + [envelope(b"after")]
     [letter] = eventually("the dead letter", lambda: dead_letters(node))
     assert "70" in letter["errorMessage"] and "72" in letter["errorMessage"]

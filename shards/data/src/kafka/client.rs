@@ -17,8 +17,8 @@ use super::{
     Host, Kafka,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
-    host::Millis,
     storage::Credential,
+    throttle::Throttle,
 };
 
 /// The maximum number of partitions in the fetch sessions of a shard, and the memory of each.
@@ -32,11 +32,10 @@ pub(super) struct Client<'k, H: Host> {
     /// Whom it acts for. `None` until it has authenticated.
     pub(super) principal: Cell<Option<Principal>>,
     pub(super) sasl: RefCell<SaslState>,
-    pub(super) producer: RefCell<ProducerState>,
+    pub(super) producer: ProducerState,
     pub(super) idle_fetch: Cell<Option<IdleFetch>>,
     pub(super) deliveries: Deliveries,
-    /// No request of it starts before this time, because its tenant is over its rate.
-    pub(super) muted_until_ms: Cell<Millis>,
+    pub(super) throttle: Throttle,
     /// Whether its connection ends once the requests that have arrived are answered.
     pub(super) is_leaving: Cell<bool>,
     sessions: RefCell<Sessions>,
@@ -57,10 +56,10 @@ impl<'k, H: Host> Client<'k, H> {
             address,
             principal: Cell::new(kafka.authenticator.is_none().then_some(anonymous)),
             sasl: RefCell::default(),
-            producer: RefCell::default(),
+            producer: ProducerState::default(),
             idle_fetch: Cell::new(None),
             deliveries: Deliveries::new(),
-            muted_until_ms: Cell::new(0),
+            throttle: Throttle::default(),
             is_leaving: Cell::new(false),
             sessions: RefCell::default(),
         }

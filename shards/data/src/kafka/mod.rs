@@ -22,6 +22,7 @@ mod shared;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod topics;
 
 use std::{

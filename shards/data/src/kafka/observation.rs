@@ -1,6 +1,9 @@
 //! The counters that `/status` and the metrics show of the Kafka listener.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use queen_contracts::{DurableUsage, observation::TimeHistogram};
 use queen_wire::kafka::Api;
@@ -19,6 +22,8 @@ pub(crate) struct KafkaObservation {
     /// Partitions that were not written or read, by the name of the error.
     pub(crate) errors: BTreeMap<&'static str, u64>,
     pub(crate) produced: DurableUsage,
+    /// The time that it took to decompress and check the records of batches, on the shard and on its helper thread.
+    pub(crate) check_time: Duration,
     pub(crate) fetched_bytes: u64,
     /// Groups that have members, and their members.
     pub(crate) groups: u64,

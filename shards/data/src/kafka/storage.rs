@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
+use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_log::{
     id::{PartitionId, QueueId},
@@ -49,10 +50,15 @@ pub(crate) enum Cause {
     Unavailable,
     /// An operator has switched writing or reading off for now. A fetch then finds no records.
     Maintenance,
-    /// The tenant is over its rate, and may try again after this time. A producer is made to wait that long.
-    Throttled { wait_ms: u64 },
     /// The credential may not do this, or its tenant stores too much. Trying again does not help.
     Forbidden,
+}
+
+/// How long a tenant has to pause until it is within its rates again, before and after something was charged to them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Debt {
+    pub(crate) before_ms: u64,
+    pub(crate) after_ms: u64,
 }
 
 /// A result for each partition of a call, in their order.
@@ -141,10 +147,16 @@ pub(crate) trait Storage: 'static {
     /// The stored bytes of a topic's partitions, by index. Empty ones may be missing.
     async fn partition_bytes(&self, credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal>;
 
+    /// Charges records to a tenant's rates, however much it owes already.
+    fn charge(&self, tenant: TenantId, usage: DurableUsage) -> Debt;
+
+    /// Takes a charge back, because its records are not appended.
+    fn refund(&self, tenant: TenantId, usage: DurableUsage);
+
     /// Hands batches over, at once: those for one partition are stored in the order of the calls, whenever the futures
     /// are polled. The future is ready when they are durable.
     ///
-    /// A refusal that is known at once is returned at once, so that it holds back the connection's next request.
+    /// A refusal that is known at once is returned at once. Rates are no reason for one: the caller has charged them.
     fn append(
         &self,
         credential: &Credential,

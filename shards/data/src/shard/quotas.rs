@@ -16,10 +16,13 @@ use queen_contracts::{
 use queen_ids::TenantId;
 use queen_log::request::PushPart;
 
-use crate::shard::{
-    Shard,
-    error::{ApiError, Code},
-    rate::{RateLimit, Rates},
+use crate::{
+    kafka::storage::Debt,
+    shard::{
+        Shard,
+        error::{ApiError, Code},
+        rate::{RateLimit, Rates},
+    },
 };
 
 /// What the tenants with limits use of durable queues. The shards of a node share it.
@@ -33,7 +36,7 @@ pub(crate) struct DurableQuotas {
 
 /// A limit that a push would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Excess {
+enum Excess {
     Messages { wait_ms: u64 },
     Bytes { wait_ms: u64 },
     Stored { bytes: u64 },
@@ -42,13 +45,7 @@ pub(crate) enum Excess {
 impl DurableQuotas {
     /// Charges a push to a tenant's limits, or returns the one that it would exceed. Then nothing is charged.
     fn take(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage, now_ns: u64) -> Result<(), Excess> {
-        if let Some(most) = limits.max_stored_bytes
-            && let Some(stored) = self.stored.get(&tenant)
-            && let bytes = stored.value().load(Ordering::Relaxed)
-            && bytes.saturating_add(push.bytes) > most
-        {
-            return Err(Excess::Stored { bytes });
-        }
+        self.check_stored(tenant, limits, push.bytes)?;
         let messages = RateLimit::granted(limits.max_msgs_per_sec);
         let taken = self.messages.take(tenant, messages, push.messages, now_ns);
         taken.map_err(|wait_ms| Excess::Messages { wait_ms })?;
@@ -57,6 +54,29 @@ impl DurableQuotas {
             self.messages.give_back(tenant, messages, push.messages);
             Excess::Bytes { wait_ms }
         })
+    }
+
+    fn check_stored(&self, tenant: TenantId, limits: DurableLimits, added_bytes: u64) -> Result<(), Excess> {
+        if let Some(most) = limits.max_stored_bytes
+            && let Some(stored) = self.stored.get(&tenant)
+            && let bytes = stored.value().load(Ordering::Relaxed)
+            && bytes.saturating_add(added_bytes) > most
+        {
+            return Err(Excess::Stored { bytes });
+        }
+        Ok(())
+    }
+
+    /// Charges a push to a tenant's rates even if it exceeds them. The debt is that of the rate which is exceeded most.
+    fn borrow(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage, now_ns: u64) -> Debt {
+        let messages = self.messages.borrow(tenant, RateLimit::granted(limits.max_msgs_per_sec), push.messages, now_ns);
+        let bytes = self.bytes.borrow(tenant, RateLimit::granted(limits.max_bytes_per_sec), push.bytes, now_ns);
+        Debt { before_ms: messages.before_ms.max(bytes.before_ms), after_ms: messages.after_ms.max(bytes.after_ms) }
+    }
+
+    fn give_back(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage) {
+        self.messages.give_back(tenant, RateLimit::granted(limits.max_msgs_per_sec), push.messages);
+        self.bytes.give_back(tenant, RateLimit::granted(limits.max_bytes_per_sec), push.bytes);
     }
 
     /// Charges what other brokers have accepted since `since_ns`.
@@ -94,37 +114,39 @@ impl DurableQuotas {
 
 impl Shard {
     /// Checks whether a tenant may push these messages to durable queues now, and charges them to its limits. Every
-    /// handler calls this before it sends new messages to the store.
+    /// handler that can refuse calls this before it sends new messages to the store.
     pub(crate) fn check_durable_push(
         &self,
         tenant: TenantId,
         parts: &[PushPart],
         now: Instant,
     ) -> Result<(), ApiError> {
-        if parts.is_empty() {
-            return Ok(());
-        }
-        self.charge_durable(tenant, || DurableUsage::of_messages(parts), now).map_err(|(_, error)| error)
+        let Some(limits) = self.grants.durable_limits_of(tenant).filter(|_| !parts.is_empty()) else { return Ok(()) };
+        let taken = self.node.quotas.take(tenant, limits, DurableUsage::of_messages(parts), self.since_boot_ns(now));
+        taken.map_err(|excess| refusal(&excess, limits))
     }
 
-    /// The same for messages of any protocol. `usage` is only called if the tenant has limits.
-    pub(crate) fn charge_durable(
-        &self,
-        tenant: TenantId,
-        usage: impl FnOnce() -> DurableUsage,
-        now: Instant,
-    ) -> Result<(), (Excess, ApiError)> {
+    /// Charges messages to a tenant's rates even if they exceed them. The caller has to make their sender pause.
+    pub(crate) fn borrow_durable(&self, tenant: TenantId, usage: DurableUsage) -> Debt {
+        let Some(limits) = self.grants.durable_limits_of(tenant) else { return Debt::default() };
+        self.node.quotas.borrow(tenant, limits, usage, self.since_boot_ns(Instant::now()))
+    }
+
+    /// Takes that back.
+    pub(crate) fn give_back_durable(&self, tenant: TenantId, usage: DurableUsage) {
+        if let Some(limits) = self.grants.durable_limits_of(tenant) {
+            self.node.quotas.give_back(tenant, limits, usage);
+        }
+    }
+
+    /// Checks that a tenant may store this many more bytes in durable queues.
+    pub(crate) fn check_durable_storage(&self, tenant: TenantId, added_bytes: u64) -> Result<(), ApiError> {
         let Some(limits) = self.grants.durable_limits_of(tenant) else { return Ok(()) };
-        let now_ns = now.saturating_duration_since(self.node.boot).as_nanos() as u64;
-        self.node.quotas.take(tenant, limits, usage(), now_ns).map_err(|excess| (excess, refusal(&excess, limits)))
+        self.node.quotas.check_stored(tenant, limits, added_bytes).map_err(|excess| refusal(&excess, limits))
     }
 
-    /// Checks that a tenant does not store more in durable queues than it may.
-    pub(crate) fn check_durable_storage(&self, tenant: TenantId) -> Result<(), ApiError> {
-        match self.charge_durable(tenant, DurableUsage::default, Instant::now()) {
-            Err((Excess::Stored { .. }, error)) => Err(error),
-            _ => Ok(()),
-        }
+    fn since_boot_ns(&self, now: Instant) -> u64 {
+        now.saturating_duration_since(self.node.boot).as_nanos() as u64
     }
 
     /// Applies new limits for durable queues.

@@ -13,6 +13,8 @@ use std::sync::{
 use crossbeam_skiplist::SkipMap;
 use queen_ids::TenantId;
 
+use crate::kafka::storage::Debt;
+
 const NS_PER_S: u128 = 1_000_000_000;
 
 /// How many messages or bytes a tenant may push in a second, and how many at once.
@@ -70,6 +72,18 @@ impl Rates {
             let charged = |seen: u64| Some(seen.max(since_ns).saturating_add(limit.cost_ns(units)));
             let _always_set = clock.value().fetch_update(Ordering::Relaxed, Ordering::Relaxed, charged);
         }
+    }
+
+    /// Charges units at `now_ns` even if that exceeds the burst, and returns by how much time it is exceeded.
+    pub(crate) fn borrow(&self, tenant: TenantId, limit: RateLimit, units: u64, now_ns: u64) -> Debt {
+        if limit.rate == 0 {
+            return Debt::default();
+        }
+        let clock = self.clocks.get_or_insert_with(tenant, Default::default);
+        let charged = |seen: u64| seen.max(now_ns).saturating_add(limit.cost_ns(units));
+        let seen = clock.value().update(Ordering::Relaxed, Ordering::Relaxed, charged);
+        let owed_ms = |at_ns: u64| at_ns.saturating_sub(now_ns.saturating_add(limit.tolerance_ns)).div_ceil(1_000_000);
+        Debt { before_ms: owed_ms(seen), after_ms: owed_ms(charged(seen)) }
     }
 
     /// Takes back a push that was allowed and is not made.
@@ -133,6 +147,16 @@ mod tests {
         let (rates, limit) = (Rates::default(), RateLimit::new(10, 20));
         assert_eq!(rates.take(TenantId::DEFAULT, limit, 50, START), Ok(()));
         assert_eq!(rates.take(TenantId::DEFAULT, limit, 1, START), Err(3_100));
+    }
+
+    #[test]
+    fn what_is_borrowed_beyond_the_burst_is_owed_by_all_pushes() {
+        let (rates, limit) = (Rates::default(), RateLimit::new(10, 20));
+        let borrow = |units, now_ns| rates.borrow(TenantId::DEFAULT, limit, units, now_ns);
+        assert_eq!(borrow(20, START), Debt::default());
+        assert_eq!(borrow(50, START), Debt { before_ms: 0, after_ms: 5_000 });
+        assert_eq!(borrow(1, START + SECOND), Debt { before_ms: 4_000, after_ms: 4_100 });
+        assert_eq!(rates.take(TenantId::DEFAULT, limit, 1, START + SECOND), Err(4_200));
     }
 
     #[test]

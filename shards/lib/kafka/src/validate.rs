@@ -1,12 +1,11 @@
 //! Checks the batches that producers send, in the order in which Apache Kafka reports their faults.
 //!
-//! The header and the checksum are always checked. The records are checked if they are not compressed, if the topic
-//! needs their keys, and in a connection's first batch of each codec, so that a client with a broken codec is told at
-//! once. A fault in any other batch shows when it is read.
+//! Every batch is opened. A single one that consumers cannot read would stop all of them, and its producer is the only
+//! one who can be told.
 
 use queen_log::kafka::{
     batch::{HEADER_BYTES, MAGIC, MAGIC_AT, NO_TIME, RecordBatch},
-    compression::{Codec, DecodeError},
+    compression::{Codec, DecodeError, QUICK_PLAIN_BYTES},
     producers::SEQUENCE_MAX,
 };
 use queen_wire::kafka::ErrorCode;
@@ -23,19 +22,54 @@ const RECORD_BYTES_MIN: usize = 7;
 /// The first version of Produce that allows zstd.
 const ZSTD_VERSION: i16 = 7;
 
+/// The maximum number of bad records that a refusal names. librdkafka's batches have at most as many by default.
+pub const BAD_RECORDS_MAX: usize = 10_000;
+
 /// Why a batch is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchError {
     /// The error.
     pub error: KafkaError,
-    /// The index of the record that has caused it, if it is a single one.
-    pub record: Option<u32>,
+    /// The indexes and faults of the records that have caused it, up to [`BAD_RECORDS_MAX`].
+    pub records: Vec<(u32, RecordFault)>,
 }
 
 impl<E: Into<KafkaError>> From<E> for BatchError {
     fn from(error: E) -> Self {
-        Self { error: error.into(), record: None }
+        Self { error: error.into(), records: Vec::new() }
     }
+}
+
+/// What is wrong with a record that is well formed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordFault {
+    /// The topic is compacted, and it has no key.
+    NoKey,
+    /// Its timestamp is too far ahead.
+    Ahead,
+    /// Its offset delta is not its place in the batch.
+    Misplaced,
+}
+
+impl RecordFault {
+    /// A sentence for the client.
+    #[must_use]
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::NoKey => "A record in a compacted topic needs a key",
+            Self::Ahead => "The record's timestamp is too far ahead of the broker's time",
+            Self::Misplaced => "A record's offset delta must be its index in the batch",
+        }
+    }
+}
+
+/// What is known of valid records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckedRecords {
+    /// Their latest timestamp.
+    pub time_max_ms: i64,
+    /// Whether they are too large for [`check_records_quickly`].
+    pub are_large: bool,
 }
 
 fn require(holds: bool, code: ErrorCode, message: impl std::fmt::Display) -> Result<(), KafkaError> {
@@ -46,7 +80,7 @@ fn require(holds: bool, code: ErrorCode, message: impl std::fmt::Display) -> Res
 ///
 /// # Errors
 /// The first fault.
-pub fn check_header(bytes: &[u8], version: i16, rules: BatchRules) -> Result<(RecordBatch<'_>, Codec), KafkaError> {
+pub fn check_header(bytes: &[u8], version: i16, rules: BatchRules) -> Result<RecordBatch<'_>, KafkaError> {
     const INVALID: ErrorCode = ErrorCode::INVALID_RECORD;
     const CORRUPT: ErrorCode = ErrorCode::CORRUPT_MESSAGE;
     require(bytes.get(MAGIC_AT) == Some(&MAGIC), INVALID, "The records must be one batch with magic 2")?;
@@ -74,49 +108,123 @@ pub fn check_header(bytes: &[u8], version: i16, rules: BatchRules) -> Result<(Re
         batch.producer().is_none_or(|producer| producer.sequence <= SEQUENCE_MAX && producer.epoch.cast_signed() >= 0);
     require(is_numbered, INVALID, "With a producer id, the epoch and the sequence number cannot be negative")?;
     require(!batch.is_transactional(), ErrorCode::INVALID_TXN_STATE, "This broker does not support transactions")?;
-    Ok((batch, codec))
+    Ok(batch)
 }
 
-/// Checks the records of a batch, and returns their latest timestamp. This decompresses them.
+/// Checks the records of a batch. This decompresses them, which may take long.
 ///
 /// # Errors
-/// The first fault.
-pub fn check_records(batch: RecordBatch<'_>, rules: BatchRules) -> Result<i64, BatchError> {
-    let (mut time_max_ms, mut keyless) = (NO_TIME, None);
-    let read = batch.for_each_record(|index, record| {
-        time_max_ms = time_max_ms.max(record.time_ms);
-        if rules.needs_keys && record.key.is_none() {
-            keyless.get_or_insert(index);
-        }
-    });
-    if let Err(error) = read {
-        let code =
-            if let DecodeError::TooLarge(_) = error { ErrorCode::MESSAGE_TOO_LARGE } else { ErrorCode::INVALID_RECORD };
-        return Err(KafkaError::new(code, format_args!("Cannot read the batch: {error}")).into());
-    }
-    require(keyless.is_none(), ErrorCode::INVALID_RECORD, "A record in a compacted topic needs a key")
-        .map_err(|error| BatchError { error, record: keyless })?;
-    Ok(time_max_ms)
+/// Why they cannot be read, or else which of them are bad.
+pub fn check_records(batch: RecordBatch<'_>, rules: BatchRules, now_ms: i64) -> Result<CheckedRecords, BatchError> {
+    scan(batch, rules, now_ms, usize::MAX).unwrap_or_else(|error| Err(unreadable(error)))
 }
 
-/// Checks the latest timestamp of a batch. Returns a copy to store instead if its header has to say another time.
-///
-/// # Errors
-/// `INVALID_TIMESTAMP`
-pub fn settle_time(
+/// The same, if that is quick enough for an executor. It gives up as soon as too much has come out.
+#[must_use]
+pub fn check_records_quickly(
     batch: RecordBatch<'_>,
-    time_max_ms: i64,
     rules: BatchRules,
     now_ms: i64,
-) -> Result<Option<Vec<u8>>, KafkaError> {
-    if rules.has_append_time {
-        return Ok(Some(batch.with_time_max(now_ms, true)));
+) -> Option<Result<CheckedRecords, BatchError>> {
+    match batch.is_quick_to_scan().then(|| scan(batch, rules, now_ms, QUICK_PLAIN_BYTES))? {
+        Ok(checked) => Some(checked),
+        Err(DecodeError::TooLarge(_)) => None,
+        Err(error) => Some(Err(unreadable(error))),
     }
-    let ahead_max_ms = rules.ahead_max_ms;
-    require(
-        time_max_ms <= now_ms + ahead_max_ms,
-        ErrorCode::INVALID_TIMESTAMP,
-        format_args!("Timestamp {time_max_ms} is more than {ahead_max_ms} ms ahead of the broker's time, {now_ms}"),
-    )?;
-    Ok((time_max_ms != batch.time_max_ms()).then(|| batch.with_time_max(time_max_ms, false)))
+}
+
+fn scan(
+    batch: RecordBatch<'_>,
+    rules: BatchRules,
+    now_ms: i64,
+    plain_bytes_max: usize,
+) -> Result<Result<CheckedRecords, BatchError>, DecodeError> {
+    let allowed_ms = if rules.has_append_time { i64::MAX } else { now_ms + rules.ahead_max_ms };
+    let (mut time_max_ms, mut records, mut is_ahead) = (NO_TIME, Vec::new(), false);
+    let plain_bytes = batch.scan(plain_bytes_max, |record| {
+        time_max_ms = time_max_ms.max(record.time_ms);
+        let fault = if rules.needs_keys && !record.has_key {
+            RecordFault::NoKey
+        } else if record.time_ms > allowed_ms {
+            is_ahead = true;
+            RecordFault::Ahead
+        } else if record.offset_delta != i64::from(record.index) {
+            RecordFault::Misplaced
+        } else {
+            return;
+        };
+        if records.len() < BAD_RECORDS_MAX {
+            records.push((record.index, fault));
+        }
+    })?;
+    let error = match records.first() {
+        None => return Ok(Ok(CheckedRecords { time_max_ms, are_large: plain_bytes > QUICK_PLAIN_BYTES })),
+        Some(_) if is_ahead => KafkaError::new(
+            ErrorCode::INVALID_TIMESTAMP,
+            format_args!(
+                "Timestamp {time_max_ms} is more than {} ms ahead of the broker's time, {now_ms}",
+                rules.ahead_max_ms
+            ),
+        ),
+        Some((_, fault)) => KafkaError::new(ErrorCode::INVALID_RECORD, fault.message()),
+    };
+    Ok(Err(BatchError { error, records }))
+}
+
+fn unreadable(error: DecodeError) -> BatchError {
+    let code =
+        if let DecodeError::TooLarge(_) = error { ErrorCode::MESSAGE_TOO_LARGE } else { ErrorCode::INVALID_RECORD };
+    KafkaError::new(code, format_args!("Cannot read the batch: {error}")).into()
+}
+
+/// A copy of a valid batch to store instead, if its header has to say another time. Searches by time rely on that.
+#[must_use]
+pub fn settle_time(batch: RecordBatch<'_>, time_max_ms: i64, rules: BatchRules, now_ms: i64) -> Option<Vec<u8>> {
+    if rules.has_append_time {
+        return Some(batch.with_time_max(now_ms, true));
+    }
+    (time_max_ms != batch.declared_time_max_ms()).then(|| batch.with_time_max(time_max_ms, false))
+}
+
+#[cfg(test)]
+mod tests {
+    use queen_log::kafka::batch::{BatchRecord, BatchWriter};
+
+    use super::*;
+
+    const RULES: BatchRules =
+        BatchRules { bytes_max: 1 << 20, ahead_max_ms: 10, has_append_time: false, needs_keys: true };
+
+    fn written<'a>(records: impl IntoIterator<Item = BatchRecord<'a>>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut writer = BatchWriter::new(&mut bytes);
+        records.into_iter().for_each(|record| writer.push(&record));
+        writer.finish(None);
+        bytes
+    }
+
+    #[test]
+    fn bad_records_are_named_up_to_a_bound_and_a_late_timestamp_decides_the_code() {
+        let late = BatchRecord { time_ms: 11, key: Some(b""), ..BatchRecord::default() };
+        let bytes = written(std::iter::repeat_n(BatchRecord::default(), BAD_RECORDS_MAX + 1).chain([late]));
+        let refusal = check_records(RecordBatch::first(&bytes).unwrap(), RULES, 0).unwrap_err();
+        assert_eq!(refusal.error.code, ErrorCode::INVALID_TIMESTAMP);
+        assert!(refusal.records.into_iter().eq((0..BAD_RECORDS_MAX as u32).map(|index| (index, RecordFault::NoKey))));
+    }
+
+    #[test]
+    fn a_quick_check_gives_up_on_a_small_batch_out_of_which_much_comes() {
+        let value = vec![0; QUICK_PLAIN_BYTES];
+        let plain = written([BatchRecord { key: Some(b""), value: Some(&value), ..BatchRecord::default() }]);
+        // A zstd frame: the record's start as it is, then its zeros as blocks that repeat one byte.
+        let start = &plain[HEADER_BYTES..plain.len() - value.len() - 1];
+        let blocks = b"\x02\0\x10\0\x02\0\x10\0\x0b\0\0\0";
+        let frame = [b"\x28\xb5\x2f\xfd\0\x88", &[(start.len() as u8) << 3, 0, 0][..], start, blocks].concat();
+        let mut bytes = [&plain[..HEADER_BYTES], &frame].concat();
+        (bytes[22], bytes[11]) = (Codec::Zstd as u8, (bytes.len() - 12) as u8);
+        bytes[8..11].fill(0);
+        let batch = RecordBatch::first(&bytes).unwrap();
+        assert_eq!(check_records_quickly(batch, RULES, 0), None);
+        assert_eq!(check_records(batch, RULES, 0), Ok(CheckedRecords { time_max_ms: 0, are_large: true }));
+    }
 }

@@ -392,6 +392,12 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
         "Partitions of Kafka requests that were not written or read, by error.",
         |kafka| &kafka.errors,
     );
+    page.single(
+        "queen_kafka_check_seconds_total",
+        "counter",
+        "Time spent decompressing and checking the records of produced batches.",
+        shards.iter().map(|shard| shard.kafka.check_time.as_secs_f64()).sum::<f64>(),
+    );
 }
 
 fn kafka_request_durations(page: &mut Page, shards: &[Observation]) {

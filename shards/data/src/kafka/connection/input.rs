@@ -3,7 +3,7 @@
 use std::{cell::Cell, collections::VecDeque, mem, rc::Rc};
 
 use bytes::Bytes;
-use queen_wire::kafka::{DecodeError, LENGTH_BYTES, next_frame};
+use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES, next_frame};
 
 use crate::net::requests::{RequestBudget, Reservation, Turn, Turns};
 
@@ -12,7 +12,7 @@ pub(super) const REQUESTS_MAX: usize = 16;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// What a connection may hold whatever the others do. Heartbeats and fetches go on while large requests have to wait.
-const RESERVED_BYTES: usize = 16 * 1024;
+pub(in crate::kafka) const RESERVED_BYTES: usize = 16 * 1024;
 
 /// The memory of the requests of all Kafka connections of a shard. It has a limit of its own within the node's budget.
 pub(in crate::kafka) struct RequestMemory {
@@ -31,7 +31,7 @@ impl RequestMemory {
         self.used.get()
     }
 
-    fn is_short(&self) -> bool {
+    pub(in crate::kafka) fn is_short(&self) -> bool {
         self.used.get() >= self.limit || !self.budget.has_room()
     }
 }
@@ -75,10 +75,25 @@ impl Input {
         self.held
     }
 
+    /// Whether the incomplete frame is a request of this API.
+    pub(super) fn is_receiving(&self, api: Api) -> bool {
+        self.partial.get(LENGTH_BYTES..).is_some_and(|frame| frame.starts_with(&api.key().to_be_bytes()))
+    }
+
+    /// Whether the requests that have not started fill what a connection may always hold, and nobody waits for it to
+    /// complete a frame.
+    pub(super) fn can_rest(&self) -> bool {
+        self.turn.is_none() && self.partial.len() + self.frames.iter().map(Bytes::len).sum::<usize>() >= RESERVED_BYTES
+    }
+
     /// Whether more may be read.
     pub(super) fn reserve(&mut self) -> ReadLimit {
         let has_requests = self.held > self.partial.len();
         let is_short = self.memory.is_short();
+        if !is_short {
+            // Its request may have to wait for long, and other shards may need the turn.
+            self.turn = None;
+        }
         if is_short && self.held < RESERVED_BYTES && self.frames.len() < REQUESTS_MAX {
             return ReadLimit::Available(RESERVED_BYTES - self.held);
         }

@@ -20,7 +20,7 @@ use futures_util::future::LocalBoxFuture;
 use queen_runtime::{self as rt, Deadline};
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES};
 
-pub(super) use self::input::RequestMemory;
+pub(super) use self::input::{RESERVED_BYTES, RequestMemory};
 use self::{
     input::{Input, REQUESTS_MAX, ReadLimit},
     output::Output,
@@ -31,6 +31,7 @@ use super::{
     handlers::{self, Hangup, Reply},
     host::Millis,
     observation::RequestStart,
+    throttle,
 };
 use crate::net::{stream::Stream, timeouts::Slot};
 
@@ -168,6 +169,11 @@ impl<'c, H: Host> Connection<'c, H> {
         self.pause.set(Some(self.client.kafka.host.instant(until_ms)));
     }
 
+    fn is_throttled(&self, now_ms: Millis) -> bool {
+        now_ms < self.client.throttle.paused_until_ms()
+            || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client)
+    }
+
     /// Reads once, if there is room. Returns whether anything has happened.
     fn read(&mut self, cx: &mut Context<'_>, now_ms: Millis) -> io::Result<bool> {
         let client = self.client;
@@ -178,6 +184,12 @@ impl<'c, H: Host> Connection<'c, H> {
             // What is piled up behind a parked request would keep memory from other clients for minutes.
             self.hang_up(Hangup::Routine("it has sent too much behind a request that waits for its group"));
             return Ok(true);
+        }
+        if self.is_throttled(now_ms) && self.input.can_rest() {
+            // Its backlog stays in the socket, where it takes no memory from other tenants.
+            self.active_ms = Some(now_ms);
+            self.pause_until(now_ms + throttle::CHECK_MS);
+            return Ok(false);
         }
         let room_bytes = match self.input.reserve() {
             ReadLimit::Available(bytes) => bytes,
@@ -193,7 +205,12 @@ impl<'c, H: Host> Connection<'c, H> {
         };
         let mut scratch = client.kafka.host.scratch().borrow_mut();
         let room_bytes = room_bytes.min(scratch.len());
-        let Poll::Ready(read) = self.stream.poll_read(cx, &mut scratch[..room_bytes])? else { return Ok(false) };
+        let read = match self.stream.poll_read(cx, &mut scratch[..room_bytes]) {
+            Poll::Pending => return Ok(false),
+            // A producer with acks=0 may be long gone when its requests have their turn.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset && self.has_requests() => 0,
+            Poll::Ready(read) => read?,
+        };
         if !self.input.has_partial_frame() {
             self.partial_since_ms = now_ms;
         }
@@ -237,8 +254,9 @@ impl<'c, H: Host> Connection<'c, H> {
     fn start_request(&mut self, now_ms: Millis) {
         let Some(frame) = self.input.frames.front() else { return };
         let is_produce = frame.starts_with(&Api::Produce.key().to_be_bytes());
-        if now_ms < self.client.muted_until_ms.get() && !self.client.is_leaving.get() {
-            self.pause_until(self.client.muted_until_ms.get());
+        let paused_until_ms = self.client.throttle.paused_until_ms();
+        if now_ms < paused_until_ms && !self.client.is_leaving.get() {
+            self.pause_until(paused_until_ms);
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
             let start = RequestStart::now(&frame).filter(|_| !self.client.sasl.borrow().expects_bare_message());

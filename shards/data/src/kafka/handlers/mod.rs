@@ -176,7 +176,7 @@ async fn dispatch<'c>(
         };
     }
     Ok(Reply::Now(match api {
-        Api::Produce => return Ok(produce::serve(call, call.decode(body, memory).await?, &frame).await),
+        Api::Produce => return produce::serve(call, call.decode(body, memory).await?, &frame).await,
         Api::Fetch => Box::pin(fetch::serve(call, call.decode(body, memory).await?)).await,
         Api::JoinGroup => return Ok(membership::serve_join(call, &call.decode(body, memory).await?, client_id)),
         Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
@@ -316,8 +316,6 @@ impl<'c, H: Host> Call<'c, H> {
         let code = match (refusal.cause, self.api) {
             (_, Api::OffsetCommit | Api::OffsetDelete) => refusal_code(refusal.clone()),
             (Cause::Forbidden, _) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            // librdkafka would not retry THROTTLING_QUOTA_EXCEEDED.
-            (Cause::Throttled { .. }, Api::Produce) => ErrorCode::REQUEST_TIMED_OUT,
             (_, Api::Produce) => ErrorCode::NOT_ENOUGH_REPLICAS,
             (_, Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             _ => ErrorCode::LEADER_NOT_AVAILABLE,

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_log::{
     id::{PartitionId, QueueId, Uuid},
@@ -27,7 +28,7 @@ use queen_log::{
 };
 
 use crate::kafka::storage::{
-    Credential, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+    Credential, Debt, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
 };
 
 /// Clones share their content, also across threads.
@@ -45,6 +46,9 @@ struct State {
     calls: Vec<(&'static str, Credential)>,
     /// By the name of the call.
     refusals: HashMap<&'static str, Refusal>,
+    /// What every charge finds, and the records that are charged.
+    debt: Debt,
+    charged_records: u64,
 }
 
 struct Topic {
@@ -82,6 +86,14 @@ impl Memory {
 
     pub(super) fn refuse_next(&self, name: &'static str, refusal: Refusal) {
         self.state().refusals.insert(name, refusal);
+    }
+
+    pub(super) fn set_debt(&self, debt: Debt) {
+        self.state().debt = debt;
+    }
+
+    pub(super) fn charged_records(&self) -> u64 {
+        self.state().charged_records
     }
 
     pub(super) fn node_ids(&self) -> Vec<i32> {
@@ -260,6 +272,16 @@ impl Storage for Memory {
         let partitions =
             state.topics.values().filter(|topic| topic.row.id == row.queue.id).flat_map(|topic| &topic.partitions);
         Ok(partitions.map(|(&index, partition)| (index, partition.batches.concat().len() as u64)).collect())
+    }
+
+    fn charge(&self, _: TenantId, usage: DurableUsage) -> Debt {
+        let mut state = self.state();
+        state.charged_records += usage.messages;
+        state.debt
+    }
+
+    fn refund(&self, _: TenantId, usage: DurableUsage) {
+        self.state().charged_records -= usage.messages;
     }
 
     fn append(

@@ -23,7 +23,7 @@ use self::{
     listener::{Listener, SHARDS},
     memory::Memory,
 };
-use super::storage::{Cause, Refusal};
+use super::storage::{Cause, Debt, Refusal};
 
 const OK: ErrorCode = ErrorCode::NONE;
 const TENANT: TenantId = TenantId([7; 16]);
@@ -103,22 +103,28 @@ fn a_group_on_either_shard_forms_commits_and_finds_its_offset_again() {
 }
 
 #[test]
-fn a_throttled_producer_gets_the_sentence_and_has_to_wait() {
+fn a_throttled_producer_is_served_and_then_has_to_wait() {
     const WAIT_MS: u64 = 300;
     let (listener, mut client) = start();
-    for (offset, call) in [(0, "append"), (1, Memory::COMMIT)] {
-        listener.storage.refuse_next(call, refusal(Cause::Throttled { wait_ms: WAIT_MS }));
-        let sent = Instant::now();
-        let (refused, pause_ms) = client.produce(1, "refused");
-        assert_eq!(
-            (refused.error_code, refused.error_message.as_deref()),
-            (ErrorCode::REQUEST_TIMED_OUT, Some(SENTENCE))
-        );
-        assert_eq!(pause_ms, WAIT_MS as i32);
-        let (stored, pause_ms) = client.produce(1, "stored");
-        assert_eq!((stored.error_code, stored.base_offset, pause_ms), (OK, offset, 0));
-        // The listener's clock rounds down to a millisecond.
-        assert!(sent.elapsed() >= Duration::from_millis(WAIT_MS - 1), "{call}: the next request has not waited");
+    listener.storage.set_debt(Debt { before_ms: 0, after_ms: WAIT_MS });
+    let sent = Instant::now();
+    let (stored, pause_ms) = client.produce(1, "stored");
+    assert_eq!((stored.error_code, stored.base_offset), (OK, 0));
+    assert!((1..=WAIT_MS as i32).contains(&pause_ms));
+    listener.storage.set_debt(Debt::default());
+    let (stored, pause_ms) = client.produce(1, "delayed");
+    assert_eq!((stored.error_code, stored.base_offset, pause_ms), (OK, 1, 0));
+    // The listener's clock rounds down to a millisecond.
+    assert!(sent.elapsed() >= Duration::from_millis(WAIT_MS - 1), "the next request has not waited");
+}
+
+#[test]
+fn records_that_storage_refuses_at_once_are_not_charged() {
+    let (listener, mut client) = start();
+    for (call, charged_records) in [("append", 0), (Memory::COMMIT, 1)] {
+        listener.storage.refuse_next(call, refusal(Cause::Unavailable));
+        assert_eq!(client.produce(1, "refused").0.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
+        assert_eq!(listener.storage.charged_records(), charged_records);
     }
 }
 

@@ -2,15 +2,7 @@
 //! the tenants' limits are applied here. Of a credential only the tenant matters, because the listener has checked the
 //! token's roles.
 
-use std::{
-    borrow::Cow,
-    collections::HashMap,
-    fmt,
-    ops::Deref,
-    rc::Rc,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use queen_contracts::DurableUsage;
@@ -35,9 +27,9 @@ use queen_runtime as rt;
 
 use crate::{
     kafka::storage::{
-        Cause, Credential, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+        Cause, Credential, Debt, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
     },
-    shard::{Shard, quotas::Excess, store::SharedReads},
+    shard::{Shard, store::SharedReads},
 };
 
 const MAINTENANCE: Refusal =
@@ -56,6 +48,11 @@ impl StoreRole {
 
     async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
         self.shard.store.request(request).await.map_err(refusal)
+    }
+
+    fn check_room(&self, tenant: TenantId, bytes: u64) -> Result<(), Refusal> {
+        let room = self.shard.check_durable_storage(tenant, bytes);
+        room.map_err(|error| Refusal { cause: Cause::Forbidden, message: error.message.into() })
     }
 
     async fn ask_for_topic(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Refusal> {
@@ -108,8 +105,7 @@ impl Storage for StoreRole {
         options: QueueOptions,
     ) -> Result<Option<QueueId>, Refusal> {
         let tenant = credential.tenant;
-        let room = self.shard.check_durable_storage(tenant);
-        room.map_err(|error| Refusal { cause: Cause::Forbidden, message: error.message.into() })?;
+        self.check_room(tenant, 0)?;
         match self.ask(Request::CreateTopic { tenant, name: name.into(), options: options.into() }).await? {
             Answer::TopicCreated(id) => Ok(id),
             other => mismatch(other),
@@ -147,6 +143,14 @@ impl Storage for StoreRole {
         Ok(indexed.collect())
     }
 
+    fn charge(&self, tenant: TenantId, usage: DurableUsage) -> Debt {
+        self.shard.borrow_durable(tenant, usage)
+    }
+
+    fn refund(&self, tenant: TenantId, usage: DurableUsage) {
+        self.shard.give_back_durable(tenant, usage);
+    }
+
     fn append(
         &self,
         credential: &Credential,
@@ -156,15 +160,7 @@ impl Storage for StoreRole {
         if shard.grants.is_push_maintenance() {
             return Err(MAINTENANCE);
         }
-        shard.charge_durable(tenant, || DurableUsage::of_batches(&parts), Instant::now()).map_err(
-            |(excess, error)| {
-                let cause = match excess {
-                    Excess::Stored { .. } => Cause::Forbidden,
-                    Excess::Messages { wait_ms } | Excess::Bytes { wait_ms } => Cause::Throttled { wait_ms },
-                };
-                Refusal { cause, message: error.message.into() }
-            },
-        )?;
+        self.check_room(tenant, parts.iter().map(|part| part.bytes.len() as u64).sum())?;
         let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, parts }));
         Ok(answer.map(|answer| match answer.map_err(refusal)? {
             Answer::Produced(results) => Ok(results),

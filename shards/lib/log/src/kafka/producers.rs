@@ -183,11 +183,14 @@ fn newest(window: &VecDeque<Entry>) -> &Entry {
     window.back().expect("a window is never empty")
 }
 
-/// The oldest batch that a connection has sent to each partition and that is not stored yet. The caller chooses a
+/// The oldest batch that a connection has sent to each partition and that is not settled yet. The caller chooses a
 /// number for each partition.
 ///
 /// A partition accepts any sequence number from a producer that it does not know. If the first batch of a producer fails
 /// and the second were accepted, the first could never be stored. Only the connection knows that there was a first.
+///
+/// That holds only for a failure after which the batch comes again. Behind one that is refused for good, the producer
+/// may go on at any sequence number, as with Apache Kafka.
 #[derive(Debug, Default)]
 pub struct Pipeline(HashMap<u64, Producer>);
 
@@ -195,16 +198,14 @@ impl Pipeline {
     /// The maximum number of partitions that are remembered.
     const PARTITIONS_MAX: usize = 100_000;
 
-    /// Whether an earlier batch of this one's producer has to be stored first.
-    #[must_use]
-    pub fn has_predecessor(&self, partition: u64, producer: Producer) -> bool {
+    fn has_predecessor(&self, partition: u64, producer: Producer) -> bool {
         self.0.get(&partition).is_some_and(|oldest| {
             let ahead = producer.sequence.wrapping_sub(oldest.sequence) & SEQUENCE_MAX;
             (oldest.id, oldest.epoch) == (producer.id, producer.epoch) && (1..SEQUENCE_MAX / 2).contains(&ahead)
         })
     }
 
-    /// Notes a batch that has arrived. Returns whether it [has a predecessor](Self::has_predecessor).
+    /// Notes a batch that has arrived. Returns whether an earlier one of its producer has to be stored first.
     pub fn arrived(&mut self, partition: u64, producer: Producer) -> bool {
         let has_predecessor = self.has_predecessor(partition, producer);
         if !has_predecessor && self.0.len() < Self::PARTITIONS_MAX {
@@ -213,8 +214,8 @@ impl Pipeline {
         has_predecessor
     }
 
-    /// Notes that a batch is stored.
-    pub fn stored(&mut self, partition: u64, producer: Producer) {
+    /// Notes that a batch will not come again: it is stored, or refused for good.
+    pub fn settled(&mut self, partition: u64, producer: Producer) {
         if self.0.get(&partition) == Some(&producer) {
             self.0.remove(&partition);
         }

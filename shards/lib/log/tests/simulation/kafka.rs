@@ -185,7 +185,7 @@ impl World {
                     _ if *failed => {}
                     Ok(BatchOffsets { base, .. }) => {
                         let batch = stream.batches.pop_front().expect("it was sent");
-                        client.pipeline.stored(index as u64, producer(at, batch.sequence));
+                        client.pipeline.settled(index as u64, producer(at, batch.sequence));
                         self.told.push((index, base, value(at, batch.sequence)));
                     }
                     Err(PartitionError::Unavailable | PartitionError::InDoubt) => *failed = true,

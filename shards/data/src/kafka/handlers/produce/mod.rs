@@ -1,56 +1,73 @@
 //! Produce: checks the batches, hands them to storage without a copy, and answers when they are durable.
 
-use std::hash::{BuildHasher, RandomState};
+mod check;
+
+use std::{
+    cell::RefCell,
+    hash::{BuildHasher, RandomState},
+};
 
 use bytes::Bytes;
 use queen_contracts::DurableUsage;
 use queen_kafka::{
     KafkaError,
-    config::BatchRules,
     topic::TopicRef,
-    validate::{BatchError, check_header, check_records, settle_time},
+    validate::{BAD_RECORDS_MAX, BatchError, RecordFault},
 };
 use queen_log::{
     kafka::{
         batch::RecordBatch,
-        compression::Codec,
         producers::Pipeline,
         request::{BatchOffsets, PartitionError, ProducePart},
     },
     record::Producer,
 };
-use queen_runtime as rt;
 use queen_wire::kafka::{
     ErrorCode,
     produce::{RecordError, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
+use self::check::Checker;
 use super::{Call, Frame, Hangup, Host, Reply};
-use crate::kafka::{
-    storage::{Cause, PerPartition, Refusal, Storage},
-    topics::Freshness,
-    unix_ms,
+use crate::{
+    kafka::{
+        storage::{PerPartition, Refusal, Storage},
+        throttle::Booking,
+        topics::Freshness,
+    },
+    net::budget::Charge,
 };
 
-/// The records of an uncompressed batch up to this size are checked on the shard.
-const QUICK_BYTES: usize = 1024 * 1024;
-
-/// The longest pause that a client is told to make.
-const THROTTLE_MAX_MS: u64 = 30_000;
-
-/// By this time after a pause, the requests that the client had sent before it have been served.
-const THROTTLE_MEMORY_MS: u64 = 1_000;
+/// The memory that it takes to name a bad record in a response.
+const RECORD_ERROR_BYTES: usize = 100;
 
 /// What a connection remembers of its producer.
 #[derive(Default)]
 pub(in crate::kafka) struct ProducerState {
-    /// Gives partitions their numbers in the pipelines.
+    /// Gives partitions their numbers in the pipeline.
     hasher: RandomState,
-    pipeline: Pipeline,
-    /// The batches that were throttled last. Those behind them cannot be stored, so they must not use up the rate.
-    throttled: Pipeline,
-    /// The codecs with which the client has sent a valid batch.
-    proven_codecs: [bool; Codec::ALL.len()],
+    pipeline: RefCell<Pipeline>,
+    checker: Checker,
+}
+
+/// A partition's number in the pipeline, and the idempotent producer of a batch for it.
+type Sequence = Option<(u64, Producer)>;
+
+impl ProducerState {
+    /// Notes the outcome of a batch. Unless its client will send it again, the batches behind it no longer wait for it.
+    fn settle(&self, sequence: Sequence, code: ErrorCode) {
+        let comes_again = matches!(
+            code,
+            ErrorCode::NOT_ENOUGH_REPLICAS
+                | ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND
+                | ErrorCode::KAFKA_STORAGE_ERROR
+                | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                | ErrorCode::UNKNOWN_TOPIC_ID
+        );
+        if let Some((key, producer)) = sequence.filter(|_| !comes_again) {
+            self.pipeline.borrow_mut().settled(key, producer);
+        }
+    }
 }
 
 /// What storage says of the batches of a request.
@@ -63,6 +80,9 @@ struct Draft {
     parts: Vec<ProducePart>,
     /// One for each part.
     origins: Vec<Origin>,
+    /// The number of bad records that the response names, and what they hold of the budget for responses.
+    record_errors: usize,
+    charges: Vec<Charge>,
 }
 
 /// Where a batch comes from.
@@ -70,18 +90,26 @@ struct Origin {
     /// The places of its topic and its partition in the request.
     topic: usize,
     partition: usize,
-    /// Its partition's number in the pipelines, and its idempotent producer.
-    sequence: Option<(u64, Producer)>,
+    sequence: Sequence,
     usage: DurableUsage,
 }
 
-pub(super) async fn serve<'c>(call: Call<'c, impl Host>, request: Request<'_>, frame: &Bytes) -> Reply<'c> {
+pub(super) async fn serve<'c>(
+    call: Call<'c, impl Host>,
+    request: Request<'_>,
+    frame: &Bytes,
+) -> Result<Reply<'c>, Hangup> {
     let (mut draft, acks) = (Draft::default(), request.acks);
     for topic in &request.topic_data {
         draft.add_topic(call, topic, acks, frame).await;
     }
-    let submitted = draft.submit(call);
-    Reply::AfterCommit(Box::pin(async move {
+    let mut submitted = None;
+    if !draft.parts.is_empty() {
+        let mut booking = Booking::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
+        booking.wait_for_turn(frame.len(), acks != 0).await?;
+        submitted = draft.submit(call, booking);
+    }
+    Ok(Reply::AfterCommit(Box::pin(async move {
         if let Some(submitted) = submitted {
             draft.complete(call, submitted.await);
         }
@@ -97,7 +125,7 @@ pub(super) async fn serve<'c>(call: Call<'c, impl Host>, request: Request<'_>, f
             )),
             None => Ok(Reply::Now(Frame::default())),
         }
-    }))
+    })))
 }
 
 impl Draft {
@@ -114,20 +142,18 @@ impl Draft {
             let bytes = frame.slice_ref(partition.records.unwrap_or_default());
             let producer = RecordBatch::first(&bytes).and_then(RecordBatch::producer);
             let state = &call.client.producer;
-            let sequence =
-                producer.map(|producer| (state.borrow().hasher.hash_one((&topic, partition.index)), producer));
+            let sequence = producer.map(|producer| (state.hasher.hash_one((&topic, partition.index)), producer));
             let has_predecessor =
-                sequence.is_some_and(|(key, producer)| state.borrow_mut().pipeline.arrived(key, producer));
+                sequence.is_some_and(|(key, producer)| state.pipeline.borrow_mut().arrived(key, producer));
             let mut response = ResponsePartition { index: partition.index, ..ResponsePartition::default() };
             let checked = async {
                 let copy = copy.as_ref().map_err(KafkaError::clone)?;
                 let (to, rules) = (copy.get().partition(copy.get().index(partition.index)?), copy.get().rules);
-                check_not_behind_throttled(call, sequence)?;
-                let part = ProducePart { to, bytes: check_batch(call, bytes, rules).await?, has_predecessor };
+                let part = ProducePart { to, bytes: state.checker.check(call, bytes, rules).await?, has_predecessor };
                 if rules.has_append_time {
                     response.log_append_time_ms = part.batch().time_max_ms();
                 }
-                Ok(part)
+                Ok::<_, BatchError>(part)
             };
             match checked.await {
                 Ok(part) => {
@@ -140,7 +166,10 @@ impl Draft {
                     });
                     self.parts.push(part);
                 }
-                Err(error) => refuse(call, &mut response, error),
+                Err(BatchError { error, records }) => {
+                    refuse(call, &mut response, sequence, error);
+                    response.record_errors = self.name_records(call, &records);
+                }
             }
             responses.push(response);
         }
@@ -148,35 +177,41 @@ impl Draft {
         self.response.responses.push(ResponseTopic { name, topic_id, partition_responses: responses });
     }
 
-    /// Hands the batches to storage, unless there are none or it refuses them at once.
-    fn submit<H: Host>(&mut self, call: Call<'_, H>) -> Option<impl Future<Output = Appended> + use<H>> {
-        let parts = std::mem::take(&mut self.parts);
-        if parts.is_empty() {
-            return None;
+    /// The entries for the bad records of a batch. A few compressed bytes may have thousands, so beyond the first they
+    /// are limited for the whole response, and by the node's budget.
+    fn name_records(&mut self, call: Call<'_, impl Host>, records: &[(u32, RecordFault)]) -> Vec<RecordError<'static>> {
+        let mut count = records.len().min(BAD_RECORDS_MAX.saturating_sub(self.record_errors).max(1));
+        if count > 1 {
+            match call.kafka.host.unsent().charge(count * RECORD_ERROR_BYTES) {
+                Some(charge) => self.charges.push(charge),
+                None => count = 1,
+            }
         }
-        call.storage().append(&call.credential(), parts).map_err(|refusal| self.refuse_all(call, refusal)).ok()
+        self.record_errors += count;
+        let entry = |&(index, fault): &(u32, RecordFault)| RecordError {
+            batch_index: index.cast_signed(),
+            batch_index_error_message: Some(fault.message().into()),
+        };
+        records[..count].iter().map(entry).collect()
     }
 
-    /// Tells the client to pause, and makes it do so (KIP-219).
-    fn throttle(&mut self, call: Call<'_, impl Host>, pause_ms: u64) {
-        self.response.throttle_time_ms = pause_ms as i32;
-        call.client.muted_until_ms.set(call.kafka.host.now_ms() + pause_ms);
-        for (key, producer) in self.origins.iter().filter_map(|origin| origin.sequence) {
-            call.client.producer.borrow_mut().throttled.arrived(key, producer);
-        }
+    /// Hands the batches to storage, unless it refuses them at once.
+    fn submit<H: Host>(
+        &mut self,
+        call: Call<'_, H>,
+        booking: Booking<'_, H>,
+    ) -> Option<impl Future<Output = Appended> + use<H>> {
+        let appended = call.storage().append(&call.credential(), std::mem::take(&mut self.parts));
+        let appended = appended.map_err(|refusal| self.refuse_all(call, refusal)).ok()?;
+        self.response.throttle_time_ms = booking.confirm() as i32;
+        Some(appended)
     }
 
     fn refuse_all(&mut self, call: Call<'_, impl Host>, refusal: Refusal) {
-        if let Cause::Throttled { wait_ms } = refusal.cause {
-            self.throttle(call, wait_ms.clamp(1, THROTTLE_MAX_MS));
-        }
         let error = call.refused(refusal);
         for origin in &self.origins {
-            refuse(
-                call,
-                &mut self.response.responses[origin.topic].partition_responses[origin.partition],
-                error.clone().into(),
-            );
+            let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
+            refuse(call, response, origin.sequence, error.clone());
         }
     }
 
@@ -192,66 +227,21 @@ impl Draft {
                 Ok(BatchOffsets { base, log_start, .. }) => {
                     (response.base_offset, response.log_start_offset) = (base.cast_signed(), log_start.cast_signed());
                     call.kafka.counters.borrow_mut().produced += origin.usage;
-                    if let Some((key, producer)) = origin.sequence {
-                        call.client.producer.borrow_mut().pipeline.stored(key, producer);
-                    }
+                    call.client.producer.settle(origin.sequence, ErrorCode::NONE);
                 }
-                Err(error) => refuse(call, response, code_of(error).into()),
+                Err(error) => refuse(call, response, origin.sequence, code_of(error).into()),
             }
         }
     }
 }
 
-fn check_not_behind_throttled(call: Call<'_, impl Host>, sequence: Option<(u64, Producer)>) -> Result<(), KafkaError> {
-    let Some((key, producer)) = sequence else { return Ok(()) };
-    let throttled = &mut call.client.producer.borrow_mut().throttled;
-    // If this is the throttled batch itself, the others may follow it.
-    throttled.stored(key, producer);
-    if !throttled.has_predecessor(key, producer) {
-        return Ok(());
-    }
-    if call.kafka.host.now_ms() < call.client.muted_until_ms.get() + THROTTLE_MEMORY_MS {
-        return Err(KafkaError::new(
-            ErrorCode::REQUEST_TIMED_OUT,
-            "An earlier batch was throttled; send that again first",
-        ));
-    }
-    *throttled = Pipeline::default();
-    Ok(())
-}
-
-/// Checks a batch, and returns the bytes to store.
-async fn check_batch(call: Call<'_, impl Host>, bytes: Bytes, rules: BatchRules) -> Result<Bytes, BatchError> {
-    let (batch, codec) = check_header(&bytes, call.version, rules)?;
-    let is_proven = call.client.producer.borrow().proven_codecs[codec as usize];
-    let time_max_ms = if codec == Codec::None && bytes.len() <= QUICK_BYTES {
-        check_records(batch, rules)?
-    } else if codec == Codec::None || rules.needs_keys || !is_proven {
-        let bytes = bytes.clone();
-        rt::offload(move || check_records(RecordBatch::first(&bytes).expect("just checked"), rules)).await?
-    } else {
-        batch.time_max_ms()
-    };
-    // Some producers leave the latest timestamp to the broker. All their batches have to be opened.
-    call.client.producer.borrow_mut().proven_codecs[codec as usize] = time_max_ms == batch.time_max_ms();
-    Ok(settle_time(batch, time_max_ms, rules, unix_ms())?.map_or(bytes, Bytes::from))
-}
-
-fn refuse(
-    call: Call<'_, impl Host>,
-    response: &mut ResponsePartition<'static>,
-    BatchError { error, record }: BatchError,
-) {
+fn refuse(call: Call<'_, impl Host>, response: &mut ResponsePartition<'static>, sequence: Sequence, error: KafkaError) {
     call.count_error(error.code);
-    let record_error = record.map(|index| RecordError {
-        batch_index: index.cast_signed(),
-        batch_index_error_message: error.message.clone(),
-    });
+    call.client.producer.settle(sequence, error.code);
     *response = ResponsePartition {
         index: response.index,
         error_code: error.code,
         base_offset: -1,
-        record_errors: record_error.into_iter().collect(),
         error_message: error.message,
         ..ResponsePartition::default()
     };

@@ -1,0 +1,67 @@
+//! Where the records of a batch are checked: on the shard if that is quick, else on the shard's helper thread.
+//!
+//! A connection checks one batch at a time. That keeps its order, and the helper's queue has at most one batch of each.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use queen_kafka::{
+    config::BatchRules,
+    validate::{BatchError, check_header, check_records, check_records_quickly, settle_time},
+};
+use queen_log::kafka::batch::RecordBatch;
+use queen_runtime as rt;
+
+use super::{Call, Host};
+use crate::kafka::unix_ms;
+
+/// After checks that took this long together, the shard's other tasks get their turn.
+const TURN: Duration = Duration::from_micros(200);
+
+/// Checks the batches of a connection.
+#[derive(Default)]
+pub(super) struct Checker {
+    /// Whether much came out of the last batch. Then a quick check of the next one would probably be in vain.
+    was_large: Cell<bool>,
+    /// The time of the checks on the shard since this last yielded.
+    busy: Cell<Duration>,
+}
+
+impl Checker {
+    /// Checks a batch, and returns the bytes to store.
+    pub(super) async fn check(
+        &self,
+        call: Call<'_, impl Host>,
+        bytes: Bytes,
+        rules: BatchRules,
+    ) -> Result<Bytes, BatchError> {
+        if self.busy.get() >= TURN {
+            self.busy.take();
+            rt::yield_now().await;
+        }
+        let (batch, now_ms) = (check_header(&bytes, call.version, rules)?, unix_ms());
+        let (quick, quick_time) =
+            timed(|| if self.was_large.get() { None } else { check_records_quickly(batch, rules, now_ms) });
+        self.busy.update(|busy| busy + quick_time);
+        let (checked, offloaded_time) = match quick {
+            Some(checked) => (checked, Duration::ZERO),
+            None => {
+                let bytes = bytes.clone();
+                let check = move || check_records(RecordBatch::first(&bytes).expect("just checked"), rules, now_ms);
+                rt::offload(|| timed(check)).await
+            }
+        };
+        call.kafka.counters.borrow_mut().check_time += quick_time + offloaded_time;
+        let checked = checked?;
+        self.was_large.set(checked.are_large);
+        Ok(settle_time(batch, checked.time_max_ms, rules, now_ms).map_or(bytes, Bytes::from))
+    }
+}
+
+fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let started = Instant::now();
+    (work(), started.elapsed())
+}

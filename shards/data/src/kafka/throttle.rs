@@ -1,0 +1,108 @@
+//! Holds producers to the rates of their tenant, by delay alone (KIP-219).
+//!
+//! A request is stored and answered whatever its tenant owes. Then its connection pauses until the debt is paid. A client
+//! could escape that by connecting anew, so the first request of a connection waits for the debt that it finds. So does
+//! the one after a pause that was cut short. Requests are charged before they wait, which lines them up in the order
+//! of their arrival, over all shards.
+
+use std::cell::Cell;
+
+use queen_contracts::DurableUsage;
+use queen_ids::TenantId;
+use queen_runtime as rt;
+
+use super::{Host, Storage, client::Client, connection::RESERVED_BYTES, handlers::Hangup, host::Millis};
+
+/// The longest pause that a client is told to make.
+const PAUSE_MAX_MS: u64 = 30_000;
+
+/// How often a wait looks whether it is still needed. An operator may have lifted the limit.
+pub(super) const CHECK_MS: u64 = 250;
+
+/// What a connection has to pay.
+#[derive(Default)]
+pub(super) struct Throttle {
+    paused_until_ms: Cell<Millis>,
+    /// Whether it has produced, and its last pause covers all that its tenant owed then.
+    is_in_step: Cell<bool>,
+}
+
+impl Throttle {
+    /// No request of the connection starts before this time.
+    pub(super) fn paused_until_ms(&self) -> Millis {
+        self.paused_until_ms.get()
+    }
+}
+
+/// Whether a client's next produce request would wait for longer than any pause. It had better not be read yet.
+pub(super) fn has_long_wait(client: &Client<'_, impl Host>) -> bool {
+    !client.throttle.is_in_step.get()
+        && client.principal.get().is_some_and(|principal| owed_ms(client, principal.tenant) > PAUSE_MAX_MS)
+}
+
+fn owed_ms(client: &Client<'_, impl Host>, tenant: TenantId) -> u64 {
+    client.kafka.storage().charge(tenant, DurableUsage::default()).after_ms
+}
+
+/// The charge for the batches of a request. It is taken back if this is dropped before it is confirmed.
+pub(super) struct Booking<'c, H: Host> {
+    client: &'c Client<'c, H>,
+    tenant: TenantId,
+    usage: Option<DurableUsage>,
+    /// When it last read the clock, when the batches may be stored, and when they are paid for.
+    now_ms: Millis,
+    turn_ms: Millis,
+    paid_ms: Millis,
+}
+
+impl<'c, H: Host> Booking<'c, H> {
+    pub(super) fn new(client: &'c Client<'c, H>, tenant: TenantId, usage: DurableUsage) -> Self {
+        let (debt, now_ms) = (client.kafka.storage().charge(tenant, usage), client.kafka.host.now_ms());
+        let wait_ms = if client.throttle.is_in_step.get() { 0 } else { debt.before_ms };
+        // The requests of a client that has closed its connection start at once, so its pause may not be over.
+        let turn_ms = client.throttle.paused_until_ms().max(now_ms + wait_ms);
+        Self { client, tenant, usage: Some(usage), now_ms, turn_ms, paid_ms: now_ms + debt.after_ms }
+    }
+
+    /// Waits until the batches may be stored. The wait ends early if the node stops, or needs the request's memory.
+    ///
+    /// # Errors
+    /// The client expects an answer, and has left. It will send the batches again, so they must not be stored.
+    pub(super) async fn wait_for_turn(&mut self, frame_bytes: usize, expects_answer: bool) -> Result<(), Hangup> {
+        let (client, kafka) = (self.client, self.client.kafka);
+        while self.now_ms < self.turn_ms {
+            if kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short() {
+                break;
+            }
+            client.throttle.paused_until_ms.set(self.turn_ms);
+            Box::pin(rt::sleep_until(kafka.host.instant(self.turn_ms.min(self.now_ms + CHECK_MS)))).await;
+            if expects_answer && client.is_leaving.get() && !kafka.host.is_stopping() {
+                return Err(Hangup::Routine("it has left while it was throttled"));
+            }
+            self.now_ms = kafka.host.now_ms();
+            self.paid_ms = self.paid_ms.min(self.now_ms + owed_ms(client, self.tenant));
+            self.turn_ms = self.turn_ms.min(self.paid_ms);
+            client.throttle.paused_until_ms.set(self.now_ms);
+        }
+        Ok(())
+    }
+
+    /// Keeps the charge, because storage has the batches. Starts the connection's pause, and returns its length.
+    pub(super) fn confirm(mut self) -> u64 {
+        let (throttle, owed_ms) = (&self.client.throttle, self.paid_ms.saturating_sub(self.now_ms));
+        let pause_ms = owed_ms.min(PAUSE_MAX_MS);
+        // The connection has read the clock earlier, and would take the present for a pause.
+        throttle.paused_until_ms.set(if pause_ms == 0 { 0 } else { self.now_ms + pause_ms });
+        throttle.is_in_step.set(pause_ms == owed_ms);
+        self.usage = None;
+        pause_ms
+    }
+}
+
+impl<H: Host> Drop for Booking<'_, H> {
+    fn drop(&mut self) {
+        if let Some(usage) = self.usage {
+            self.client.kafka.storage().refund(self.tenant, usage);
+        }
+    }
+}
