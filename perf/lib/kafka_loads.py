@@ -7,13 +7,16 @@ import itertools
 import json
 import os
 import pathlib
+import random
 import re
 import signal
 import subprocess
+import tempfile
 import time
 
 from .apache_kafka import java
 from .children import Child, Failed
+from .kafka_servers import KAFKAS
 from .numbers import median
 
 PARTITIONS = 8
@@ -25,6 +28,7 @@ HOT_RECORDS = 100_000
 COLD_RECORDS = 5_000_000
 # What ProducerPerformance sends for each second of a measurement, by the size of a record.
 JAVA_RECORDS_PER_S = {100: 150_000, 1000: 30_000}
+JSON_LINES = 10_000
 # Ten fetches with the clients' default wait. The median of several windows leaves out a run of autovacuum.
 # Long enough for each window to have one of the full refreshes, which come every 11 s on PostgreSQL.
 IDLE_S = 11
@@ -81,26 +85,48 @@ class Loads:
         latencies = {f"{name}_ms": report["latency_us"][name] / 1e3 for name in ("p50", "p99", "p999")}
         return reported_throughput(report, size_bytes) | latencies
 
-    def produce_with_java(self, server, load):
-        """Produces with ProducerPerformance. Its first runs with a codec only warm it up."""
+    @functools.cached_property
+    def json_file(self):
+        """Lines of JSON with about 1 KB each, which compress as real records do."""
+        chance, file = random.Random(1), tempfile.NamedTemporaryFile("w")
+        for order in range(JSON_LINES):
+            items = [
+                {"sku": f"sku-{chance.randrange(10**5):05}", "quantity": chance.randint(1, 9), "cents": chance.randrange(10**4)}
+                for _ in range(18)
+            ]
+            print(json.dumps({"order": order, "items": items}).ljust(1000), file=file)
+        file.flush()
+        return file
+
+    def produce_with_java(self, server, load, sends_json=False):
+        """Produces with ProducerPerformance. The first runs with a codec only warm up the tool, and Apache Kafka."""
         size_bytes, batch_kb, partitions, codec = load
         if codec not in self.warm_codecs:
             self.warm_codecs.add(codec)
             for size in 2 * list(JAVA_RECORDS_PER_S):
-                self.produce_with_java(server, (size, *load[1:]))
+                self._produce_with_java(server, (size, *load[1:]))
+        if codec != "none" and server.name in KAFKAS and (server.name, codec) not in self.warm_codecs:
+            self.warm_codecs.add((server.name, codec))
+            self._produce_with_java(server, load, sends_json)
+        return self._produce_with_java(server, load, sends_json)
+
+    def _produce_with_java(self, server, load, sends_json=False):
+        size_bytes, batch_kb, partitions, codec = load
+        payload = f"--payload-file {self.json_file.name}" if sends_json else f"--record-size {size_bytes}"
         topic, records = self._new_topic(server, partitions), int(JAVA_RECORDS_PER_S[size_bytes] * self.seconds)
         # Apache Kafka answers before the new partitions have leaders.
         kcat(server, f"-C -t {topic} -e -q -X fetch.wait.max.ms=1")
-        before_s = server.cpu_s()
+        check_before_s, before_s = server.check_s(), server.cpu_s()
         output = self.tools.run(
             "ProducerPerformance",
-            f"--topic {topic} --num-records {records} --record-size {size_bytes} --throughput -1 --producer-props"
+            f"--topic {topic} --num-records {records} {payload} --throughput -1 --producer-props"
             f" bootstrap.servers={server.address} acks=all batch.size={batch_kb * 1024} linger.ms=5"
             f" compression.type={codec}",
         )
         cpu_us = (server.cpu_s() - before_s) * 1e6 / records
+        checks = {} if check_before_s is None else {"check_us": (server.check_s() - check_before_s) * 1e6 / records}
         server.delete_topic(topic)
-        return throughput(float(re.findall(r"([\d.]+) records/sec", output)[-1]), size_bytes, cpu_us)
+        return throughput(float(re.findall(r"([\d.]+) records/sec", output)[-1]), size_bytes, cpu_us) | checks
 
     def consume_hot(self, server):
         """Reads records that were written just before."""

@@ -1,7 +1,7 @@
 """The report of perf/kafka: a table for each row, and the goals that the broker has to reach."""
 
 from .kafka_loads import IDLE_CROWD
-from .kafka_servers import KAFKAS, QUEENS
+from .kafka_servers import BASELINES, KAFKAS, QUEENS
 from .numbers import Ratio, median
 from .place import machine_text
 
@@ -9,6 +9,7 @@ HEADINGS = {
     "records_per_s": "records/s",
     "mb_per_s": "MB/s",
     "cpu_us": "CPU per record (µs)",
+    "check_us": "checking, per record (µs)",
     "p50_ms": "p50 (ms)",
     "p99_ms": "p99 (ms)",
     "p999_ms": "p99.9 (ms)",
@@ -34,6 +35,14 @@ GOALS = (
 # The percentage of a core that an idle consumer may add.
 IDLE_PERCENT_MAX = 0.1
 
+CHECKS_TEXT = (
+    "The rows with batches of 16 KB. The broker times its checks by the clock, so a busy machine makes them look longer."
+    " The goal is less CPU per record than kafka-fsync, wherever the baseline has less."
+)
+CHECKS_HEADINGS = [
+    "row", "server", HEADINGS["check_us"], HEADINGS["cpu_us"], "the same of the baseline", "of kafka-fsync", "goal",
+]
+
 
 def markdown(result, titles):
     """`result["rows"]` holds, by row and by server, a list with the figures of each round."""
@@ -49,10 +58,12 @@ def markdown(result, titles):
     for row, servers in result["rows"].items():
         names = [name for name in HEADINGS if any(name in figures for rounds in servers.values() for figures in rounds)]
         cells = [
-            [server, str(sum(map(bool, rounds))), *(number(median(column(rounds, name))) for name in names)]
+            [server, str(sum(map(bool, rounds))), *(cell(rounds, name) for name in names)]
             for server, rounds in servers.items()
         ]
         lines += ["", f"**{row}**: {titles[row]}", "", *table(["", "rounds", *map(HEADINGS.get, names)], cells)]
+    if costs := list(check_costs(result["rows"])):
+        lines += ["", "## Checking every batch", "", CHECKS_TEXT, "", *table(CHECKS_HEADINGS, costs)]
     lines += ["", "## Goals", "", *table(["row", "figure", "goal", *QUEENS], goals(result["rows"]))]
     return "\n".join(lines) + "\n"
 
@@ -72,6 +83,25 @@ def goals(rows):
                 yield [row, HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
         verdicts = (idle_verdict(rows[row].get(queen, []), "crowd_percent", "alone_percent", IDLE_CROWD) for queen in QUEENS)
         yield [row, HEADINGS["crowd_percent"], f"each adds less than {IDLE_PERCENT_MAX} to an unused broker", *verdicts]
+
+
+def check_costs(rows):
+    """Yields the cells that say what the checks cost, and whether the broker still needs less CPU than Kafka."""
+    for row, servers in rows.items():
+        for queen, baseline in zip(QUEENS, BASELINES):
+            if "-16k-" not in row or queen not in servers:
+                continue
+            ours, older, kafka = (servers.get(name, []) for name in (queen, baseline, "kafka-fsync"))
+            now, before = (Ratio.of(column(rounds, "cpu_us"), column(kafka, "cpu_us")) for rounds in (ours, older))
+            is_exempt = now and before and min(now.median, before.median) >= 1
+            goal = f"{now}: the baseline is not below either" if is_exempt else ratio_verdict(now, "below", 1)
+            yield [row, queen, cell(ours, "check_us"), *(cell(rounds, "cpu_us") for rounds in (ours, older, kafka)), goal]
+
+
+def cell(rounds, name):
+    """The median of a figure. It is empty if the server has no such figure."""
+    value = median(column(rounds, name))
+    return "" if value is None and all(rounds) else number(value)
 
 
 def ratio_verdict(ratio, side, limit):

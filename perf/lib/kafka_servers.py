@@ -8,6 +8,7 @@ import socket
 import struct
 import tempfile
 import time
+import urllib.request
 
 from .apache_kafka import ApacheKafka
 from .broker import environment, listening
@@ -16,6 +17,8 @@ from .peers import Postgres
 
 QUEENS = ("queen-sqlite", "queen-postgres")
 KAFKAS = ("kafka", "kafka-fsync")
+# An older build of the broker, on the same databases.
+BASELINES = ("baseline-sqlite", "baseline-postgres")
 
 # A server has settled when it uses less than this share of a core.
 QUIET_CORE_SHARE = 0.2
@@ -25,7 +28,7 @@ QUIET_CHECKS_MAX = 100
 
 def start(name, broker, running):
     """Starts the server with this name, and stops it when the exit stack `running` ends."""
-    return Queen(name, broker, running) if name in QUEENS else Kafka(name, running)
+    return Queen(name, broker, running) if name not in KAFKAS else Kafka(name, running)
 
 
 class Server:
@@ -44,6 +47,10 @@ class Server:
     def own_cpu_s(self):
         """The same without PostgreSQL."""
         return process_cpu_s(self.child.pid)
+
+    def check_s(self):
+        """The time spent on checking the records of batches so far, or None if the server does not tell."""
+        return None
 
     def memory_bytes(self):
         """The proportional set size (PSS), which counts the memory that PostgreSQL's processes share only once."""
@@ -125,7 +132,7 @@ class Queen(Server):
         self.port = free_port()
         self.directory = running.enter_context(tempfile.TemporaryDirectory())
         self.settings = {
-            "PORT": "0",
+            "PORT": str(free_port()),
             "QUEEN_BIND_ADDR": HOST,
             "QUEEN_DATA_DIR": self.directory,
             "QUEEN_KAFKA": "true",
@@ -133,7 +140,7 @@ class Queen(Server):
             "QUEEN_KAFKA_ADVERTISED_ADDR": self.address,
             "LOG_LEVEL": "info",
         }
-        if name == "queen-postgres":
+        if name.endswith("-postgres"):
             self.postgres = Postgres()
             running.callback(self.postgres.stop)
             self.directory = self.postgres.scratch
@@ -144,6 +151,11 @@ class Queen(Server):
     def _start(self):
         self.child = listening(Child(self.name, [self.binary], environment(**self.settings)))
         self.child.wait_until(lambda: answers(self.port))
+
+    def check_s(self):
+        with urllib.request.urlopen(f"http://{HOST}:{self.settings['PORT']}/metrics/prometheus", timeout=60) as page:
+            found = re.search(rb"^queen_kafka_check_seconds_total (\S+)", page.read(), re.MULTILINE)
+        return found and float(found[1])
 
     def drop_caches(self):
         """Also restarts the broker, which has a cache of its own."""

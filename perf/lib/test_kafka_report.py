@@ -2,7 +2,7 @@
 
 import unittest
 
-from .kafka_report import goals
+from .kafka_report import check_costs, goals
 
 
 def verdicts(row, servers):
@@ -24,3 +24,13 @@ class Goals(unittest.TestCase):
         figures = {"alone_percent": 0.1, "watching_percent": 0.2, "java_percent": 0.25, "kcat_percent": 0.35}
         figures["crowd_percent"] = 2.05
         self.assertEqual(verdicts("idle", {"queen-sqlite": [figures]}), ["reached", *["**not reached**"] * 3, "reached"])
+
+    def test_cpu_has_to_stay_below_kafka_with_fsync_where_the_baseline_is_below(self):
+        def goal(ours_us, baseline_us):
+            times_us = {"queen-sqlite": ours_us, "baseline-sqlite": baseline_us, "kafka-fsync": 10}
+            servers = {name: [{"cpu_us": time_us}] for name, time_us in times_us.items() if time_us}
+            [cells] = check_costs({"java-1k-16k-8p-lz4": servers, "java-1k-256k-8p-lz4": servers})
+            return cells[-1].rpartition(": ")[2]
+
+        self.assertEqual([goal(9, 8), goal(11, 9), goal(11, None)], ["reached", *["**not reached**"] * 2])
+        self.assertEqual(goal(12, 11), "the baseline is not below either")
