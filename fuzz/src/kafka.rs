@@ -1,6 +1,10 @@
 //! Kafka's frames and batches. Whatever decodes can be encoded, and then decodes to the same message.
 
-use queen_log::kafka::batch::{BatchWriter, HEADER_BYTES, RecordBatch};
+use queen_log::kafka::{
+    batch::{BatchWriter, HEADER_BYTES, RecordBatch},
+    compression::{Codec, DecodeError, QUICK_PLAIN_BYTES},
+    scan::RecordOutline,
+};
 use queen_wire::kafka::{
     LENGTH_BYTES, RequestBody, RequestHeader, ResponseBody, Visitor, append_request, append_response, decode_request,
     decode_response,
@@ -22,6 +26,31 @@ pub fn kafka_batch(data: &[u8]) {
     (bytes[22], bytes[26], bytes[60]) = (codec, count - 1, count);
     if let Some(plain) = rewritten(&bytes) {
         assert_eq!(rewritten(&plain), Some(plain));
+    }
+    compare_scan_with_reader(RecordBatch::first(&bytes).expect("its length is right"));
+}
+
+/// The reader of whole batches is the oracle of the scan, which sees them as a stream.
+fn compare_scan_with_reader(batch: RecordBatch<'_>) {
+    let (mut scanned, mut read) = (Vec::new(), Vec::new());
+    let scan = batch.scan(usize::MAX, |record| scanned.push(record));
+    let reading = batch.for_each_record(|index, record| {
+        let (time_ms, has_key) = (record.time_ms, record.key.is_some());
+        read.push(RecordOutline { index, offset_delta: index.into(), time_ms, has_key });
+    });
+    match scan {
+        Ok(_) if scanned.iter().any(|record| record.offset_delta != i64::from(record.index)) => {
+            assert!(reading.is_err())
+        }
+        Ok(_) => assert_eq!((reading, read), (Ok(()), scanned)),
+        // The reader also takes what earlier releases have stored.
+        Err(DecodeError::Varint(_)) => {}
+        Err(DecodeError::Codec) if batch.codec() == Some(Codec::Lz4) => {}
+        Err(_) => assert!(reading.is_err()),
+    }
+    if batch.is_quick_to_scan() {
+        let quick = batch.scan(QUICK_PLAIN_BYTES, |_| {});
+        assert!(quick == scan || quick == Err(DecodeError::TooLarge(QUICK_PLAIN_BYTES)));
     }
 }
 

@@ -562,9 +562,13 @@ fn kafka_messages_survive_a_round_trip() {
 }
 
 #[test]
-fn kafka_batches_survive_a_round_trip() {
-    // One record: plain, and with gzip, snappy, lz4 and zstd.
-    let seeds: [&[u8]; 5] = [
+fn kafka_batches_survive_a_round_trip_and_a_scan_agrees_with_their_reader() {
+    let seeds: [&[u8]; 8] = [
+        // Two records: in two blocks of Java's snappy, of zstd without a content size, and in a compressed one of lz4.
+        b"\x02\x02\x82SNAPPY\0\0\0\0\x01\0\0\0\x01\0\0\0\x06\x04\x0c\x0c\0\0\0\0\0\0\x0c\x0a\x24\x01\x01\0\x0c\0\0\x02\x01\x01\0",
+        b"\x04\x02\x28\xb5\x2f\xfd\0\x88\x20\0\0\x0c\0\0\0\x51\0\0\x01\x01\0\x0c\0\0\x02\x01\x01\0",
+        b"\x03\x02\x04\x22M\x18\x60\x40\x82\x0f\0\0\0\xe0\x0c\0\0\0\x01\x01\0\x0c\0\0\x02\x01\x01\0\0\0\0\0",
+        // One record: plain, and with gzip, snappy, lz4 and zstd.
         b"\0\x01\x16\0\0\0\x02k\x02v\x02\x02h\x01",
         b"\x01\x01\x1f\x8b\x08\0\0\0\0\0\x02\x03\x13c\x60\x60\x60\xcaf\x2acb\xca\x60\x04\0\xa9\xe8\x90\x1b\x0c\0\0\0",
         b"\x02\x01\x0c\x2c\x16\0\0\0\x02k\x02v\x02\x02h\x01",
