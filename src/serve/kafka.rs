@@ -30,6 +30,7 @@ pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tl
         store: if matches!(settings.storage.config(), DatabaseConfig::Postgres(_)) { "postgres" } else { "sqlite" },
         default_partitions: kafka.default_width,
         auto_creates_topics: kafka.auto_creates_topics,
+        default_retention_ms: kafka.default_retention_ms,
         max_connections: kafka.max_connections,
         max_buffered_bytes: kafka.max_buffered_bytes,
         max_request_bytes: kafka.max_request_bytes,

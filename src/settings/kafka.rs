@@ -46,6 +46,8 @@ pub struct Kafka {
     pub session_min_ms: u64,
     /// `QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS`
     pub session_max_ms: u64,
+    /// `QUEEN_KAFKA_DEFAULT_RETENTION_MS`
+    pub default_retention_ms: Option<u64>,
     /// `QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`
     pub offsets_retention_minutes: Option<u64>,
     /// `QUEEN_KAFKA_NODE_ID`

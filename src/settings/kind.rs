@@ -50,6 +50,8 @@ pub(super) enum Kind {
     Integer { min: u64, max: u64, field: Field<u64> },
     /// The same, but optional. If it is absent, the broker chooses the value.
     OptionalInteger { min: u64, max: u64, field: Field<Option<u64>> },
+    /// A limit from 1 on. If it is absent, or -1 as Kafka writes it, there is none.
+    Limit { max: u64, field: Field<Option<u64>> },
     /// A TCP port.
     Port(Field<u16>),
     /// One of eight words, in any letter case.
@@ -116,6 +118,7 @@ impl Kind {
             Self::Integer { min, max, .. } | Self::OptionalInteger { min, max, .. } => {
                 format!("a whole number from {min} to {max}")
             }
+            Self::Limit { max, .. } => format!("a whole number from 1 to {max}, or -1 for no limit"),
             Self::Port(_) => format!("a whole number from 0 to {}", u16::MAX),
             Self::Boolean(_) | Self::OptionalBoolean(_) => "one of true, false, 1, 0, yes, no, on, off".into(),
             Self::Address(_) => "an IPv4 or IPv6 address such as 0.0.0.0 or ::".into(),
@@ -185,6 +188,9 @@ impl Kind {
             }
             Self::OptionalInteger { min, max, field } => {
                 *(field.get_mut)(settings) = Some(integer(text, *min, *max)?);
+            }
+            Self::Limit { max, field } => {
+                *(field.get_mut)(settings) = if text == "-1" { None } else { Some(integer(text, 1, *max)?) };
             }
             Self::Port(field) => {
                 let port = integer(text, 0, u64::from(u16::MAX))?;
@@ -260,7 +266,9 @@ impl Kind {
     fn value(&self, settings: &Settings) -> Option<String> {
         match self {
             Self::Integer { field, .. } => Some((field.get)(settings).to_string()),
-            Self::OptionalInteger { field, .. } => (field.get)(settings).map(|n| n.to_string()),
+            Self::OptionalInteger { field, .. } | Self::Limit { field, .. } => {
+                (field.get)(settings).map(|n| n.to_string())
+            }
             Self::Port(field) => Some((field.get)(settings).to_string()),
             Self::Boolean(field) => Some((field.get)(settings).to_string()),
             Self::OptionalBoolean(field) => (field.get)(settings).map(|on| on.to_string()),

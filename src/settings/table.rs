@@ -402,7 +402,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         100..=86_400_000,
         storage.retention_interval_ms,
-        "How often durable messages that have outlived their retention are removed."
+        "How often durable messages that have outlived their retention are removed. Limits on size do not wait for it."
     ),
     integer!(
         "QUEEN_CACHE_REFRESH_INTERVAL_MS",
@@ -844,6 +844,14 @@ pub(super) const TABLE: &[Setting] = &[
         kafka.session_max_ms,
         "The longest `session.timeout.ms` that a member may ask for."
     ),
+    Setting {
+        name: "QUEEN_KAFKA_DEFAULT_RETENTION_MS",
+        aliases: &[],
+        unset: Unset::Derived("for ever"),
+        unit: "ms",
+        meaning: "The `retention.ms` that a topic gets if a Kafka client creates it without one. Existing topics stay as they are.",
+        kind: Kind::Limit { max: 2_000_000_000_000, field: field!(kafka.default_retention_ms) },
+    },
     Setting {
         name: "QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES",
         aliases: &[],

@@ -25,6 +25,7 @@ SAMPLE_FIELDS = {
     "OffsetCommit": {"group_id": "empty", "topics": [{"name": TOPIC, "partitions": [{"committed_offset": 1}]}]},
     "OffsetFetch": {"group_id": "empty", "groups": [{"group_id": "empty", "topics": None}]},
     "OffsetDelete": {"group_id": GROUP, "topics": [{"name": TOPIC, "partitions": [{"partition_index": 0}]}]},
+    "DeleteRecords": {"topics": [{"name": TOPIC, "partitions": [{"partition_index": 1, "offset": 0}]}]},
     "DescribeGroups": {"groups": [GROUP]},
     "DeleteGroups": {"groups_names": ["empty"]},
 }

@@ -31,7 +31,7 @@ VERSIONS = {
         ("DeleteGroups", 0, 2), ("OffsetDelete", 0, 0), ("CreatePartitions", 0, 3), ("AlterConfigs", 0, 2),
         ("IncrementalAlterConfigs", 0, 1), ("DescribeAcls", 1, 3), ("CreateAcls", 1, 3), ("DeleteAcls", 1, 3),
         ("DescribeLogDirs", 1, 4), ("OffsetForLeaderEpoch", 2, 4), ("ElectLeaders", 0, 2),
-        ("ListPartitionReassignments", 0, 0),
+        ("ListPartitionReassignments", 0, 0), ("DeleteRecords", 0, 2),
     ]
 }
 

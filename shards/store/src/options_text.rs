@@ -56,6 +56,7 @@ options! {
     retention_s: as_i64,
     completed_retention_s: as_i64,
     max_wait_s: as_i64,
+    retention_bytes: as_i64,
     priority: as_i64,
     ttl_s: as_i64,
     max_size: as_i64,
@@ -68,8 +69,12 @@ options! {
 /// [`Load::RetentionQueues`](queen_log::store::Load::RetentionQueues).
 pub(crate) fn retains(options: &QueueOptions) -> bool {
     options.max_wait_s > 0
+        || options.size_limit_bytes().is_some()
         || options.retention_enabled && (options.retention_s > 0 || options.completed_retention_s > 0)
 }
+
+/// What the text of a queue contains if it has the topic config `retention.bytes`, as a pattern for `LIKE`.
+pub(crate) const HAS_RETENTION_BYTES: &str = r#"%"retention.bytes":%"#;
 
 #[cfg(test)]
 mod tests {

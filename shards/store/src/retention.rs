@@ -7,8 +7,13 @@
 //!   emptied.
 //! - The segments back to the newest snapshot of [producers](queen_log::kafka::producers) stay in the same way, for
 //!   their tails.
-//! - The others are removed only [`REMOVAL_DELAY_US`] after the log's start has moved past them. No statement runs that
-//!   long. So a statement whose snapshot lacks the newer segments has ended before the older ones are removed.
+//! - SQLite has one writer, and removes the others at once.
+//! - PostgreSQL removes them only [`REMOVAL_DELAY_US`] after the log's start has moved past them. No statement runs that
+//!   long. So a statement whose snapshot lacks the newer segments has ended before the older ones are removed. It only
+//!   needs their keys, so large ones are emptied at once.
+//!
+//! A partition's row also has the size of its log, as far as a [step](queen_log::retention::Trim) has measured it. Appends
+//! do not write that row. Whatever moves the start subtracts the segments that it passes.
 
 /// The time between moving the start of a log and removing the segments below it.
 pub(crate) const REMOVAL_DELAY_US: i64 = 60_000_000;
@@ -20,3 +25,7 @@ pub(crate) const STEP_BYTES: u64 = 8 * 1024 * 1024;
 /// The maximum number of segments in a step that removes those of deleted queues, and in any step on a full disk. Their
 /// pages go to SQLite's WAL, which has little space then.
 pub(crate) const STEP_SEGMENTS: u32 = 500;
+
+/// If a start passes more segments than this at once, they are not read, and the log is measured anew. No step of
+/// retention passes as many.
+pub(crate) const SUBTRACTED_SEGMENTS_MAX: u32 = 5000;

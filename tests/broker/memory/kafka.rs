@@ -153,6 +153,10 @@ impl<'a> Shape<'a> {
                 let partitions = self.indexes(|partition_index| of!(offset_delete::RequestPartition, partition_index));
                 of!(offset_delete::RequestTopic, name, partitions)
             })),
+            Api::DeleteRecords => request!(delete_records, topics: self.each(|name| {
+                let partitions = self.indexes(|partition_index| of!(delete_records::RequestPartition, partition_index));
+                of!(delete_records::RequestTopic, name, partitions)
+            })),
             Api::DescribeCluster => request!(describe_cluster),
             Api::DescribeTopicPartitions => {
                 request!(describe_topic_partitions, topics: self.each(|name| of!(describe_topic_partitions::RequestTopic, name)))

@@ -342,6 +342,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field("retentionSeconds", Kind::Integer(0), "The age at which a message is removed."),
             field("completedRetentionSeconds", Kind::Integer(0), "The age at which a consumed message is removed."),
             field(
+                "retentionBytes",
+                Kind::Integer(0),
+                "The stored bytes beyond which a partition loses its oldest messages, consumed or not. 0, the default, is no limit.",
+            ),
+            field(
                 "deadLetterQueue",
                 Kind::Boolean,
                 "Whether dead letters are kept. They are unless this and `dlqAfterMaxRetries` are both false.",

@@ -28,6 +28,8 @@ pub struct KafkaConfig {
     pub default_partitions: DefaultWidth,
     /// Whether a client creates a topic by asking for it (`QUEEN_KAFKA_AUTO_CREATE_TOPICS`).
     pub auto_creates_topics: bool,
+    /// The `retention.ms` that a new topic gets (`QUEEN_KAFKA_DEFAULT_RETENTION_MS`). `None` is for ever.
+    pub default_retention_ms: Option<u64>,
     /// The maximum number of connections of all shards (`QUEEN_KAFKA_MAX_CONNECTIONS`).
     pub max_connections: u64,
     /// Memory for the requests of all connections (`QUEEN_KAFKA_MAX_BUFFERED_BYTES`).

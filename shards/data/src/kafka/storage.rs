@@ -16,6 +16,7 @@ use queen_log::{
         time::TimeTarget,
     },
     options::{OptionsPatch, QueueOptions},
+    retention::{RecordDeletion, StartChange},
     row::QueueRow,
 };
 
@@ -136,6 +137,13 @@ pub(crate) trait Storage: 'static {
 
     /// Deletes a queue with its records and offsets.
     async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;
+
+    /// Moves the starts of a topic's partitions. Returns the starts of those that exist, in order.
+    async fn delete_records(
+        &self,
+        credential: &Credential,
+        deletion: RecordDeletion,
+    ) -> Result<Vec<StartChange>, Refusal>;
 
     /// Gives partitions their rows, unless they have them. Returns the id of each, or `None` if its topic is gone.
     async fn create_partitions(

@@ -36,7 +36,7 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         Api::JoinGroup | Api::SyncGroup | Api::Heartbeat | Api::LeaveGroup | Api::OffsetCommit | Api::OffsetFetch => {
             (Access::ReadWrite, GROUP)
         }
-        Api::DeleteTopics => (Access::Admin, TOPIC),
+        Api::DeleteTopics | Api::DeleteRecords => (Access::Admin, TOPIC),
         Api::DeleteGroups | Api::OffsetDelete => (Access::Admin, GROUP),
         Api::CreateAcls | Api::DeleteAcls | Api::ElectLeaders => (Access::Admin, CLUSTER),
     };

@@ -2,11 +2,11 @@
 //!
 //! All of them are accepted and kept, because applications declare their topics with them. Only some have an effect.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, convert::Infallible};
 
 use queen_log::{
     kafka::time::AHEAD_MAX_MS,
-    options::{Change, OptionsPatch, QueueOptions, TopicPatch},
+    options::{self, Change, OptionsPatch, QueueOptions, TopicPatch},
 };
 use queen_wire::kafka::ErrorCode;
 
@@ -133,10 +133,10 @@ impl Definition {
 }
 
 const CLEANUP_POLICY: Definition = Definition::enforced(
-    "cleanup.policy",
+    options::CLEANUP_POLICY,
     Kind::List(&["compact", "delete"]),
     "delete",
-    "With delete, retention.ms applies. With compact, records need a key; older records of a key are still kept.",
+    "With delete, retention.ms and retention.bytes apply. With compact, records need a key; older records of a key are still kept.",
 );
 const MAX_MESSAGE_BYTES: Definition = Definition::enforced(
     "max.message.bytes",
@@ -156,6 +156,18 @@ const TIMESTAMP_TYPE: Definition = Definition::enforced(
     "CreateTime",
     "Whether records have the producer's time or the broker's.",
 );
+const RETENTION_BYTES: Definition = Definition::enforced(
+    options::RETENTION_BYTES,
+    Kind::Long(i64::MIN),
+    "-1",
+    "How many stored bytes a partition keeps. Its oldest records are removed beyond that. -1 is no limit.",
+)
+.on_broker("log.retention.bytes");
+/// What is reported in its place for a [dormant](QueueOptions::dormant_retention_bytes) value.
+const DORMANT_RETENTION_BYTES: Definition = Definition {
+    documentation: "No limit is in force. A value was stored by a release in which it had no effect: set it again to apply it.",
+    ..RETENTION_BYTES
+};
 const RETENTION_MS: Definition = Definition::enforced(
     "retention.ms",
     Kind::Long(-1),
@@ -192,7 +204,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("remote.log.copy.disable", Kind::Boolean),
     Definition::kept("remote.log.delete.on.disable", Kind::Boolean),
     Definition::kept("remote.storage.enable", Kind::Boolean),
-    Definition::kept("retention.bytes", Kind::Long(i64::MIN)).or("-1").on_broker("log.retention.bytes"),
+    RETENTION_BYTES,
     RETENTION_MS,
     Definition::kept("segment.bytes", Kind::Int(14, i32::MAX)),
     Definition::kept("segment.index.bytes", Kind::Int(4, i32::MAX)),
@@ -261,23 +273,45 @@ fn retention_s(configs: &Configs) -> i64 {
     }
 }
 
+/// The size limit that these configs ask for, as the queue's option has it: 0 is none. So Kafka's 0 counts as 1.
+fn retention_bytes(configs: &Configs) -> i64 {
+    match RETENTION_BYTES.number(configs) {
+        ..0 => 0,
+        bytes => bytes.max(1),
+    }
+}
+
+/// The options of a new topic with this `retention.ms`, if there is one. The configs that it is created with go on top.
+#[must_use]
+pub fn with_retention_ms(options: QueueOptions, retention_ms: Option<u64>) -> QueueOptions {
+    let Some(retention_ms) = retention_ms else { return options };
+    let Ok(patch) = patch(&options, |configs| {
+        configs.insert(RETENTION_MS.name.to_owned(), retention_ms.to_string());
+        Ok::<_, Infallible>(())
+    });
+    patch.apply(&options, "", "").0
+}
+
 /// The patch for a change of a queue's configs. It names only what changes, so that concurrent changes add up.
 ///
 /// # Errors
 /// The error of `change`.
-pub fn patch(
-    options: &QueueOptions,
-    change: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
-) -> Result<OptionsPatch, KafkaError> {
+pub fn patch<E>(options: &QueueOptions, change: impl FnOnce(&mut Configs) -> Result<(), E>) -> Result<OptionsPatch, E> {
     let before = configs_of(options);
     let mut after = before.clone();
+    // Setting `retention.bytes` counts even if its value stays, and nothing else may touch a dormant one. No client can set
+    // it to this, so it tells whether the change has named it.
+    after.insert(RETENTION_BYTES.name.to_owned(), String::new());
     change(&mut after)?;
-    let changed = DEFINITIONS
-        .iter()
-        .map(|definition| definition.name)
-        .filter(|&name| options.topic.configs.get(name) != after.get(name));
+    let names_size_limit = after.get(RETENTION_BYTES.name).is_none_or(|value| !value.is_empty());
+    let changed = DEFINITIONS.iter().map(|definition| definition.name).filter(|&name| {
+        if name == RETENTION_BYTES.name { names_size_limit } else { options.topic.configs.get(name) != after.get(name) }
+    });
     let configs = changed.map(|name| (name.to_owned(), after.get(name).cloned())).collect();
     let mut patch = OptionsPatch::from(TopicPatch { configs, ..TopicPatch::default() });
+    if names_size_limit {
+        patch.retention_bytes = Change::Set(retention_bytes(&after));
+    }
     if [RETENTION_MS, CLEANUP_POLICY].iter().any(|definition| definition.value(&before) != definition.value(&after)) {
         let age_s = retention_s(&after);
         patch.retention_s = Change::Set(age_s);
@@ -291,13 +325,18 @@ pub fn patch(
     Ok(patch)
 }
 
-/// The configs that are set on a queue. Its retention counts too if it was set over HTTP.
+/// The configs that are set on a queue. Its retention counts too if it was set over HTTP, and only as far as it is in force.
 fn configs_of(options: &QueueOptions) -> Configs {
     let mut configs = options.topic.configs.clone();
     match if options.retention_enabled { options.retention_s } else { 0 } {
         in_force_s if in_force_s == retention_s(&configs) => None,
         0 => configs.remove(RETENTION_MS.name),
         in_force_s => configs.insert(RETENTION_MS.name.to_owned(), in_force_s.saturating_mul(1000).to_string()),
+    };
+    match options.retention_bytes {
+        in_force if in_force == retention_bytes(&configs) => None,
+        0 => configs.remove(RETENTION_BYTES.name),
+        in_force => configs.insert(RETENTION_BYTES.name.to_owned(), in_force.to_string()),
     };
     configs
 }
@@ -315,8 +354,11 @@ pub enum Source {
 
 /// The configs to report for a queue: those that are set, and those that have a default.
 pub fn describe(options: &QueueOptions) -> impl Iterator<Item = (Definition, Cow<'static, str>, Source)> + use<> {
-    let mut configs = configs_of(options);
+    let (mut configs, is_dormant) = (configs_of(options), options.dormant_retention_bytes().is_some());
     DEFINITIONS.iter().filter_map(move |&definition| match configs.remove(definition.name) {
+        None if is_dormant && definition.name == RETENTION_BYTES.name => {
+            Some((DORMANT_RETENTION_BYTES, definition.default?.into(), Source::Default))
+        }
         Some(value) => Some((definition, value.into(), Source::Topic)),
         None => Some((definition, definition.default?.into(), Source::Default)),
     })
@@ -377,6 +419,67 @@ mod tests {
             let patch = patch(&options, |configs| set(configs, "retention.ms", Some("60000"))).unwrap();
             assert_eq!(patch.apply(&options, "", "").0.completed_retention_s, kept_s);
         }
+    }
+
+    fn altered(options: &QueueOptions, name: &str, operation: i8, value: &str) -> QueueOptions {
+        patch(options, |configs| alter(configs, name, operation, Some(value))).unwrap().apply(options, "", "").0
+    }
+
+    fn reported_bytes(options: &QueueOptions) -> (String, Source) {
+        let (_, value, source) =
+            describe(options).find(|(definition, ..)| definition.name == "retention.bytes").unwrap();
+        (value.into_owned(), source)
+    }
+
+    /// As an older broker leaves it.
+    fn with_dormant_limit() -> QueueOptions {
+        QueueOptions { retention_bytes: 0, ..options_with(&[("retention.bytes", "500")]) }
+    }
+
+    #[test]
+    fn a_size_limit_is_in_force_while_the_policy_deletes() {
+        let mut options = options_with(&[("retention.bytes", "500"), ("cleanup.policy", "compact")]);
+        assert_eq!((options.size_limit_bytes(), reported_bytes(&options)), (None, ("500".into(), Source::Topic)));
+        options = altered(&options, "cleanup.policy", 2, "delete");
+        assert_eq!(options.size_limit_bytes(), Some(500));
+        for (value, limit) in [("0", Some(1)), ("-1", None), ("-7", None)] {
+            options = altered(&options, "retention.bytes", 0, value);
+            assert_eq!((options.size_limit_bytes(), options.dormant_retention_bytes()), (limit, None));
+            assert_eq!(reported_bytes(&options).0, value);
+        }
+    }
+
+    #[test]
+    fn a_dormant_size_limit_applies_only_once_it_is_set_again() {
+        let mut options = with_dormant_limit();
+        for (name, value) in [("segment.ms", "5"), ("cleanup.policy", "compact"), ("cleanup.policy", "delete")] {
+            options = altered(&options, name, 0, value);
+            assert_eq!((options.size_limit_bytes(), options.dormant_retention_bytes()), (None, Some(500)));
+            assert_eq!(reported_bytes(&options), ("-1".into(), Source::Default));
+        }
+        let set_again = altered(&options, "retention.bytes", 0, "500");
+        assert_eq!((set_again.size_limit_bytes(), set_again.dormant_retention_bytes()), (Some(500), None));
+        let deleted = altered(&options, "retention.bytes", 1, "");
+        assert_eq!((deleted.size_limit_bytes(), deleted.dormant_retention_bytes()), (None, None));
+    }
+
+    #[test]
+    fn a_size_limit_that_http_sets_or_lifts_is_reported_and_never_dormant() {
+        let set = |bytes| OptionsPatch { retention_bytes: Change::Set(bytes), ..OptionsPatch::default() };
+        let replace = OptionsPatch { replace: true, ..OptionsPatch::default() };
+        for (patch, reported) in [(set(70), "70"), (set(0), "-1"), (replace, "-1")] {
+            let options = patch.apply(&options_with(&[("retention.bytes", "500")]), "", "").0;
+            assert_eq!((&*reported_bytes(&options).0, options.dormant_retention_bytes()), (reported, None));
+        }
+    }
+
+    #[test]
+    fn the_default_retention_yields_to_a_topics_own_and_to_compaction() {
+        let options = with_retention_ms(QueueOptions::implicit(), Some(5000));
+        assert_eq!((options.retention_enabled, options.retention_s), (true, 5));
+        assert_eq!(altered(&options, "retention.ms", 0, "9000").retention_s, 9);
+        assert!(!altered(&options, "retention.ms", 0, "-1").retention_enabled);
+        assert!(!altered(&options, "cleanup.policy", 0, "compact").retention_enabled);
     }
 
     #[test]

@@ -24,6 +24,7 @@ pub mod placement;
 pub mod read;
 pub mod record;
 pub mod request;
+pub mod retention;
 pub mod row;
 pub mod segment;
 pub mod store;

@@ -9,6 +9,11 @@ pub const LEASE_CONFIGURED_S: i64 = 300;
 /// Default lease in seconds of a queue that a push or a pop creates.
 pub const LEASE_IMPLICIT_S: i64 = 60;
 
+/// The topic config that says whether a topic's records may be removed.
+pub const CLEANUP_POLICY: &str = "cleanup.policy";
+/// The topic config for [`QueueOptions::retention_bytes`].
+pub const RETENTION_BYTES: &str = "retention.bytes";
+
 /// A queue's options, in the units of the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueOptions {
@@ -40,6 +45,9 @@ pub struct QueueOptions {
     pub completed_retention_s: i64,
     /// Remove messages older than this, even if `retention_enabled` is off. 0 keeps them.
     pub max_wait_s: i64,
+    /// Remove the oldest messages of a partition beyond this many stored bytes, even if `retention_enabled` is off. 0
+    /// keeps them. Use [`size_limit_bytes`](Self::size_limit_bytes) for what is in force.
+    pub retention_bytes: i64,
     /// Stored and returned, without effect.
     pub priority: i64,
     /// Stored and returned, without effect.
@@ -72,6 +80,14 @@ pub struct TopicOptions {
     /// was not stored.
     #[serde(skip)]
     pub is_from_earlier_release: bool,
+}
+
+impl TopicOptions {
+    /// Whether its cleanup policy allows records to be deleted. The default does.
+    #[must_use]
+    pub fn allows_deletion(&self) -> bool {
+        self.configs.get(CLEANUP_POLICY).is_none_or(|policy| policy.split(',').any(|item| item.trim() == "delete"))
+    }
 }
 
 /// Which partition of a queue is the Kafka partition *n*.
@@ -137,6 +153,7 @@ impl Default for QueueOptions {
             retention_s: 0,
             completed_retention_s: 0,
             max_wait_s: 0,
+            retention_bytes: 0,
             priority: 0,
             ttl_s: 3600,
             max_size: 0,
@@ -153,6 +170,21 @@ impl QueueOptions {
     #[must_use]
     pub fn implicit() -> Self {
         Self { lease_s: LEASE_IMPLICIT_S, ..Self::default() }
+    }
+
+    /// The stored bytes beyond which a partition loses its oldest messages, if there is such a limit.
+    #[must_use]
+    pub fn size_limit_bytes(&self) -> Option<u64> {
+        (self.retention_bytes > 0 && self.topic.allows_deletion()).then(|| self.retention_bytes.cast_unsigned())
+    }
+
+    /// The value of `retention.bytes`, if an older broker has stored it and nobody has set it since.
+    ///
+    /// Older brokers keep that config without effect, and drop [`retention_bytes`](Self::retention_bytes) whenever they
+    /// write a queue's options. Whoever set it there has never seen it delete anything, so it must not do that now.
+    #[must_use]
+    pub fn dormant_retention_bytes(&self) -> Option<u64> {
+        self.topic.configs.get(RETENTION_BYTES).filter(|_| self.retention_bytes == 0)?.parse().ok()
     }
 
     /// Whether messages that exceed the retry limit are kept as dead letters.
@@ -221,6 +253,8 @@ pub struct OptionsPatch {
     pub completed_retention_s: Change<i64>,
     /// `maxWaitTimeSeconds`
     pub max_wait_s: Change<i64>,
+    /// `retentionBytes`
+    pub retention_bytes: Change<i64>,
     /// `priority`
     pub priority: Change<i64>,
     /// `ttl`
@@ -241,7 +275,7 @@ impl OptionsPatch {
     /// Applies the changes. Returns the new options, namespace and task.
     #[must_use]
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {
-        let default = QueueOptions::default();
+        let (default, had_size_limit) = (QueueOptions::default(), options.retention_bytes > 0);
         let (mut options, mut namespace, mut task) = if self.replace {
             // Kafka's clients rely on the other options of a topic, which HTTP could not set again.
             let topic = Arc::new(TopicOptions { plain_payloads: false, ..(*options.topic).clone() });
@@ -265,6 +299,11 @@ impl OptionsPatch {
         self.retention_s.apply(&mut options.retention_s, default.retention_s);
         self.completed_retention_s.apply(&mut options.completed_retention_s, default.completed_retention_s);
         self.max_wait_s.apply(&mut options.max_wait_s, default.max_wait_s);
+        if self.retention_bytes != Change::Keep || had_size_limit && self.replace {
+            // It would look like a value that waits to be set again. A patch from Kafka brings the new one.
+            Arc::make_mut(&mut options.topic).configs.remove(RETENTION_BYTES);
+        }
+        self.retention_bytes.apply(&mut options.retention_bytes, default.retention_bytes);
         self.priority.apply(&mut options.priority, default.priority);
         self.ttl_s.apply(&mut options.ttl_s, default.ttl_s);
         self.max_size.apply(&mut options.max_size, default.max_size);

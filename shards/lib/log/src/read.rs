@@ -112,7 +112,7 @@ pub enum Read {
         /// Only this one, if given.
         id: Option<QueueId>,
     },
-    /// The segment of a partition that holds a record: [`ReadAnswer::SegmentAt`].
+    /// The segments of a partition that may hold a record: [`ReadAnswer::SegmentAt`].
     SegmentAt(PartitionId, TimeTarget),
     /// The stored bytes of a queue's first 100,000 partitions: [`ReadAnswer::PartitionBytes`].
     PartitionBytes(QueueId),
@@ -222,8 +222,9 @@ pub struct Depth {
 pub enum ReadAnswer {
     /// Topics.
     Topics(Vec<TopicRow>),
-    /// The segment, if there is such a record.
-    SegmentAt(Option<TimedSegment>),
+    /// The segment that the target chooses, if any. If the log starts inside it, its time may be that of a deleted record:
+    /// then the one follows that the target chooses among the later ones.
+    SegmentAt(Vec<TimedSegment>),
     /// The names of partitions with their sizes, in the order of creation.
     PartitionBytes(Vec<(Arc<str>, u64)>),
     /// Queues.

@@ -17,6 +17,7 @@ use crate::{
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
     record::Records,
+    retention::{RecordDeletion, StartChange},
     row::{Failures, QueueRow},
     segment::Segment,
     trace::Trace,
@@ -75,6 +76,8 @@ pub enum Request {
         /// Its name.
         queue: Arc<str>,
     },
+    /// Delete the messages below some offsets.
+    DeleteRecords(RecordDeletion),
     /// Read lists and counts, straight from the store.
     Read(Read),
     /// Read the positions of consumer groups.
@@ -518,6 +521,8 @@ pub enum Answer {
     Configured(QueueRow),
     /// To a deletion: whether the queue existed.
     Deleted(bool),
+    /// To a deletion of messages: the starts of those of its partitions that exist, in order.
+    RecordsDeleted(Vec<StartChange>),
     /// To a read.
     Read(ReadAnswer),
     /// To a request for the positions of groups.

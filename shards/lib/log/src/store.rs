@@ -28,6 +28,7 @@ use crate::{
     key::{KeyName, KeyRange, KeyRow},
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
+    retention::{QueueName, RecordDeletion, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
     trace::NewTrace,
@@ -156,9 +157,17 @@ pub enum Load {
     KafkaMembers(GroupId),
     /// The store's time: [`Loaded::Clock`].
     Clock,
-    /// The queues of all tenants that have retention configured, at most 10,000, without their groups:
-    /// [`Loaded::Queues`].
-    RetentionQueues,
+    /// A [page](crate::retention::QUEUES_PER_PAGE) of the queues of all tenants that have retention configured, ordered
+    /// by id and without their groups: [`Loaded::Queues`].
+    RetentionQueues {
+        /// The last id of the previous page; the default for the first page.
+        after: QueueId,
+    },
+    /// The same of the queues that have the topic config `retention.bytes`, in force or not.
+    TopicsWithRetentionBytes {
+        /// The last id of the previous page; the default for the first page.
+        after: QueueId,
+    },
     /// The partitions with segments whose timestamp is `since_us` or later, and what else has changed since then:
     /// [`Loaded::Changed`].
     Changed {
@@ -243,7 +252,7 @@ pub struct ChangedPartition {
     pub stamp_us: i64,
 }
 
-/// A partition that was created, has a new epoch, or whose oldest messages retention has removed.
+/// A partition that was created, has a new epoch, or whose oldest messages were removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedStart {
     /// Its queue.
@@ -448,8 +457,17 @@ pub enum Admin {
         /// The new duration, from now.
         for_us: i64,
     },
-    /// Removes expired messages: [`AdminOutcome::Retained`].
+    /// Moves starts past old messages: [`AdminOutcome::Retained`].
     Retain(Retain),
+    /// Moves the starts of partitions that are too large: [`AdminOutcome::Trimmed`].
+    Trim(Trim),
+    /// Moves starts to given offsets: [`AdminOutcome::RecordsDeleted`].
+    DeleteRecords(Arc<RecordDeletion>),
+    /// Frees the space of segments below the starts, in any queue: [`AdminOutcome::Reclaimed`].
+    Reclaim {
+        /// Maximum number of partitions, and of segments.
+        limit: u32,
+    },
     /// Changes a consumer group on some queues: [`AdminOutcome::Group`].
     Group(GroupStep),
     /// Reads or writes Kafka's groups: [`AdminOutcome::KafkaGroups`].
@@ -468,19 +486,6 @@ pub enum Admin {
     },
 }
 
-/// One step of retention in one queue. It touches at most `limit` segments and partitions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Retain {
-    /// The queue.
-    pub queue: QueueId,
-    /// Removes segments of this age or older.
-    pub age_us: Option<i64>,
-    /// Removes segments of this age or older that every group has consumed. If there is no group, none are removed.
-    pub consumed_age_us: Option<i64>,
-    /// Maximum number of segments.
-    pub limit: u32,
-}
-
 /// The outcome of an [`Admin`] operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminOutcome {
@@ -497,13 +502,20 @@ pub enum AdminOutcome {
         /// The cursors.
         cursors: Vec<CursorRow>,
     },
-    /// What one step removed.
+    /// What a step of retention by age has done.
     Retained {
-        /// The partitions whose log starts later now, each with its new log start.
-        starts: Vec<(PartitionId, u64)>,
-        /// Number of removed messages.
-        messages: u64,
-        /// Whether the limit was reached, so that there may be more to remove.
+        /// The starts that have moved.
+        starts: Vec<StartChange>,
+        /// [`Retain::after`] of the next step, if the limit was reached.
+        resume_after: Option<u64>,
+    },
+    /// What a step of retention by size has done. `None` if the queue is gone or has no limit.
+    Trimmed(Option<Trimmed>),
+    /// The queue, and the starts of those of the named partitions that exist, in order.
+    RecordsDeleted(QueueName, Vec<StartChange>),
+    /// Space was freed.
+    Reclaimed {
+        /// Whether the limit was reached, so that there may be more to free.
         more: bool,
     },
     /// What has changed.

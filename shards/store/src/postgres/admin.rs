@@ -12,7 +12,7 @@ use super::{
     create::{self, NewQueue},
     epochs, groups, kafka_groups, keys, load,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
-    queue_mode, retain,
+    queue_mode, reclaim, retain,
     session::{QueryError, Session, Sql},
     traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
@@ -96,6 +96,11 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
         }
         Admin::Extend { tenant, lease, for_us } => extend(session, *tenant, *lease, *for_us).await,
         Admin::Retain(step) => retain::retain(session, step).await,
+        Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(session, step).await?)),
+        Admin::DeleteRecords(deletion) => {
+            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(session, &deletion.starts).await?))
+        }
+        Admin::Reclaim { limit } => Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(session, *limit).await? }),
         Admin::Prune { limit } => {
             let more = keys::prune(session, *limit).await? | traces::prune(session, *limit).await?;
             Ok(AdminOutcome::Pruned { more })

@@ -7,7 +7,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     Server,
-    retain::fits_step,
+    reclaim::fits_step,
     session::{QueryError, Session, Sql},
     values::{Id, id},
 };

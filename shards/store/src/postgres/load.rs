@@ -3,10 +3,11 @@
 use queen_ids::TenantId;
 use queen_log::{
     id::QueueId,
+    retention::QUEUES_PER_PAGE,
     row::{GroupRow, QueueRow},
     store::{Load, Loaded},
 };
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, types::Type};
 
 use super::{
     changes, kafka_groups, keys,
@@ -17,6 +18,7 @@ use super::{
         partition_from, queue_columns,
     },
 };
+use crate::options_text::HAS_RETENTION_BYTES;
 
 const QUEUE: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), " FROM ", queue_by_name!("$1", "$2"), " q"),
@@ -40,8 +42,20 @@ const DISCOVER: Sql = Sql {
     types: &[Type::UUID, Type::TEXT, Type::TEXT],
 };
 const RETAINING: Sql = Sql {
-    text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.retains ORDER BY q.id LIMIT 10000"),
-    types: &[],
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.id > $1 AND q.retains ORDER BY q.id LIMIT $2"
+    ),
+    types: &[Type::UUID, Type::INT8],
+};
+const WITH_OPTIONS: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.id > $1 AND q.options LIKE $3 ORDER BY q.id LIMIT $2"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::TEXT],
 };
 const PARTITION: Sql = Sql {
     text: concat!("SELECT ", partition_columns!(), " FROM ", partition_from!(partition_by_name!("$1", "$2"))),
@@ -158,11 +172,12 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let queues = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<_, _>>()?;
             Loaded::Queues(with_groups(session, queues).await?)
         }
-        Load::RetentionQueues => {
-            let rows = session.query(&RETAINING, &[]).await?;
-            Loaded::Queues(
-                rows.iter().map(|row| Ok((values::queue(row, 0)?, Vec::new()))).collect::<Result<_, QueryError>>()?,
-            )
+        Load::RetentionQueues { after } => {
+            without_groups(&session.query(&RETAINING, &[&Id(*after), &i64::from(QUEUES_PER_PAGE)]).await?)?
+        }
+        Load::TopicsWithRetentionBytes { after } => {
+            let limit = i64::from(QUEUES_PER_PAGE);
+            without_groups(&session.query(&WITH_OPTIONS, &[&Id(*after), &limit, &HAS_RETENTION_BYTES]).await?)?
         }
         Load::Partition { queue, name } => {
             let rows = session.query(&PARTITION, &[&Id(*queue), &&**name]).await?;
@@ -229,6 +244,11 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         }
         Load::Changed { since_us } => changes::since(session, *since_us).await?,
     })
+}
+
+fn without_groups(rows: &[Row]) -> Result<Loaded, QueryError> {
+    let queues = rows.iter().map(|row| Ok((values::queue(row, 0)?, Vec::new())));
+    queues.collect::<Result<_, QueryError>>().map(Loaded::Queues)
 }
 
 /// Loads a queue by name.

@@ -130,6 +130,21 @@ macro_rules! segment_at {
     };
 }
 
+/// The first `$limit` segments of a partition from the one that holds an offset on, in order, without their data: `at`,
+/// `base`, `next`, `stamp_us` and `bytes`. With `below`, only those that end by that offset.
+macro_rules! segments_from {
+    ($partition:literal, $offset:literal, $limit:literal $(, below $end:literal)?) => {
+        concat!(
+            "(SELECT ctid AS at, base, next, stamp_us, coalesce(bytes, octet_length(data)) AS bytes FROM queen.segment",
+            concat!(" WHERE partition_id = ", $partition, " AND next > ", $offset),
+            concat!(" AND base >= coalesce((SELECT base FROM queen.segment WHERE partition_id = ", $partition),
+            concat!(" AND base <= ", $offset, " ORDER BY base DESC LIMIT 1), 0)"),
+            $(concat!(" AND base < ", $end, " AND next <= ", $end),)?
+            concat!(" ORDER BY base LIMIT ", $limit, ")")
+        )
+    };
+}
+
 /// The place of the dead letter with an id.
 macro_rules! letter_place {
     ($id:expr) => {
@@ -150,3 +165,4 @@ pub(super) use queue_by_id;
 pub(super) use queue_by_name;
 pub(super) use queues_of;
 pub(super) use segment_at;
+pub(super) use segments_from;

@@ -12,8 +12,8 @@
 //! schema    migrations                         rights    what the database role may do
 //! faults    errors, counted and logged         lane      connections that commit
 //! commit    a batch as one statement           trial     a test write
-//! load, create, admin, retain, read, keys, groups, letters, messages, summary, traces, declarations, control, usage,
-//! survey: the other jobs
+//! load, create, admin, retain, reclaim, read, keys, groups, letters, messages, summary, traces, declarations, control,
+//! usage, survey: the other jobs
 //! ```
 //!
 //! A lost connection is replaced at once. If that fails, the server counts as unreachable, and jobs fail immediately.
@@ -58,6 +58,7 @@ mod pool;
 mod primary;
 mod queue_mode;
 mod read;
+mod reclaim;
 mod registry;
 mod retain;
 mod rights;

@@ -1,126 +1,161 @@
-//! Runs a step of retention. [`crate::retention`] has the rules.
+//! Moves the starts of logs: by age, by size, or to given offsets. [`super::reclaim`] frees the space below them.
 
-use queen_log::store::{AdminOutcome, Retain};
-use tokio_postgres::types::Type;
+use queen_log::{
+    id::PartitionId,
+    retention::{Retain, StartChange, Trim, Trimmed},
+    store::AdminOutcome,
+};
+use tokio_postgres::{Row, types::Type};
 
 use super::{
+    lookup::{queue_by_id, segments_from},
     session::{QueryError, Session, Sql},
-    values::{Id, count, get, id, is_snapshot},
+    values::{Id, count, get, id},
 };
-use crate::retention::{REMOVAL_DELAY_US, STEP_BYTES};
+use crate::{options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 
-/// Whether the segment `s` fits into a step of `$bytes` bytes, after the rows before it. The first one always fits.
-macro_rules! fits_step {
-    ($bytes:literal) => {
-        concat!("sum(s.bytes) OVER (ROWS UNBOUNDED PRECEDING) - s.bytes < ", $bytes)
+/// The high watermark of a partition `p`.
+macro_rules! log_end {
+    () => {
+        "coalesce((SELECT next FROM queen.segment WHERE partition_id = p.id ORDER BY base DESC LIMIT 1), 0)"
     };
 }
-pub(super) use fits_step;
 
-/// Removes segments that an earlier step has released: at most `$2` and about `$3` bytes, from the first `$2` partitions
-/// that have any. The newest segments of a partition stay, and are emptied if all their messages are released. If that
-/// was all, these partitions are finished, and `removed_start` is updated. Partitions that another broker has locked are
-/// skipped. Returns whether there may be more.
-const REMOVE: Sql = Sql {
+/// Finds the new starts of the first `$3` partitions behind the number `$2`: the first segment that is neither `$4` old,
+/// nor `$5` old and consumed by every group. A group without a cursor has consumed all messages older than its start. It
+/// passes at most `$3` segments of each, and tells if it has stopped there.
+const EXPIRED: Sql = Sql {
     text: concat!(
-        "WITH due AS MATERIALIZED (
-            SELECT p.id, p.removable_start FROM queen.partition p
-            WHERE p.queue_id = $1 AND p.removable_start > p.removed_start
-            AND p.removable_us <= (extract(epoch FROM now()) * 1000000)::int8
-            ORDER BY p.number LIMIT $2 FOR UPDATE SKIP LOCKED),
-        newest AS MATERIALIZED (
-            SELECT p.id, p.removable_start, n.base FROM due p CROSS JOIN LATERAL (
-                SELECT s.base FROM queen.segment s WHERE s.partition_id = p.id AND ",
-        is_snapshot!(),
-        "
-                ORDER BY s.base DESC LIMIT 1) n),
-        released AS MATERIALIZED (
-            SELECT s.at, s.stays, ",
-        fits_step!("$3"),
-        " AS fits FROM (
-                SELECT s.* FROM newest n CROSS JOIN LATERAL (
-                    SELECT s.ctid AS at, s.base >= n.base AS stays, coalesce(s.bytes, octet_length(s.data)) AS bytes
-                    FROM queen.segment s
-                    WHERE s.partition_id = n.id AND s.base < n.removable_start AND s.next <= n.removable_start
-                    AND (s.base < n.base OR coalesce(s.bytes, octet_length(s.data)) > 0) ORDER BY s.base) s
-                LIMIT $2) s),
-        gone AS (DELETE FROM queen.segment WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND NOT stays))),
-        emptied AS (
-            UPDATE queen.segment SET data = '', bytes = 0
-            WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND stays))),
-        step AS MATERIALIZED (SELECT count(*) < $2 AND coalesce(bool_and(fits), true) AS is_last FROM released),
-        done AS (
-            UPDATE queen.partition p SET removed_start = due.removable_start FROM due
-            WHERE (SELECT is_last FROM step) AND p.id BETWEEN due.id AND due.id)
-        SELECT NOT step.is_last OR (SELECT count(*) FROM due) = $2 FROM step"
+        "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us)
+        SELECT p.id, p.log_start, coalesce(kept.base, ",
+        log_end!(),
+        "), p.number, coalesce(kept.place > $3, false)
+        FROM (SELECT * FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3) p
+        CROSS JOIN LATERAL (
+            SELECT min(done) AS next FROM (
+                SELECT c.next AS done FROM queen.cursor c WHERE $5 IS NOT NULL AND c.partition_id = p.id
+                UNION ALL
+                SELECT coalesce((SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id
+                    AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
+                FROM queen.queue_group g WHERE $5 IS NOT NULL AND g.queue_id = p.queue_id AND NOT EXISTS (
+                    SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name OFFSET 0)
+            ) d) consumed
+        LEFT JOIN LATERAL (
+            SELECT s.base, s.place FROM (SELECT s.*, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS place FROM ",
+        segments_from!("p.id", "p.log_start", "$3 + 1"),
+        " s) s
+            WHERE s.place > $3 OR (s.stamp_us <= (SELECT us FROM now) - $4
+                OR s.stamp_us <= (SELECT us FROM now) - $5 AND s.next <= consumed.next) IS NOT TRUE
+            LIMIT 1) kept ON true"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8],
-};
-/// Moves the starts of logs. The new start is the end of the last segment, among the first `$4` retained ones, that is
-/// at least `$2` old, or at least `$3` old and consumed by every group. A group without a cursor has consumed all
-/// messages older than its start. Returns the old and new starts.
-const MOVE: Sql = Sql {
-    text: "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
-        moves AS MATERIALIZED (
-            SELECT p.id, p.log_start, greatest(
-                (SELECT max(s.next) FROM (
-                    SELECT k.next, k.stamp_us FROM queen.segment k WHERE k.partition_id = p.id AND k.base >= p.log_start
-                    ORDER BY k.base LIMIT $4) s
-                 WHERE s.stamp_us <= now.us - $2),
-                (SELECT max(s.next) FROM (
-                    SELECT k.next, k.stamp_us FROM queen.segment k WHERE k.partition_id = p.id AND k.base >= p.log_start
-                    ORDER BY k.base LIMIT $4) s
-                 WHERE s.stamp_us <= now.us - $3 AND s.next <= (
-                    SELECT min(done) FROM (
-                        SELECT c.next AS done FROM queen.cursor c WHERE c.partition_id = p.id
-                        UNION ALL
-                        SELECT coalesce((SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id
-                            AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
-                        FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND NOT EXISTS (
-                            SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name
-                            OFFSET 0)
-                    ) d))) AS start
-            FROM queen.partition p CROSS JOIN now WHERE p.queue_id = $1
-        ),
-        held AS MATERIALIZED (
-            SELECT m.* FROM (SELECT * FROM (SELECT * FROM moves WHERE start > log_start LIMIT $4) m ORDER BY id) m
-            CROSS JOIN LATERAL (SELECT FROM queen.partition p WHERE p.id = m.id AND p.log_start = m.log_start FOR UPDATE) p)
-        UPDATE queen.partition p SET log_start = h.start, changed_us = (SELECT us FROM now)
-        FROM held h WHERE p.id BETWEEN h.id AND h.id
-        RETURNING p.id, h.log_start, h.start",
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
-};
-/// Releases segments below the log's start, to be removed after `$2`. A start that moves while an earlier release is
-/// pending has to wait for that one.
-const RELEASE: Sql = Sql {
-    text: "UPDATE queen.partition SET removable_start = log_start,
-            removable_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8 + $2
-        WHERE id = ANY(ARRAY(
-            SELECT p.id FROM (SELECT id FROM (
-                SELECT id FROM queen.partition
-                WHERE queue_id = $1 AND removable_start = removed_start AND log_start > removable_start OFFSET 0) c
-                ORDER BY id) c
-            CROSS JOIN LATERAL (SELECT id FROM queen.partition
-                WHERE id = c.id AND removable_start = removed_start AND log_start > removable_start FOR UPDATE) p))",
-    types: &[Type::UUID, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
 };
 
-/// Removes segments that an earlier step has released. Once all of them are gone, moves the starts of logs.
+const OPTIONS: Sql = Sql { text: concat!("SELECT options FROM ", queue_by_id!("$1"), " q"), types: &[Type::UUID] };
+
+/// Measures at most `$3` more segments of each partition, and finds its new start: the first segment behind which less
+/// than `$2` bytes are measured. It passes at most `$3` segments, and tells if either limit was reached.
+const OVERSIZED: Sql = Sql {
+    text: concat!(
+        "WITH held AS MATERIALIZED (
+            SELECT p.id, p.log_start, CASE WHEN p.is_measured THEN p.measured_next ELSE p.log_start END AS next,
+                CASE WHEN p.is_measured THEN p.measured_bytes ELSE 0 END AS bytes
+            FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL (
+                SELECT *, measured_start = log_start AND measured_bytes IS NOT NULL AS is_measured
+                FROM queen.partition WHERE id = w.id FOR UPDATE) p),
+        measured AS MATERIALIZED (
+            SELECT h.id, h.log_start, new.next, h.bytes + coalesce(new.bytes, 0) AS bytes, new.segments
+            FROM held h CROSS JOIN LATERAL (
+                SELECT max(s.next) AS next, sum(s.bytes) AS bytes, count(*) AS segments FROM ",
+        segments_from!("h.id", "h.next", "$3"),
+        " s) new),
+        noted AS (
+            UPDATE queen.partition p SET measured_start = m.log_start, measured_next = m.next, measured_bytes = m.bytes
+            FROM measured m WHERE m.segments > 0 AND p.id BETWEEN m.id AND m.id)
+        SELECT m.id, m.log_start, coalesce(kept.base, m.log_start), m.segments = $3 OR coalesce(kept.place > $3, false)
+        FROM measured m LEFT JOIN LATERAL (
+            SELECT s.base, s.place FROM (
+                SELECT s.base, row_number() OVER oldest AS place, sum(s.bytes) OVER oldest AS passed FROM ",
+        segments_from!("m.id", "m.log_start", "$3 + 1"),
+        " s WINDOW oldest AS (ROWS UNBOUNDED PRECEDING)) s
+            WHERE s.place > $3 OR m.bytes - s.passed < $2 LIMIT 1) kept ON true"
+    ),
+    types: &[Type::UUID_ARRAY, Type::INT8, Type::INT8],
+};
+
+/// Moves the starts of partitions, which are sorted, forward and not beyond their ends. Subtracts the segments that they
+/// pass from the measured sizes, unless there are more than `$3`. Returns the old and the new starts.
+const ADVANCE: Sql = Sql {
+    text: concat!(
+        "WITH held AS MATERIALIZED (
+            SELECT p.*, CASE WHEN w.start BETWEEN p.log_start AND ",
+        log_end!(),
+        " THEN w.start ELSE p.log_start END AS start
+            FROM unnest($1::uuid[], $2::int8[]) AS w(id, start)
+            CROSS JOIN LATERAL (SELECT * FROM queen.partition WHERE id = w.id FOR UPDATE) p),
+        moved AS (
+            UPDATE queen.partition p SET log_start = h.start, measured_start = h.start,
+                changed_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8,
+                measured_bytes = CASE WHEN h.measured_start = h.log_start AND h.start < h.measured_next
+                    THEN h.measured_bytes - (SELECT CASE WHEN count(*) <= $3 THEN coalesce(sum(s.bytes), 0) END FROM ",
+        segments_from!("h.id", "h.log_start", "$3 + 1", below "h.start"),
+        " s) END
+            FROM held h WHERE h.start > h.log_start AND p.id BETWEEN h.id AND h.id)
+        SELECT id, log_start, start FROM held"
+    ),
+    types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8],
+};
+
 pub(super) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutcome, QueryError> {
-    let (queue, limit) = (Id(step.queue), i64::from(step.limit));
-    let rows = session.query(&REMOVE, &[&queue, &limit, &STEP_BYTES.cast_signed()]).await?;
-    if get(rows.first().expect("it returns one row"), 0)? {
-        // Finding new starts reads every partition, so steps that still have segments to remove skip it.
-        return Ok(AdminOutcome::Retained { starts: Vec::new(), messages: 0, more: true });
+    let (after, limit) = (step.after.cast_signed(), i64::from(step.limit));
+    let rows = session.query(&EXPIRED, &[&Id(step.queue), &after, &limit, &step.age_us, &step.consumed_age_us]).await?;
+    let mut resume_after = rows.get(step.limit as usize - 1).map(|last| count(last, 3)).transpose()?;
+    for row in rows.iter().rev() {
+        if get(row, 4)? {
+            resume_after = Some(count(row, 3)? - 1);
+        }
     }
-    let moved = session.query(&MOVE, &[&queue, &step.age_us, &step.consumed_age_us, &limit]).await?;
-    session.query(&RELEASE, &[&queue, &REMOVAL_DELAY_US]).await?;
-    let (mut starts, mut messages) = (Vec::with_capacity(moved.len()), 0);
-    for row in &moved {
-        let (old, new) = (count(row, 1)?, count(row, 2)?);
-        messages += new - old;
-        starts.push((id(row, 0)?, new));
+    Ok(AdminOutcome::Retained { starts: advance_to_found(session, &rows).await?, resume_after })
+}
+
+pub(super) async fn trim(session: &Session, step: &Trim) -> Result<Option<Trimmed>, QueryError> {
+    let queue = session.query(&OPTIONS, &[&Id(step.queue)]).await?;
+    let options = queue.first().map(|row| get(row, 0)).transpose()?.map(options_text::read);
+    let Some(limit_bytes) = options.and_then(|options| options.size_limit_bytes()) else { return Ok(None) };
+    let ids: Vec<_> = step.partitions.iter().copied().map(Id).collect();
+    let rows = session.query(&OVERSIZED, &[&ids, &limit_bytes.cast_signed(), &i64::from(step.limit)]).await?;
+    let mut unfinished = Vec::new();
+    for row in &rows {
+        if get(row, 3)? {
+            unfinished.push(id(row, 0)?);
+        }
     }
-    let more = starts.len() as i64 >= limit;
-    Ok(AdminOutcome::Retained { starts, messages, more })
+    Ok(Some(Trimmed { starts: advance_to_found(session, &rows).await?, unfinished }))
+}
+
+/// Moves the starts of partitions to these offsets, and returns the changes of all that exist.
+pub(super) async fn advance(session: &Session, starts: &[(PartitionId, u64)]) -> Result<Vec<StartChange>, QueryError> {
+    if starts.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (ids, offsets): (Vec<_>, Vec<_>) = starts.iter().map(|&(id, start)| (Id(id), start.cast_signed())).unzip();
+    let rows = session.query(&ADVANCE, &[&ids, &offsets, &i64::from(SUBTRACTED_SEGMENTS_MAX)]).await?;
+    rows.iter().map(start_change).collect()
+}
+
+/// The same for the starts that a statement has found, where they are later than the present ones.
+async fn advance_to_found(session: &Session, found: &[Row]) -> Result<Vec<StartChange>, QueryError> {
+    let mut starts = Vec::new();
+    for row in found {
+        let StartChange { partition, before, after } = start_change(row)?;
+        if after > before {
+            starts.push((partition, after));
+        }
+    }
+    starts.sort_unstable();
+    advance(session, &starts).await
+}
+
+fn start_change(row: &Row) -> Result<StartChange, QueryError> {
+    Ok(StartChange { partition: id(row, 0)?, before: count(row, 1)?, after: count(row, 2)? })
 }

@@ -35,6 +35,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_8.sql")),
     Migration::Additive(include_str!("schema_3_9.sql")),
     Migration::Additive(include_str!("schema_3_10.sql")),
+    Migration::Additive(include_str!("schema_3_11.sql")),
 ];
 
 /// The version that this broker writes.

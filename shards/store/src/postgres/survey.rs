@@ -75,7 +75,7 @@ const BYTES: Sql = Sql {
         queue_by_id!("p.queue_id"),
         " q CROSS JOIN LATERAL (
             SELECT coalesce(s.bytes, octet_length(s.data)) AS bytes FROM queen.segment s
-            WHERE q.tenant = ANY ($4) AND s.partition_id = p.id AND s.base >= p.log_start OFFSET 0) s
+            WHERE q.tenant = ANY ($4) AND s.partition_id = p.id AND s.next > p.log_start OFFSET 0) s
         GROUP BY q.tenant"
     ),
     types: &[Type::UUID_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::UUID_ARRAY],

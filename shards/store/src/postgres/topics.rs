@@ -46,27 +46,29 @@ const BYTES: Sql = Sql {
     types: &[Type::UUID],
 };
 
+/// The segments of the partition `$1` that begin at `$2` or later, and have messages that are kept.
 macro_rules! kept_segments {
     () => {
-        "SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms FROM queen.segment
-        WHERE partition_id = $1 AND next > (SELECT log_start FROM queen.partition WHERE id = $1)"
+        "WITH p AS MATERIALIZED (SELECT log_start FROM queen.partition WHERE id = $1)
+        SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms, (SELECT log_start FROM p) FROM queen.segment
+        WHERE partition_id = $1 AND base >= $2 AND next > (SELECT log_start FROM p)"
     };
 }
 
-/// The search starts behind the last segment that was stored before `$3`.
+/// The search starts behind the last segment that was stored before `$4`.
 const FIRST_FROM: Sql = Sql {
     text: concat!(
         kept_segments!(),
-        " AND coalesce(time_max_ms, stamp_us / 1000) >= $2 AND base >= coalesce((
-            SELECT next FROM queen.segment WHERE partition_id = $1 AND stamp_us < $3 ORDER BY base DESC LIMIT 1), 0)
+        " AND coalesce(time_max_ms, stamp_us / 1000) >= $3 AND base >= coalesce((
+            SELECT next FROM queen.segment WHERE partition_id = $1 AND stamp_us < $4 ORDER BY base DESC LIMIT 1), 0)
         ORDER BY base LIMIT 1"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 
 const LATEST: Sql = Sql {
     text: concat!(kept_segments!(), " ORDER BY coalesce(time_max_ms, stamp_us / 1000) DESC, base LIMIT 1"),
-    types: &[Type::UUID],
+    types: &[Type::UUID, Type::INT8],
 };
 
 pub(super) async fn list(
@@ -99,14 +101,32 @@ pub(super) async fn segment_at(
     session: &Session,
     partition: PartitionId,
     target: TimeTarget,
+) -> Result<Vec<TimedSegment>, QueryError> {
+    let first = segment_from(session, partition, 0, target).await?;
+    let second = match first.as_ref().filter(|first| first.is_partial()) {
+        Some(first) => segment_from(session, partition, first.row.next, target).await?,
+        None => None,
+    };
+    Ok(first.into_iter().chain(second).collect())
+}
+
+async fn segment_from(
+    session: &Session,
+    partition: PartitionId,
+    base: u64,
+    target: TimeTarget,
 ) -> Result<Option<TimedSegment>, QueryError> {
+    let (partition, base) = (Id(partition), base.cast_signed());
     let rows = match target {
         TimeTarget::From(time_ms) => {
-            session.query(&FIRST_FROM, &[&Id(partition), &time_ms, &TimeTarget::earliest_stamp_us(time_ms)]).await?
+            session.query(&FIRST_FROM, &[&partition, &base, &time_ms, &TimeTarget::earliest_stamp_us(time_ms)]).await?
         }
-        TimeTarget::Latest => session.query(&LATEST, &[&Id(partition)]).await?,
+        TimeTarget::Latest => session.query(&LATEST, &[&partition, &base]).await?,
     };
-    rows.first().map(|row| Ok(TimedSegment { row: values::segment(row)?, time_max_ms: get(row, 6)? })).transpose()
+    let segment = |row| {
+        Ok(TimedSegment { row: values::segment(row)?, time_max_ms: get(row, 6)?, log_start: values::count(row, 7)? })
+    };
+    rows.first().map(segment).transpose()
 }
 
 pub(super) async fn partition_bytes(session: &Session, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>, QueryError> {

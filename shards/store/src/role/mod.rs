@@ -6,6 +6,7 @@
 //! Nothing here blocks, so the task may run on a data shard's executor.
 
 mod control;
+mod dormant_limits;
 mod peers;
 mod survey;
 mod unconfirmed;
@@ -43,6 +44,7 @@ use queen_wire::mesh::{Message, Place, QueueName};
 
 use self::{
     control::ControlState,
+    dormant_limits::DormantLimits,
     peers::Peers,
     survey::SurveyState,
     unconfirmed::UnconfirmedAnswers,
@@ -153,6 +155,7 @@ struct Role {
     control: ControlState,
     usage: UsageState,
     survey: SurveyState,
+    dormant_limits: DormantLimits,
     /// The maintenance switches for pushes and pops that are in force.
     switches: Option<(bool, bool)>,
     peers: Option<Peers>,
@@ -200,6 +203,10 @@ impl Role {
         let control = ControlState::new(control, database.is_shared().then_some(reconcile_interval));
         let health = database.health();
         on_event(event_of(&health));
+        let mut dormant_limits = DormantLimits::default();
+        if !matches!(health, Health::Disconnected(_)) {
+            dormant_limits.resume(&database);
+        }
         Self {
             database,
             log,
@@ -213,6 +220,7 @@ impl Role {
             control,
             usage: UsageState::default(),
             survey: SurveyState::new(config.metrics_names_max),
+            dormant_limits,
             switches: None,
             peers: peers.map(Peers::new),
             has_tenants: config.has_tenants,
@@ -440,6 +448,7 @@ impl Role {
             control::JOB => return self.control.done(outcome, &self.database, &self.port),
             usage::JOB => return self.usage.written(outcome, durable_limits(&self.control), &self.on_event),
             survey::JOB => return self.survey.read(outcome, &mut self.usage, &self.on_event, &self.database),
+            dormant_limits::JOB => return self.dormant_limits.read(outcome, &self.database),
             unconfirmed::JOB => return self.unconfirmed.done(outcome.map(drop), &self.port),
             _ => {}
         }
@@ -547,6 +556,7 @@ impl Role {
             self.log.store_is_back(self.now_us());
             self.load_declarations();
             self.control.reload(&self.database);
+            self.dormant_limits.resume(&self.database);
         }
     }
 }

@@ -11,7 +11,7 @@ use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 use super::{
     columns::{self, CURSOR},
     create::{self, NewQueue},
-    epochs, groups, kafka_groups, keys, queue_mode, retain, traces,
+    epochs, groups, kafka_groups, keys, queue_mode, reclaim, retain, traces,
 };
 use crate::{options_text, random};
 
@@ -26,7 +26,14 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
         }
         Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
         Admin::Extend { tenant, lease, for_us } => extend(connection, *tenant, *lease, *for_us, now_us),
-        Admin::Retain(step) => retain::retain(connection, step, appended_bytes, now_us),
+        Admin::Retain(step) => retain::retain(connection, step, now_us),
+        Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(connection, step)?)),
+        Admin::DeleteRecords(deletion) => {
+            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(connection, &deletion.starts)?))
+        }
+        Admin::Reclaim { limit } => {
+            Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(connection, *limit, appended_bytes)? })
+        }
         Admin::Prune { limit } => {
             let more = keys::prune(connection, *limit, now_us)? | traces::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })
@@ -94,7 +101,7 @@ pub(super) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &st
     Ok(removed > 0)
 }
 
-/// Deletes a queue. Its segments are left to [`retain::remove_dropped`], because all writes wait for this.
+/// Deletes a queue. Its segments are left to [`reclaim::remove_dropped`], because all writes wait for this.
 fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueId>> {
     let id: Option<[u8; 16]> = connection
         .prepare_cached("DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id")?

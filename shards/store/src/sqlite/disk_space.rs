@@ -236,7 +236,15 @@ pub(super) fn full_disk_reason() -> Box<str> {
 /// if it records what was consumed, and most if it frees space.
 fn spare_pages(job: &Job) -> u64 {
     let adds_data = match job {
-        Job::Log(Work::Admin(Admin::Delete { .. } | Admin::Retain(_) | Admin::Prune { .. })) | Job::Remove(_) => {
+        Job::Log(Work::Admin(
+            Admin::Delete { .. }
+            | Admin::Retain(_)
+            | Admin::Trim(_)
+            | Admin::DeleteRecords(_)
+            | Admin::Reclaim { .. }
+            | Admin::Prune { .. },
+        ))
+        | Job::Remove(_) => {
             return 2 * SPARE_PAGES;
         }
         Job::Log(Work::Commit(batch)) => !batch.appends.is_empty(),

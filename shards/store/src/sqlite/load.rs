@@ -3,6 +3,7 @@
 use queen_log::{
     id::Uuid,
     kafka::producers::is_snapshot,
+    retention::QUEUES_PER_PAGE,
     row::{GroupRow, PartitionRow, QueueRow},
     store::{ChangedPartition, Load, Loaded},
 };
@@ -12,6 +13,7 @@ use super::{
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
     kafka_groups, keys,
 };
+use crate::options_text::HAS_RETENTION_BYTES;
 
 /// The maximum number of segments in a result.
 const SEGMENTS_MAX: usize = 1024;
@@ -44,14 +46,10 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             });
             Loaded::Queues(with_groups.collect::<Result<_>>()?)
         }
-        Load::RetentionQueues => Loaded::Queues(
-            connection
-                .prepare_cached(&format!(
-                    "SELECT {QUEUE} FROM queue q WHERE q.retains ORDER BY q.id LIMIT {QUEUES_MAX}"
-                ))?
-                .query_map([], |row| Ok((columns::queue(row)?, Vec::new())))?
-                .collect::<Result<_>>()?,
-        ),
+        Load::RetentionQueues { after } => page_of_queues(connection, "q.retains", *after)?,
+        Load::TopicsWithRetentionBytes { after } => {
+            page_of_queues(connection, &format!("q.options LIKE '{HAS_RETENTION_BYTES}'"), *after)?
+        }
         Load::Partition { queue, name } => Loaded::Partition(
             connection
                 .prepare_cached(&format!(
@@ -128,6 +126,17 @@ pub(super) fn partition_by_id(
     let Some(queue) = queue else { return Ok(None) };
     let groups = columns::groups_of(connection, queue.id)?;
     Ok(Some((partition, queue, groups)))
+}
+
+/// Loads the queues of all tenants that meet a condition, without their groups.
+fn page_of_queues(connection: &Connection, condition: &str, after: Uuid) -> Result<Loaded> {
+    connection
+        .prepare_cached(&format!(
+            "SELECT {QUEUE} FROM queue q WHERE q.id > ?1 AND {condition} ORDER BY q.id LIMIT {QUEUES_PER_PAGE}"
+        ))?
+        .query_map([after.0], |row| Ok((columns::queue(row)?, Vec::new())))?
+        .collect::<Result<_>>()
+        .map(Loaded::Queues)
 }
 
 /// Loads segments, beginning with the one that holds `from` or, if that is gone, with the next one.

@@ -25,6 +25,7 @@ mod load;
 mod messages;
 mod queue_mode;
 mod read;
+mod reclaim;
 mod retain;
 mod summary;
 mod survey;
@@ -96,6 +97,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_9.sql")),
     // 5.10: the use of queue mode, and leader epochs.
     Migration::Additive(include_str!("schema_5_10.sql")),
+    // 5.11: the sizes of logs, for retention.
+    Migration::Additive(include_str!("schema_5_11.sql")),
 ];
 
 /// The version that this broker writes.

@@ -1,183 +1,198 @@
-//! Removes segments in steps: for retention, and those of deleted queues. [`crate::retention`] has the rules.
+//! Moves the starts of logs: by age, by size, or to given offsets. [`super::reclaim`] frees the space below them.
 
 use queen_log::{
-    id::Uuid,
-    store::{AdminOutcome, Retain},
+    id::{PartitionId, QueueId},
+    retention::{Retain, StartChange, Trim, Trimmed},
+    store::AdminOutcome,
 };
-use rusqlite::{Connection, Result, TransactionBehavior, params};
+use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use crate::retention::{REMOVAL_DELAY_US, STEP_BYTES, STEP_SEGMENTS};
+use super::columns;
+use crate::{options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 
-/// Finds new starts of logs: the end of the last segment, among the first `?4` retained ones, that is from `?2` or
-/// earlier, or from `?3` or earlier and consumed by every group. A group without a cursor has consumed all messages
-/// older than its start.
-const MOVES: &str = "
-    SELECT id, log_start, max(coalesce(aged, 0), coalesce(consumed, 0)) AS start FROM (
-        SELECT p.id, p.log_start,
-            (SELECT max(s.next) FROM (
-                SELECT next, stamp_us FROM segment WHERE partition_id = p.id AND base >= p.log_start
-                ORDER BY base LIMIT ?4) s
-             WHERE s.stamp_us <= ?2) AS aged,
-            (SELECT max(s.next) FROM (
-                SELECT next, stamp_us FROM segment WHERE partition_id = p.id AND base >= p.log_start
-                ORDER BY base LIMIT ?4) s
-             WHERE s.stamp_us <= ?3 AND s.next <= (
-                SELECT min(done) FROM (
-                    SELECT c.next AS done FROM cursor c WHERE c.partition_id = p.id
-                    UNION ALL
-                    SELECT coalesce((SELECT e.next FROM segment e WHERE e.partition_id = p.id
-                        AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
-                    FROM queue_group g WHERE g.queue_id = p.queue_id AND NOT EXISTS (
-                        SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
-                ))) AS consumed
-        FROM partition p WHERE p.queue_id = ?1
-    ) WHERE start > log_start LIMIT ?4";
+/// The columns of [`Partition`].
+const PARTITION: &str =
+    "id, number, log_start, measured_next, CASE WHEN measured_start = log_start THEN measured_bytes END";
 
-/// Removes segments that an earlier step has released. Once all of them are gone, moves the starts of logs.
-///
-/// `appended_bytes` is what the same transaction appends. Steps take turns with those writes, and have to outpace them.
-pub(super) fn retain(connection: &Connection, step: &Retain, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
-    let queue = step.queue.0;
-    let allowance = Allowance { segments: step.limit, bytes: STEP_BYTES.max(4 * appended_bytes) };
-    if remove(connection, queue, allowance, now_us)? {
-        // Finding new starts reads every partition, so steps that still have segments to remove skip it.
-        return Ok(AdminOutcome::Retained { starts: Vec::new(), messages: 0, more: true });
-    }
-    let before = |age: Option<i64>| age.map_or(i64::MIN, |age| now_us.saturating_sub(age));
-    let moves: Vec<([u8; 16], i64, i64)> = connection
-        .prepare_cached(MOVES)?
-        .query_map(params![queue, before(step.age_us), before(step.consumed_age_us), step.limit], |row| {
-            Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-        })?
-        .collect::<Result<_>>()?;
-    for (id, _, start) in &moves {
-        connection.prepare_cached("UPDATE partition SET log_start = ?2 WHERE id = ?1")?.execute(params![id, start])?;
-    }
-    // Releases segments below the log's start, to be removed after `REMOVAL_DELAY_US`. A start that moves while an
-    // earlier release is pending has to wait for that one.
-    connection
-        .prepare_cached(
-            "UPDATE partition SET removable_start = log_start, removable_us = ?2
-             WHERE queue_id = ?1 AND removable_start = removed_start AND log_start > removable_start",
-        )?
-        .execute(params![queue, now_us + REMOVAL_DELAY_US])?;
-    let limit = step.limit as usize;
-    Ok(AdminOutcome::Retained {
-        messages: moves.iter().map(|(_, old, new)| (new - old).cast_unsigned()).sum(),
-        more: moves.len() >= limit,
-        starts: moves.into_iter().map(|(id, _, start)| (Uuid(id), start.cast_unsigned())).collect(),
-    })
+/// The offset up to which every group of the queue `?2` has consumed the partition `?1`. A group without a cursor has
+/// consumed all messages older than its start.
+const CONSUMED: &str = "SELECT coalesce(min(done), 0) FROM (
+    SELECT next AS done FROM cursor WHERE partition_id = ?1
+    UNION ALL
+    SELECT coalesce((SELECT next FROM segment WHERE partition_id = ?1 AND stamp_us < g.from_us ORDER BY base DESC LIMIT 1), 0)
+    FROM queue_group g WHERE g.queue_id = ?2 AND NOT EXISTS (
+        SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name))";
+
+/// The segments of the partition `?1`, from the one that holds the offset `?2` on.
+const SEGMENTS: &str = "SELECT next, stamp_us, length(data) FROM segment WHERE partition_id = ?1 AND next > ?2
+    AND base >= coalesce((SELECT max(base) FROM segment WHERE partition_id = ?1 AND base <= ?2), 0) ORDER BY base";
+
+struct Partition {
+    id: PartitionId,
+    number: u64,
+    log_start: u64,
+    size: Option<Size>,
 }
 
-/// What a step may still remove.
-struct Allowance {
-    segments: u32,
+/// The size of a log, from its start up to an offset.
+#[derive(Clone, Copy)]
+struct Size {
+    next: u64,
     bytes: u64,
 }
 
-impl Allowance {
-    /// Counts a segment of this size. Returns `false` if it has to wait for the next step.
-    fn take(&mut self, bytes: u32) -> bool {
-        let fits = self.segments > 0 && self.bytes > 0;
-        if fits {
-            self.segments -= 1;
-            self.bytes = self.bytes.saturating_sub(bytes.into());
-        }
-        fits
-    }
+struct Segment {
+    next: u64,
+    stamp_us: i64,
+    bytes: u64,
 }
 
-const REMOVE_SEGMENT: &str = "DELETE FROM segment WHERE rowid = ?1";
-const EMPTY_SEGMENT: &str = "UPDATE segment SET data = x'' WHERE rowid = ?1";
-
-/// Removes released segments: as many as allowed, from at most as many partitions. The newest segments of a partition
-/// stay, and are emptied if all their messages are released. True if there may be more.
-fn remove(connection: &Connection, queue: [u8; 16], mut allowance: Allowance, now_us: i64) -> Result<bool> {
-    let limit = allowance.segments;
-    let due: Vec<([u8; 16], i64)> = connection
-        .prepare_cached(
-            "SELECT id, removable_start FROM partition
-             WHERE queue_id = ?1 AND removable_start > removed_start AND removable_us <= ?2 ORDER BY number LIMIT ?3",
-        )?
-        .query_map(params![queue, now_us, limit], |row| Ok((row.get(0)?, row.get(1)?)))?
-        .collect::<Result<_>>()?;
-    let mut newest = connection.prepare_cached(
-        "SELECT coalesce((SELECT base FROM segment WHERE partition_id = ?1 AND substr(tail, 2, 1) IS NOT x'00'
-         ORDER BY base DESC LIMIT 1), 0)",
-    )?;
-    let mut released = connection.prepare_cached(
-        "SELECT rowid, length(data), base >= ?3 FROM segment
-         WHERE partition_id = ?1 AND base < ?2 AND next <= ?2 AND (base < ?3 OR length(data) > 0)
-         ORDER BY base LIMIT ?4",
-    )?;
-    let mut done = connection.prepare_cached("UPDATE partition SET removed_start = ?2 WHERE id = ?1")?;
-    for (id, start) in &due {
-        let base: i64 = newest.query_row([id], |row| row.get(0))?;
-        // One more than may go, to see whether that was all.
-        let segments: Vec<(i64, u32, bool)> = released
-            .query_map(params![id, start, base, allowance.segments + 1], |row| row.try_into())?
-            .collect::<Result<_>>()?;
-        for (rowid, bytes, stays) in segments {
-            if !allowance.take(bytes) {
-                return Ok(true);
-            }
-            connection.prepare_cached(if stays { EMPTY_SEGMENT } else { REMOVE_SEGMENT })?.execute([rowid])?;
-        }
-        done.execute(params![id, start])?;
-    }
-    Ok(due.len() == limit as usize)
+/// Consecutive segments.
+struct Run {
+    /// Where the last one ends. Without one, where they would have begun.
+    next: u64,
+    bytes: u64,
+    segments: u32,
 }
 
-/// Removes some segments of deleted queues, in a transaction of its own. True if there are more.
-pub(super) fn remove_dropped(connection: &mut Connection) -> Result<bool> {
-    if !connection.prepare_cached("SELECT 1 FROM dropped_partition")?.exists([])? {
-        return Ok(false);
-    }
-    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let segments: Vec<(i64, u32, [u8; 16])> = transaction
-        .prepare_cached(
-            "SELECT s.rowid, length(s.data), d.id FROM dropped_partition d CROSS JOIN segment s ON s.partition_id = d.id
-             ORDER BY d.id LIMIT ?1",
-        )?
-        .query_map([STEP_SEGMENTS + 1], |row| row.try_into())?
+pub(super) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Result<AdminOutcome> {
+    let page: Vec<_> = connection
+        .prepare_cached(&format!(
+            "SELECT {PARTITION} FROM partition WHERE queue_id = ?1 AND number > ?2 ORDER BY number LIMIT ?3"
+        ))?
+        .query_map(params![step.queue.0, step.after.cast_signed(), step.limit], Partition::of)?
         .collect::<Result<_>>()?;
-    let (mut allowance, mut unfinished) = (Allowance { segments: STEP_SEGMENTS, bytes: STEP_BYTES }, None);
-    for (rowid, bytes, partition) in segments {
-        if !allowance.take(bytes) {
-            unfinished = Some(partition);
-            break;
-        }
-        transaction.prepare_cached(REMOVE_SEGMENT)?.execute([rowid])?;
-    }
-    match unfinished {
-        Some(partition) => transaction.execute("DELETE FROM dropped_partition WHERE id < ?1", [partition])?,
-        None => transaction.execute("DELETE FROM dropped_partition", [])?,
+    let is_old = |segment: &Segment, age_us: Option<i64>| {
+        age_us.is_some_and(|age_us| segment.stamp_us <= now_us.saturating_sub(age_us))
     };
-    transaction.commit()?;
-    Ok(unfinished.is_some())
+    // All writes wait for the step, so its partitions share the limit.
+    let (mut starts, mut segments_left) = (Vec::new(), step.limit);
+    for partition in &page {
+        let consumed = if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue)? } else { 0 };
+        let expired = partition.walk(connection, partition.log_start, segments_left, |segment, _| {
+            is_old(segment, step.age_us) || is_old(segment, step.consumed_age_us) && segment.next <= consumed
+        })?;
+        if expired.segments > 0 {
+            starts.push(partition.move_start(connection, expired.next, Some(expired.bytes))?);
+        }
+        segments_left -= expired.segments;
+        if segments_left == 0 {
+            return Ok(AdminOutcome::Retained { starts, resume_after: Some(partition.number - 1) });
+        }
+    }
+    Ok(AdminOutcome::Retained { starts, resume_after: page.get(step.limit as usize - 1).map(|last| last.number) })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::{super::Sqlite, *};
+pub(super) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimmed>> {
+    let options: Option<String> = connection
+        .prepare_cached("SELECT options FROM queue WHERE id = ?1")?
+        .query_row([step.queue.0], |row| row.get(0))
+        .optional()?;
+    let Some(limit_bytes) = options.and_then(|text| options_text::read(&text).size_limit_bytes()) else {
+        return Ok(None);
+    };
+    let mut trimmed = Trimmed::default();
+    for &id in &step.partitions {
+        let Some(mut partition) = Partition::load(connection, id)? else { continue };
+        let before = partition.size.unwrap_or(Size { next: partition.log_start, bytes: 0 });
+        let new = partition.walk(connection, before.next, step.limit, |_, _| true)?;
+        let size = Size { next: new.next, bytes: before.bytes + new.bytes };
+        partition.size = Some(size);
+        let excess = partition.walk(connection, partition.log_start, step.limit, |segment, passed_bytes| {
+            passed_bytes + segment.bytes + limit_bytes <= size.bytes
+        })?;
+        if new.segments + excess.segments > 0 {
+            let change = partition.move_start(connection, excess.next, Some(excess.bytes))?;
+            trimmed.starts.extend((excess.segments > 0).then_some(change));
+        }
+        if new.segments.max(excess.segments) == step.limit {
+            trimmed.unfinished.push(id);
+        }
+    }
+    Ok(Some(trimmed))
+}
 
-    #[test]
-    fn segments_of_deleted_queues_are_removed_in_steps_of_limited_size() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut connection = Sqlite::open(dir.path()).unwrap().0.connection;
-        let count = |connection: &Connection, table: &str| -> u32 {
-            connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
-        };
-        for (partition, segments, bytes) in [([1_u8; 16], 12, 1 << 20), ([2; 16], 700, 10), ([3; 16], 1, 10)] {
-            let insert = "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
-                WITH RECURSIVE n(base) AS (SELECT 1 UNION ALL SELECT base + 1 FROM n LIMIT ?2)
-                SELECT ?1, base, base + 1, 0, 0, x'', zeroblob(?3) FROM n";
-            connection.execute(insert, params![partition, segments, bytes]).unwrap();
+/// Moves the starts of partitions to these offsets, and returns the changes of all that exist.
+pub(super) fn advance(connection: &Connection, starts: &[(PartitionId, u64)]) -> Result<Vec<StartChange>> {
+    let mut log_end = connection.prepare_cached(
+        "SELECT coalesce((SELECT next FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1), 0)",
+    )?;
+    let (mut changes, mut segments_left) = (Vec::new(), SUBTRACTED_SEGMENTS_MAX);
+    for &(id, start) in starts {
+        let Some(partition) = Partition::load(connection, id)? else { continue };
+        let before = partition.log_start;
+        if start <= before || start > log_end.query_row([id.0], |row| columns::count(row, 0))? {
+            changes.push(StartChange { partition: id, before, after: before });
+            continue;
         }
-        connection.execute("INSERT INTO dropped_partition VALUES (?1), (?2)", [[1_u8; 16], [2; 16]]).unwrap();
-        for expected in [(true, 705, 2), (true, 205, 1), (false, 1, 0), (false, 1, 0)] {
-            let more = remove_dropped(&mut connection).unwrap();
-            assert_eq!((more, count(&connection, "segment"), count(&connection, "dropped_partition")), expected);
+        let mut passed_bytes = None;
+        if partition.size.is_some_and(|size| start < size.next) {
+            let passed = partition.walk(connection, before, segments_left, |segment, _| segment.next <= start)?;
+            segments_left -= passed.segments;
+            passed_bytes = (segments_left > 0).then_some(passed.bytes);
         }
+        changes.push(partition.move_start(connection, start, passed_bytes)?);
+    }
+    Ok(changes)
+}
+
+impl Partition {
+    fn of(row: &Row<'_>) -> Result<Self> {
+        let size = row.get::<_, Option<i64>>(3)?.zip(row.get::<_, Option<i64>>(4)?);
+        Ok(Self {
+            id: columns::id(row, 0)?,
+            number: columns::count(row, 1)?,
+            log_start: columns::count(row, 2)?,
+            size: size.map(|(next, bytes)| Size { next: next.cast_unsigned(), bytes: bytes.cast_unsigned() }),
+        })
+    }
+
+    fn load(connection: &Connection, id: PartitionId) -> Result<Option<Self>> {
+        let mut statement = connection.prepare_cached(&format!("SELECT {PARTITION} FROM partition WHERE id = ?1"))?;
+        statement.query_row([id.0], Self::of).optional()
+    }
+
+    fn consumed(&self, connection: &Connection, queue: QueueId) -> Result<u64> {
+        connection.prepare_cached(CONSUMED)?.query_row([self.id.0, queue.0], |row| columns::count(row, 0))
+    }
+
+    /// Passes at most `limit` segments from an offset on, as long as `passes` says so. It also gets the bytes of those
+    /// before.
+    fn walk(
+        &self,
+        connection: &Connection,
+        from: u64,
+        limit: u32,
+        passes: impl Fn(&Segment, u64) -> bool,
+    ) -> Result<Run> {
+        let mut statement = connection.prepare_cached(SEGMENTS)?;
+        let mut rows = statement.query(params![self.id.0, from.cast_signed()])?;
+        let mut run = Run { next: from, bytes: 0, segments: 0 };
+        while run.segments < limit
+            && let Some(row) = rows.next()?
+        {
+            let segment =
+                Segment { next: columns::count(row, 0)?, stamp_us: row.get(1)?, bytes: columns::count(row, 2)? };
+            if !passes(&segment, run.bytes) {
+                break;
+            }
+            run = Run { next: segment.next, bytes: run.bytes + segment.bytes, segments: run.segments + 1 };
+        }
+        Ok(run)
+    }
+
+    /// Writes a new start, and the size that is left if the bytes of the segments before it are known.
+    fn move_start(&self, connection: &Connection, start: u64, passed_bytes: Option<u64>) -> Result<StartChange> {
+        let left = self.size.filter(|size| start < size.next).zip(passed_bytes);
+        let (next, bytes) = left
+            .map(|(size, passed)| (size.next.cast_signed(), size.bytes.saturating_sub(passed).cast_signed()))
+            .unzip();
+        connection
+            .prepare_cached(
+                "UPDATE partition SET log_start = ?2, measured_start = ?2, measured_next = ?3, measured_bytes = ?4
+                 WHERE id = ?1",
+            )?
+            .execute(params![self.id.0, start.cast_signed(), next, bytes])?;
+        Ok(StartChange { partition: self.id, before: self.log_start, after: start })
     }
 }

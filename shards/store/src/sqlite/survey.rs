@@ -43,7 +43,7 @@ const GROUPS: &str = "
     SELECT d.group_name, 0, 0, NULL, count(*) FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name";
 
 const BYTES: &str = "SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
-    WHERE s.partition_id = ?1 AND s.base >= ?2";
+    WHERE s.partition_id = ?1 AND s.next > ?2";
 
 /// A partition of the page.
 struct Partition {

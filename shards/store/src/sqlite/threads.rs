@@ -18,7 +18,7 @@ use std::{
 };
 
 use queen_contracts::{ControlAsk, store::StoreFault};
-use queen_log::store::{Admin, Done, Load, Loaded, Retain, StoreFailure, Work};
+use queen_log::store::{Admin, Done, Load, Loaded, StoreFailure, Work};
 use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior, ffi};
 
 use super::{
@@ -27,7 +27,7 @@ use super::{
     clock::Clock,
     commit, control, create, declarations,
     disk_space::{self, DiskSpace},
-    load, read, retain, survey, usage,
+    load, read, reclaim, survey, usage,
     wal_size::WalSize,
 };
 use crate::{
@@ -253,10 +253,10 @@ fn write_and_deliver(
 
 /// Removes some segments of deleted queues. Returns whether to go on with that.
 fn remove_dropped(connection: &mut Connection, space: &mut DiskSpace) -> bool {
-    let mut has_more = retain::remove_dropped(connection);
+    let mut has_more = reclaim::remove_dropped(connection);
     if has_more.as_ref().is_err_and(disk_space::is_disk_full) {
         let made_room = if space.is_low() { checkpoint::copy_wal(connection) } else { space.on_disk_full(connection) };
-        has_more = made_room.and_then(|()| retain::remove_dropped(connection));
+        has_more = made_room.and_then(|()| reclaim::remove_dropped(connection));
     }
     has_more.inspect_err(|error| tracing::warn!("messages of deleted queues not removed yet: {error}")).unwrap_or(false)
 }
@@ -322,9 +322,9 @@ fn write_single(
         Job::Log(Work::Admin(Admin::Delete { tenant, name })) => {
             while admin::remove_oldest(connection, *tenant, name, STEP_SEGMENTS)? {}
         }
-        Job::Log(Work::Admin(Admin::Retain(step))) => {
-            let step = Retain { limit: step.limit.min(STEP_SEGMENTS), ..step.clone() };
-            return write_all(connection, &[(job.0, Job::Log(Work::Admin(Admin::Retain(step))))], clock, outcomes);
+        Job::Log(Work::Admin(Admin::Reclaim { limit })) => {
+            let step = Admin::Reclaim { limit: STEP_SEGMENTS.min(*limit) };
+            return write_all(connection, &[(job.0, Job::Log(Work::Admin(step)))], clock, outcomes);
         }
         _ => {}
     }

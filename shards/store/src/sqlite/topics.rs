@@ -47,25 +47,42 @@ pub(super) fn segment_at(
     connection: &Connection,
     partition: PartitionId,
     target: TimeTarget,
+) -> Result<Vec<TimedSegment>> {
+    let first = segment_from(connection, partition, 0, target)?;
+    let second = match first.as_ref().filter(|first| first.is_partial()) {
+        Some(first) => segment_from(connection, partition, first.row.next, target)?,
+        None => None,
+    };
+    Ok(first.into_iter().chain(second).collect())
+}
+
+/// Only looks at the segments that begin at `base` or later.
+fn segment_from(
+    connection: &Connection,
+    partition: PartitionId,
+    base: u64,
+    target: TimeTarget,
 ) -> Result<Option<TimedSegment>> {
+    const LOG_START: &str = "(SELECT log_start FROM partition WHERE id = ?1)";
     let first_kept = |rule: &str| {
         connection.prepare_cached(&format!(
-            "SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms FROM segment WHERE rowid = (
-                SELECT s.rowid FROM segment s
-                WHERE s.partition_id = ?1 AND s.next > (SELECT log_start FROM partition WHERE id = ?1) {rule} LIMIT 1)"
+            "SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms, {LOG_START} FROM segment WHERE rowid = (
+                SELECT s.rowid FROM segment s WHERE s.partition_id = ?1 AND s.next > {LOG_START} {rule} LIMIT 1)"
         ))
     };
-    let segment = |row: &Row<'_>| Ok(TimedSegment { row: columns::segment(row)?, time_max_ms: row.get(6)? });
+    let segment = |row: &Row<'_>| {
+        Ok(TimedSegment { row: columns::segment(row)?, time_max_ms: row.get(6)?, log_start: columns::count(row, 7)? })
+    };
+    let base = base.cast_signed();
     match target {
         TimeTarget::From(time_ms) => first_kept(&format!(
-            "AND {TIME_MS} >= ?2 AND s.base >= coalesce((
-                SELECT next FROM segment WHERE partition_id = ?1 AND stamp_us < ?3 ORDER BY base DESC LIMIT 1), 0)
+            "AND {TIME_MS} >= ?3 AND s.base >= max(?2, coalesce((
+                SELECT next FROM segment WHERE partition_id = ?1 AND stamp_us < ?4 ORDER BY base DESC LIMIT 1), 0))
              ORDER BY s.base"
         ))?
-        .query_row(params![partition.0, time_ms, TimeTarget::earliest_stamp_us(time_ms)], segment),
-        TimeTarget::Latest => {
-            first_kept(&format!("ORDER BY {TIME_MS} DESC, s.base"))?.query_row([partition.0], segment)
-        }
+        .query_row(params![partition.0, base, time_ms, TimeTarget::earliest_stamp_us(time_ms)], segment),
+        TimeTarget::Latest => first_kept(&format!("AND s.base >= ?2 ORDER BY {TIME_MS} DESC, s.base"))?
+            .query_row(params![partition.0, base], segment),
     }
     .optional()
 }

@@ -100,9 +100,17 @@ on_both! {
         old_messages_are_hidden_at_once_and_removed_later,
         the_newest_segment_is_emptied_and_still_guards_the_head,
         consumed_messages_are_removed_once_every_group_is_past_them,
-        limited_steps_finish_eventually,
-        a_step_removes_eight_mebibytes_at_most,
+        limited_steps_go_on_until_every_partition_is_done,
+        large_segments_lose_their_data_at_once_and_eight_mebibytes_at_a_time,
         a_large_queue_is_gone_at_once_and_its_segments_follow_in_steps,
+    };
+    starts::{
+        a_start_moves_forward_only_and_not_beyond_the_end,
+        a_segment_that_holds_the_start_stays_until_it_has_aged,
+        a_search_by_time_also_gets_the_segment_behind_one_that_is_partly_deleted,
+        a_trim_obeys_the_limit_that_is_stored_now,
+        trimming_keeps_the_newest_bytes_whatever_else_moves_the_start,
+        queues_with_retention_come_in_pages,
     };
     kafka::{
         configuring_a_topic_neither_brings_it_back_nor_changes_its_successor,

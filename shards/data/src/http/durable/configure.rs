@@ -92,6 +92,7 @@ fn number_option(patch: &mut OptionsPatch, number: Number) -> &mut Change<i64> {
         Number::RetentionS => &mut patch.retention_s,
         Number::CompletedRetentionS => &mut patch.completed_retention_s,
         Number::MaxWaitS => &mut patch.max_wait_s,
+        Number::RetentionBytes => &mut patch.retention_bytes,
         Number::Priority => &mut patch.priority,
         Number::TtlS => &mut patch.ttl_s,
         Number::MaxSize => &mut patch.max_size,
@@ -141,7 +142,7 @@ fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     if options.topic.plain_payloads {
         member(body, "kafkaPayload").plain("plain");
     }
-    append_delivery_limit(body, options);
+    append_limits(body, options);
     for (name, value) in [
         ("leaseTime", options.lease_s),
         ("retryLimit", options.retry_limit),
@@ -171,10 +172,12 @@ fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     }
 }
 
-/// Appends `deliveryLimit`, if the queue has one.
-pub(super) fn append_delivery_limit(body: &mut Vec<u8>, options: &QueueOptions) {
-    if options.delivery_limit > 0 {
-        member(body, "deliveryLimit").signed(options.delivery_limit);
+/// Appends `deliveryLimit` and `retentionBytes`, if the queue has them.
+pub(super) fn append_limits(body: &mut Vec<u8>, options: &QueueOptions) {
+    for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes)] {
+        if limit > 0 {
+            member(body, name).signed(limit);
+        }
     }
 }
 
@@ -188,6 +191,7 @@ mod tests {
             "retryLimit":2,"delayedProcessing":3,"windowBuffer":4,"minPopWaitTime":5,"dedupWindowSeconds":6,
             "retentionSeconds":7,"completedRetentionSeconds":8,"maxWaitTimeSeconds":9,"priority":10,"ttl":11,
             "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
+            "retentionBytes":16000000000,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
         let patch = patch(parse_configure(body, 8).expect("a configuration"));
         assert!(patch.replace);
@@ -207,6 +211,7 @@ mod tests {
                 retention_s: 7,
                 completed_retention_s: 8,
                 max_wait_s: 9,
+                retention_bytes: 16_000_000_000,
                 priority: 10,
                 ttl_s: 11,
                 max_size: 12,

@@ -83,7 +83,7 @@ fn options(
     topic: &RequestTopic<'_>,
     width: Option<u32>,
 ) -> Result<QueueOptions, KafkaError> {
-    let options = call.kafka.topics.options(width);
+    let options = config::with_retention_ms(call.kafka.topics.options(width), call.kafka.config.default_retention_ms);
     let patch = config::patch(&options, |configs| {
         topic.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
     })?;

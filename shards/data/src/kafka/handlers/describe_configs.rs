@@ -102,7 +102,12 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
             "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
         ),
         entry("listeners", TEXT, &format!("{protocol}://{}", config.listen), "QUEEN_KAFKA_ADDR"),
-        entry("log.retention.ms", Kind::Long(-1), &-1, "Topics keep their records unless they have a retention.ms."),
+        entry(
+            "log.retention.ms",
+            Kind::Long(-1),
+            &config.default_retention_ms.map_or(-1, u64::cast_signed),
+            "QUEEN_KAFKA_DEFAULT_RETENTION_MS",
+        ),
         entry("max.connections", INT, &config.max_connections, "QUEEN_KAFKA_MAX_CONNECTIONS"),
         entry("node.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
         entry("num.partitions", INT, &config.default_partitions.of_new(), "QUEEN_KAFKA_DEFAULT_PARTITIONS"),

@@ -7,6 +7,7 @@ use queen_kafka::{
     KafkaError,
     access::{Resource, operations},
     cluster::Cluster,
+    config::with_retention_ms,
     topic::{NAME_BYTES_MAX, TopicRef, check_name, is_internal, topic_id, width},
 };
 use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
@@ -245,7 +246,9 @@ async fn find_or_create(
             Some(left) if call.kafka.config.auto_creates_topics => {
                 // The client asks for the others again.
                 left.set(left.get().checked_sub(1).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?);
-                if create_topics::create(call, name, call.kafka.topics.options(None)).await?.is_some() {
+                let options =
+                    with_retention_ms(call.kafka.topics.options(None), call.kafka.config.default_retention_ms);
+                if create_topics::create(call, name, options).await?.is_some() {
                     call.kafka.topics.note_default_width(name);
                 }
                 found = call.topic(topic, Freshness::Cached).await;

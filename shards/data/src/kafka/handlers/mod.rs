@@ -6,6 +6,7 @@ mod api_versions;
 mod create_partitions;
 mod create_topics;
 mod delete_groups;
+mod delete_records;
 mod delete_topics;
 mod describe_cluster;
 mod describe_configs;
@@ -196,6 +197,7 @@ async fn dispatch<'c>(
         Api::CreateTopics => serve!(create_topics::serve),
         Api::DeleteAcls => serve!(acls::serve_delete),
         Api::DeleteGroups => serve!(delete_groups::serve),
+        Api::DeleteRecords => serve!(delete_records::serve),
         Api::DeleteTopics => serve!(delete_topics::serve),
         Api::DescribeAcls => serve!(acls::serve_describe),
         Api::DescribeCluster => serve!(describe_cluster::serve),

@@ -24,6 +24,7 @@ use queen_log::{
         time::TimeTarget,
     },
     options::{OptionsPatch, QueueOptions},
+    retention::{RecordDeletion, StartChange},
     row::QueueRow,
 };
 
@@ -256,6 +257,28 @@ impl Storage for Memory {
             state.groups.values_mut().for_each(|group| group.offsets.retain(|offsets| offsets.queue != topic.row.id));
         }
         Ok(())
+    }
+
+    async fn delete_records(
+        &self,
+        credential: &Credential,
+        deletion: RecordDeletion,
+    ) -> Result<Vec<StartChange>, Refusal> {
+        let mut state = self.begin("delete_records", credential)?;
+        let version = state.next_version();
+        let Some(topic) = state.topics.get_mut(&(credential.tenant, deletion.queue.name)) else {
+            return Ok(Vec::new());
+        };
+        topic.version = version;
+        let changes = deletion.starts.into_iter().filter_map(|(partition, start)| {
+            let watermarks = &mut topic.partitions.values_mut().find(|known| known.id == partition)?.watermarks;
+            let before = watermarks.log_start;
+            if (before..=watermarks.high).contains(&start) {
+                watermarks.log_start = start;
+            }
+            Some(StartChange { partition, before, after: watermarks.log_start })
+        });
+        Ok(changes.collect())
     }
 
     async fn create_partitions(

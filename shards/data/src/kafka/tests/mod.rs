@@ -14,8 +14,8 @@ use queen_ids::TenantId;
 use queen_kafka::registry::Timing;
 use queen_testing::eventually;
 use queen_wire::kafka::{
-    ErrorCode, create_partitions, delete_groups, delete_topics, describe_groups, describe_log_dirs, find_coordinator,
-    leave_group, list_groups, list_offsets, metadata,
+    ErrorCode, create_partitions, delete_groups, delete_records, delete_topics, describe_groups, describe_log_dirs,
+    find_coordinator, leave_group, list_groups, list_offsets, metadata,
 };
 
 use self::{
@@ -217,6 +217,10 @@ fn every_call_to_storage_carries_the_credential_of_its_connection() {
     let has_bytes: Vec<_> =
         sizes.results[0].topics[0].partitions.iter().map(|partition| partition.partition_size > 0).collect();
     assert_eq!(has_bytes, [true, false, false]);
+    let partitions = vec![delete_records::RequestPartition { partition_index: 0, offset: 1 }];
+    let below = vec![delete_records::RequestTopic { name: TOPIC, partitions }];
+    let deleted: delete_records::Response = client.ask(2, &delete_records::Request { topics: below, timeout_ms: 0 });
+    assert_eq!(deleted.topics[0].partitions[0].low_watermark, 1);
 
     leave(&mut client, &member);
     assert_eq!(groups(&mut client), [format!("{} Empty", member.group)]);
@@ -234,7 +238,7 @@ fn every_call_to_storage_carries_the_credential_of_its_connection() {
     }
     let all = "append configure_topic create_partitions create_topic delete_group delete_topic find_by_time group \
                list_groups list_topics offsets partition_bytes read topic topic_by_id wait_for_metadata \
-               wait_for_records write_group";
+               wait_for_records write_group delete_records";
     assert_eq!(calls.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>(), all.split(' ').collect());
 }
 

@@ -21,6 +21,7 @@ use queen_log::{
     options::{Indexing, OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
     request::{Answer, Failure, Request},
+    retention::{RecordDeletion, StartChange},
     row::QueueRow,
 };
 use queen_runtime as rt;
@@ -120,6 +121,13 @@ impl Storage for StoreRole {
         self.ask(Request::Delete { tenant: credential.tenant, queue: name }).await.map(drop)
     }
 
+    async fn delete_records(&self, _: &Credential, deletion: RecordDeletion) -> Result<Vec<StartChange>, Refusal> {
+        match self.ask(Request::DeleteRecords(deletion)).await? {
+            Answer::RecordsDeleted(starts) => Ok(starts),
+            other => mismatch(other),
+        }
+    }
+
     async fn create_partitions(
         &self,
         credential: &Credential,
@@ -191,11 +199,11 @@ impl Storage for StoreRole {
         id: PartitionId,
         target: TimeTarget,
     ) -> Result<Result<TimedOffset, PartitionError>, Refusal> {
-        let segment = match self.ask(Request::Read(Read::SegmentAt(id, target))).await? {
-            Answer::Read(ReadAnswer::SegmentAt(segment)) => segment,
+        let segments = match self.ask(Request::Read(Read::SegmentAt(id, target))).await? {
+            Answer::Read(ReadAnswer::SegmentAt(segments)) => segments,
             other => mismatch(other),
         };
-        let found = rt::offload(move || segment.map(|segment| segment.find(target)).transpose()).await;
+        let found = rt::offload(move || target.find_in(&segments)).await;
         Ok(found.map_err(|error| {
             tracing::error!(partition = %id, %error, "cannot search a damaged segment");
             PartitionError::Damaged

@@ -71,7 +71,7 @@ impl<T: Copy> Log<T> {
         assert_eq!(usize::from(self.clock.is_requested()), clock_requests, "requests for the time in flight");
         self.losses.check(count(|job| matches!(job, Job::Epochs(..))));
         self.refresh.check(count(|job| matches!(job, Job::Refresh)));
-        self.retention.check(count(|job| matches!(job, Job::Retain | Job::RetentionQueues)));
+        self.retention.check(jobs);
         self.large_reads.check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
     }
 

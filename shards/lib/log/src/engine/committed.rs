@@ -58,6 +58,7 @@ impl<T: Copy> Log<T> {
         let earlier_us = (append.planned_us - stamp_us).max(0);
         partition.ahead_us = partition.ahead_us.max(append.ahead_us + earlier_us);
         let (number, log_start) = (partition.number, partition.log_start);
+        self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
         self.counters.appends += 1;
         self.counters.messages_in += append.len();
         if self.cache.queue_of(key).row.options.dedup_window_s > 0 {

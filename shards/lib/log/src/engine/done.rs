@@ -79,9 +79,7 @@ impl<T: Copy> Log<T> {
             (Job::Horizon | Job::Clock, Err(failure)) => self.clock_request_failed(&failure),
             (Job::Refresh, Ok(Done::Loaded(loaded))) => self.refresh_done(loaded),
             (Job::Refresh, Err(_)) => self.refresh_failed(),
-            (Job::RetentionQueues, Ok(Done::Loaded(Loaded::Queues(queues)))) => self.retention_queues_loaded(queues),
-            (Job::Retain, Ok(Done::Admin(done))) => self.retention_step_done(done),
-            (Job::RetentionQueues | Job::Retain, Err(_)) => self.end_retention_round(),
+            (Job::Retention(job), outcome) => self.retention_done(job, outcome),
             (_, Ok(done)) => panic!("unexpected outcome from the store: {done:?}"),
         }
     }
@@ -101,7 +99,7 @@ impl<T: Copy> Log<T> {
         if self.clock.is_known() {
             return;
         }
-        if self.retention.is_due(self.mono_us) {
+        if self.retention.is_round_due(self.mono_us) {
             self.end_retention_round();
         }
         while let Some(key) = self.ops.pop_ready() {

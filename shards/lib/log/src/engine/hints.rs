@@ -25,7 +25,7 @@ pub enum News {
         /// The partition.
         partition: Arc<str>,
     },
-    /// A queue's options have changed, an operator has changed a group on it, or retention has removed messages.
+    /// A queue's options have changed, an operator has changed a group on it, or messages were removed.
     Configured {
         /// The tenant.
         tenant: TenantId,

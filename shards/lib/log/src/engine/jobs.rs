@@ -10,6 +10,7 @@ use super::{
     batch::Plan,
     bundles::BundlePlan,
     operations::{OpKey, Wait},
+    retention::RetentionJob,
 };
 use crate::{
     id::{PartitionId, QueueId},
@@ -39,8 +40,7 @@ pub(super) enum Job {
     Horizon,
     Clock,
     Refresh,
-    RetentionQueues,
-    Retain,
+    Retention(RetentionJob),
 }
 
 /// A job in flight.
@@ -84,6 +84,11 @@ impl Jobs {
     /// The job that started last.
     pub(super) fn last(&self) -> JobId {
         self.last
+    }
+
+    /// The first of the jobs in flight that are of some kind.
+    pub(super) fn oldest(&self, is_meant: impl Fn(&Job) -> bool) -> Option<JobId> {
+        self.running.iter().filter(|(_, running)| is_meant(&running.job)).map(|(&id, _)| id).min()
     }
 
     /// The job whose outcome is being processed.

@@ -168,6 +168,7 @@ impl<T: Copy> Log<T> {
         let before = self.cache.partition_by_id(row.id).map(|key| self.cache[key].next);
         let new = before.is_none();
         let key = self.cache.put_partition(row, queue);
+        self.correct_start(key);
         let partition = &mut self.cache[key];
         if before != Some(partition.next) {
             partition.known_by = self.jobs.last();

@@ -66,6 +66,7 @@ mod read;
 mod refresh;
 mod reports;
 mod resolve;
+mod retention;
 mod scan;
 mod settle;
 mod shrink;
@@ -80,7 +81,6 @@ mod waitlists;
 use std::{mem, sync::Arc};
 
 use self::{
-    admin::Retention,
     bundles::Bundles,
     cache::Cache,
     changes::ChangeOp,
@@ -99,6 +99,7 @@ use self::{
     read::LargeReads,
     refresh::Refresh,
     reports::Reports,
+    retention::Retention,
     table::{GroupSlot, Table},
     timers::Timers,
     topics::{CreateTopicOp, TopicOp, Topics},
@@ -208,7 +209,7 @@ pub struct Counters {
     pub segments_loaded: u64,
     /// Dead letters.
     pub dead: u64,
-    /// Messages that retention has removed.
+    /// Messages that retention has removed, or clients have deleted.
     pub retained: u64,
 }
 
@@ -320,6 +321,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Admin(Admin::Configure { id, must_exist: true, tenant, name, patch }), due_us)
             }
             Request::Delete { tenant, queue } => (Kind::Admin(Admin::Delete { tenant, name: queue }), due_us),
+            Request::DeleteRecords(deletion) => (Kind::Admin(Admin::DeleteRecords(Arc::new(deletion))), due_us),
             Request::Read(read) => (Kind::Read(Some(read)), due_us),
             Request::Groups(request) => (Kind::Groups(Box::new(GroupsOp::new(request))), due_us),
             Request::ChangeGroup(change) => (Kind::ChangeGroup(Box::new(ChangeOp::new(change))), due_us),
@@ -366,7 +368,7 @@ impl<T: Copy> Log<T> {
         }
         if !self.clock.is_known() {
             // No lease can be judged before the store's time is known.
-            let is_wanted = self.ops.has_ready() || self.retention.is_due(mono_us);
+            let is_wanted = self.ops.has_ready() || self.retention.is_round_due(mono_us);
             if is_wanted && self.clock.begin_request() {
                 // Read the horizon first, so that all rows are read after it.
                 self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX }));
@@ -415,7 +417,7 @@ impl<T: Copy> Log<T> {
     pub fn next_time_us(&self) -> Option<u64> {
         if !self.clock.is_known() {
             // Until the store's time is known, only timers fire, and only one request for the time is in flight.
-            let retention = self.retention.due_us().filter(|_| !self.clock.is_requested());
+            let retention = self.retention.round_due_us().filter(|_| !self.clock.is_requested());
             return [self.timers.next_us(), retention, self.waitlists.store_retry_due_us()].into_iter().flatten().min();
         }
         let group = self.timers.next_group_us().map(|at_us| self.clock.mono_of(at_us, self.mono_us));

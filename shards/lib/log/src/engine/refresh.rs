@@ -17,7 +17,7 @@ use super::{
 use crate::{
     id::Uuid,
     row::QueueRow,
-    store::{ChangedStart, Load, Loaded, Work},
+    store::{Load, Loaded, Work},
 };
 
 /// Maximum number of cursors that one refresh reads again.
@@ -159,6 +159,7 @@ impl<T: Copy> Log<T> {
             }
         }
         for changed in partitions {
+            self.retention.append_reported(changed.queue, changed.partition, self.mono_us);
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
             match self.cache.partition_by_id(changed.partition) {
                 Some(key) => found |= self.observe_log_end(key, changed.next, changed.stamp_us),
@@ -169,9 +170,7 @@ impl<T: Copy> Log<T> {
                 None => {}
             }
         }
-        for start in &starts {
-            self.start_reported(start);
-        }
+        self.starts_reported(&starts);
         if !queues.is_empty() || found {
             self.wake_awaiting_creation();
         }
@@ -194,30 +193,6 @@ impl<T: Copy> Log<T> {
                 self.evaluate_groups(partition);
             }
         }
-    }
-
-    /// Drops the messages that retention has removed from a partition. A topic also needs partitions without messages.
-    fn start_reported(&mut self, start: &ChangedStart) {
-        let Some(queue) = self.cache.queue_by_id(start.queue) else { return };
-        let Some(key) = self.cache.partition_by_id(start.partition) else {
-            if self.is_topic(queue) {
-                self.read_new_partition(queue, start.partition);
-            }
-            return;
-        };
-        if start.epoch != self.cache[key].epochs.current() {
-            self.read_for_topic(queue, Load::PartitionById(start.partition));
-        }
-        let partition = &self.cache[key];
-        if start.log_start <= partition.log_start || partition.forgotten_by >= self.jobs.current() {
-            return;
-        }
-        if start.log_start > partition.next {
-            // The log has grown too, and its row has both ends.
-            self.read(Load::PartitionById(start.partition));
-        }
-        self.cache.set_log_start(key, start.log_start.min(self.cache[key].next));
-        self.evaluate_groups(key);
     }
 
     pub(super) fn refresh_failed(&mut self) {

@@ -174,7 +174,7 @@ impl<T: Copy> Log<T> {
             self.ops.stall(key);
             return false;
         }
-        let skipped = if pop.request.start.is_none() { next - row.log_start } else { 0 };
+        let skipped = if pop.request.start.is_none() { next.saturating_sub(row.log_start) } else { 0 };
         let after = Position {
             version: self.new_version(),
             next,

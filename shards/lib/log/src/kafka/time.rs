@@ -2,6 +2,7 @@
 //!
 //! A Kafka record has its producer's time. Any other message has the time at which it was stored.
 
+use super::batch::RecordBatch;
 use crate::{
     row::SegmentRow,
     segment::{Packer, SegmentError},
@@ -25,36 +26,84 @@ impl TimeTarget {
     pub fn earliest_stamp_us(time_ms: i64) -> i64 {
         time_ms.saturating_sub(AHEAD_MAX_MS).saturating_mul(1000)
     }
+
+    /// The offset and the timestamp of the record, among the segments that the store has found. If its batch cannot be
+    /// decoded, the first offset that is left of the batch stands in for it, so that a consumer misses nothing.
+    ///
+    /// # Errors
+    /// [`SegmentError`]
+    pub fn find_in(self, segments: &[TimedSegment]) -> Result<Option<(u64, i64)>, SegmentError> {
+        let mut best: Option<(u64, i64)> = None;
+        for segment in segments {
+            let Some((offset, time_ms)) = segment.find(self)? else { continue };
+            if best.is_none_or(|(_, best_ms)| self == Self::Latest && time_ms > best_ms) {
+                best = Some((offset, time_ms));
+            }
+        }
+        Ok(best)
+    }
 }
 
-/// The segment that holds the record for a [`TimeTarget`].
+/// A segment that may hold the record for a [`TimeTarget`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimedSegment {
     /// The segment.
     pub row: SegmentRow,
     /// As in [`Append`](crate::store::Append::time_max_ms).
     pub time_max_ms: Option<i64>,
+    /// The oldest offset that its partition keeps.
+    pub log_start: u64,
 }
 
 impl TimedSegment {
-    /// The offset and the timestamp of the record. If its batch cannot be decoded, the batch's first offset stands in
-    /// for it, so that a consumer misses nothing.
-    ///
-    /// # Errors
-    /// [`SegmentError`]
-    pub fn find(&self, target: TimeTarget) -> Result<(u64, i64), SegmentError> {
-        let SegmentRow { base, stamp_us, .. } = self.row;
-        let Some(time_max_ms) = self.time_max_ms else { return Ok((base, stamp_us / 1000)) };
-        let from_ms = if let TimeTarget::From(from_ms) = target { from_ms } else { time_max_ms };
-        let segment = Packer::default().unpack(&self.row)?;
-        let batch = segment.batches_from(base).find(|batch| batch.time_max_ms() >= from_ms);
-        let batch = batch.ok_or(SegmentError::Damaged { base, what: "its timestamps differ from its row" })?;
-        let mut found = None;
-        let decoded = batch.scan(usize::MAX, |record| {
-            if record.time_ms >= from_ms {
-                found.get_or_insert((batch.base() + u64::from(record.index), record.time_ms));
-            }
-        });
-        Ok(decoded.ok().and(found).unwrap_or((batch.base(), batch.time_max_ms())))
+    /// Whether some of its records are deleted.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.row.base < self.log_start
     }
+
+    fn find(&self, target: TimeTarget) -> Result<Option<(u64, i64)>, SegmentError> {
+        let SegmentRow { base, stamp_us, .. } = self.row;
+        let start = base.max(self.log_start);
+        let Some(time_max_ms) = self.time_max_ms else { return Ok(Some((start, stamp_us / 1000))) };
+        let segment = Packer::default().unpack(&self.row)?;
+        let from_ms = match target {
+            TimeTarget::From(from_ms) => from_ms,
+            TimeTarget::Latest if self.is_partial() => {
+                segment.batches_from(start).map(|batch| latest_ms(batch, start)).max().unwrap_or(time_max_ms)
+            }
+            TimeTarget::Latest => time_max_ms,
+        };
+        match segment.batches_from(start).find(|&batch| latest_ms(batch, start) >= from_ms) {
+            Some(batch) => Ok(Some(first_from(batch, start, from_ms))),
+            None if self.is_partial() => Ok(None),
+            None => Err(SegmentError::Damaged { base, what: "its timestamps differ from its row" }),
+        }
+    }
+}
+
+/// The latest timestamp among a batch's records from the offset `start` on.
+fn latest_ms(batch: RecordBatch<'_>, start: u64) -> i64 {
+    if batch.base() >= start {
+        return batch.time_max_ms();
+    }
+    let mut latest_ms = None;
+    let decoded = batch.scan(usize::MAX, |record| {
+        if batch.base() + u64::from(record.index) >= start {
+            latest_ms = latest_ms.max(Some(record.time_ms));
+        }
+    });
+    decoded.ok().and(latest_ms).unwrap_or(batch.time_max_ms())
+}
+
+/// The first of those records with the timestamp `from_ms` or a later one.
+fn first_from(batch: RecordBatch<'_>, start: u64, from_ms: i64) -> (u64, i64) {
+    let mut found = None;
+    let decoded = batch.scan(usize::MAX, |record| {
+        let offset = batch.base() + u64::from(record.index);
+        if offset >= start && record.time_ms >= from_ms {
+            found.get_or_insert((offset, record.time_ms));
+        }
+    });
+    decoded.ok().and(found).unwrap_or((batch.base().max(start), batch.time_max_ms()))
 }

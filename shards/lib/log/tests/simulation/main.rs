@@ -13,6 +13,7 @@ mod epochs;
 mod expiries;
 mod kafka;
 mod letters;
+mod retention;
 mod retries;
 mod short_waits;
 mod starts;

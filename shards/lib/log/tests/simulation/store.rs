@@ -17,10 +17,11 @@ use queen_log::{
     key::{KeyName, KeyRow},
     options::QueueOptions,
     read::ReadAnswer,
+    retention::{QUEUES_PER_PAGE, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
     store::{
         Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done,
-        HORIZON_LAG_MAX_US, Load, Loaded, Retain, Work,
+        HORIZON_LAG_MAX_US, Load, Loaded, Work,
     },
     transaction::{RECEIPT_US, Receipt},
 };
@@ -262,10 +263,14 @@ impl Store {
             }
             Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
             Load::Clock => Loaded::Clock(now_us),
-            Load::RetentionQueues => {
-                let retains = |row: &&QueueRow| row.options.retention_enabled || row.options.max_wait_s > 0;
-                Loaded::Queues(self.queues.values().filter(retains).map(|row| (row.clone(), Vec::new())).collect())
+            Load::RetentionQueues { after } => {
+                let retains = |options: &QueueOptions| {
+                    options.retention_enabled || options.max_wait_s > 0 || options.size_limit_bytes().is_some()
+                };
+                let queues = self.queues.values().filter(|row| row.id > *after && retains(&row.options));
+                Loaded::Queues(queues.take(QUEUES_PER_PAGE as usize).map(|row| (row.clone(), Vec::new())).collect())
             }
+            Load::TopicsWithRetentionBytes { .. } => unreachable!("the log does not ask for them"),
             Load::Changed { since_us } => self.changes(*since_us, now_us),
         }
     }
@@ -610,6 +615,12 @@ impl Store {
                 AdminOutcome::Extended { now_us, cursors }
             }
             Admin::Retain(retain) => self.retain(retain, now_us),
+            Admin::Trim(step) => AdminOutcome::Trimmed(self.trim(step, now_us)),
+            Admin::DeleteRecords(deletion) => {
+                let starts = deletion.starts.iter().filter_map(|&(id, start)| self.move_start(id, start, now_us));
+                AdminOutcome::RecordsDeleted(deletion.queue.clone(), starts.collect())
+            }
+            Admin::Reclaim { .. } => AdminOutcome::Reclaimed { more: false },
             Admin::Group(step) => AdminOutcome::Group(self.change_group(step, now_us)),
             Admin::KafkaGroups(_) => unreachable!("the tests of the databases cover these"),
             Admin::BeginEpochs(queue, losses) => {
@@ -732,7 +743,7 @@ impl Store {
     }
 
     fn retain(&mut self, retain: &Retain, now_us: i64) -> AdminOutcome {
-        let (mut starts, mut messages) = (Vec::new(), 0);
+        let mut starts = Vec::new();
         let ids: Vec<_> = self.partitions.values().filter(|row| row.queue == retain.queue).map(|row| row.id).collect();
         for id in ids {
             let consumed = self.cursors.iter().filter(|((of, _), _)| *of == id).map(|(_, row)| row.next).min();
@@ -746,17 +757,45 @@ impl Store {
                     break;
                 }
             }
-            let partition = self.partitions.get_mut(&id).expect("listed");
-            if start > partition.log_start {
-                messages += start - partition.log_start;
-                partition.log_start = start;
-                starts.push((id, start));
-                self.started.insert(id, now_us);
-                let last = self.segments_of(id).next_back().map(|row| row.base);
-                self.segments.retain(|(of, base), row| *of != id || row.next > start || Some(*base) == last);
+            starts.extend(self.move_start(id, start, now_us).filter(|change| change.after > change.before));
+        }
+        AdminOutcome::Retained { starts, resume_after: None }
+    }
+
+    /// Removes one segment of each partition at most, so that the log has to ask again.
+    fn trim(&mut self, step: &Trim, now_us: i64) -> Option<Trimmed> {
+        assert!(step.partitions.is_sorted_by(|a, b| a < b), "the partitions of a step are sorted");
+        let limit_bytes = self.queues.get(&step.queue)?.options.size_limit_bytes()?;
+        let mut trimmed = Trimmed::default();
+        for &id in &step.partitions {
+            if let Some(start) = self.excess_end(id, limit_bytes) {
+                trimmed.starts.extend(self.move_start(id, start, now_us));
+                trimmed.unfinished.push(id);
             }
         }
-        AdminOutcome::Retained { starts, messages, more: false }
+        Some(trimmed)
+    }
+
+    /// The end of a partition's oldest segment, if the others have at least this many bytes.
+    pub fn excess_end(&self, id: PartitionId, limit_bytes: u64) -> Option<u64> {
+        let log_start = self.partitions.get(&id)?.log_start;
+        let mut kept = self.segments_of(id).filter(|row| row.next > log_start);
+        let oldest = kept.next()?;
+        (kept.map(|row| row.data.len() as u64).sum::<u64>() >= limit_bytes).then_some(oldest.next)
+    }
+
+    /// Moves a start forward, and removes the segments below it at once.
+    fn move_start(&mut self, id: PartitionId, start: u64, now_us: i64) -> Option<StartChange> {
+        let partition = self.partitions.get_mut(&id)?;
+        let before = partition.log_start;
+        if start <= before || start > partition.next {
+            return Some(StartChange { partition: id, before, after: before });
+        }
+        partition.log_start = start;
+        self.started.insert(id, now_us);
+        let last = self.segments_of(id).next_back().map(|row| row.base);
+        self.segments.retain(|(of, base), row| *of != id || row.next > start || Some(*base) == last);
+        Some(StartChange { partition: id, before, after: start })
     }
 }
 

@@ -68,6 +68,8 @@ pub enum Number {
     CompletedRetentionS,
     /// `maxWaitTimeSeconds`: seconds.
     MaxWaitS,
+    /// `retentionBytes`: bytes; 0 is no limit.
+    RetentionBytes,
     /// `priority`
     Priority,
     /// `ttl`: seconds.
@@ -106,12 +108,13 @@ enum Range {
 
 const COUNT: Range = Range::Within(0, SECONDS_MAX, "a whole number from 0 to 2147483647");
 const FROM_1: Range = Range::Within(1, SECONDS_MAX, "a whole number from 1 to 2147483647");
+const BYTES: Range = Range::Within(0, i64::MAX, "a whole number of bytes, or 0 for no limit");
 const SIGNED: Range = Range::Within(-SECONDS_MAX, SECONDS_MAX, "a whole number of at most 2147483647");
 
 /// The longest that a pop may wait for more messages, in milliseconds.
 const MIN_POP_WAIT_MAX_MS: i64 = 60_000;
 
-const NUMBERS: [(&str, Number, Range); 15] = [
+const NUMBERS: [(&str, Number, Range); 16] = [
     ("leaseTime", Number::LeaseS, FROM_1),
     ("retryLimit", Number::RetryLimit, SIGNED),
     ("deliveryLimit", Number::DeliveryLimit, COUNT),
@@ -122,6 +125,7 @@ const NUMBERS: [(&str, Number, Range); 15] = [
     ("retentionSeconds", Number::RetentionS, COUNT),
     ("completedRetentionSeconds", Number::CompletedRetentionS, COUNT),
     ("maxWaitTimeSeconds", Number::MaxWaitS, COUNT),
+    ("retentionBytes", Number::RetentionBytes, BYTES),
     ("priority", Number::Priority, SIGNED),
     ("ttl", Number::TtlS, COUNT),
     ("maxSize", Number::MaxSize, COUNT),

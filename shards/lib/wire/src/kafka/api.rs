@@ -89,6 +89,7 @@ apis! {
     ApiVersions = 18, api_versions, 0..=4, Some(3);
     CreateTopics = 19, create_topics, 2..=7, Some(5);
     DeleteTopics = 20, delete_topics, 1..=6, Some(4);
+    DeleteRecords = 21, delete_records, 0..=2, Some(2);
     InitProducerId = 22, init_producer_id, 0..=5, Some(2);
     OffsetForLeaderEpoch = 23, offset_for_leader_epoch, 2..=4, Some(4);
     DescribeAcls = 29, describe_acls, 1..=3, Some(2);

@@ -16,9 +16,11 @@ use queen_log::{
     },
     key::{KeyName, KeyRange},
     letter::{LetterList, LetterPlace, LetterSelection},
+    options::{Change, OptionsPatch},
     read::{ChangedEntry, Read},
+    retention::{QueueName, RecordDeletion, Retain, Trim},
     row::{DeadLetter, PartitionRow},
-    store::{Admin, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Retain, Work},
+    store::{Admin, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Work},
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
 };
@@ -61,6 +63,8 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.notes().await;
     subject.traces().await;
     subject.whole_tables().await;
+    subject.starts().await;
+    subject.long_log().await;
     subject.removals().await;
 }
 
@@ -329,7 +333,8 @@ impl Subject<'_> {
         self.meter.work(1, Work::Commit(Batch { cursors: vec![leased], ..Batch::default() })).await;
         for load in [
             Load::Discover { tenant, namespace: Some("ns".into()), task: None },
-            Load::RetentionQueues,
+            Load::RetentionQueues { after: Uuid::default() },
+            Load::TopicsWithRetentionBytes { after: Uuid::default() },
             Load::Lease { tenant, lease },
             Load::Changed { since_us: 0 },
         ] {
@@ -340,17 +345,54 @@ impl Subject<'_> {
         self.meter.read(OTHERS, Read::Topics { tenant, id: None }).await;
     }
 
+    async fn limit_size(&self, name: &str, bytes: i64) {
+        let patch = Box::new(OptionsPatch { retention_bytes: Change::Set(bytes), ..OptionsPatch::default() });
+        self.meter
+            .admin(1, Admin::Configure { id: id(), must_exist: false, tenant: TENANT, name: name.into(), patch })
+            .await;
+    }
+
+    async fn starts(&self) {
+        let mut partitions = self.each(|row| row.id);
+        partitions.sort_unstable();
+        let starts = partitions.iter().map(|&id| (id, 2)).collect();
+        self.limit_size(&self.name, 20).await;
+        self.meter.admin(self.width, Admin::Trim(Trim { queue: self.queue(), partitions, limit: 40 })).await;
+        let queue = QueueName { id: self.queue(), tenant: TENANT, name: Arc::clone(&self.name) };
+        self.meter.admin(self.width, Admin::DeleteRecords(Arc::new(RecordDeletion { queue, starts }))).await;
+    }
+
+    /// Steps of retention in the queue with thousands of partitions, one of which has thousands of segments.
+    async fn long_log(&self) {
+        let (meter, rig) = (self.meter, self.meter.rig);
+        let Loaded::Queue(Some((wide, _))) = rig.load(Load::Queue { tenant: TENANT, name: "wide".into() }).await else {
+            return;
+        };
+        let Loaded::Partition(Some(long)) = rig.load(Load::Partition { queue: wide.id, name: "2".into() }).await else {
+            return;
+        };
+        self.limit_size("wide", 1).await;
+        let step = Admin::Trim(Trim { queue: wide.id, partitions: vec![long.id], limit: 5000 });
+        meter.admin(OTHERS, step.clone()).await;
+        meter.admin(1, step).await;
+        let (age_us, consumed_age_us) = (Some(1 << 50), Some(1 << 50));
+        let step = Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, limit: 100 };
+        meter.admin(30, Admin::Retain(step)).await;
+    }
+
     async fn removals(&self) {
         let (meter, rig) = (self.meter, self.meter.rig);
-        let step = Retain { queue: self.queue(), age_us: Some(0), consumed_age_us: Some(0), limit: 1000 };
-        meter.admin(self.width, Admin::Retain(step.clone())).await;
+        let step = Retain { queue: self.queue(), after: 0, age_us: Some(0), consumed_age_us: Some(0), limit: 1000 };
+        meter.admin(self.width, Admin::Retain(step)).await;
+        meter.admin(self.width, Admin::Reclaim { limit: 1000 }).await;
         rig.sql(
             "UPDATE @partition SET removable_us = 0 WHERE removable_us > 0;
             UPDATE @trace SET created_us = 0 WHERE number IN (SELECT number FROM @trace ORDER BY number LIMIT 100);
             UPDATE @key_value SET expires_us = 0 WHERE key LIKE 'm-%';
             INSERT INTO @dropped_partition SELECT gen_random_uuid(), 0 FROM generate_series(1, 50)",
         );
-        meter.admin(self.width, Admin::Retain(step)).await;
+        meter.admin(self.width, Admin::Reclaim { limit: 1000 }).await;
+        meter.admin(1, Admin::Reclaim { limit: 1000 }).await;
         meter.admin(self.width, Admin::Prune { limit: self.width as u32 }).await;
         meter.admin(self.width, Admin::Delete { tenant: TENANT, name: Arc::clone(&self.name) }).await;
         // Housekeeping follows by itself, and its statements count for the next job.

@@ -31,10 +31,13 @@ pub async fn configuring_creates_a_queue_and_later_changes_only_the_given_option
     assert_eq!((changed.id, &*changed.namespace, changed.created_us), (made.id, "n", made.created_us));
     let loaded = rig.load(Load::Queue { tenant: TENANT, name: "q".into() }).await;
     assert_eq!(loaded, Loaded::Queue(Some((changed.clone(), Vec::new()))));
-    assert_eq!(rig.load(Load::RetentionQueues).await, Loaded::Queues(vec![(changed, Vec::new())]));
+    assert_eq!(
+        rig.load(Load::RetentionQueues { after: Default::default() }).await,
+        Loaded::Queues(vec![(changed, Vec::new())])
+    );
     let replaced = configure(rig, "q", OptionsPatch { replace: true, ..OptionsPatch::default() }).await;
     assert_eq!((replaced.options, &*replaced.namespace), (QueueOptions::default(), ""));
-    assert_eq!(rig.load(Load::RetentionQueues).await, Loaded::Queues(Vec::new()));
+    assert_eq!(rig.load(Load::RetentionQueues { after: Default::default() }).await, Loaded::Queues(Vec::new()));
 }
 
 pub async fn deleting_a_queue_removes_everything_in_it(rig: &Rig) {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use queen_log::{
     kafka::groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
+    retention::Retain,
     row::PartitionRow,
-    store::{Admin, AdminOutcome, Append, Batch, Load, Loaded, Retain},
+    store::{Admin, AdminOutcome, Append, Batch, Load, Loaded},
 };
 
 use crate::rig::{Rig, TENANT, append};
@@ -18,9 +19,10 @@ pub async fn retention_keeps_the_tails_back_to_a_snapshot(rig: &Rig) {
             .await;
     }
     rig.sql("UPDATE @segment SET stamp_us = 1");
+    let step = Retain { queue: partition.queue, after: 0, age_us: Some(1), consumed_age_us: None, limit: 10 };
+    rig.admin(Admin::Retain(step)).await;
     for _ in 0..2 {
-        rig.admin(Admin::Retain(Retain { queue: partition.queue, age_us: Some(1), consumed_age_us: None, limit: 10 }))
-            .await;
+        rig.admin(Admin::Reclaim { limit: 10 }).await;
         rig.sql("UPDATE @partition SET removable_us = 0");
     }
     assert_eq!(rig.count("SELECT count(*) FROM @segment"), 3);

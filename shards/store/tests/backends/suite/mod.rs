@@ -13,4 +13,5 @@ pub mod messages;
 pub mod quota;
 pub mod read;
 pub mod retain;
+pub mod starts;
 pub mod traces;

@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use queen_log::{
     id::PartitionId,
+    retention::{Retain, StartChange},
     row::PartitionRow,
-    store::{Admin, AdminOutcome, Batch, Create, CursorWrite, Load, Loaded, Retain},
+    store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, Load, Loaded},
 };
 
-use crate::rig::{Rig, TENANT, cursor};
+use crate::rig::{Rig, TENANT, cursor, partition};
 
 const HOUR_US: i64 = 3_600_000_000;
 
@@ -29,16 +30,37 @@ async fn aged(rig: &Rig, name: &str, ages_h: &[i64]) -> PartitionRow {
 
 async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consumed_h: Option<i64>) -> AdminOutcome {
     let hours = |age: Option<i64>| age.map(|hours| hours * HOUR_US);
-    let retain =
-        Retain { queue: partition.queue, age_us: hours(age_h), consumed_age_us: hours(consumed_h), limit: 100 };
+    let retain = Retain {
+        queue: partition.queue,
+        after: 0,
+        age_us: hours(age_h),
+        consumed_age_us: hours(consumed_h),
+        limit: 100,
+    };
     rig.admin(Admin::Retain(retain)).await
 }
 
-fn pass_removal_delay(rig: &Rig) {
-    rig.sql("UPDATE @partition SET removable_us = 0");
+fn moved_start(partition: &PartitionRow, before: u64, after: u64) -> AdminOutcome {
+    AdminOutcome::Retained { starts: vec![StartChange { partition: partition.id, before, after }], resume_after: None }
 }
 
-async fn bases(rig: &Rig, partition: PartitionId) -> Vec<u64> {
+/// Runs a step that frees space. Returns whether there may be more.
+pub async fn reclaim(rig: &Rig, limit: u32) -> bool {
+    match rig.admin(Admin::Reclaim { limit }).await {
+        AdminOutcome::Reclaimed { more } => more,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Frees all space, as it is once the delay for removing rows has passed.
+pub async fn reclaim_all(rig: &Rig, limit: u32) {
+    for _ in 0..2 {
+        while reclaim(rig, limit).await {}
+        rig.sql("UPDATE @partition SET removable_us = 0");
+    }
+}
+
+pub async fn bases(rig: &Rig, partition: PartitionId) -> Vec<u64> {
     match rig.load(Load::Segments { partition, from: 0, max_bytes: u32::MAX }).await {
         Loaded::Segments(rows) => rows.iter().map(|row| row.base).collect(),
         other => panic!("{other:?}"),
@@ -48,17 +70,19 @@ async fn bases(rig: &Rig, partition: PartitionId) -> Vec<u64> {
 pub async fn old_messages_are_hidden_at_once_and_removed_later(rig: &Rig) {
     let partition = aged(rig, "q", &[5, 4, 3, 0]).await;
     let moved = step(rig, &partition, Some(4), None).await;
-    assert_eq!(moved, AdminOutcome::Retained { starts: vec![(partition.id, 6)], messages: 6, more: false });
+    assert_eq!(moved, moved_start(&partition, 0, 6));
     assert_eq!(bases(rig, partition.id).await, [6, 9]);
     let now = rig.partition_now(partition.id).await.expect("there");
     assert_eq!((now.log_start, now.next), (6, 12));
     assert_eq!(rig.load(Load::OffsetAt { partition: partition.id, stamp_us: 0 }).await, Loaded::Offset(6));
-    assert_eq!(rig.count("SELECT count(*) FROM @segment"), 4, "a statement may still read them");
-    let nothing = AdminOutcome::Retained { starts: Vec::new(), messages: 0, more: false };
+    let nothing = AdminOutcome::Retained { starts: Vec::new(), resume_after: None };
     assert_eq!(step(rig, &partition, Some(4), None).await, nothing);
-    assert_eq!(rig.count("SELECT count(*) FROM @segment"), 4);
-    pass_removal_delay(rig);
-    assert_eq!(step(rig, &partition, Some(4), None).await, nothing);
+    for _ in 0..2 {
+        reclaim(rig, 100).await;
+        let rows = if rig.database.is_shared() { 4 } else { 2 };
+        assert_eq!(rig.count("SELECT count(*) FROM @segment"), rows, "another broker's append may still need them");
+    }
+    reclaim_all(rig, 100).await;
     assert_eq!(rig.count("SELECT count(*) FROM @segment"), 2);
     assert_eq!(bases(rig, partition.id).await, [6, 9]);
 }
@@ -66,9 +90,8 @@ pub async fn old_messages_are_hidden_at_once_and_removed_later(rig: &Rig) {
 pub async fn the_newest_segment_is_emptied_and_still_guards_the_head(rig: &Rig) {
     let partition = aged(rig, "q", &[5, 4]).await;
     let moved = step(rig, &partition, Some(1), None).await;
-    assert_eq!(moved, AdminOutcome::Retained { starts: vec![(partition.id, 6)], messages: 6, more: false });
-    pass_removal_delay(rig);
-    step(rig, &partition, Some(1), None).await;
+    assert_eq!(moved, moved_start(&partition, 0, 6));
+    reclaim_all(rig, 100).await;
     assert_eq!(rig.count("SELECT count(*) FROM @segment"), 1);
     assert_eq!(rig.count("SELECT sum(length(data)) FROM @segment"), 0);
     let now = rig.partition_now(partition.id).await.expect("there");
@@ -82,12 +105,12 @@ pub async fn the_newest_segment_is_emptied_and_still_guards_the_head(rig: &Rig) 
 
 pub async fn consumed_messages_are_removed_once_every_group_is_past_them(rig: &Rig) {
     let partition = aged(rig, "q", &[5, 4, 3]).await;
-    let nothing = AdminOutcome::Retained { starts: Vec::new(), messages: 0, more: false };
+    let nothing = AdminOutcome::Retained { starts: Vec::new(), resume_after: None };
     assert_eq!(step(rig, &partition, None, Some(1)).await, nothing, "no group, nothing consumed");
     let cursors = vec![cursor(&partition, "fast", 9), cursor(&partition, "slow", 4)];
     rig.commit(Batch { cursors, ..Batch::default() }).await;
     let moved = step(rig, &partition, None, Some(1)).await;
-    assert_eq!(moved, AdminOutcome::Retained { starts: vec![(partition.id, 3)], messages: 3, more: false });
+    assert_eq!(moved, moved_start(&partition, 0, 3));
     let on = CursorWrite { expect: Some(1), version: 2, ..cursor(&partition, "slow", 9) };
     rig.commit(Batch { cursors: vec![on], ..Batch::default() }).await;
     let registered = Create::Group {
@@ -101,35 +124,42 @@ pub async fn consumed_messages_are_removed_once_every_group_is_past_them(rig: &R
     assert_eq!(step(rig, &partition, None, Some(1)).await, nothing, "the new group has not consumed anything");
     rig.sql(&format!("UPDATE @queue_group SET from_us = {}", i64::MAX));
     let moved = step(rig, &partition, None, Some(1)).await;
-    assert_eq!(moved, AdminOutcome::Retained { starts: vec![(partition.id, 9)], messages: 6, more: false });
+    assert_eq!(moved, moved_start(&partition, 3, 9));
 }
 
-pub async fn limited_steps_finish_eventually(rig: &Rig) {
-    let partition = aged(rig, "q", &[5; 7]).await;
-    let mut removed = 0;
-    for _ in 0..20 {
-        let retain = Retain { queue: partition.queue, age_us: Some(HOUR_US), consumed_age_us: None, limit: 2 };
-        let AdminOutcome::Retained { messages, .. } = rig.admin(Admin::Retain(retain)).await else {
+pub async fn limited_steps_go_on_until_every_partition_is_done(rig: &Rig) {
+    let queue = aged(rig, "q", &[5; 7]).await.queue;
+    for name in ["a", "b", "c", "d"] {
+        let created = rig.create(vec![partition(queue, name)]).await;
+        let [Created::Partition(row)] = &created[..] else { panic!("{created:?}") };
+        rig.append(row, 0, 1).await.expect("stored");
+    }
+    let (mut removed, mut next) = (0, Some(0));
+    while let Some(after) = next {
+        let retain = Retain { queue, after, age_us: Some(0), consumed_age_us: None, limit: 2 };
+        let AdminOutcome::Retained { starts, resume_after } = rig.admin(Admin::Retain(retain)).await else {
             panic!("retained")
         };
-        removed += messages;
-        pass_removal_delay(rig);
+        assert!(starts.len() <= 2 && starts.iter().all(|start| start.after - start.before <= 6), "{starts:?}");
+        removed += starts.iter().map(|start| start.after - start.before).sum::<u64>();
+        next = resume_after;
     }
-    assert_eq!(removed, 21);
-    assert_eq!(rig.count("SELECT count(*) FROM @segment"), 1);
+    assert_eq!(removed, 25);
+    reclaim_all(rig, 2).await;
+    assert_eq!(rig.count("SELECT count(*) FROM @segment"), 5);
 }
 
-pub async fn a_step_removes_eight_mebibytes_at_most(rig: &Rig) {
+pub async fn large_segments_lose_their_data_at_once_and_eight_mebibytes_at_a_time(rig: &Rig) {
     let partition = rig.partition("q").await;
     rig.append_mebibytes(&partition, 0..20).await;
     rig.sql("UPDATE @segment SET stamp_us = 1");
     step(rig, &partition, Some(1), None).await;
-    pass_removal_delay(rig);
     for (left, more) in [(12, true), (4, true), (0, false)] {
-        let outcome = step(rig, &partition, Some(1), None).await;
-        assert_eq!(outcome, AdminOutcome::Retained { starts: Vec::new(), messages: 0, more });
+        assert_eq!(reclaim(rig, 100).await, more);
         assert_eq!(rig.count("SELECT count(*) FROM @segment WHERE length(data) > 0"), left);
     }
+    assert_eq!(rig.append(&partition, 3, 4).await, None, "an old head is stale");
+    reclaim_all(rig, 100).await;
     assert_eq!(rig.count("SELECT count(*) FROM @partition WHERE removed_start = 20"), 1);
 }
 

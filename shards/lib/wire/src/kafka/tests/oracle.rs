@@ -52,6 +52,7 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 ApiVersions: api_versions, ApiVersionsRequest;
                 CreateTopics: create_topics, CreateTopicsRequest;
                 DeleteTopics: delete_topics, DeleteTopicsRequest;
+                DeleteRecords: delete_records, DeleteRecordsRequest;
                 InitProducerId: init_producer_id, InitProducerIdRequest;
                 OffsetForLeaderEpoch: offset_for_leader_epoch, OffsetForLeaderEpochRequest;
                 DescribeAcls: describe_acls, DescribeAclsRequest;

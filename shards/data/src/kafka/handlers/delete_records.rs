@@ -1,0 +1,93 @@
+//! DeleteRecords: moves the starts of partitions, for HTTP's and Rembus's clients too.
+
+use std::collections::BTreeMap;
+
+use queen_kafka::topic::{Topic, TopicRef};
+use queen_log::{
+    id::PartitionId,
+    retention::{RecordDeletion, StartChange},
+};
+use queen_wire::kafka::{
+    ErrorCode,
+    delete_records::{Request, Response, ResponsePartition, ResponseTopic},
+};
+
+use super::{Call, Host, for_each};
+use crate::kafka::{storage::Storage, topics::Freshness};
+
+/// The offset that stands for the high watermark.
+const LATEST: i64 = -1;
+
+/// Maximum number of partitions in one call of storage, for which other writes may have to wait.
+const PARTITIONS_PER_CALL: usize = 1000;
+
+/// The offset that a request names for each partition of a topic, by index.
+type Offsets = BTreeMap<i32, i64>;
+
+/// The new start of a partition that has a row.
+type Start = (PartitionId, u64);
+
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
+    // If a partition is named twice, the last offset counts, as in Apache Kafka.
+    let mut topics = BTreeMap::<&str, Offsets>::new();
+    for topic in request.topics {
+        let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
+        topics.entry(topic.name).or_default().extend(offsets);
+    }
+    let topics = for_each(topics, async |(name, offsets)| {
+        let results = delete(call, name, &offsets).await.unwrap_or_else(|code| vec![Err(code); offsets.len()]);
+        // It counts as done if any of its records may be gone.
+        let outcome = results.iter().map(|result| result.err()).min_by_key(Option::is_some).flatten();
+        call.audit(name, outcome.unwrap_or(ErrorCode::NONE));
+        let partitions = offsets.into_keys().zip(results).map(|(partition_index, result)| ResponsePartition {
+            partition_index,
+            low_watermark: result.map_or(-1, u64::cast_signed),
+            error_code: result.err().unwrap_or(ErrorCode::NONE),
+        });
+        ResponseTopic { name: name.into(), partitions: partitions.collect() }
+    });
+    Response { throttle_time_ms: 0, topics: topics.await }
+}
+
+/// Returns the start that each partition has now.
+async fn delete(
+    call: Call<'_, impl Host>,
+    name: &str,
+    offsets: &Offsets,
+) -> Result<Vec<Result<u64, ErrorCode>>, ErrorCode> {
+    let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await.map_err(|error| error.code)?;
+    let wanted: Vec<_> = offsets.iter().map(|(&index, &offset)| wanted_start(&topic.get(), index, offset)).collect();
+    let mut starts: Vec<Start> = wanted.iter().flatten().flatten().copied().collect();
+    starts.sort_unstable();
+    let mut changes = Vec::new();
+    for starts in starts.chunks(PARTITIONS_PER_CALL) {
+        let deletion = RecordDeletion { queue: (&topic.get().row.queue).into(), starts: starts.to_vec() };
+        let deleted = call.storage().delete_records(&call.credential(), deletion).await;
+        changes.extend(deleted.map_err(|refusal| call.refused(refusal).code)?);
+    }
+    Ok(wanted.into_iter().map(|start| start?.map_or(Ok(0), |start| reached(&changes, start))).collect())
+}
+
+/// Where a partition is to start. `None` if it has never had a record, and stays at 0.
+fn wanted_start(topic: &Topic, index: i32, offset: i64) -> Result<Option<Start>, ErrorCode> {
+    let index = topic.index(index)?;
+    if !topic.row.queue.options.topic.allows_deletion() {
+        return Err(ErrorCode::POLICY_VIOLATION);
+    }
+    let offset = match offset {
+        LATEST => topic.watermarks(index).high,
+        _ => u64::try_from(offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?,
+    };
+    match topic.head(index) {
+        Some(head) => Ok(Some((head.id, offset))),
+        None if offset == 0 => Ok(None),
+        None => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
+    }
+}
+
+/// The start that storage reports for a partition. It stays below the wanted one if that is beyond the end.
+fn reached(changes: &[StartChange], (partition, wanted): Start) -> Result<u64, ErrorCode> {
+    let found = changes.binary_search_by_key(&partition, |change| change.partition);
+    let start = changes[found.map_err(|_| ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?].after;
+    if start >= wanted { Ok(start) } else { Err(ErrorCode::OFFSET_OUT_OF_RANGE) }
+}
