@@ -6,14 +6,23 @@ use queen_log::kafka::{
     scan::RecordOutline,
 };
 use queen_wire::kafka::{
-    LENGTH_BYTES, RequestBody, RequestHeader, ResponseBody, Visitor, append_request, append_response, decode_request,
-    decode_response,
+    DecodeError, LENGTH_BYTES, REQUEST_ELEMENTS_MAX, Replacements, RequestBody, RequestHeader, ResponseBody, Visitor,
+    append_request, append_response, count_elements_lossy, decode_request, decode_request_lossy, decode_response,
 };
 
 /// Reads a request header, then the remaining bytes both as a request and as a response of that API and version.
 pub fn kafka(data: &[u8]) {
-    let Ok((header, rest)) = RequestHeader::decode(data) else { return };
-    header.api.visit(RoundTrip { header, rest, request_frame: &mut Vec::new(), response_frame: &mut Vec::new() });
+    let replacements = &Replacements::default();
+    let Ok((header, rest)) = RequestHeader::decode_lossy(data, replacements) else { return };
+    // The codec shortens a replacement that is longer than a string may be.
+    let header = RequestHeader { client_id: header.client_id.filter(|id| id.len() <= i16::MAX as usize), ..header };
+    header.api.visit(RoundTrip {
+        header,
+        rest,
+        replacements,
+        request_frame: &mut Vec::new(),
+        response_frame: &mut Vec::new(),
+    });
 }
 
 /// Reads a codec, a number of records, and then the body of a batch.
@@ -66,6 +75,7 @@ fn rewritten(batch: &[u8]) -> Option<Vec<u8>> {
 struct RoundTrip<'a> {
     header: RequestHeader<'a>,
     rest: &'a [u8],
+    replacements: &'a Replacements,
     request_frame: &'a mut Vec<u8>,
     response_frame: &'a mut Vec<u8>,
 }
@@ -73,7 +83,12 @@ struct RoundTrip<'a> {
 impl<'a> Visitor<'a> for RoundTrip<'a> {
     fn visit<Request: RequestBody<'a>, Response: ResponseBody<'a>>(self) {
         let RequestHeader { version, correlation_id, client_id, .. } = self.header;
-        if let Ok(request) = decode_request::<Request>(self.rest, version) {
+        let strict = decode_request::<Request>(self.rest, version);
+        let lossy = decode_request_lossy::<Request>(self.rest, version, self.replacements);
+        assert!(lossy == strict || strict == Err(DecodeError::InvalidUtf8));
+        assert_ne!(lossy, Err(DecodeError::InvalidUtf8));
+        assert_eq!(count_elements_lossy::<Request>(self.rest, version, REQUEST_ELEMENTS_MAX).err(), lossy.err());
+        if let Ok(request) = strict {
             append_request(self.request_frame, version, correlation_id, client_id, &request);
             let (header, body) = RequestHeader::decode(&self.request_frame[LENGTH_BYTES..]).expect("a valid header");
             assert_eq!(header, self.header);

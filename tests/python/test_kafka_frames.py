@@ -42,7 +42,6 @@ BAD_FRAMES = {
     "huge compact array": frame(header(METADATA, 9) + b"\0\xff\xff\xff\xff\x07"),
     "null where an array is required": frame(header(PRODUCE, 3) + struct.pack(">hhii", -1, 1, 0, -1)),
     "varint of six bytes": frame(header(METADATA, 9) + b"\0\x81\x80\x80\x80\x80\0" + bytes(4)),
-    "name that is not UTF-8": frame(header(METADATA, 1) + b"\0\0\0\x01\0\x02\xff\xfe"),
     "65 tags": with_unknown_tags(65),
     "tag longer than the frame": frame(header(METADATA, 9) + b"\x01\0\x7f"),
     "HTTP": HTTP_REQUEST,

@@ -1,5 +1,7 @@
 //! The SASL mechanisms. Each is a way for a client to hand over a token.
 
+use std::borrow::Cow;
+
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
@@ -11,8 +13,8 @@ pub enum Mechanism {
 
 /// What a client has sent to authenticate. It has no `Debug`, so that the token cannot reach a log.
 pub struct Credentials<'a> {
-    /// The name that the client goes by. It may be empty.
-    pub user: &'a str,
+    /// The name that the client goes by. It may be empty. Bytes that are not UTF-8 have become U+FFFD.
+    pub user: Cow<'a, str>,
     /// The token.
     pub token: &'a str,
 }
@@ -46,21 +48,22 @@ impl Mechanism {
     /// # Errors
     /// What is wrong with it. The text never quotes the message.
     pub fn credentials(self, message: &[u8]) -> Result<Credentials<'_>, &'static str> {
-        let text = std::str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
+        let text = |bytes| str::from_utf8(bytes).map_err(|_| "the SASL message is not UTF-8");
         match self {
-            Self::Plain => match text.splitn(4, '\0').collect::<Vec<_>>()[..] {
+            Self::Plain => match message.splitn(4, |byte| *byte == 0).collect::<Vec<_>>()[..] {
                 [acting_as, user, token] if acting_as.is_empty() || acting_as == user => {
-                    Ok(Credentials { user, token })
+                    Ok(Credentials { user: String::from_utf8_lossy(user), token: text(token)? })
                 }
                 [_, _, _] => Err("the authorization id must be empty or equal to the user name"),
                 _ => Err("PLAIN needs an authorization id, a user name and a password, separated by NUL"),
             },
             Self::OAuthBearer => {
+                let text = text(message)?;
                 let value = text.split('\x01').skip(1).find_map(|pair| pair.strip_prefix("auth=")?.split_once(' '));
                 let bearer =
                     value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer") && text.starts_with("n,"));
                 bearer
-                    .map(|(_, token)| Credentials { user: "", token })
+                    .map(|(_, token)| Credentials { user: "".into(), token })
                     .ok_or("OAUTHBEARER needs a GS2 header and auth=Bearer with a token")
             }
         }

@@ -159,7 +159,7 @@ const SEEK: Sql = Sql {
             FROM wanted w WHERE (SELECT count(*) FROM held) >= 0 ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
                 run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0,
-                failures = 0, expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version
+                failures = 0, expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL
             RETURNING 1
         ), changed AS MATERIALIZED (
             SELECT $1 AS queue_id, (SELECT count(*) FROM moved) AS cursors, 0::int8 AS registrations

@@ -72,7 +72,7 @@ fn seek(has_partition: bool) -> String {
     WHERE true
     ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
         run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0, failures = 0,
-        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version",
+        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL",
  equals_if("p.name", ":partition", has_partition))
 }
 

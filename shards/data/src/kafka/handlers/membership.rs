@@ -1,7 +1,8 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup. They go to the group's coordinator as they are.
 
 use bytes::Bytes;
-use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SyncRequest};
+use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest};
+use queen_log::kafka::groups::GroupId;
 use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
@@ -48,6 +49,7 @@ pub(super) fn serve_join<'c>(
     if request.protocol_type.contains('\0') {
         return Reply::Now(call.frame(&refusal(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)));
     }
+    report_session_timeout(call, request);
     let protocols =
         request.protocols.iter().map(|protocol| (protocol.name.to_owned(), Bytes::copy_from_slice(protocol.metadata)));
     let join = Join {
@@ -62,6 +64,25 @@ pub(super) fn serve_join<'c>(
         entropy: u128::from_ne_bytes(random::bytes()),
     };
     park(call, request.group_id, GroupRequest::Join(join), |code| GroupReply::Join(refusal(code)))
+}
+
+/// Names the setting for which the coordinator is going to refuse a join. The response has no room for that.
+fn report_session_timeout(call: Call<'_, impl Host>, request: &join_group::Request<'_>) {
+    let (config, asked_ms) = (call.kafka.config.groups, request.session_timeout_ms);
+    let Err(limit) = config.check_session_timeout(asked_ms) else { return };
+    let Ok(GroupId { name, .. }) = call.own_group(request.group_id) else { return };
+    let (event, setting, limit_ms) = match limit {
+        SessionLimit::Min => {
+            ("refused a short Kafka session", "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", config.session_min_ms)
+        }
+        SessionLimit::Max => {
+            ("refused a long Kafka session", "QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", config.session_max_ms)
+        }
+    };
+    call.warn(
+        event,
+        format_args!("a member of {name:?} has session.timeout.ms={asked_ms}, and {setting} is {limit_ms}"),
+    );
 }
 
 pub(super) fn serve_sync<'c>(call: Call<'c, impl Host>, request: &sync_group::Request<'_>) -> Reply<'c> {

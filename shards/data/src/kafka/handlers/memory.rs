@@ -3,7 +3,9 @@
 //! starts only when the node's budget has room for them.
 
 use queen_runtime as rt;
-use queen_wire::kafka::{Api, RequestBody, decode_request_within};
+use queen_wire::kafka::{
+    Api, DecodeError, Replacements, RequestBody, count_elements_lossy, decode_request_lossy, decode_request_within,
+};
 
 use super::{BUDGET_PAUSE, CHANGES_MAX, Call, Hangup, Host, UNCHARGED_BYTES};
 use crate::{
@@ -17,6 +19,10 @@ const DESCRIPTION_BYTES: usize = 8 * 1024;
 /// What the response about a new topic takes, with its configs.
 const NEW_TOPIC_BYTES: usize = 1024;
 
+/// The body of a request, and the owner of what replaces its strings that are not UTF-8.
+#[derive(Clone, Copy)]
+pub(super) struct Body<'a>(pub(super) &'a [u8], pub(super) &'a Replacements);
+
 /// What the elements of a request hold of the budget, until it is answered.
 pub(super) struct ElementMemory {
     _reservation: Reservation,
@@ -27,11 +33,15 @@ impl<H: Host> Call<'_, H> {
     /// Decodes a request once there is memory to serve it. If that is much, `memory` holds it.
     pub(super) async fn decode<'a, R: RequestBody<'a>>(
         self,
-        body: &'a [u8],
+        Body(body, replacements): Body<'a>,
         memory: &mut Option<Box<ElementMemory>>,
     ) -> Result<R, Hangup> {
-        let decode = || decode_request_within::<R>(body, self.version, self.kafka.config.elements_max());
-        let (request, elements) = decode()?;
+        let elements_max = self.kafka.config.elements_max();
+        let (request, elements) = match decode_request_within::<R>(body, self.version, elements_max) {
+            Ok((request, elements)) => (Some(request), elements),
+            Err(DecodeError::InvalidUtf8) => (None, count_elements_lossy::<R>(body, self.version, elements_max)?),
+            Err(error) => return Err(error.into()),
+        };
         let bytes = match R::API {
             Api::DescribeConfigs => elements * DESCRIPTION_BYTES,
             Api::CreateTopics => elements * ELEMENT_BYTES + elements.min(CHANGES_MAX) * NEW_TOPIC_BYTES,
@@ -39,14 +49,15 @@ impl<H: Host> Call<'_, H> {
         };
         // These have small responses, or shorten them when memory is short.
         let is_routine = matches!(R::API, Api::Produce | Api::Fetch | Api::Heartbeat) && body.len() <= UNCHARGED_BYTES;
-        if is_routine && bytes <= UNCHARGED_BYTES || self.admit(bytes, memory) {
+        let mut is_admitted = is_routine && bytes <= UNCHARGED_BYTES || self.admit(bytes, memory);
+        if let Some(request) = request.filter(|_| is_admitted) {
             return Ok(request);
         }
-        drop(request);
-        while !self.admit(bytes, memory) {
+        while !is_admitted {
             Box::pin(rt::sleep(BUDGET_PAUSE)).await;
+            is_admitted = self.admit(bytes, memory);
         }
-        Ok(decode()?.0)
+        Ok(decode_request_lossy(body, self.version, replacements)?)
     }
 
     /// Whether a request may start whose elements take `bytes`.

@@ -41,7 +41,7 @@ use queen_log::{
     row::QUEUE_MODE,
 };
 use queen_runtime as rt;
-use queen_wire::kafka::{Api, DecodeError, ErrorCode, RequestHeader, ResponseBody, append_response};
+use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader, ResponseBody, append_response};
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
@@ -161,12 +161,15 @@ async fn dispatch<'c>(
     if client.sasl.borrow().expects_bare_message() {
         return sasl::serve_bare(client, &frame).await;
     }
-    let (RequestHeader { api, version, correlation_id, client_id }, body) = match RequestHeader::decode(&frame) {
+    let replacements = Replacements::default();
+    let decoded = RequestHeader::decode_lossy(&frame, &replacements);
+    let (RequestHeader { api, version, correlation_id, client_id }, body) = match decoded {
         Err(DecodeError::Unsupported { api_key, correlation_id, .. }) if api_key == Api::ApiVersions.key() => {
             return Ok(Reply::Now(Frame::of(0, correlation_id, &api_versions::unsupported())));
         }
         decoded => decoded?,
     };
+    let body = memory::Body(body, &replacements);
     let Principal { tenant, roles } = sasl::admit(client, api)?;
     let call = Call { kafka: client.kafka, client, tenant, roles, api, version, correlation_id };
     *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
@@ -190,6 +193,7 @@ async fn dispatch<'c>(
         Api::DescribeTopicPartitions => {
             call.frame(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
         }
+        Api::OffsetFetch => call.frame(&Box::pin(offset_fetch::serve(call, call.decode(body, memory).await?)).await?),
         Api::AlterConfigs => serve!(alter_configs::serve),
         Api::ApiVersions => serve!(api_versions::serve),
         Api::CreateAcls => serve!(acls::serve_create),
@@ -214,7 +218,6 @@ async fn dispatch<'c>(
         Api::ListPartitionReassignments => serve!(leadership::serve_reassignments),
         Api::OffsetCommit => serve!(offset_commit::serve),
         Api::OffsetDelete => serve!(offset_delete::serve),
-        Api::OffsetFetch => serve!(offset_fetch::serve),
         Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
     }))
 }

@@ -17,7 +17,8 @@ use crate::kafka::{
     topics::Freshness,
 };
 
-const METADATA_BYTES_MAX: usize = 4096;
+/// The longest metadata, in the units of UTF-16. That is how Apache Kafka counts.
+const METADATA_CHARS_MAX: usize = 4096;
 
 /// How many partitions get their rows at a time. The writes of other clients wait behind them.
 const ROWS_PER_STEP: usize = 256;
@@ -64,17 +65,16 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 impl Commit {
     fn add(&mut self, topic: &Topic, request: &RequestPartition<'_>) -> Result<(), ErrorCode> {
         let (index, metadata) = (topic.index(request.partition_index)?, request.committed_metadata.unwrap_or_default());
-        if metadata.len() > METADATA_BYTES_MAX {
+        if metadata.len() > METADATA_CHARS_MAX && metadata.encode_utf16().count() > METADATA_CHARS_MAX {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
         }
-        // Committing -1 is the same as having no offset.
-        let offset = u64::try_from(request.committed_offset).ok().map(|next| CommittedOffset {
-            next,
+        let offset = CommittedOffset {
+            next: request.committed_offset,
             leader_epoch: request.committed_leader_epoch,
             metadata: metadata.to_owned(),
-        });
-        let needs_row = offset.as_ref().is_some_and(|offset| offset.next > 0 || !offset.metadata.is_empty());
-        match topic.offset_write(index, offset) {
+        };
+        let needs_row = offset.next != 0 || !offset.metadata.is_empty();
+        match topic.offset_write(index, Some(offset)) {
             write if needs_row && write.partition.is_none() => self.rowless.push((topic.partition(index), write)),
             write => self.offsets.push(write),
         }

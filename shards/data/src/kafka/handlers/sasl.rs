@@ -211,7 +211,8 @@ fn start_session(
     };
     let session = &mut client.sasl.borrow_mut().session;
     if let (Some(before), Some(principal)) = (&*session, client.principal.get())
-        && (&*before.user, &before.identity.subject, principal.tenant) != (credentials.user, &identity.subject, tenant)
+        && (&*before.user, &before.identity.subject, principal.tenant)
+            != (&*credentials.user, &identity.subject, tenant)
     {
         return Err("a connection cannot change its user or its tenant");
     }
@@ -221,7 +222,7 @@ fn start_session(
     let left_ms = |expires_s: u64| expires_s.saturating_mul(1000).saturating_sub(unix_ms().cast_unsigned());
     let length_ms = identity.expires_s.map(|expires_s| left_ms(expires_s).clamp(SESSION_MIN_MS, i32::MAX as u64));
     *session = Some(Session {
-        user: credentials.user.into(),
+        user: credentials.user.as_ref().into(),
         token: credentials.token.into(),
         identity,
         recheck_ms: now_ms + RECHECK_MS,

@@ -30,7 +30,8 @@ impl<T: Copy> Group<T> {
     }
 
     fn try_join(&mut self, token: T, join: &Join, now_ms: u64) -> Result<(), ErrorCode> {
-        let profile = Profile::new(join, self.session_timeout_ms(join)?);
+        let session_timeout_ms = self.config.check_session_timeout(join.session_timeout_ms);
+        let profile = Profile::new(join, session_timeout_ms.map_err(|_| ErrorCode::INVALID_SESSION_TIMEOUT)?);
         let previous = self.previous_entry(&join.member)?;
         let has_id = !join.member.member_id.is_empty();
         let id = if has_id { join.member.member_id.as_str().into() } else { self.new_member_id(join)? };
@@ -52,12 +53,6 @@ impl<T: Copy> Group<T> {
             None => self.add_member(token, member, &join.protocol_type, now_ms),
         }
         Ok(())
-    }
-
-    fn session_timeout_ms(&self, join: &Join) -> Result<u64, ErrorCode> {
-        let allowed = self.config.session_min_ms.max(1)..=self.config.session_max_ms;
-        let timeout_ms = u64::try_from(join.session_timeout_ms).ok();
-        timeout_ms.filter(|ms| allowed.contains(ms)).ok_or(ErrorCode::INVALID_SESSION_TIMEOUT)
     }
 
     /// The entry that a join replaces: the sender's own, or that of an earlier process with its instance id.

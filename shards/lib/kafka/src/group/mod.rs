@@ -37,6 +37,29 @@ pub struct GroupConfig {
     pub session_max_ms: u64,
 }
 
+/// The limit of [`GroupConfig`] that a session timeout is beyond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionLimit {
+    /// It is too short.
+    Min,
+    /// It is too long.
+    Max,
+}
+
+impl GroupConfig {
+    /// Checks the session timeout that a member asks for.
+    ///
+    /// # Errors
+    /// The limit that it is beyond.
+    pub fn check_session_timeout(self, timeout_ms: i32) -> Result<u64, SessionLimit> {
+        match u64::try_from(timeout_ms) {
+            Ok(timeout_ms) if timeout_ms > self.session_max_ms => Err(SessionLimit::Max),
+            Ok(timeout_ms) if timeout_ms >= self.session_min_ms.max(1) => Ok(timeout_ms),
+            _ => Err(SessionLimit::Min),
+        }
+    }
+}
+
 /// The state of a group, as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {

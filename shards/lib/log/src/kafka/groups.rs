@@ -158,8 +158,9 @@ pub struct OffsetWrite {
 /// An offset as a Kafka client has committed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
-    /// The next offset to read.
-    pub next: u64,
+    /// The next offset to read. Clients give negative ones their own meanings: KafkaJS commits -2 for the start of the
+    /// log. The cursor is then at 0, and only its note has the value.
+    pub next: i64,
     /// The leader epoch of the last record that was read, or -1.
     pub leader_epoch: i32,
     /// The client's own text.
@@ -170,10 +171,14 @@ impl CommittedOffset {
     /// An offset with nothing beside it.
     #[must_use]
     pub fn bare(next: u64) -> Self {
-        Self { next, leader_epoch: -1, metadata: String::new() }
+        Self { next: next.cast_signed(), leader_epoch: -1, metadata: String::new() }
     }
 
-    /// The note that is stored with the cursor: `next:u64 leader_epoch:i32 metadata`, big endian.
+    fn cursor(&self) -> u64 {
+        self.next.max(0).cast_unsigned()
+    }
+
+    /// The note that is stored with the cursor: `next:i64 leader_epoch:i32 metadata`, big endian.
     fn note(&self) -> Vec<u8> {
         [&self.next.to_be_bytes()[..], &self.leader_epoch.to_be_bytes(), self.metadata.as_bytes()].concat()
     }
@@ -194,9 +199,11 @@ impl OffsetRow {
     /// What a Kafka client has committed. `None` if the cursor was moved over HTTP.
     #[must_use]
     pub fn committed(&self) -> Option<CommittedOffset> {
-        let (epoch, metadata) = self.note.strip_prefix(&self.next.to_be_bytes())?.split_first_chunk()?;
-        let metadata = String::from_utf8_lossy(metadata).into_owned();
-        Some(CommittedOffset { next: self.next, leader_epoch: i32::from_be_bytes(*epoch), metadata })
+        let (next, rest) = self.note.split_first_chunk()?;
+        let (epoch, metadata) = rest.split_first_chunk()?;
+        let (next, leader_epoch) = (i64::from_be_bytes(*next), i32::from_be_bytes(*epoch));
+        let offset = CommittedOffset { next, leader_epoch, metadata: String::from_utf8_lossy(metadata).into_owned() };
+        (offset.cursor() == self.next).then_some(offset)
     }
 }
 
@@ -272,7 +279,7 @@ impl GroupWrite {
                 has_changed |= match (write.partition, &write.offset) {
                     (None, Some(_)) => ranges.0.insert(index),
                     (Some(partition), Some(offset)) => {
-                        let row = OffsetRow { partition, next: offset.next, note: offset.note() };
+                        let row = OffsetRow { partition, next: offset.cursor(), note: offset.note() };
                         let differs = cursors.get(&partition) != Some(&&row);
                         changes.moved.extend(differs.then_some(row));
                         differs
@@ -316,9 +323,11 @@ mod tests {
 
     #[test]
     fn metadata_ends_when_http_moves_the_cursor() {
-        let offset = CommittedOffset { next: 5, leader_epoch: 0, metadata: "a\0b".to_owned() };
-        let row = OffsetRow { partition: PartitionId::default(), next: 5, note: offset.note() };
-        assert_eq!(row.committed(), Some(offset));
-        assert_eq!(OffsetRow { next: 6, ..row }.committed(), None);
+        for (next, cursor) in [(5, 5), (-2, 0), (i64::MIN, 0)] {
+            let offset = CommittedOffset { next, leader_epoch: 0, metadata: "a\0b".to_owned() };
+            let row = OffsetRow { partition: PartitionId::default(), next: cursor, note: offset.note() };
+            assert_eq!(row.committed(), Some(offset));
+            assert_eq!(OffsetRow { next: 6, ..row }.committed(), None);
+        }
     }
 }

@@ -31,6 +31,8 @@ impl Default for Records<'_> {
 
 /// A value with an encoding in Kafka's protocol.
 pub trait Field<'a>: Sized {
+    const IS_INTEGER: bool = false;
+
     /// The size of the shortest encoding.
     fn bytes_min(format: Format) -> usize;
     fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError>;
@@ -40,6 +42,8 @@ pub trait Field<'a>: Sized {
 macro_rules! integers {
     ($($type:ty),*) => {$(
         impl Field<'_> for $type {
+            const IS_INTEGER: bool = true;
+
             #[inline]
             fn bytes_min(_: Format) -> usize {
                 size_of::<Self>()
@@ -157,7 +161,7 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Vec<T>> {
 
     #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let Some(len) = reader.array_length(T::bytes_min(reader.format))? else { return Ok(None) };
+        let Some(len) = reader.array_length(T::bytes_min(reader.format), T::IS_INTEGER)? else { return Ok(None) };
         let mut elements = Vec::with_capacity(len);
         for _ in 0..len {
             elements.push(T::read(reader)?);

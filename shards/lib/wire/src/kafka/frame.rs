@@ -1,7 +1,13 @@
 //! Whole frames: a length, a header and a body.
 
 use super::{
-    Api, DecodeError, RequestBody, ResponseBody, api::Format, fetch, field::Field, reader::Reader, writer::Writer,
+    Api, DecodeError, REQUEST_ELEMENTS_MAX, RequestBody, ResponseBody,
+    api::Format,
+    fetch,
+    field::Field,
+    reader::Reader,
+    text::{InvalidText, Replacements},
+    writer::Writer,
 };
 
 /// The size of the length in front of every frame.
@@ -9,6 +15,10 @@ pub const LENGTH_BYTES: usize = 4;
 
 /// A request header keeps its old encoding up to the client id, even in flexible versions.
 const HEADER_FORMAT: Format = Format { version: 1, is_flexible: false };
+
+/// How many partition indexes of an OffsetFetch count as one element. They become no structs when they are read, and
+/// the size of the response limits them.
+const OFFSET_INDEXES_PER_ELEMENT: usize = 100;
 
 /// Returns the first frame of `input` without its length, or `None` if it is incomplete.
 ///
@@ -38,7 +48,16 @@ pub struct RequestHeader<'a> {
 impl<'a> RequestHeader<'a> {
     /// Splits a frame from [`next_frame`] into its header and its body. Only served versions pass.
     pub fn decode(frame: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
-        let reader = &mut Reader::for_request(frame, HEADER_FORMAT);
+        Self::read(frame, InvalidText::Refuse)
+    }
+
+    /// The same, but a client id that is not UTF-8 gets U+FFFD for its invalid bytes.
+    pub fn decode_lossy(frame: &'a [u8], replacements: &'a Replacements) -> Result<(Self, &'a [u8]), DecodeError> {
+        Self::read(frame, InvalidText::Replace(replacements))
+    }
+
+    fn read(frame: &'a [u8], invalid_text: InvalidText<'a>) -> Result<(Self, &'a [u8]), DecodeError> {
+        let reader = &mut Reader { invalid_text, ..Reader::for_request(frame, HEADER_FORMAT) };
         let (api_key, version, correlation_id) = (i16::read(reader)?, i16::read(reader)?, i32::read(reader)?);
         let api = Api::from_key(api_key)
             .filter(|api| api.served_versions().contains(&version))
@@ -52,7 +71,7 @@ impl<'a> RequestHeader<'a> {
 
 /// Decodes the body that follows a [`RequestHeader`]. Bytes after the last field are ignored, as in Apache Kafka.
 pub fn decode_request<'a, R: RequestBody<'a>>(body: &'a [u8], version: i16) -> Result<R, DecodeError> {
-    R::read(&mut Reader::for_request(body, R::API.format(version)))
+    decode_request_within(body, version, REQUEST_ELEMENTS_MAX).map(|(request, _)| request)
 }
 
 /// As [`decode_request`], for a request of at most `elements_max` array elements. Also returns how many it has.
@@ -64,8 +83,43 @@ pub fn decode_request_within<'a, R: RequestBody<'a>>(
     version: i16,
     elements_max: usize,
 ) -> Result<(R, usize), DecodeError> {
-    let mut reader = Reader::for_request(body, R::API.format(version));
-    reader.elements_max = elements_max;
+    read_request(body, version, elements_max, InvalidText::Refuse)
+}
+
+/// As [`decode_request`], but strings that are not UTF-8 get U+FFFD for their invalid bytes, as in Apache Kafka.
+pub fn decode_request_lossy<'a, R: RequestBody<'a>>(
+    body: &'a [u8],
+    version: i16,
+    replacements: &'a Replacements,
+) -> Result<R, DecodeError> {
+    read_request(body, version, REQUEST_ELEMENTS_MAX, InvalidText::Replace(replacements)).map(|(request, _)| request)
+}
+
+/// The number of elements of a request for [`decode_request_lossy`]. Each replacement counts as some, by its length.
+///
+/// # Errors
+/// [`DecodeError`] if the body is malformed or has more than `elements_max`.
+pub fn count_elements_lossy<'a, R: RequestBody<'a>>(
+    body: &'a [u8],
+    version: i16,
+    elements_max: usize,
+) -> Result<usize, DecodeError> {
+    read_request::<R>(body, version, elements_max, InvalidText::Skip).map(|(_, elements)| elements)
+}
+
+fn read_request<'a, R: RequestBody<'a>>(
+    body: &'a [u8],
+    version: i16,
+    elements_max: usize,
+    invalid_text: InvalidText<'a>,
+) -> Result<(R, usize), DecodeError> {
+    let integers_per_element = if R::API == Api::OffsetFetch { OFFSET_INDEXES_PER_ELEMENT } else { 1 };
+    let mut reader = Reader {
+        elements_max,
+        integers_per_element,
+        invalid_text,
+        ..Reader::for_request(body, R::API.format(version))
+    };
     Ok((R::read(&mut reader)?, reader.elements))
 }
 

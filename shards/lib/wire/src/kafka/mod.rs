@@ -32,6 +32,7 @@ mod reader;
 mod schema;
 #[cfg(test)]
 mod tests;
+mod text;
 mod writer;
 
 pub mod alter_configs;
@@ -75,8 +76,9 @@ pub use api::{Api, RequestBody, ResponseBody, Visitor};
 pub use error_code::{ErrorCode, error_message};
 pub use field::{Records, Uuid};
 pub use frame::{
-    LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, decode_request,
-    decode_request_within, decode_response, next_frame,
+    LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, count_elements_lossy,
+    decode_request, decode_request_lossy, decode_request_within, decode_response, next_frame,
 };
 pub use metadata_topics::MetadataTopics;
 pub use reader::{DecodeError, REQUEST_ELEMENTS_MAX};
+pub use text::Replacements;

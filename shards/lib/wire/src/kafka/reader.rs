@@ -1,11 +1,15 @@
 //! Reads the primitives of a frame in place. Every length is checked here before anything is allocated for it.
 
-use super::{api::Format, field::Field};
+use super::{api::Format, field::Field, text::InvalidText};
 
 /// The most array elements in one request, over all of its arrays.
 ///
 /// An element can take two bytes in the frame and dozens in memory, so the frame's size alone is too weak a limit.
-pub const REQUEST_ELEMENTS_MAX: usize = 262_144;
+/// This one lets a consumer name all partitions of 500 topics with 1,024 each.
+pub const REQUEST_ELEMENTS_MAX: usize = 524_288;
+
+/// How many bytes of a string that is not UTF-8 count as one element. Its replacement may be three times as long.
+const INVALID_BYTES_PER_ELEMENT: usize = 128;
 
 /// The longest string of the protocol. Flexible versions have the same limit.
 pub(super) const STRING_BYTES_MAX: usize = i16::MAX as usize;
@@ -41,7 +45,7 @@ pub enum DecodeError {
     /// A varint is too long or too large.
     #[error("a varint does not fit in 32 bits")]
     VarintOverflow,
-    /// A string has invalid bytes.
+    /// A string has invalid bytes. The functions whose names end in `lossy` take such a request.
     #[error("a string is not valid UTF-8")]
     InvalidUtf8,
     /// The request exceeds [`REQUEST_ELEMENTS_MAX`].
@@ -61,15 +65,26 @@ pub struct Reader<'a> {
     /// The number of array elements so far, and its limit.
     pub elements: usize,
     pub elements_max: usize,
+    /// How many integers of an array count as one element.
+    pub integers_per_element: usize,
+    pub invalid_text: InvalidText<'a>,
 }
 
 impl<'a> Reader<'a> {
     pub fn for_request(unread: &'a [u8], format: Format) -> Self {
-        Self { format, unread, reads_null_array_as_empty: false, elements: 0, elements_max: REQUEST_ELEMENTS_MAX }
+        Self {
+            format,
+            unread,
+            reads_null_array_as_empty: false,
+            elements: 0,
+            elements_max: REQUEST_ELEMENTS_MAX,
+            integers_per_element: 1,
+            invalid_text: InvalidText::Refuse,
+        }
     }
 
     pub fn for_response(unread: &'a [u8], format: Format) -> Self {
-        Self { format, unread, reads_null_array_as_empty: true, elements: 0, elements_max: usize::MAX }
+        Self { reads_null_array_as_empty: true, elements_max: usize::MAX, ..Self::for_request(unread, format) }
     }
 
     #[inline]
@@ -88,8 +103,24 @@ impl<'a> Reader<'a> {
         match len {
             None => Ok(None),
             Some(len) if len > STRING_BYTES_MAX => Err(DecodeError::FieldLength),
-            Some(len) => str::from_utf8(self.take(len)?).map(Some).map_err(|_| DecodeError::InvalidUtf8),
+            Some(len) => {
+                let bytes = self.take(len)?;
+                str::from_utf8(bytes).or_else(|_| self.replace(bytes)).map(Some)
+            }
         }
+    }
+
+    #[cold]
+    fn replace(&mut self, invalid: &[u8]) -> Result<&'a str, DecodeError> {
+        let replacements = match self.invalid_text {
+            InvalidText::Refuse => return Err(DecodeError::InvalidUtf8),
+            InvalidText::Skip => None,
+            InvalidText::Replace(replacements) => Some(replacements),
+        };
+        self.count(invalid.len().div_ceil(INVALID_BYTES_PER_ELEMENT))?;
+        let Some((text, end)) = replacements.map(|list| list.add(invalid)) else { return Ok("") };
+        self.invalid_text = InvalidText::Replace(end);
+        Ok(text)
     }
 
     #[inline]
@@ -99,16 +130,22 @@ impl<'a> Reader<'a> {
 
     /// Reads the length of an array, and checks that the frame and the budget have room for that many elements.
     #[inline]
-    pub fn array_length(&mut self, element_bytes_min: usize) -> Result<Option<usize>, DecodeError> {
+    pub fn array_length(&mut self, element_bytes_min: usize, has_integers: bool) -> Result<Option<usize>, DecodeError> {
         let Some(len) = self.length()? else { return Ok(None) };
         if len.saturating_mul(element_bytes_min) > self.unread.len() {
             return Err(DecodeError::Truncated);
         }
-        self.elements += len;
+        self.count(if has_integers { len.div_ceil(self.integers_per_element) } else { len })?;
+        Ok(Some(len))
+    }
+
+    #[inline]
+    fn count(&mut self, elements: usize) -> Result<(), DecodeError> {
+        self.elements += elements;
         if self.elements > self.elements_max {
             return Err(DecodeError::TooManyElements(self.elements_max));
         }
-        Ok(Some(len))
+        Ok(())
     }
 
     #[inline]

@@ -72,6 +72,39 @@ fn all_arrays_of_a_request_share_one_budget() {
 }
 
 #[test]
+fn an_offset_fetch_may_name_more_partitions_than_other_requests_have_elements() {
+    let topic = offset_fetch::RequestTopic { name: "a", partition_indexes: vec![0; 10_000] };
+    let mut out = Vec::new();
+    append_request(&mut out, 7, 0, None, &offset_fetch::Request { topics: Some(vec![topic]), ..Default::default() });
+    let (_, body) = RequestHeader::decode(&out[LENGTH_BYTES..]).unwrap();
+    assert_eq!(decode_request_within::<offset_fetch::Request>(body, 7, 101).unwrap().1, 101);
+}
+
+#[test]
+fn invalid_bytes_in_the_strings_of_header_and_body_are_replaced() {
+    let frame = b"\0\x03\0\x01\0\0\0\0\0\x02m\xfc\0\0\0\x03\0\x03\x08\x96\x01\0\x01a\0\x02\xff\xfe";
+    let replacements = Replacements::default();
+    let (header, body) = RequestHeader::decode_lossy(frame, &replacements).unwrap();
+    let request: metadata::Request = decode_request_lossy(body, 1, &replacements).unwrap();
+    let names: Vec<_> = request.topics.unwrap().iter().map(|topic| topic.name.unwrap()).collect();
+    assert_eq!((header.client_id, names), (Some("m\u{fffd}"), vec!["\x08\u{fffd}\x01", "a", "\u{fffd}\u{fffd}"]));
+}
+
+#[test]
+fn replacements_count_as_elements_and_may_be_many() {
+    let names = |count: usize, name: &[u8]| {
+        let name = [&(name.len() as u16).to_be_bytes(), name].concat();
+        [&(count as u32).to_be_bytes()[..], &name.repeat(count)].concat()
+    };
+    let long = names(2, &[0xff; 1280]);
+    assert_eq!(count_elements_lossy::<metadata::Request>(&long, 1, 22), Ok(22));
+    assert_eq!(count_elements_lossy::<metadata::Request>(&long, 1, 21), Err(DecodeError::TooManyElements(21)));
+    let (many, replacements) = (names(100_000, b"\xff"), Replacements::default());
+    let request: metadata::Request = decode_request_lossy(&many, 1, &replacements).unwrap();
+    assert_eq!(request.topics.unwrap().len(), 100_000);
+}
+
+#[test]
 fn external_records_inserted_at_their_positions_complete_the_frame() {
     let batches: [&[u8]; 3] = [b"first", b"", &[7; 20_000]];
     let external = fetch_response(&batches.map(|batch| Records::External(batch.len())));
