@@ -562,6 +562,19 @@ fn kafka_messages_survive_a_round_trip() {
 }
 
 #[test]
+fn snapshots_of_kafka_groups_survive_a_round_trip() {
+    let (one, text) = (&1_u32.to_be_bytes()[..], |letter| vec![0, 0, 0, 1, letter]);
+    // After the id and the instance id: two strings, two timeouts, one protocol and an assignment.
+    let rest = [&text(b'c')[..], &text(b'h'), one, one, one, &text(b'r'), &text(b'm'), &text(b'x')].concat();
+    let members = [&[0, 0, 0, 2][..], &text(b'a'), &[0; 4], &rest, &text(b'b'), one, &text(b'i'), &rest].concat();
+    let seeds =
+        [[1, 0], [1, 1]].map(|start| [&start[..], one, &text(b't'), &text(b'r'), &text(b'a'), &members].concat());
+    let config = queen_kafka::group::GroupConfig { join_delay_ms: 0, session_min_ms: 1, session_max_ms: 1 };
+    assert!(seeds.iter().all(|seed| queen_kafka::group::Group::<()>::restore(config, seed, 0).is_some()));
+    run(queen_fuzz::kafka_group, &[&seeds[0], &seeds[1]], &[b"\0", b"\x01", b"a", one, b"\xff\xff\xff\xff", &rest]);
+}
+
+#[test]
 fn kafka_batches_survive_a_round_trip_and_a_scan_agrees_with_their_reader() {
     let seeds: [&[u8]; 8] = [
         // Two records: in two blocks of Java's snappy, of zstd without a content size, and in a compressed one of lz4.

@@ -29,10 +29,13 @@ class History:
         self.numbers, self.partitions, self.revoked = [], set(), set()
         # A generation is its number and its leader, because each new coordinator counts from 1.
         self.generation, self.assignments = None, {}
+        self.commit_errors = set()
 
     def add(self, kind, value):
         if kind == "read":
             self.numbers += value
+        elif kind == "commit_error":
+            self.commit_errors.add(value)
         elif kind == "joined":
             self.generation = tuple(value)
         elif kind == "assigned":

@@ -5,7 +5,6 @@ usage: kafka_member.py TOPIC CONFIG
 CONFIG is JSON with librdkafka's settings, and "bearer" for a token. Each line of the output is an event: [kind, value].
 """
 
-import contextlib
 import json
 import re
 import select
@@ -55,8 +54,10 @@ class Member:
         report("read", self._unreported)
         self._unreported.clear()
         # A commit fails if nothing is new, and during a rebalance or a failover.
-        with contextlib.suppress(confluent_kafka.KafkaException):
+        try:
             self._client.commit(asynchronous=False)
+        except confluent_kafka.KafkaException as failure:
+            report("commit_error", failure.args[0].name())
 
     def _assign(self, _client, added):
         report("assigned", [one.partition for one in added])

@@ -53,8 +53,8 @@ def test_http_reads_a_negative_offset_as_the_start_and_replaces_it(store, start_
     node.push("a", "b")
     ok(group.commit({0: -2}))
     assert group.offsets() == {0: -2}
-    assert [message["data"] for message in node.pop(group=GROUP)] == ["a"]
-    assert group.offsets() == {0: 1}
+    assert [message["data"] for message in node.pop("autoAck=true&batch=2", GROUP)] == ["a", "b"]
+    assert group.offsets() == {0: 2}
     node.call("POST", f"consumer-groups/{GROUP}/queues/{TOPIC}/partitions/0/seek", {"offset": 0})
     assert group.offsets() == {0: 0}
 

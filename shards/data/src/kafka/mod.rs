@@ -77,6 +77,7 @@ pub(crate) struct KafkaPort<H> {
     port: OpenPort,
     registration: Option<Task<()>>,
     _expiry: Option<Task<()>>,
+    _preload: Option<Task<()>>,
 }
 
 impl<H: Host> KafkaPort<H> {
@@ -129,6 +130,7 @@ impl<H: Host> Kafka<H> {
             port,
             registration: timing.map(|timing| rt::spawn_local(Rc::clone(self).stay_registered(timing))),
             _expiry: is_first.then(|| rt::spawn_local(Rc::clone(self).expire_groups())),
+            _preload: is_first.then(|| rt::spawn_local(Rc::clone(self).preload_groups())),
         })
     }
 

@@ -8,7 +8,7 @@ use queen_ids::TenantId;
 use queen_log::{
     id::{PartitionId, QueueId},
     kafka::{
-        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets},
+        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets, TakenGroup, Takeover},
         request::{
             BatchOffsets, ConsumeEntry, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow,
             TopicUpdate,
@@ -74,13 +74,15 @@ pub(crate) type GroupList = Rc<Vec<(String, Presence)>>;
 /// The offset and the timestamp of a record, if there is one.
 pub(crate) type TimedOffset = Option<(u64, i64)>;
 
-/// What has become of the write of a group.
+/// Nothing is stored, because another coordinator has the group, with this fence.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum GroupWritten {
-    /// It is stored. This is the highest generation that any coordinator has written.
-    Stored { generation: i32 },
-    /// Nothing is stored, because the group has this higher fence.
-    Fenced(i64),
+pub(crate) struct Fenced(pub(crate) i64);
+
+/// The write of a group is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupWritten {
+    /// Whether there was no room for its snapshot. The group then has none.
+    pub(crate) lacks_snapshot: bool,
 }
 
 /// Topics, records, groups and the registry of brokers. Each shard has its own instance.
@@ -203,8 +205,30 @@ pub(crate) trait Storage: 'static {
         queues: Option<Vec<QueueId>>,
     ) -> Result<Vec<QueueOffsets>, Refusal>;
 
-    /// Writes the presence and the offsets of a group, all or nothing.
-    async fn write_group(&self, credential: &Credential, write: GroupWrite) -> Result<GroupWritten, Refusal>;
+    /// Whether a group has a snapshot of its members.
+    async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal>;
+
+    /// The next page after `after` of the groups, of all tenants, that have a snapshot and no live coordinator. With a
+    /// name, also those with a snapshot whose last takeover was by that name.
+    async fn unattended_groups(
+        &self,
+        after: Option<GroupId>,
+        or_taken_by: Option<Arc<str>>,
+    ) -> Result<Vec<GroupId>, Refusal>;
+
+    /// Fences the previous coordinator of a group, and reads what it has left. No earlier write happens after this.
+    async fn take_group(
+        &self,
+        credential: &Credential,
+        takeover: Takeover,
+    ) -> Result<Result<TakenGroup, Fenced>, Refusal>;
+
+    /// Writes the presence, the snapshot and the offsets of a group, all or nothing.
+    async fn write_group(
+        &self,
+        credential: &Credential,
+        write: GroupWrite,
+    ) -> Result<Result<GroupWritten, Fenced>, Refusal>;
 
     /// Deletes a group with its offsets.
     async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;

@@ -1,4 +1,4 @@
-//! Kafka's consumer groups: their rows and their offsets.
+//! Kafka's consumer groups: their rows, their snapshots and their offsets.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use queen_log::{
     id::{PartitionId, QueueId, Uuid},
     kafka::groups::{
         GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence, QueueOffsets,
-        Ranges,
+        Ranges, TakenGroup, Takeover,
     },
 };
 use tokio_postgres::{
@@ -38,6 +38,55 @@ macro_rules! presence_columns {
     };
 }
 
+/// The condition that the row `k` has a snapshot, and that no older broker has written it since.
+macro_rules! has_snapshot {
+    () => {
+        "(k.snapshot IS NOT NULL AND k.snapshot_us = k.written_us)"
+    };
+}
+
+/// The condition that the row `k` comes after the tenant `$1` and the name `$2`, unless these are null.
+macro_rules! is_after {
+    () => {
+        "(k.tenant, k.name) >= (coalesce($1, '00000000-0000-0000-0000-000000000000'), coalesce($2, ''))
+            AND (k.tenant, k.name) IS DISTINCT FROM ($1, $2)"
+    };
+}
+
+/// Returns no row if the fence is too low. An outdated snapshot is removed, because the next write would confirm it.
+const TAKE_OVER: Sql = Sql {
+    text: concat!(
+        "INSERT INTO queen.kafka_group AS k
+            (tenant, name, fence, taken_by, state, members, generation, protocol_type, written_us)
+        VALUES ($1, $2, coalesce($3, 1), $4, 'Empty', 0, 0, '', ",
+        now_us!(),
+        ") ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence + 1), taken_by = $4, snapshot = CASE WHEN ",
+        has_snapshot!(),
+        " THEN k.snapshot END
+        WHERE $3 IS NULL OR k.fence < $3
+        RETURNING k.fence, k.generation, coalesce(k.snapshot, '')"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT],
+};
+
+const HAS_SNAPSHOT: Sql = Sql {
+    text: concat!("SELECT 1 FROM queen.kafka_group k WHERE tenant = $1 AND name = $2 AND ", has_snapshot!()),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const UNATTENDED: Sql = Sql {
+    text: concat!(
+        "SELECT k.tenant, k.name FROM queen.kafka_group k WHERE ",
+        is_after!(),
+        " AND ",
+        has_snapshot!(),
+        " AND (k.taken_by = $3 OR abs(",
+        now_us!(),
+        " - k.written_us) >= $4) ORDER BY k.tenant, k.name LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8],
+};
+
 const GROUP: Sql = Sql {
     text: concat!("SELECT ", presence_columns!(), ", k.fence FROM queen.kafka_group k WHERE tenant = $1 AND name = $2"),
     types: &[Type::UUID, Type::TEXT],
@@ -64,10 +113,9 @@ const IDLE: Sql = Sql {
         "WITH now AS MATERIALIZED (SELECT ",
         now_us!(),
         " AS us)
-        SELECT k.tenant, k.name FROM queen.kafka_group k
-        WHERE (k.tenant, k.name) >= (coalesce($1, '00000000-0000-0000-0000-000000000000'), coalesce($2, ''))
-            AND (k.tenant, k.name) IS DISTINCT FROM ($1, $2)
-            AND (k.written_us < (SELECT us FROM now) - $3 OR k.written_us < (SELECT us FROM now) - $4
+        SELECT k.tenant, k.name FROM queen.kafka_group k WHERE ",
+        is_after!(),
+        " AND (k.written_us < (SELECT us FROM now) - $3 OR k.written_us < (SELECT us FROM now) - $4
                 AND k.tenant::text || k.name NOT IN (SELECT unnest(ARRAY(
                     SELECT DISTINCT q.tenant::text || g.group_name FROM queen.queue q CROSS JOIN LATERAL ",
         groups_of!("q.id"),
@@ -136,16 +184,20 @@ const POSITIONS: Sql = Sql {
 /// [`super::groups`]: existing cursors, new ones, registrations, and the notes for other brokers. Returns no row if the
 /// fence is too low.
 ///
-/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues.
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues,
+/// 15 snapshot.
 const WRITE: Sql = Sql {
     text: concat!("WITH owned AS (
-            INSERT INTO queen.kafka_group AS k (tenant, name, fence, state, members, generation, protocol_type, written_us)
-            VALUES ($1, $2, coalesce($3, 0), $4, $5, $6, $7, ", now_us!(), ")
+            INSERT INTO queen.kafka_group AS k
+                (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot)
+            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, '')
+            FROM (SELECT ", now_us!(), " AS us OFFSET 0) now
             ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
                 generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
-                written_us = excluded.written_us
+                written_us = excluded.written_us, snapshot_us = excluded.written_us,
+                snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
             WHERE $3 IS NULL OR k.fence <= $3
-            RETURNING k.generation, k.written_us
+            RETURNING k.written_us
         ), wanted AS MATERIALIZED (
             SELECT w.id FROM owned, unnest($9 || $12) AS w(id) ORDER BY w.id
         ), held AS MATERIALIZED (
@@ -178,15 +230,23 @@ const WRITE: Sql = Sql {
             ON CONFLICT (queue_id, group_name) DO UPDATE SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
             RETURNING k.queue_id, k.changed_us
         )
-        SELECT q.id, q.name, ", noted_us!("q.id"), ", g.group_name, ", group_columns!(), ", owned.generation
+        SELECT q.id, q.name, ", noted_us!("q.id"), ", g.group_name, ", group_columns!(), "
         FROM owned LEFT JOIN (registered g CROSS JOIN LATERAL ", queue_by_id!("g.queue_id"), " q) ON true"),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT, Type::INT4, Type::INT4, Type::TEXT, Type::INT8,
-        Type::UUID_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY],
+        Type::UUID_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY,
+        Type::BYTEA],
 };
 
 /// Runs one job.
 pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
     Ok(match job {
+        GroupJob::TakeOver(takeover) => take_over(session, takeover).await?,
+        GroupJob::HasSnapshot(group) => {
+            GroupOutcome::HasSnapshot(!query_group(session, &HAS_SNAPSHOT, group).await?.is_empty())
+        }
+        GroupJob::Unattended { after, or_taken_by } => {
+            page(session, &UNATTENDED, after.as_ref(), [&or_taken_by.as_deref(), &PRESENCE_US]).await?
+        }
         GroupJob::Write(write) => self::write(session, write).await?,
         GroupJob::Offsets(group, Some(queues)) => GroupOutcome::Offsets(offsets(session, group, queues, None).await?),
         GroupJob::Offsets(group, None) => {
@@ -200,10 +260,7 @@ pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcom
             GroupOutcome::Groups(rows.iter().map(group).collect::<Result<_, _>>()?)
         }
         GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
-            let (tenant, name) = after.as_ref().map(|group| (Id::from(group.tenant), &*group.name)).unzip();
-            let rows = session.query(&IDLE, &[&tenant, &name, with_offsets_us, without_offsets_us]).await?;
-            let group = |row| Ok::<_, QueryError>(GroupId { tenant: TenantId(id(row, 0)?.0), name: text(row, 1)? });
-            GroupOutcome::Idle(rows.iter().map(group).collect::<Result<_, _>>()?)
+            page(session, &IDLE, after.as_ref(), [with_offsets_us, without_offsets_us]).await?
         }
         GroupJob::Heartbeat(cluster, own) => GroupOutcome::Nodes(registry::heartbeat(session, cluster, own).await?),
         GroupJob::Leave(cluster, own) => {
@@ -211,6 +268,29 @@ pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcom
             GroupOutcome::Nodes(Vec::new())
         }
     })
+}
+
+async fn take_over(session: &Session, Takeover { group, fence, by }: &Takeover) -> Result<GroupOutcome, QueryError> {
+    let rows = session.query(&TAKE_OVER, &[&Id::from(group.tenant), &&*group.name, fence, &&**by]).await?;
+    let Some(row) = rows.first() else { return stored_fence(session, group).await.map(GroupOutcome::Fenced) };
+    Ok(GroupOutcome::Taken(TakenGroup { fence: get(row, 0)?, generation: get(row, 1)?, snapshot: get(row, 2)? }))
+}
+
+async fn stored_fence(session: &Session, group: &GroupId) -> Result<i64, QueryError> {
+    query_group(session, &GROUP, group).await?.first().map_or(Ok(0), |row| get(row, 5))
+}
+
+/// Runs a statement that lists the groups after one, and has two more parameters.
+async fn page(
+    session: &Session,
+    sql: &Sql,
+    after: Option<&GroupId>,
+    [third, fourth]: [&(dyn ToSql + Sync); 2],
+) -> Result<GroupOutcome, QueryError> {
+    let (tenant, name) = after.map(|group| (Id::from(group.tenant), &*group.name)).unzip();
+    let rows = session.query(sql, &[&tenant, &name, third, fourth]).await?;
+    let group = |row| Ok::<_, QueryError>(GroupId { tenant: TenantId(id(row, 0)?.0), name: text(row, 1)? });
+    rows.iter().map(group).collect::<Result<_, _>>().map(GroupOutcome::Page)
 }
 
 pub(super) async fn has_members(session: &Session, group: &GroupId) -> Result<bool, QueryError> {
@@ -267,11 +347,11 @@ async fn write(session: &Session, write: &GroupWrite) -> Result<GroupOutcome, Qu
     if has_changes && let Some(written) = write_changes(session, write, &changes).await? {
         return Ok(written);
     }
-    let stored = query_group(session, &GROUP, &write.group).await?.first().map_or(Ok(0), |row| get(row, 5))?;
+    let stored = stored_fence(session, &write.group).await?;
     Ok(if has_changes || write.fence.is_some_and(|fence| fence < stored) {
         GroupOutcome::Fenced(stored)
     } else {
-        GroupOutcome::Written { generation: write.presence.generation, changed: Vec::new() }
+        GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() }
     })
 }
 
@@ -281,7 +361,7 @@ async fn write_changes(
     write: &GroupWrite,
     changes: &OffsetChanges,
 ) -> Result<Option<GroupOutcome>, QueryError> {
-    let GroupWrite { group, fence, presence, .. } = write;
+    let GroupWrite { group, fence, presence, snapshot, .. } = write;
     let mut columns = Columns::default();
     columns.add(&changes.moved, |row| Id(row.partition));
     columns.add(&changes.moved, |row| row.next.cast_signed());
@@ -299,11 +379,13 @@ async fn write_changes(
         &&*presence.protocol_type,
         &random::number(),
     ];
-    let rows = session.query(&WRITE, &columns.after(&first)).await?;
+    let mut parameters = columns.after(&first);
+    parameters.push(snapshot);
+    let rows = session.query(&WRITE, &parameters).await?;
     let Some(row) = rows.first() else { return Ok(None) };
     let changed = if get::<Option<Id>>(row, 0)?.is_some() { &rows[..] } else { &[] };
     Ok(Some(GroupOutcome::Written {
-        generation: get(row, 9)?,
+        lacks_snapshot: false,
         changed: changed.iter().map(changed_group).collect::<Result<_, _>>()?,
     }))
 }

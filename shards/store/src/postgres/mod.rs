@@ -349,8 +349,10 @@ impl Server {
             }
             Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => &self.reader,
             Job::Log(Work::Admin(Admin::KafkaGroups(job))) => match **job {
-                GroupJob::Write(_) | GroupJob::Offsets(..) => &self.kafka_groups,
-                GroupJob::List(..) | GroupJob::Idle { .. } => &self.reader,
+                GroupJob::TakeOver(_) | GroupJob::HasSnapshot(_) | GroupJob::Write(_) | GroupJob::Offsets(..) => {
+                    &self.kafka_groups
+                }
+                GroupJob::List(..) | GroupJob::Idle { .. } | GroupJob::Unattended { .. } => &self.reader,
                 GroupJob::Heartbeat(..) | GroupJob::Leave(..) => &self.registry,
             },
             _ => &self.changer,

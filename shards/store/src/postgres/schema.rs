@@ -36,6 +36,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_9.sql")),
     Migration::Additive(include_str!("schema_3_10.sql")),
     Migration::Additive(include_str!("schema_3_11.sql")),
+    Migration::Additive(include_str!("schema_3_12.sql")),
 ];
 
 /// The version that this broker writes.

@@ -227,6 +227,19 @@ pub(super) fn is_disk_full(error: &rusqlite::Error) -> bool {
         || error.sqlite_error().is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_IOERR_SHMSIZE)
 }
 
+/// Whether there is room for bytes that their job can do without. On a full disk they have to be few, and to leave half
+/// of the spare pages to the positions of groups.
+pub(super) fn has_room_to_spare(connection: &Connection, bytes: usize) -> Result<bool> {
+    let pages_max = get_pragma(connection, "max_page_count")?;
+    if pages_max >= PAGES_MAX {
+        return Ok(true);
+    }
+    let pages = (bytes as u64).div_ceil(get_pragma(connection, "page_size")?);
+    let free =
+        pages_max.saturating_sub(get_pragma(connection, "page_count")?) + get_pragma(connection, "freelist_count")?;
+    Ok(pages <= SPARE_PAGES && pages + SPARE_PAGES / 2 <= free)
+}
+
 /// The error text for jobs that failed because the disk is full.
 pub(super) fn full_disk_reason() -> Box<str> {
     DISK_FULL.into()

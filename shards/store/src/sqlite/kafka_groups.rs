@@ -1,5 +1,5 @@
-//! Kafka's consumer groups: their rows and their offsets. Only one broker uses the file, so there are no fences and no
-//! registry.
+//! Kafka's consumer groups: their rows, their snapshots and their offsets. Only one broker uses the file, and its jobs
+//! run in order, so there are no fences and no registry.
 
 use std::sync::Arc;
 
@@ -8,16 +8,20 @@ use queen_log::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
     kafka::groups::{
-        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetRow, PRESENCE_US, Presence, QueueOffsets, Ranges,
+        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetRow, PRESENCE_US, Presence, QueueOffsets, Ranges, TakenGroup,
     },
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::{columns, filter::equals_if, groups::registration};
+use super::{columns, disk_space, filter::equals_if, groups::registration};
 use crate::random;
 
 /// The columns of [`presence`], from the table `k`.
 const PRESENCE: &str = "k.state, k.members, k.generation, k.protocol_type, k.written_us";
+
+/// The condition that the row `k` has a snapshot, and that no older broker has written it since.
+const HAS_SNAPSHOT: &str =
+    "k.snapshot_us = k.written_us AND EXISTS (SELECT 1 FROM kafka_snapshot WHERE tenant = k.tenant AND name = k.name)";
 
 /// A group's cursor in a partition.
 const CURSOR: &str = "SELECT p.queue_id, p.id, c.next, coalesce(c.note, x'') FROM partition p
@@ -34,6 +38,11 @@ const POSITIONS: &str = "SELECT p.queue_id, p.id, coalesce(c.next, max(p.log_sta
 /// Runs one job.
 pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Result<GroupOutcome> {
     match job {
+        GroupJob::TakeOver(takeover) => take_over(connection, &takeover.group, now_us).map(GroupOutcome::Taken),
+        GroupJob::HasSnapshot(group) => has_snapshot(connection, group).map(GroupOutcome::HasSnapshot),
+        GroupJob::Unattended { after, or_taken_by } => {
+            unattended(connection, after.as_ref(), or_taken_by.is_some(), now_us)
+        }
         GroupJob::Write(write) => self::write(connection, write, now_us),
         GroupJob::Offsets(group, Some(queues)) => offsets(connection, group, queues, None).map(GroupOutcome::Offsets),
         GroupJob::Offsets(group, None) => {
@@ -45,6 +54,68 @@ pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Resul
         }
         GroupJob::Heartbeat(..) | GroupJob::Leave(..) => unreachable!("a broker with a node id uses PostgreSQL"),
     }
+}
+
+fn take_over(connection: &Connection, group: &GroupId, now_us: i64) -> Result<TakenGroup> {
+    let key = params![group.tenant.0, group.name];
+    let snapshot = if has_snapshot(connection, group)? {
+        connection
+            .prepare_cached("SELECT data FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2")?
+            .query_row(key, |row| row.get(0))?
+    } else {
+        // The next write would confirm an outdated one.
+        replace_snapshot(connection, group, &[])?;
+        Vec::new()
+    };
+    connection
+        .prepare_cached(
+            "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
+             VALUES (?1, ?2, 'Empty', 0, 0, '', ?3) ON CONFLICT DO NOTHING",
+        )?
+        .execute(params![group.tenant.0, group.name, now_us])?;
+    let generation = connection
+        .prepare_cached("SELECT generation FROM kafka_group WHERE tenant = ?1 AND name = ?2")?
+        .query_row(key, |row| row.get(0))?;
+    Ok(TakenGroup { fence: None, generation, snapshot })
+}
+
+fn has_snapshot(connection: &Connection, group: &GroupId) -> Result<bool> {
+    connection
+        .prepare_cached(&format!("SELECT 1 FROM kafka_group k WHERE tenant = ?1 AND name = ?2 AND {HAS_SNAPSHOT}"))?
+        .exists(params![group.tenant.0, group.name])
+}
+
+/// Returns false if there is no room for the new one. Consumers have to go on then, because they may drain the disk.
+fn replace_snapshot(connection: &Connection, group: &GroupId, snapshot: &[u8]) -> Result<bool> {
+    connection
+        .prepare_cached("DELETE FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2")?
+        .execute(params![group.tenant.0, group.name])?;
+    if snapshot.is_empty() {
+        return Ok(true);
+    }
+    let has_room = disk_space::has_room_to_spare(connection, snapshot.len())?;
+    if has_room {
+        connection
+            .prepare_cached("INSERT INTO kafka_snapshot (tenant, name, data) VALUES (?1, ?2, ?3)")?
+            .execute(params![group.tenant.0, group.name, snapshot])?;
+    }
+    Ok(has_room)
+}
+
+/// Every takeover was by this broker, so its name stands for all groups.
+fn unattended(connection: &Connection, after: Option<&GroupId>, wants_all: bool, now_us: i64) -> Result<GroupOutcome> {
+    let (tenant, name) = after.map(|group| (group.tenant.0, &*group.name)).unzip();
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
+            AND (?3 OR abs(?4 - written_us) >= {PRESENCE_US}) AND {HAS_SNAPSHOT}
+         ORDER BY tenant, name LIMIT 1000"
+    ))?;
+    let groups = statement.query_map(params![tenant, name, wants_all, now_us], group_id)?;
+    groups.collect::<Result<_>>().map(GroupOutcome::Page)
+}
+
+fn group_id(row: &Row<'_>) -> Result<GroupId> {
+    Ok(GroupId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? })
 }
 
 fn registered_queues(connection: &Connection, group: &GroupId) -> Result<Vec<QueueId>> {
@@ -84,10 +155,8 @@ fn idle(
                 SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
          ORDER BY tenant, name LIMIT 1000",
     )?;
-    let groups = statement.query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], |row| {
-        Ok(GroupId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? })
-    })?;
-    groups.collect::<Result<_>>().map(GroupOutcome::Idle)
+    let groups = statement.query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], group_id)?;
+    groups.collect::<Result<_>>().map(GroupOutcome::Page)
 }
 
 pub(super) fn has_members(connection: &Connection, group: &GroupId, now_us: i64) -> Result<bool> {
@@ -151,28 +220,28 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
     let (GroupWrite { group, presence, .. }, (queues, partitions)) = (write, write.scope());
     let changes = write.changes(offsets(connection, group, &queues, Some(&partitions))?);
     if changes.queues.is_empty() && !write.renews_presence {
-        return Ok(GroupOutcome::Written { generation: presence.generation, changed: Vec::new() });
+        return Ok(GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() });
     }
-    let generation = connection
+    connection
         .prepare_cached(
-            "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)
+            "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7)
              ON CONFLICT DO UPDATE SET state = ?3, members = ?4, generation = max(generation, ?5),
-                protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7
-             RETURNING generation",
+                protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7, snapshot_us = ?7",
         )?
-        .query_row(
-            params![
-                group.tenant.0,
-                group.name,
-                presence.state,
-                presence.members,
-                presence.generation,
-                presence.protocol_type,
-                now_us
-            ],
-            |row| row.get(0),
-        )?;
+        .execute(params![
+            group.tenant.0,
+            group.name,
+            presence.state,
+            presence.members,
+            presence.generation,
+            presence.protocol_type,
+            now_us
+        ])?;
+    let lacks_snapshot = match &write.snapshot {
+        Some(snapshot) => !replace_snapshot(connection, group, snapshot)?,
+        None => false,
+    };
     let mut moved = connection.prepare_cached(
         "INSERT OR REPLACE INTO cursor
             (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures, as_of_version, note)
@@ -189,7 +258,7 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
     }
     let changed =
         changes.queues.iter().map(|(queue, ranges)| register(connection, *queue, &group.name, ranges, now_us));
-    Ok(GroupOutcome::Written { generation, changed: changed.collect::<Result<_>>()? })
+    Ok(GroupOutcome::Written { lacks_snapshot, changed: changed.collect::<Result<_>>()? })
 }
 
 /// Registers a group on a queue, unless it is, and sets its ranges there.
@@ -214,4 +283,36 @@ fn register(
         changed_us: now_us,
         row: registration(connection, queue, group)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sqlite::Sqlite;
+
+    #[test]
+    fn on_a_full_disk_a_group_is_written_without_a_snapshot_that_has_no_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let connection = &Sqlite::open(dir.path()).unwrap().0.connection;
+        let pages: u32 = connection.query_row("PRAGMA page_count", [], |row| row.get(0)).unwrap();
+        connection.query_row(&format!("PRAGMA max_page_count = {}", pages + 256), [], |_| Ok(())).unwrap();
+        let group = GroupId { tenant: TenantId::DEFAULT, name: "g".into() };
+        for (generation, bytes, fits) in [(1, 100_000, true), (2, 2_000_000, false), (3, 100_000, true)] {
+            let (presence, snapshot) = (Presence { generation, ..Presence::default() }, Some(vec![1; bytes]));
+            let job = GroupWrite {
+                group: group.clone(),
+                fence: None,
+                presence,
+                renews_presence: true,
+                snapshot,
+                offsets: Vec::new(),
+            };
+            assert_eq!(
+                write(connection, &job, 0),
+                Ok(GroupOutcome::Written { lacks_snapshot: !fits, changed: Vec::new() })
+            );
+            let taken = take_over(connection, &group, 0).unwrap();
+            assert_eq!((taken.generation, taken.snapshot.len()), (generation, if fits { bytes } else { 0 }));
+        }
+    }
 }

@@ -99,6 +99,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_10.sql")),
     // 5.11: the sizes of logs, for retention.
     Migration::Additive(include_str!("schema_5_11.sql")),
+    // 5.12: the members of Kafka's groups.
+    Migration::Additive(include_str!("schema_5_12.sql")),
 ];
 
 /// The version that this broker writes.

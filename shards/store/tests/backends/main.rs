@@ -117,6 +117,11 @@ on_both! {
         retention_keeps_the_tails_back_to_a_snapshot,
         a_commit_that_changes_nothing_writes_nothing,
     };
+    kafka_members::{
+        a_snapshot_stays_until_it_is_replaced_or_removed,
+        a_snapshot_ends_when_an_older_broker_writes_or_deletes_its_group,
+        groups_with_snapshots_are_listed_for_their_own_broker_or_once_they_are_unattended,
+    };
     letters::{
         letters_are_listed_from_the_newest_failure_on,
         a_list_of_letters_is_read_in_pages,

@@ -59,7 +59,7 @@ fn additive_migrations_keep_the_version_of_the_schema() {
     let database = TestDatabase::new();
     older_schema(&database);
     assert!(open(config_for(&database)).declarations.is_some());
-    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|11");
+    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|12");
     database.sql("UPDATE queen.state SET additions = 99");
     assert!(open(config_for(&database)).declarations.is_some(), "additions of a newer broker are accepted");
 }

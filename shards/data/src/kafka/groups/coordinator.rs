@@ -3,6 +3,9 @@
 //! In each turn it applies the requests that have come, writes once, and only then answers those that depend on the
 //! write. So commits that come together share a transaction, and the members of a new generation find all offsets of the
 //! old one. A coordinator that another broker has fenced can neither commit nor start a generation.
+//!
+//! It begins by loading the members that its predecessor has stored; requests wait in the mailbox meanwhile. If it cannot
+//! store a change of the members, it ends, and the next one goes on from what is stored.
 
 use std::{
     cell::RefCell,
@@ -15,7 +18,7 @@ use std::{
 
 use futures_channel::oneshot::{self, Sender};
 use queen_kafka::group::{Group, GroupState};
-use queen_log::kafka::groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence};
+use queen_log::kafka::groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover};
 use queen_runtime::{self as rt, Notify};
 use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
 
@@ -23,7 +26,7 @@ use super::{GroupAnswer, GroupRequest, GroupResult, UNAVAILABLE, refusal_code};
 use crate::kafka::{
     Host, Kafka,
     host::Millis,
-    storage::{Credential, GroupWritten, Storage},
+    storage::{Credential, Fenced, Refusal, Storage},
 };
 
 /// The maximum number of requests that wait for a coordinator's next turn.
@@ -37,6 +40,9 @@ const CHECK_MS: u64 = 500;
 
 /// How long the coordinator of a group without members stays. Consumers that choose their partitions commit more often.
 const VACANT_MS: u64 = 10_000;
+
+/// When the groups have used up their memory, one may still take this much for its assignments or to be loaded.
+const USUAL_BYTES: usize = 64 * 1024;
 
 /// The requests for a coordinator.
 #[derive(Default)]
@@ -67,7 +73,7 @@ struct Coordinator<'k, H> {
     credential: Credential,
     id: GroupId,
     group: Group<u64>,
-    /// When the broker took the group over, and its fence at that time.
+    /// When the broker took the group over, and the fence that it got then.
     since_ms: Millis,
     fence: Option<i64>,
     /// The joins and syncs that are not answered yet, by their tokens.
@@ -78,7 +84,10 @@ struct Coordinator<'k, H> {
     after_write: Vec<(Sender<GroupResult>, GroupAnswer)>,
     /// What the store has, and when it has to be written again.
     stored: Presence,
+    stored_revision: u64,
     renew_ms: Millis,
+    /// Whether the store is without the snapshot of that revision. Each renewal then brings it.
+    lacks_snapshot: bool,
     check_ms: Millis,
     asked_ms: Millis,
     /// What the shard's totals have of this group.
@@ -86,57 +95,99 @@ struct Coordinator<'k, H> {
     counted_members: u64,
 }
 
+/// Why a coordinator ends, unless it is for an error.
+#[derive(PartialEq)]
+enum End {
+    /// The group is unused or deleted.
+    Done,
+    /// The group has been with another broker and is back, so it has to be loaded again.
+    Outdated,
+}
+
 /// Coordinates a group until it is unused, deleted or another broker's.
-pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, credential: Credential, id: GroupId, mailbox: Rc<Mailbox>) {
-    let mut coordinator = Coordinator {
-        kafka: &kafka,
-        credential,
-        id,
-        group: Group::new(kafka.config.groups),
-        since_ms: kafka.host.now_ms(),
-        fence: kafka.view().fence,
-        waiting: HashMap::new(),
-        last_token: 0,
-        offsets: Vec::new(),
-        after_write: Vec::new(),
-        stored: Presence::default(),
-        renew_ms: 0,
-        check_ms: 0,
-        asked_ms: 0,
-        counted_bytes: 0,
-        counted_members: 0,
+pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, mut credential: Credential, id: GroupId, mailbox: Rc<Mailbox>) {
+    let code = loop {
+        let mut coordinator = Coordinator::new(&kafka, credential, id.clone());
+        let end = coordinator.serve(&mailbox).await;
+        let code = end.as_ref().err().copied().unwrap_or(UNAVAILABLE);
+        coordinator.count(0, 0);
+        coordinator.waiting.into_values().for_each(|sender| answer(sender, Err(code)));
+        if end != Ok(End::Outdated) {
+            break code;
+        }
+        credential = coordinator.credential;
     };
-    let code = coordinator.serve(&mailbox).await.err().unwrap_or(UNAVAILABLE);
-    coordinator.count(0, 0);
-    kafka.coordinator_has_ended(&coordinator.id);
-    let unserved = mailbox.requests.take().into_iter().map(|(.., sender)| sender);
-    coordinator.waiting.into_values().chain(unserved).for_each(|sender| answer(sender, Err(code)));
+    kafka.coordinator_has_ended(&id);
+    mailbox.requests.take().into_iter().for_each(|(.., sender)| answer(sender, Err(code)));
 }
 
 fn answer(sender: Sender<GroupResult>, result: GroupResult) {
     let _sent_or_gone = sender.send(result);
 }
 
-impl<H: Host> Coordinator<'_, H> {
-    async fn serve(&mut self, mailbox: &Mailbox) -> Result<(), ErrorCode> {
-        self.kafka.check_coordinator(&self.id.name)?;
-        // This write fences the previous coordinator.
-        let generation = self.write().await?;
+impl<'k, H: Host> Coordinator<'k, H> {
+    fn new(kafka: &'k Kafka<H>, credential: Credential, id: GroupId) -> Self {
+        Self {
+            kafka,
+            credential,
+            id,
+            group: Group::new(kafka.config.groups),
+            since_ms: kafka.host.now_ms(),
+            fence: None,
+            waiting: HashMap::new(),
+            last_token: 0,
+            offsets: Vec::new(),
+            after_write: Vec::new(),
+            stored: Presence::default(),
+            stored_revision: 0,
+            renew_ms: 0,
+            lacks_snapshot: false,
+            check_ms: 0,
+            asked_ms: 0,
+            counted_bytes: 0,
+            counted_members: 0,
+        }
+    }
+
+    /// Fences the previous coordinator, and goes on from what it has stored.
+    async fn take_over(&mut self) -> Result<(), ErrorCode> {
+        let (kafka, GroupId { tenant, name }) = (self.kafka, self.id.clone());
+        // The fence is read first. So it is never from a heartbeat that has shown the group to be another broker's.
+        let takeover = Takeover { group: self.id.clone(), fence: kafka.next_fence(), by: kafka.takeover_name() };
+        kafka.check_coordinator(&name)?;
+        let TakenGroup { fence, generation, snapshot } =
+            self.unless_fenced(kafka.storage().take_group(&self.credential, takeover).await)?;
+        if snapshot.len() > USUAL_BYTES && !kafka.has_group_memory(tenant) {
+            kafka.warn(None, "cannot load a Kafka group", "the members of all groups take too much memory");
+            return Err(UNAVAILABLE);
+        }
         self.group.continue_after(generation);
-        self.stored.generation = generation;
+        if let Some(group) = Group::restore(kafka.config.groups, &snapshot, kafka.host.now_ms()) {
+            tracing::info!(group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded");
+            self.group = group;
+        } else if !snapshot.is_empty() {
+            tracing::warn!(group = &*name, %tenant, "cannot read the stored members of a Kafka group; they join again");
+            self.lacks_snapshot = true;
+        }
+        (self.fence, self.stored, self.stored_revision) = (fence, self.presence(), self.group.revision());
+        Ok(())
+    }
+
+    async fn serve(&mut self, mailbox: &Mailbox) -> Result<End, ErrorCode> {
+        self.take_over().await?;
         loop {
             self.kafka.check_coordinator(&self.id.name)?;
             if !self.kafka.view().has_kept_coordinator(&self.id.name, self.since_ms) {
-                return Err(ErrorCode::NOT_COORDINATOR);
+                return Ok(End::Outdated);
             }
             let now_ms = self.kafka.host.now_ms();
             while let Some((credential, request, sender)) = mailbox.next() {
-                if !matches!(request, GroupRequest::Describe) {
-                    self.credential = credential;
+                if request.may_change_group() {
+                    (self.credential, self.asked_ms) = (credential, now_ms);
                 }
                 if matches!(request, GroupRequest::Delete) && self.group.members() == 0 {
                     answer(sender, self.delete().await);
-                    return Ok(());
+                    return Ok(End::Done);
                 }
                 self.apply(request, sender, now_ms);
             }
@@ -145,7 +196,7 @@ impl<H: Host> Coordinator<'_, H> {
             self.count(self.group.memory_bytes(), self.group.members());
             self.settle(now_ms).await?;
             if self.group.is_vacant() && now_ms >= self.asked_ms + VACANT_MS {
-                return Ok(());
+                return Ok(End::Done);
             }
             let pause_ms = self.due_ms().saturating_sub(self.kafka.host.now_ms());
             rt::timeout(Duration::from_millis(pause_ms), mailbox.arrived.wait()).await;
@@ -158,9 +209,6 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     fn apply(&mut self, request: GroupRequest, sender: Sender<GroupResult>, now_ms: Millis) {
-        if !matches!(request, GroupRequest::Describe) {
-            self.asked_ms = now_ms;
-        }
         let group = &mut self.group;
         match request {
             _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant) => {
@@ -211,6 +259,7 @@ impl<H: Host> Coordinator<'_, H> {
             GroupRequest::Describe => {
                 answer(sender, Ok(GroupAnswer::Description((group.members() > 0).then(|| group.describe()))))
             }
+            GroupRequest::Load => answer(sender, Ok(GroupAnswer::Done)),
         }
     }
 
@@ -232,9 +281,9 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Writes what has changed, and answers the requests that had to wait for that.
     async fn settle(&mut self, now_ms: Millis) -> Result<(), ErrorCode> {
-        let has_changed = self.has_presence_changed();
+        let has_changed = self.has_changed();
         let needs_write = has_changed || !self.offsets.is_empty() || now_ms >= self.renew_ms;
-        let written = if needs_write { self.write().await.map(drop) } else { Ok(()) };
+        let written = if needs_write { self.write().await } else { Ok(()) };
         for (sender, result) in self.after_write.drain(..) {
             answer(sender, written.map(|()| result));
         }
@@ -251,45 +300,64 @@ impl<H: Host> Coordinator<'_, H> {
         Ok(())
     }
 
-    fn has_presence_changed(&self) -> bool {
+    fn has_changed(&self) -> bool {
         let (stored, group) = (&self.stored, &self.group);
-        (&*stored.state, stored.members as usize, stored.generation)
-            != (group.state().name(), group.members(), group.generation())
+        (&*stored.state, stored.members as usize, stored.generation, self.stored_revision)
+            != (group.state().name(), group.members(), group.generation(), group.revision())
     }
 
-    /// Writes the presence and the offsets. Returns the generation that the store has.
-    async fn write(&mut self) -> Result<i32, ErrorCode> {
-        let (group, now_ms, has_changed) = (&self.group, self.kafka.host.now_ms(), self.has_presence_changed());
-        let (members, generation) = (group.members() as u32, group.generation());
-        let presence = Presence {
-            state: group.state().name().into(),
-            members,
-            generation,
-            protocol_type: group.protocol_type().into(),
-        };
-        let renews_presence = has_changed || now_ms >= self.renew_ms;
+    fn presence(&self) -> Presence {
+        Presence {
+            state: self.group.state().name().into(),
+            members: self.group.members() as u32,
+            generation: self.group.generation(),
+            protocol_type: self.group.protocol_type().into(),
+        }
+    }
+
+    /// Writes the presence, the snapshot if it has changed, and the offsets.
+    async fn write(&mut self) -> Result<(), ErrorCode> {
+        let (now_ms, presence) = (self.kafka.host.now_ms(), self.presence());
+        let renews_presence = self.has_changed() || now_ms >= self.renew_ms;
         if renews_presence {
             self.renew_ms = now_ms + RENEW_MS;
         }
-        if has_changed && group.state() == GroupState::Stable {
+        let before = mem::replace(&mut self.stored, presence.clone());
+        let Presence { generation, members, .. } = presence;
+        if self.group.state() == GroupState::Stable
+            && (&before.state, before.generation) != (&presence.state, generation)
+        {
             self.kafka.counters.borrow_mut().rebalances += 1;
             tracing::info!(group = &*self.id.name, tenant = %self.id.tenant, generation, members, "Kafka group rebalanced");
         }
-        self.stored = presence.clone();
+        let is_revised = mem::replace(&mut self.stored_revision, self.group.revision()) != self.group.revision();
+        let writes_snapshot = is_revised || renews_presence && self.lacks_snapshot;
+        // Brokers without node ids may share a database, and clients outside a group may commit through all of them.
+        let needs_fence = self.kafka.config.cluster.is_some() || members > 0 || writes_snapshot;
         let write = GroupWrite {
             group: self.id.clone(),
-            fence: self.fence,
+            fence: self.fence.filter(|_| needs_fence),
             presence,
             renews_presence,
+            snapshot: writes_snapshot.then(|| self.group.snapshot()),
             offsets: mem::take(&mut self.offsets),
         };
-        match self.kafka.storage().write_group(&self.credential, write).await.map_err(refusal_code)? {
-            GroupWritten::Stored { generation } => Ok(generation),
-            GroupWritten::Fenced(fence) => {
-                self.kafka.shared().fence_seen.fetch_max(fence, Ordering::Relaxed);
-                Err(ErrorCode::NOT_COORDINATOR)
-            }
+        let written = self.unless_fenced(self.kafka.storage().write_group(&self.credential, write).await)?;
+        if writes_snapshot {
+            self.lacks_snapshot = written.lacks_snapshot;
         }
+        if written.lacks_snapshot {
+            let reason = "the disk is full; they have to join again if the broker restarts before it has room";
+            self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
+        }
+        Ok(())
+    }
+
+    fn unless_fenced<T>(&self, result: Result<Result<T, Fenced>, Refusal>) -> Result<T, ErrorCode> {
+        result.map_err(refusal_code)?.map_err(|Fenced(fence)| {
+            self.kafka.shared().fence_seen.fetch_max(fence, Ordering::Relaxed);
+            ErrorCode::NOT_COORDINATOR
+        })
     }
 
     /// Deletes the group with its offsets.
@@ -313,7 +381,6 @@ impl<H: Host> Coordinator<'_, H> {
 
 /// Whether a request is refused when the groups have used up their memory. A rebalance of the usual size may still end.
 fn needs_memory(request: &GroupRequest) -> bool {
-    const USUAL_BYTES: usize = 64 * 1024;
     match request {
         GroupRequest::Join(_) => true,
         GroupRequest::Sync(sync) => sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > USUAL_BYTES,

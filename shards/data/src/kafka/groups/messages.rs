@@ -32,6 +32,28 @@ pub(in crate::kafka) enum GroupRequest {
     DeleteOffsets(Vec<(String, Vec<OffsetWrite>)>),
     Describe,
     Delete,
+    /// Only starts the coordinator, if the group has members.
+    Load,
+}
+
+impl GroupRequest {
+    /// Whether it counts as a use of the group.
+    pub(super) fn may_change_group(&self) -> bool {
+        !matches!(self, Self::Describe | Self::Load)
+    }
+
+    /// The answer of a group without members, if that needs no coordinator.
+    pub(super) fn answer_without_members(&self) -> Option<GroupResult> {
+        const UNKNOWN: ErrorCode = ErrorCode::UNKNOWN_MEMBER_ID;
+        match self {
+            Self::Join(join) if !join.member.member_id.is_empty() => Some(Err(UNKNOWN)),
+            Self::Sync(_) | Self::Heartbeat { .. } | Self::Commit { generation: 0.., .. } => Some(Err(UNKNOWN)),
+            Self::Leave(members) => Some(Ok(GroupAnswer::Codes(vec![UNKNOWN; members.len()]))),
+            Self::Describe => Some(Ok(GroupAnswer::Description(None))),
+            Self::Load => Some(Ok(GroupAnswer::Done)),
+            Self::Join(_) | Self::Commit { .. } | Self::DeleteOffsets(_) | Self::Delete => None,
+        }
+    }
 }
 
 /// What a coordinator answers if it does not refuse the whole request.

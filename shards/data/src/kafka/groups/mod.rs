@@ -1,16 +1,18 @@
 //! Consumer groups: finds the coordinator of a group, and starts it if necessary.
 //!
 //! A group belongs to one broker by rendezvous hashing, and there to one shard by its slice. Requests from the
-//! connections of other shards cross one lane.
+//! connections of other shards cross one lane. The members of a group are stored, so they outlive their coordinator.
 
 mod coordinator;
 mod expiry;
 pub(super) mod messages;
+mod preload;
 
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
     rc::Rc,
+    sync::Arc,
 };
 
 use queen_fabric::slice;
@@ -27,7 +29,7 @@ use self::{
 use super::{
     Host, Kafka,
     shared::GROUPS_MAX,
-    storage::{Cause, Credential, Refusal},
+    storage::{Cause, Credential, Refusal, Storage},
 };
 
 /// The code for everything that keeps a coordinator from serving a group now. Clients look for it again and retry.
@@ -45,6 +47,7 @@ pub(super) struct Groups {
     mailboxes: RefCell<HashMap<GroupId, Rc<Mailbox>>>,
     usage: RefCell<HashMap<TenantId, Usage>>,
     memory_bytes: Cell<u64>,
+    last_fence: Cell<i64>,
 }
 
 /// What the groups of a tenant take on a shard.
@@ -75,21 +78,17 @@ impl<H: Host> Kafka<H> {
 
     /// Serves a request for a group that belongs to this shard.
     pub(crate) async fn ask_here(self: &Rc<Self>, GroupAsk { credential, group, request }: GroupAsk) -> GroupResult {
-        const UNKNOWN: ErrorCode = ErrorCode::UNKNOWN_MEMBER_ID;
         self.check_coordinator(&group.name)?;
+        let is_running = self.groups.mailboxes.borrow().contains_key(&group);
+        // So a stranger's request does not create a group.
+        if !is_running
+            && let Some(answer) = request.answer_without_members()
+            && !self.storage().has_snapshot(&credential, group.clone()).await.map_err(refusal_code)?
+        {
+            return answer;
+        }
         let running = self.groups.mailboxes.borrow().get(&group).cloned();
-        let mailbox = match (running, &request) {
-            (Some(mailbox), _) => mailbox,
-            // Without a coordinator the group has no members, and what only members may ask starts none.
-            (None, GroupRequest::Join(join)) if !join.member.member_id.is_empty() => return Err(UNKNOWN),
-            (
-                None,
-                GroupRequest::Sync(_) | GroupRequest::Heartbeat { .. } | GroupRequest::Commit { generation: 0.., .. },
-            ) => return Err(UNKNOWN),
-            (None, GroupRequest::Leave(members)) => return Ok(GroupAnswer::Codes(vec![UNKNOWN; members.len()])),
-            (None, GroupRequest::Describe) => return Ok(GroupAnswer::Description(None)),
-            (None, _) => self.start_coordinator(credential.clone(), group)?,
-        };
+        let mailbox = running.map_or_else(|| self.start_coordinator(credential.clone(), group), Ok)?;
         mailbox.ask(credential, request).await
     }
 
@@ -103,6 +102,21 @@ impl<H: Host> Kafka<H> {
         self.groups.mailboxes.borrow_mut().insert(group.clone(), Rc::clone(&mailbox));
         rt::spawn_local(coordinator::run(Rc::clone(self), credential, group, Rc::clone(&mailbox))).detach();
         Ok(mailbox)
+    }
+
+    /// The fence for a takeover, in a cluster. Each is new, so that it also stops a late write of this broker itself.
+    fn next_fence(&self) -> Option<i64> {
+        let fence = self.view().fence?.max(self.groups.last_fence.get() + 1);
+        self.groups.last_fence.set(fence);
+        Some(fence)
+    }
+
+    /// What tells the takeovers of this cluster, or of this single broker, from those of others on the same database.
+    fn takeover_name(&self) -> Arc<str> {
+        match self.config.cluster {
+            Some(_) => format!("cluster {}", self.config.cluster_id).into(),
+            None => format!("broker {}", self.config.node.address).into(),
+        }
     }
 
     fn coordinator_has_ended(&self, group: &GroupId) {

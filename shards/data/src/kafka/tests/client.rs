@@ -150,6 +150,13 @@ impl Client {
         Member { group: group.to_owned(), id, generation }
     }
 
+    pub(super) fn heartbeat(&mut self, member: &Member) -> ErrorCode {
+        let Member { group: group_id, id: member_id, generation } = member;
+        let request =
+            wire::heartbeat::Request { group_id, member_id, generation_id: *generation, ..Default::default() };
+        self.ask::<wire::heartbeat::Response>(4, &request).error_code
+    }
+
     pub(super) fn commit(&mut self, member: &Member, committed_offset: i64) -> ErrorCode {
         let partitions = vec![offset_commit::RequestPartition { committed_offset, ..Default::default() }];
         let request = offset_commit::Request {

@@ -16,7 +16,7 @@ use queen_log::{
     id::{PartitionId, QueueId, Uuid},
     kafka::{
         batch::RecordBatch,
-        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets, Ranges},
+        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets, Ranges, TakenGroup, Takeover},
         request::{
             BatchOffsets, ConsumeEntry, Head, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow,
             TopicUpdate, Watermarks,
@@ -29,7 +29,7 @@ use queen_log::{
 };
 
 use crate::kafka::storage::{
-    Credential, Debt, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+    Credential, Debt, Fenced, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
 };
 
 /// Clones share their content, also across threads.
@@ -68,6 +68,7 @@ struct Partition {
 
 struct Group {
     presence: Presence,
+    snapshot: Vec<u8>,
     offsets: Vec<QueueOffsets>,
     written: Instant,
 }
@@ -395,12 +396,39 @@ impl Storage for Memory {
         Ok(offsets)
     }
 
+    async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal> {
+        Ok(self.begin("has_snapshot", credential)?.groups.get(&group).is_some_and(|group| !group.snapshot.is_empty()))
+    }
+
+    /// No broker has used this storage before.
+    async fn unattended_groups(&self, _: Option<GroupId>, _: Option<Arc<str>>) -> Result<Vec<GroupId>, Refusal> {
+        Ok(Vec::new())
+    }
+
     /// There is one broker, so nobody is fenced.
-    async fn write_group(&self, credential: &Credential, write: GroupWrite) -> Result<GroupWritten, Refusal> {
+    async fn take_group(
+        &self,
+        credential: &Credential,
+        takeover: Takeover,
+    ) -> Result<Result<TakenGroup, Fenced>, Refusal> {
+        let state = self.begin("take_group", credential)?;
+        let taken = state.groups.get(&takeover.group).map(|group| TakenGroup {
+            fence: None,
+            generation: group.presence.generation,
+            snapshot: group.snapshot.clone(),
+        });
+        Ok(Ok(taken.unwrap_or_default()))
+    }
+
+    async fn write_group(
+        &self,
+        credential: &Credential,
+        write: GroupWrite,
+    ) -> Result<Result<GroupWritten, Fenced>, Refusal> {
         let mut state = self.begin("write_group", credential)?;
         let before = state.groups.remove(&write.group);
         let generation = write.presence.generation.max(before.as_ref().map_or(0, |group| group.presence.generation));
-        let mut offsets = before.map(|group| group.offsets).unwrap_or_default();
+        let (mut offsets, snapshot) = before.map(|group| (group.offsets, group.snapshot)).unwrap_or_default();
         for change in &write.offsets {
             if offsets.iter().all(|stored| stored.queue != change.queue) {
                 offsets.push(QueueOffsets { queue: change.queue, ranges: Ranges::default(), cursors: Vec::new() });
@@ -415,9 +443,9 @@ impl Storage for Memory {
             stored.cursors.retain(|row| !changes.deleted.contains(&row.partition) && !is_moved(row.partition));
             stored.cursors.extend(changes.moved.iter().filter(|row| is_here(row.partition)).cloned());
         }
-        let presence = Presence { generation, ..write.presence };
-        state.groups.insert(write.group, Group { presence, offsets, written: Instant::now() });
-        Ok(GroupWritten::Stored { generation })
+        let (presence, snapshot) = (Presence { generation, ..write.presence }, write.snapshot.unwrap_or(snapshot));
+        state.groups.insert(write.group, Group { presence, snapshot, offsets, written: Instant::now() });
+        Ok(Ok(GroupWritten { lacks_snapshot: false }))
     }
 
     async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {

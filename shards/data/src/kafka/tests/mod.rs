@@ -1,6 +1,7 @@
 //! The whole listener, over a real socket, on a storage in memory. There is no ephemeral engine and no store role.
 
 mod client;
+mod groups;
 mod listener;
 mod memory;
 
@@ -229,6 +230,7 @@ fn every_call_to_storage_carries_the_credential_of_its_connection() {
     let deleted: delete_topics::Response =
         client.ask(5, &delete_topics::Request { topic_names: vec![TOPIC], ..Default::default() });
     assert_eq!(deleted.responses[0].error_code, OK);
+    assert_eq!(client.heartbeat(&member), ErrorCode::UNKNOWN_MEMBER_ID);
     assert!(groups(&mut client).is_empty() && topics(&mut client).is_empty());
 
     let calls = listener.storage.take_calls();
@@ -238,7 +240,7 @@ fn every_call_to_storage_carries_the_credential_of_its_connection() {
     }
     let all = "append configure_topic create_partitions create_topic delete_group delete_topic find_by_time group \
                list_groups list_topics offsets partition_bytes read topic topic_by_id wait_for_metadata \
-               wait_for_records write_group delete_records";
+               wait_for_records write_group delete_records has_snapshot take_group";
     assert_eq!(calls.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>(), all.split(' ').collect());
 }
 

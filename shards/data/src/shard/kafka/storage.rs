@@ -11,7 +11,7 @@ use queen_log::{
     groups::{GroupAction, GroupChange},
     id::{PartitionId, QueueId},
     kafka::{
-        groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, NodeRow, Presence, QueueOffsets},
+        groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, NodeRow, Presence, QueueOffsets, TakenGroup, Takeover},
         request::{
             BatchOffsets, ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError, ProducePart, ProduceRequest,
             TopicPartition, TopicRequest, TopicRow, TopicUpdate, TopicWait, index_of,
@@ -28,7 +28,8 @@ use queen_runtime as rt;
 
 use crate::{
     kafka::storage::{
-        Cause, Credential, Debt, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+        Cause, Credential, Debt, Fenced, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset,
+        TopicList,
     },
     shard::{Shard, store::SharedReads},
 };
@@ -237,10 +238,36 @@ impl Storage for StoreRole {
         }
     }
 
-    async fn write_group(&self, _: &Credential, write: GroupWrite) -> Result<GroupWritten, Refusal> {
+    async fn has_snapshot(&self, _: &Credential, group: GroupId) -> Result<bool, Refusal> {
+        match run_job(&self.shard, GroupJob::HasSnapshot(group)).await? {
+            GroupOutcome::HasSnapshot(has_snapshot) => Ok(has_snapshot),
+            other => mismatch(other),
+        }
+    }
+
+    async fn unattended_groups(
+        &self,
+        after: Option<GroupId>,
+        or_taken_by: Option<Arc<str>>,
+    ) -> Result<Vec<GroupId>, Refusal> {
+        match run_job(&self.shard, GroupJob::Unattended { after, or_taken_by }).await? {
+            GroupOutcome::Page(page) => Ok(page),
+            other => mismatch(other),
+        }
+    }
+
+    async fn take_group(&self, _: &Credential, takeover: Takeover) -> Result<Result<TakenGroup, Fenced>, Refusal> {
+        match run_job(&self.shard, GroupJob::TakeOver(takeover)).await? {
+            GroupOutcome::Taken(taken) => Ok(Ok(taken)),
+            GroupOutcome::Fenced(fence) => Ok(Err(Fenced(fence))),
+            other => mismatch(other),
+        }
+    }
+
+    async fn write_group(&self, _: &Credential, write: GroupWrite) -> Result<Result<GroupWritten, Fenced>, Refusal> {
         match run_job(&self.shard, GroupJob::Write(write)).await? {
-            GroupOutcome::Written { generation, .. } => Ok(GroupWritten::Stored { generation }),
-            GroupOutcome::Fenced(fence) => Ok(GroupWritten::Fenced(fence)),
+            GroupOutcome::Written { lacks_snapshot, .. } => Ok(Ok(GroupWritten { lacks_snapshot })),
+            GroupOutcome::Fenced(fence) => Ok(Err(Fenced(fence))),
             other => mismatch(other),
         }
     }
@@ -260,7 +287,7 @@ impl Storage for StoreRole {
         let micros = |duration: Duration| duration.as_micros() as i64;
         let (with_offsets_us, without_offsets_us) = (with_offsets.map(micros), micros(without_offsets));
         match run_job(&self.shard, GroupJob::Idle { after, with_offsets_us, without_offsets_us }).await? {
-            GroupOutcome::Idle(page) => Ok(page),
+            GroupOutcome::Page(page) => Ok(page),
             other => mismatch(other),
         }
     }

@@ -120,6 +120,7 @@ impl<T: Copy> Group<T> {
         if !may_be_retry || member.profile.protocols != previous.profile.protocols {
             return self.await_next_generation(token, member, now_ms);
         }
+        self.revision += u64::from(member.profile != previous.profile);
         member.session = previous.session;
         let response = self.resume_generation(member, now_ms);
         self.replies.push((token, Reply::Join(response)));
@@ -130,6 +131,7 @@ impl<T: Copy> Group<T> {
     fn replace_static_member(&mut self, token: T, old_id: &str, mut member: Member<T>, version: i16, now_ms: u64) {
         self.fail_waiter(old_id, ErrorCode::FENCED_INSTANCE_ID);
         let previous = self.members.remove(old_id);
+        self.revision += 1;
         let is_leader = previous.id == self.leader;
         if is_leader {
             self.leader = member.id.clone();

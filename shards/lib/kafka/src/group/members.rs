@@ -39,6 +39,11 @@ impl<T> Member<T> {
         Self { id, instance_id, profile, session }
     }
 
+    /// Whether its client could name it on a new connection.
+    pub fn can_return(&self) -> bool {
+        self.session.knows_id || self.instance_id.is_some()
+    }
+
     /// The member's size without its assignment.
     pub fn base_bytes(&self) -> usize {
         MEMBER_OVERHEAD_BYTES

@@ -4,13 +4,15 @@
 //! the assignments, and each member receives its own.
 //!
 //! Joins and syncs may have to wait for other members, so each carries a token that comes back with exactly one reply.
-//! After every change, the caller sends what [`Group::take_replies`] returns and sets its timer to [`Group::due_ms`].
+//! After every change, the caller stores the [`Group::snapshot`] if its [`Group::revision`] is new, then sends what
+//! [`Group::take_replies`] returns, and sets its timer to [`Group::due_ms`].
 
 mod join;
 mod members;
 mod messages;
 mod profile;
 mod rebalance;
+mod snapshot;
 mod sync;
 
 use std::{collections::HashSet, mem};
@@ -98,6 +100,7 @@ pub struct Group<T> {
     leader: MemberId,
     members: Members<T>,
     replies: Vec<(T, Reply)>,
+    revision: u64,
 }
 
 impl<T: Copy> Group<T> {
@@ -112,6 +115,7 @@ impl<T: Copy> Group<T> {
             leader: MemberId::default(),
             members: Members::new(),
             replies: Vec::new(),
+            revision: 0,
         }
     }
 
@@ -167,7 +171,7 @@ impl<T: Copy> Group<T> {
     {
         let waiters = [Some(Waiter::Join(token)), Some(Waiter::Sync(token))];
         let Some(member) = self.members.iter().find(|member| waiters.contains(&member.session.waiter)) else { return };
-        let (id, can_return) = (member.id.clone(), member.session.knows_id || member.instance_id.is_some());
+        let (id, can_return) = (member.id.clone(), member.can_return());
         self.fail_waiter(&id, ErrorCode::COORDINATOR_NOT_AVAILABLE);
         if can_return {
             self.members.renew(&id, now_ms);
@@ -307,6 +311,7 @@ impl<T: Copy> Group<T> {
         if !self.members.remove_pending(id) {
             self.fail_waiter(id, ErrorCode::UNKNOWN_MEMBER_ID);
             self.members.remove(id);
+            self.revision += 1;
             self.start_rebalance(now_ms);
         }
         self.complete_join_if_ready(now_ms);

@@ -24,7 +24,7 @@ impl Protocol {
 }
 
 /// The part of a [`Join`] that the group keeps. It is a copy, so it does not keep a connection's buffer alive.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Profile {
     pub client_id: String,
     pub client_host: String,

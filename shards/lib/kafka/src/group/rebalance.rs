@@ -43,6 +43,7 @@ impl<T: Copy> Group<T> {
         if self.state() == GroupState::PreparingRebalance {
             return;
         }
+        self.revision += 1;
         for id in self.members.ids_where(|member| !member.session.is_joining()) {
             if self.members[&id].session.waiter.is_some() {
                 self.fail_waiter(&id, ErrorCode::REBALANCE_IN_PROGRESS);
@@ -87,6 +88,7 @@ impl<T: Copy> Group<T> {
 
     /// Ends the join phase. Dynamic members that have not joined are dropped, and static ones keep their place.
     fn complete_join(&mut self, now_ms: u64) {
+        self.revision += 1;
         for id in self.members.ids_where(|member| !member.session.is_joining() && member.instance_id.is_none()) {
             self.members.remove(&id);
         }

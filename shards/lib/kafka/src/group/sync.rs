@@ -25,6 +25,7 @@ impl<T: Copy> Group<T> {
             Phase::Syncing { deadline_ms } if *id == *self.leader => {
                 self.assign(&request.assignments, now_ms)?;
                 self.phase = Phase::Stable { sync_deadline_ms: Some(deadline_ms) };
+                self.revision += 1;
             }
             Phase::Syncing { .. } | Phase::Stable { .. } => {}
             _ => return Err(ErrorCode::REBALANCE_IN_PROGRESS),

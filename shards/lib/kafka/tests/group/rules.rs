@@ -67,6 +67,12 @@ impl Fixture {
         }
     }
 
+    /// Replaces the coordinator, after a pause that is longer than any timeout.
+    fn restart(&mut self) {
+        self.now_ms += 100 * REBALANCE_MS;
+        self.group = Group::restore(CONFIG, &self.group.snapshot(), self.now_ms).expect("it has members");
+    }
+
     fn reply(&mut self, token: u32) -> Option<&Reply> {
         self.replies.extend(self.group.take_replies());
         self.replies.get(&token)
@@ -319,4 +325,42 @@ fn a_full_group_rebalances_and_admits_nobody_else() {
         f.sync(member, &[]);
     }
     assert_eq!(f.summary(), (Stable, 2, MEMBERS_MAX));
+}
+
+#[test]
+fn after_a_restart_each_member_has_its_whole_session_to_come_back() {
+    let (mut f, [leader, follower]) = Fixture::stable([dynamic(), instance("a")]);
+    let before = f.group.describe();
+    f.restart();
+    f.advance(SESSION_MS - 1);
+    assert_eq!((f.heartbeat(&leader), f.group.describe()), (ErrorCode::NONE, before));
+    assert_eq!(f.group.check_commit(&MemberRef::default(), -1, f.now_ms), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+    f.advance(1);
+    assert_eq!(f.heartbeat(&leader), ErrorCode::REBALANCE_IN_PROGRESS);
+    assert_eq!(f.heartbeat(&follower), ErrorCode::UNKNOWN_MEMBER_ID);
+}
+
+#[test]
+fn a_rebalance_that_a_restart_interrupts_starts_over_in_the_next_generation() {
+    let (mut f, [leader]) = Fixture::completing([dynamic()]);
+    f.restart();
+    let sync = f.sync(&leader, &[]);
+    assert_eq!(f.code(sync), Some(ErrorCode::REBALANCE_IN_PROGRESS));
+    assert_eq!(f.join_at_once(join_of(&leader)).generation_id, 2);
+}
+
+#[test]
+fn a_snapshot_leaves_out_a_member_that_does_not_know_its_id() {
+    let (mut f, _) = Fixture::stable([dynamic()]);
+    f.join(dynamic());
+    f.restart();
+    assert_eq!(f.summary(), (PreparingRebalance, 1, 1));
+}
+
+#[test]
+fn a_snapshot_that_is_cut_short_or_in_another_format_is_refused() {
+    let snapshot = Fixture::stable([dynamic(), instance("a")]).0.group.snapshot();
+    let is_refused = |bytes: &[u8]| Group::<u32>::restore(CONFIG, bytes, 0).is_none();
+    assert!((0..snapshot.len()).all(|end| is_refused(&snapshot[..end])));
+    assert!(is_refused(&[&[2], &snapshot[1..]].concat()) && is_refused(&[&snapshot[..], &[0]].concat()));
 }

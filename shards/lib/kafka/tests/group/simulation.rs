@@ -1,7 +1,9 @@
-//! Random clients share the partitions of a topic while they crash, stall, leave and lose their answers.
+//! Random clients share the partitions of a topic while they crash, stall, leave and lose their answers. Their
+//! coordinator restarts too, also just before and after it has stored a change.
 //!
-//! Throughout, a partition has one owner per generation, stale commits are refused, no token is answered twice and
-//! memory stays bounded. The group must become stable when the faults end, and vacant when the clients stop.
+//! Throughout, a partition has one owner per generation, no generation starts twice, stale commits are refused, no token
+//! is answered twice and memory stays bounded. The group must become stable when the faults end, stay so over a restart,
+//! and become vacant when the clients stop.
 //!
 //! `QUEEN_GROUP_SIM_SEED` runs a single seed, `QUEEN_GROUP_SIM_RUNS` sets the number of seeds.
 
@@ -81,8 +83,20 @@ fn round_robin(members: &[join_group::Member]) -> Vec<(String, Bytes)> {
     members.iter().enumerate().map(|(index, member)| (member.member_id.to_string(), share(index))).collect()
 }
 
+/// What the coordinator has stored.
+#[derive(Default)]
+struct Store {
+    generation: i32,
+    snapshot: Vec<u8>,
+    revision: u64,
+}
+
 struct World {
     random: Random,
+    config: GroupConfig,
+    store: Store,
+    /// The members of each generation, as its leader was told of them. Static ones go by their instance ids.
+    generations: BTreeMap<i32, BTreeSet<String>>,
     group: Group<u64>,
     now_ms: u64,
     clients: Vec<Client>,
@@ -94,12 +108,22 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
-        let group = Group::new(GroupConfig { join_delay_ms: random.pick(&[0, DELAY_MS]), ..CONFIG });
+        let config = GroupConfig { join_delay_ms: random.pick(&[0, DELAY_MS]), ..CONFIG };
         let mut clients: Vec<_> = (0..random.within(1..=7)).map(|_| Client::default()).collect();
         for (index, client) in clients.iter_mut().enumerate() {
             client.member.instance_id = random.one_in(3).then(|| format!("instance-{index}"));
         }
-        Self { random, group, now_ms: 0, clients, unanswered: BTreeSet::new(), owners: BTreeMap::new() }
+        Self {
+            random,
+            config,
+            store: Store::default(),
+            generations: BTreeMap::new(),
+            group: Group::new(config),
+            now_ms: 0,
+            clients,
+            unanswered: BTreeSet::new(),
+            owners: BTreeMap::new(),
+        }
     }
 
     fn run(mut self) {
@@ -116,6 +140,11 @@ impl World {
             self.advance(step_ms);
         }
         self.check_recovery();
+        let (generation, description) = (self.group.generation(), self.group.describe());
+        self.restart();
+        self.check_recovery();
+        assert_eq!((self.group.generation(), self.group.describe()), (generation, description));
+        self.restart();
         self.advance(REBALANCE_MS + SESSION_MS);
         assert!(self.group.is_vacant());
         assert!(self.group.memory_bytes() <= size_of::<Group<u64>>() + "consumer".len() + "sticky".len());
@@ -198,9 +227,54 @@ impl World {
         }
     }
 
+    fn store_changes(&mut self) {
+        let (group, store) = (&self.group, &mut self.store);
+        if store.revision != group.revision() {
+            *store = Store { generation: group.generation(), snapshot: group.snapshot(), revision: group.revision() };
+        }
+        assert_eq!(store.generation, group.generation());
+        assert!(store.snapshot.len() < group.memory_bytes());
+        // Only those who join a rebalance may be missing. A lost change stays lost, so a check now and then finds it.
+        if group.state() != GroupState::PreparingRebalance && self.random.one_in(8) {
+            assert_eq!(store.snapshot, group.snapshot(), "a change was not stored");
+        }
+    }
+
+    /// Replaces the coordinator. Clients repeat the requests that waited, or join again.
+    fn restart(&mut self) {
+        self.group = Group::restore(self.config, &self.store.snapshot, self.now_ms).unwrap_or_else(|| {
+            assert!(self.store.snapshot.is_empty(), "a snapshot cannot be read");
+            let mut group = Group::new(self.config);
+            group.continue_after(self.store.generation);
+            group
+        });
+        self.store.revision = self.group.revision();
+        self.unanswered.clear();
+        for client in self.clients.iter_mut().filter(|client| matches!(client.next, Action::Wait { .. })) {
+            let syncs = !client.member.member_id.is_empty() && self.random.one_in(2);
+            client.next = if syncs { Action::Sync { assignments: Vec::new() } } else { Action::Join };
+        }
+    }
+
+    fn maybe_restart(&mut self, fault_percent: u64) {
+        if self.random.chance(fault_percent) && self.random.one_in(10) {
+            // An older broker has had the group in between, or the disk was full.
+            if self.random.one_in(10) {
+                self.store.snapshot.clear();
+            }
+            self.restart();
+        }
+    }
+
     fn deliver(&mut self, loss_percent: u64) {
+        self.maybe_restart(loss_percent);
+        self.store_changes();
+        self.maybe_restart(loss_percent);
         for (token, reply) in self.group.take_replies() {
             assert!(self.unanswered.remove(&token), "a token was answered twice");
+            if let Reply::Join(response) = &reply {
+                self.check_generation(response);
+            }
             let waiting = Action::Wait { token };
             let Some(index) = self.clients.iter().position(|client| client.next == waiting) else { continue };
             let client = &mut self.clients[index];
@@ -212,6 +286,16 @@ impl World {
                 }
                 Reply::Sync(response) => self.take_partitions(index, response.assignment.into()),
             }
+        }
+    }
+
+    fn check_generation(&mut self, response: &join_group::Response) {
+        let name =
+            |member: &join_group::Member| member.group_instance_id.as_ref().unwrap_or(&member.member_id).to_string();
+        let members: BTreeSet<_> = response.members.iter().map(name).collect();
+        if !members.is_empty() {
+            let first = self.generations.entry(response.generation_id).or_insert_with(|| members.clone());
+            assert_eq!(*first, members, "a generation has started twice");
         }
     }
 

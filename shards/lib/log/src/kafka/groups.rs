@@ -7,7 +7,11 @@
 //! If a group's start position was chosen over HTTP, that is its offset in every partition without a cursor. A consumer
 //! that found no offset there would skip what is pending.
 //!
-//! Every write carries its coordinator's fence. A store refuses it if the group was last written with a higher one.
+//! A coordinator begins with a [`Takeover`], which raises the group's fence and reads the snapshot of its members. Every
+//! write carries that fence, and a store refuses it if the group has a higher one by then.
+//!
+//! Older brokers write a group without knowing of its snapshot. So that only counts if the group's last write has
+//! confirmed it.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -34,6 +38,18 @@ pub struct GroupId {
 /// Work for a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupJob {
+    /// Gives a group a new coordinator, and creates it if necessary: [`GroupOutcome::Taken`] or [`GroupOutcome::Fenced`].
+    TakeOver(Takeover),
+    /// Whether a group has a snapshot: [`GroupOutcome::HasSnapshot`].
+    HasSnapshot(GroupId),
+    /// Lists groups of all tenants that have a snapshot and no live [`Presence`], in order, at most 1,000:
+    /// [`GroupOutcome::Page`].
+    Unattended {
+        /// The last one of the previous page.
+        after: Option<GroupId>,
+        /// Also lists those with a live presence, if their last takeover was [by](Takeover::by) this name.
+        or_taken_by: Option<Arc<str>>,
+    },
     /// Writes a group, all or nothing: [`GroupOutcome::Written`] or [`GroupOutcome::Fenced`].
     Write(GroupWrite),
     /// Reads a group's offsets in these queues, or in all: [`GroupOutcome::Offsets`].
@@ -41,7 +57,7 @@ pub enum GroupJob {
     /// Lists the groups of a tenant, at most 100,000, or the one with this name: [`GroupOutcome::Groups`].
     List(TenantId, Option<Arc<str>>),
     /// Lists groups of all tenants that have not been written for a while, in order, at most 1,000:
-    /// [`GroupOutcome::Idle`].
+    /// [`GroupOutcome::Page`].
     Idle {
         /// The last one of the previous page.
         after: Option<GroupId>,
@@ -59,10 +75,14 @@ pub enum GroupJob {
 /// The outcome of a [`GroupJob`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupOutcome {
+    /// The group is taken over.
+    Taken(TakenGroup),
+    /// Whether the group has a snapshot.
+    HasSnapshot(bool),
     /// The group is written.
     Written {
-        /// The highest generation that any coordinator has written.
-        generation: i32,
+        /// Whether there was no room for the write's snapshot. The group then has none.
+        lacks_snapshot: bool,
         /// The queues in which its offsets have changed.
         changed: Vec<ChangedGroup>,
     },
@@ -72,8 +92,8 @@ pub enum GroupOutcome {
     Offsets(Vec<QueueOffsets>),
     /// Groups by name. One that only HTTP's clients have used has no presence.
     Groups(Vec<(Arc<str>, Option<Presence>)>),
-    /// Idle groups.
-    Idle(Vec<GroupId>),
+    /// A page of groups.
+    Page(Vec<GroupId>),
     /// The live brokers of the cluster, with what is left of their leases.
     Nodes(Vec<NodeRow>),
 }
@@ -127,17 +147,42 @@ impl Presence {
     }
 }
 
+/// The first request of a coordinator. It leaves the group's presence as it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Takeover {
+    /// The group.
+    pub group: GroupId,
+    /// Its new fence, which has to be higher than the stored one. A broker that is not part of a cluster names none, and
+    /// gets the next one.
+    pub fence: Option<i64>,
+    /// The name of the cluster, or of a broker that is not part of one. Others may share the database.
+    pub by: Arc<str>,
+}
+
+/// What a new coordinator starts with.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TakenGroup {
+    /// The fence for its writes. A store that only one broker uses has none.
+    pub fence: Option<i64>,
+    /// The highest generation that any coordinator has written.
+    pub generation: i32,
+    /// The snapshot of the members, or nothing.
+    pub snapshot: Vec<u8>,
+}
+
 /// A write of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupWrite {
     /// The group.
     pub group: GroupId,
-    /// Its coordinator's fence. A broker that is not part of a cluster has none, and always passes.
+    /// The fence that its coordinator got with the takeover. A write without one always passes.
     pub fence: Option<i64>,
     /// Its presence.
     pub presence: Presence,
     /// Whether to write that even if no offset changes.
     pub renews_presence: bool,
+    /// A new snapshot of its members, which only comes with a renewed presence. An empty one removes the stored one.
+    pub snapshot: Option<Vec<u8>>,
     /// Offsets. Of several for one partition, the last counts.
     pub offsets: Vec<OffsetWrite>,
 }
@@ -316,6 +361,7 @@ mod tests {
             fence: None,
             presence: Presence::default(),
             renews_presence: false,
+            snapshot: None,
             offsets: vec![OffsetWrite { queue, index: 0, partition: Some(partition), offset: None }; 3],
         };
         assert_eq!(write.scope(), (vec![queue], vec![partition]));

@@ -11,7 +11,7 @@ use queen_log::{
     id::Uuid,
     kafka::{
         epochs::{LeaderEpochs, LogEnd, SuspectedLoss},
-        groups::{CommittedOffset, GroupId, GroupJob, GroupWrite, OffsetWrite, Presence},
+        groups::{CommittedOffset, GroupId, GroupJob, GroupWrite, OffsetWrite, Presence, Takeover},
         time::TimeTarget,
     },
     key::{KeyName, KeyRange},
@@ -284,11 +284,15 @@ impl Subject<'_> {
                 OffsetWrite { queue: row.id, index: 0, partition: None, offset: Some(CommittedOffset::bare(0)) }
             }));
             let (group, presence) = (group.clone(), Presence::default());
-            let write = GroupWrite { group, fence: Some(1), presence, renews_presence: true, offsets };
+            let write =
+                GroupWrite { group, fence: Some(1), presence, renews_presence: true, snapshot: Some(vec![1]), offsets };
             run(self.width, GroupJob::Write(write)).await;
         }
         run(self.width, GroupJob::Offsets(group.clone(), Some(vec![self.queue()]))).await;
         let after = Some(GroupId { tenant: TENANT, name: "other-99".into() });
+        run(1, GroupJob::HasSnapshot(group.clone())).await;
+        run(1, GroupJob::TakeOver(Takeover { group: group.clone(), fence: Some(1), by: "a".into() })).await;
+        run(10, GroupJob::Unattended { after: after.clone(), or_taken_by: Some("a".into()) }).await;
         run(10, GroupJob::Idle { after, with_offsets_us: Some(0), without_offsets_us: i64::MAX / 2 }).await;
         // No index finds the registrations of a group, so these look at each queue once.
         run(OTHERS, GroupJob::Offsets(group, None)).await;

@@ -45,6 +45,7 @@ async fn commit(rig: &Rig, partition: &PartitionRow, fence: i64, next: u64) -> G
         fence: Some(fence),
         presence: Presence::default(),
         renews_presence: false,
+        snapshot: None,
         offsets: vec![offset],
     };
     match rig.admin(Admin::KafkaGroups(Arc::new(GroupJob::Write(write)))).await {
@@ -57,7 +58,10 @@ pub async fn a_commit_that_changes_nothing_writes_nothing(rig: &Rig) {
     let partition = rig.partition("q").await;
     commit(rig, &partition, 1, 5).await;
     let first = rig.cursor_now(partition.id, "g").await.expect("it was written");
-    assert_eq!(commit(rig, &partition, 1, 5).await, GroupOutcome::Written { generation: 0, changed: Vec::new() });
+    assert_eq!(
+        commit(rig, &partition, 1, 5).await,
+        GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() }
+    );
     assert_eq!(rig.cursor_now(partition.id, "g").await, Some(first));
 }
 

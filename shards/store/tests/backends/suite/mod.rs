@@ -7,6 +7,7 @@ pub mod control;
 pub mod create;
 pub mod groups;
 pub mod kafka;
+pub mod kafka_members;
 pub mod letters;
 pub mod load;
 pub mod messages;

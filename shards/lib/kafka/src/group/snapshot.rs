@@ -1,0 +1,158 @@
+//! Snapshots: what the next coordinator needs to go on with a group's members.
+//!
+//! A snapshot has the generation, and the members with their profiles and assignments. It has no deadlines and no
+//! waiting requests: sessions start anew, and clients repeat what was not answered. A rebalance that was under way starts
+//! over, in a new generation.
+//!
+//! Numbers are big endian. Strings, bytes and lists begin with their length as a `u32`.
+//!
+//! ```text
+//! snapshot = format:u8 is_stable:u8 generation:i32 protocol_type protocol_name leader [member]
+//! member   = id [instance_id] client_id client_host session_ms:u32 rebalance_ms:u32 [name metadata] assignment
+//! ```
+
+use std::collections::BTreeSet;
+
+use bytes::{Buf, BufMut};
+
+use super::{
+    Group, GroupConfig, GroupState, MEMBERS_MAX,
+    members::Member,
+    profile::{Profile, Protocol},
+    rebalance::Phase,
+};
+
+/// The first byte. A broker that finds another one cannot read the snapshot, and the members join again.
+const FORMAT: u8 = 1;
+
+impl<T: Copy> Group<T> {
+    /// A number that changes when the snapshot has to be stored again. The caller does that before it sends any reply.
+    ///
+    /// A member that joins a rebalance does not change it: the next coordinator would tell it to join again.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The group's snapshot, or nothing if no member could come back. It is smaller than [`Self::memory_bytes`].
+    pub fn snapshot(&self) -> Vec<u8> {
+        let (members, mut out) = (Vec::from_iter(self.members.iter().filter(|member| member.can_return())), Vec::new());
+        if members.is_empty() {
+            return out;
+        }
+        out.put_slice(&[FORMAT, u8::from(self.state() == GroupState::Stable)]);
+        out.put_i32(self.generation);
+        for text in [&*self.protocol_type, &*self.protocol_name, &*self.leader] {
+            put_bytes(&mut out, text.as_bytes());
+        }
+        out.put_u32(members.len() as u32);
+        for member in members {
+            put_member(&mut out, member);
+        }
+        out
+    }
+
+    /// The group of a snapshot. Each member has its whole session timeout to come back. `None` if the bytes are not a
+    /// snapshot.
+    pub fn restore(config: GroupConfig, snapshot: &[u8], now_ms: u64) -> Option<Self> {
+        let mut input = Input(snapshot);
+        let [FORMAT, is_stable @ (0 | 1)] = *input.take(2)? else { return None };
+        let mut group = Self {
+            phase: Phase::Stable { sync_deadline_ms: None },
+            generation: input.number()?.try_into().ok()?,
+            protocol_type: input.text()?.to_owned(),
+            protocol_name: input.text()?.to_owned(),
+            leader: input.text()?.into(),
+            ..Self::new(config)
+        };
+        for _ in 0..input.number().filter(|count| (1..=MEMBERS_MAX).contains(&(*count as usize)))? {
+            let (member, members) = (input.member()?, &mut group.members);
+            let has_twin = member.instance_id.as_ref().is_some_and(|id| members.get_static(id).is_some());
+            if has_twin || members.get(&member.id).is_some() || !members.has_common_protocol(&member.profile, None) {
+                return None;
+            }
+            let id = member.id.clone();
+            members.insert(member);
+            members.renew(&id, now_ms);
+        }
+        if is_stable == 0 {
+            group.start_rebalance(now_ms);
+        }
+        input.0.is_empty().then_some(group)
+    }
+}
+
+fn put_member<T>(out: &mut Vec<u8>, Member { id, instance_id, profile, session }: &Member<T>) {
+    put_bytes(out, id.as_bytes());
+    out.put_u32(u32::from(instance_id.is_some()));
+    for text in instance_id.as_deref().into_iter().chain([&*profile.client_id, &*profile.client_host]) {
+        put_bytes(out, text.as_bytes());
+    }
+    out.put_u32(profile.session_timeout_ms as u32);
+    out.put_u32(profile.rebalance_timeout_ms as u32);
+    out.put_u32(profile.protocols.len() as u32);
+    for Protocol { name, metadata } in &profile.protocols {
+        put_bytes(out, name.as_bytes());
+        put_bytes(out, metadata);
+    }
+    put_bytes(out, &session.assignment);
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.put_u32(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+/// What is left to read of a snapshot.
+struct Input<'a>(&'a [u8]);
+
+impl<'a> Input<'a> {
+    fn member<T>(&mut self) -> Option<Member<T>> {
+        let id = self.text()?.into();
+        let instance_id = match self.number()? {
+            0 => None,
+            1 => Some(self.text()?.into()),
+            _ => return None,
+        };
+        let profile = Profile {
+            client_id: self.text()?.to_owned(),
+            client_host: self.text()?.to_owned(),
+            session_timeout_ms: self.timeout_ms()?,
+            rebalance_timeout_ms: self.timeout_ms()?,
+            protocols: self.protocols()?,
+        };
+        let mut member = Member::new(id, instance_id, profile);
+        member.session.knows_id = true;
+        member.session.assignment = self.bytes()?.to_vec();
+        Some(member)
+    }
+
+    fn protocols(&mut self) -> Option<Vec<Protocol>> {
+        let (count, mut names) = (self.number()?, BTreeSet::new());
+        let protocol = |_| {
+            let name = self.text().filter(|name| names.insert(*name))?.to_owned();
+            Some(Protocol { name, metadata: self.bytes()?.to_vec() })
+        };
+        (0..count).map(protocol).collect()
+    }
+
+    fn timeout_ms(&mut self) -> Option<u64> {
+        self.number().filter(|ms| *ms > 0).map(u64::from)
+    }
+
+    fn text(&mut self) -> Option<&'a str> {
+        str::from_utf8(self.bytes()?).ok()
+    }
+
+    fn bytes(&mut self) -> Option<&'a [u8]> {
+        let len = self.number()?;
+        self.take(len as usize)
+    }
+
+    fn number(&mut self) -> Option<u32> {
+        self.0.try_get_u32().ok()
+    }
+
+    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..len)
+    }
+}
