@@ -849,7 +849,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("for ever"),
         unit: "ms",
-        meaning: "The `retention.ms` that a topic gets if a Kafka client creates it without one. Existing topics stay as they are.",
+        meaning: "The `retention.ms` that a topic gets if a Kafka client creates it without one, or deletes the one it has. Other topics stay as they are.",
         kind: Kind::Limit { max: 2_000_000_000_000, field: field!(kafka.default_retention_ms) },
     },
     Setting {

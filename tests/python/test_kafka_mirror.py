@@ -13,8 +13,6 @@ from perf.lib.apache_kafka import ApacheKafka, java
 from perf.lib.children import Child
 from perf.lib.place import ROOT
 
-pytestmark = pytest.mark.full
-
 PAGE = (ROOT / "docs/guide/from-kafka.md").read_text()
 WEEK_MS = "604800000"
 TOPICS = {
@@ -58,6 +56,25 @@ def start_mirror_maker(kafka, node, directory):
     return Child("MirrorMaker", java("org.apache.kafka.connect.mirror.MirrorMaker", file, options=[QUICK_START]))
 
 
+def alter_retention(wire, topic, value):
+    """Sets `retention.ms`, or with None deletes it."""
+    change = {"name": "retention.ms", "config_operation": int(value is None), "value": value}
+    resources = [{"resource_type": 2, "resource_name": topic, "configs": [change]}]
+    ok(wire.ask(request("IncrementalAlterConfigs", resources=resources)).responses[0])
+
+
+def test_deleting_the_retention_of_a_topic_gives_it_the_default_unless_it_had_none(start_node):
+    node = start_node(QUEEN_KAFKA_DEFAULT_RETENTION_MS=WEEK_MS)
+    wire = node.connect()
+    ok(wire.create("plain"))
+    ok(wire.create("own", configs={"retention.ms": "5000"}))
+    node.push(1, queue="pushed")
+    for topic, expected in ("plain", WEEK_MS), ("own", WEEK_MS), ("pushed", "-1"):
+        alter_retention(wire, topic, None)
+        assert wire.configs(topic)["retention.ms"] == expected
+
+
+@pytest.mark.full
 def test_topics_and_groups_arrive_and_consumers_go_on_at_queen(start_node, tmp_path):
     [command] = re.findall(r"^(.*) queen --kafka queen-1:9092$", PAGE, re.MULTILINE)
     node = start_node(flag_host="127.0.0.1", **dict(setting.split("=") for setting in command.split()))
@@ -73,10 +90,8 @@ def test_topics_and_groups_arrive_and_consumers_go_on_at_queen(start_node, tmp_p
             mirror.wait_until(lambda: Group(wire).offsets() == dict.fromkeys(range(3), RECORDS - DELETED))
 
             # A change shows that MirrorMaker has set all configs once more since it created the topics.
-            change = {"name": "retention.ms", "config_operation": 0, "value": "172800000"}
-            resources = [{"resource_type": 2, "resource_name": "clicks", "configs": [change]}]
-            ok(source.ask(request("IncrementalAlterConfigs", resources=resources)).responses[0])
-            mirror.wait_until(lambda: wire.configs("clicks")["retention.ms"] == change["value"])
+            alter_retention(source, "clicks", "172800000")
+            mirror.wait_until(lambda: wire.configs("clicks")["retention.ms"] == "172800000")
             log = mirror.output_text()
         assert source.topic_names() == topics_before
     print(log)

@@ -281,6 +281,24 @@ fn retention_bytes(configs: &Configs) -> i64 {
     }
 }
 
+/// Applies a change. If it removes `retention.ms`, the broker's default takes its place: MirrorMaker 2 keeps removing each
+/// config that the source topic has not set. A topic that had no `retention.ms` gets none.
+///
+/// # Errors
+/// The error of `change`.
+pub fn change_with_default_retention(
+    configs: &mut Configs,
+    default_ms: Option<u64>,
+    change: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
+) -> Result<(), KafkaError> {
+    let default_ms = default_ms.filter(|_| configs.contains_key(RETENTION_MS.name));
+    change(configs)?;
+    if let Some(default_ms) = default_ms {
+        configs.entry(RETENTION_MS.name.to_owned()).or_insert_with(|| default_ms.to_string());
+    }
+    Ok(())
+}
+
 /// The options of a new topic with this `retention.ms`, if there is one. The configs that it is created with go on top.
 #[must_use]
 pub fn with_retention_ms(options: QueueOptions, retention_ms: Option<u64>) -> QueueOptions {

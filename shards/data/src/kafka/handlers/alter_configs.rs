@@ -64,7 +64,9 @@ async fn alter(
         ));
     }
     let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
-    let patch = config::patch(&topic.get().row.queue.options, change)?;
+    let patch = config::patch(&topic.get().row.queue.options, |configs| {
+        config::change_with_default_retention(configs, call.kafka.config.default_retention_ms, change)
+    })?;
     if validate_only { Ok(()) } else { call.configure(&topic, patch).await }
 }
 
