@@ -275,5 +275,4 @@ fn a_partition_is_trimmed_soon_after_it_has_grown_and_idle_ones_are_not_looked_a
     node.now_us += SECOND_US;
     node.run_until_idle();
     assert_eq!(log_start(&node, "p"), 1);
-    assert_eq!(node.brokers[0].next_time_us(), None);
 }

@@ -381,7 +381,7 @@ impl Subject<'_> {
         meter.admin(1, step).await;
         let (age_us, consumed_age_us) = (Some(1 << 50), Some(1 << 50));
         let step = Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, limit: 100 };
-        meter.admin(30, Admin::Retain(step)).await;
+        meter.admin(100, Admin::Retain(step)).await;
     }
 
     async fn removals(&self) {

@@ -135,7 +135,7 @@ pub async fn trimming_keeps_the_newest_bytes_whatever_else_moves_the_start(rig: 
                 start = end.min(start + random.below(12));
                 rig.sql(&format!("UPDATE @partition SET log_start = {start}"));
             }
-            28..32 => drop(reclaim(rig, 2).await),
+            28..32 => _ = reclaim(rig, 2).await,
             _ => {
                 while !trim(rig, &partition, 3).await.expect("it has a limit").unfinished.is_empty() {}
                 while sizes.iter().skip(start as usize / 3 + 1).sum::<usize>() >= LIMIT_BYTES {

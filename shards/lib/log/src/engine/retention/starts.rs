@@ -99,7 +99,9 @@ impl<T: Copy> Log<T> {
     /// Returns `false` if the log has grown too. Then its row, which has both ends, has to be read again.
     fn cache_start(&mut self, key: PartitionSlot, log_start: u64) -> bool {
         let next = self.cache[key].next;
-        self.cache.set_log_start(key, log_start.min(next));
+        // An append in commit may hold the start, and readers would not wait for the row.
+        let is_appending = self.cache[key].inflight.any();
+        self.cache.set_log_start(key, if is_appending { log_start } else { log_start.min(next) });
         self.cache[key].stale |= log_start > next;
         log_start <= next
     }
