@@ -2,7 +2,7 @@
 
 use queen_log::kafka::{
     batch::{BatchWriter, HEADER_BYTES, RecordBatch},
-    compression::{Codec, DecodeError, QUICK_PLAIN_BYTES},
+    compression::{self, Codec, QUICK_PLAIN_BYTES},
     scan::RecordOutline,
 };
 use queen_wire::kafka::{
@@ -53,13 +53,13 @@ fn compare_scan_with_reader(batch: RecordBatch<'_>) {
         }
         Ok(_) => assert_eq!((reading, read), (Ok(()), scanned)),
         // The reader also takes what earlier releases have stored.
-        Err(DecodeError::Varint(_)) => {}
-        Err(DecodeError::Codec) if batch.codec() == Some(Codec::Lz4) => {}
+        Err(compression::DecodeError::Varint(_)) => {}
+        Err(compression::DecodeError::Codec) if batch.codec() == Some(Codec::Lz4) => {}
         Err(_) => assert!(reading.is_err()),
     }
     if batch.is_quick_to_scan() {
         let quick = batch.scan(QUICK_PLAIN_BYTES, |_| {});
-        assert!(quick == scan || quick == Err(DecodeError::TooLarge(QUICK_PLAIN_BYTES)));
+        assert!(quick == scan || quick == Err(compression::DecodeError::TooLarge(QUICK_PLAIN_BYTES)));
     }
 }
 

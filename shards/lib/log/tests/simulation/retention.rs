@@ -40,10 +40,11 @@ fn size_limit(bytes: i64) -> Request {
 }
 
 type Starts = BTreeMap<PartitionId, u64>;
+type JobResult = Result<Done, StoreFailure>;
 
 struct Broker {
     log: Log<u64>,
-    jobs: Vec<(JobId, Work, Option<Result<Done, StoreFailure>>)>,
+    jobs: Vec<(JobId, Work, Option<JobResult>)>,
     /// The starts that its answers have told.
     told: Starts,
 }
