@@ -44,6 +44,12 @@ pub(super) const VERSION: SchemaVersion = SchemaVersion::of(MIGRATIONS);
 
 /// How long a migration waits for a table lock, and delays the commits of others.
 const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '300ms'";
+/// Only vacuum makes the space of removed data free again. At its default pace it falls behind at some 20 MB/s.
+///
+/// Each migration sets the pace before it locks anything else. That waits for a running autovacuum, which only yields
+/// after a second, and holds up no commit meanwhile.
+const VACUUM_PACE: &str = "SET LOCAL lock_timeout = '2s';
+    ALTER TABLE queen.segment SET (autovacuum_vacuum_cost_limit = 4000, toast.autovacuum_vacuum_cost_limit = 4000)";
 /// How often a migration is tried before the schema counts as unusable.
 const TRIES_MAX: u32 = 5;
 /// The pause between two attempts.
@@ -187,8 +193,12 @@ async fn migrate_locked(session: &Session) -> Result<(), QueryError> {
         session.batch("CREATE SCHEMA queen").await?;
     }
     let version = version(session).await?;
+    let exists = version != SchemaVersion::default();
+    if exists {
+        session.batch(VACUUM_PACE).await?;
+    }
     session.batch(LOCK_TIMEOUT).await?;
-    if version != SchemaVersion::default() {
+    if exists {
         session.batch("LOCK TABLE queen.state").await?;
     }
     for (migration, reached) in version.missing(MIGRATIONS) {
@@ -198,6 +208,9 @@ async fn migrate_locked(session: &Session) -> Result<(), QueryError> {
         };
         session.batch(sql).await?;
         session.batch(&format!("UPDATE queen.state SET {noted}")).await?;
+    }
+    if !exists {
+        session.batch(VACUUM_PACE).await?;
     }
     Ok(())
 }

@@ -6,6 +6,3 @@ ALTER TABLE queen.partition ADD COLUMN measured_start int8, ADD COLUMN measured_
 ALTER TABLE queen.partition ADD COLUMN emptied_start int8 NOT NULL DEFAULT 0;
 CREATE INDEX partition_to_empty ON queen.partition (emptied_start) WHERE log_start > emptied_start;
 CREATE INDEX partition_to_remove ON queen.partition (removable_us) WHERE log_start > removed_start;
-
--- Only vacuum makes the space of removed data free again. At its default pace it falls behind at some 20 MB/s.
-ALTER TABLE queen.segment SET (autovacuum_vacuum_cost_limit = 4000, toast.autovacuum_vacuum_cost_limit = 4000);

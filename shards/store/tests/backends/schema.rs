@@ -6,6 +6,7 @@ use queen_runtime as rt;
 use queen_store::{
     DatabaseConfig, DatabaseInit, Health, OpenDatabase, PostgresConfig, PostgresOptions, SchemaVersion, StoreError,
 };
+use queen_testing::eventually;
 
 use crate::{
     cluster::{TestDatabase, config_for, options},
@@ -92,4 +93,26 @@ fn a_migration_blocked_by_a_dump_delays_nobody_and_names_the_dump() {
         }
         push_and_read(&rig, "q").await;
     });
+}
+
+#[test]
+fn a_migration_that_waits_for_a_vacuum_has_locked_no_table() {
+    let database = TestDatabase::new();
+    older_schema(&database);
+    let mut vacuum = psql(&database);
+    let sql = "BEGIN; LOCK TABLE queen.segment IN SHARE UPDATE EXCLUSIVE MODE;\n";
+    std::io::Write::write_all(vacuum.stdin.as_mut().expect("stdin is piped"), sql.as_bytes()).expect("psql reads");
+    let answer = |sql| Some(database.sql(sql)).filter(|rows| !rows.is_empty());
+    eventually("the vacuum's lock", || answer("SELECT pid FROM pg_locks WHERE relation = 'queen.segment'::regclass"));
+    std::thread::scope(|scope| {
+        let opening = scope.spawn(|| open(config_for(&database)).declarations.is_some());
+        let locks_of_the_waiter = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks)
+            SELECT (SELECT count(*) FROM locks WHERE pid = waiter.pid AND granted AND mode = 'AccessExclusiveLock')
+            FROM locks waiter WHERE relation = 'queen.segment'::regclass AND NOT granted";
+        let held = eventually("a migration that waits", || answer(locks_of_the_waiter));
+        drop(vacuum.stdin.take());
+        assert_eq!(held, "0");
+        assert!(opening.join().expect("no panic"), "it is migrated once the vacuum has ended");
+    });
+    vacuum.wait().expect("psql ends");
 }
