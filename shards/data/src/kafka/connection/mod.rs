@@ -188,7 +188,8 @@ impl<'c, H: Host> Connection<'c, H> {
         if self.is_throttled(now_ms) && self.input.can_rest() {
             // Its backlog stays in the socket, where it takes no memory from other tenants.
             self.active_ms = Some(now_ms);
-            self.pause_until(now_ms + throttle::CHECK_MS);
+            let (until_ms, check_ms) = (client.throttle.paused_until_ms(), now_ms + throttle::CHECK_MS);
+            self.pause_until(if now_ms < until_ms { until_ms.min(check_ms) } else { check_ms });
             return Ok(false);
         }
         let room_bytes = match self.input.reserve() {
