@@ -7,10 +7,16 @@ use super::{
     values::Id,
 };
 
-/// Takes locks in the same order as [`super::create`].
+/// Takes locks in the same order as [`super::create`]. The update names a queue by the columns of all its indexes, so any
+/// of them finds it at once.
 const SET: Sql = Sql {
-    text: "UPDATE queen.queue SET has_queue_mode = $2 WHERE id = ANY(ARRAY(
-        SELECT id FROM queen.queue WHERE id = ANY($1) AND has_queue_mode <> $2 ORDER BY id FOR NO KEY UPDATE))",
+    text: "WITH held AS MATERIALIZED (
+            SELECT q.* FROM (SELECT unnest($1) AS id ORDER BY 1) wanted, LATERAL (
+                SELECT id, tenant, name, created_us FROM queen.queue
+                WHERE id BETWEEN wanted.id AND wanted.id AND has_queue_mode <> $2 ORDER BY id LIMIT 1 FOR NO KEY UPDATE) q)
+        UPDATE queen.queue q SET has_queue_mode = $2 FROM held
+        WHERE q.id BETWEEN held.id AND held.id AND q.tenant BETWEEN held.tenant AND held.tenant
+        AND q.name BETWEEN held.name AND held.name AND q.created_us BETWEEN held.created_us AND held.created_us",
     types: &[Type::UUID_ARRAY, Type::BOOL],
 };
 

@@ -398,7 +398,8 @@ impl Subject<'_> {
         meter.admin(self.width, Admin::Reclaim { limit: 1000 }).await;
         meter.admin(1, Admin::Reclaim { limit: 1000 }).await;
         meter.admin(self.width, Admin::Prune { limit: self.width as u32 }).await;
-        meter.admin(self.width, Admin::Delete { tenant: TENANT, name: Arc::clone(&self.name) }).await;
+        // An index also has the dead versions of the partitions' rows, one for each change above.
+        meter.admin(2 * self.width, Admin::Delete { tenant: TENANT, name: Arc::clone(&self.name) }).await;
         // Housekeeping follows by itself, and its statements count for the next job.
         while rig.count("SELECT count(*) FROM @dropped_partition WHERE dropped_us = 0") > 0 {
             rt::sleep(Duration::from_millis(10)).await;
