@@ -76,12 +76,14 @@ pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConne
                 let early = connection.input.take_rest();
                 connection.timer.disarm();
                 drop(connection.late.take());
-                return peers::serve(&edge, &mut connection.stream, early).await;
+                // Links are boxed, or every connection's task would have their size.
+                return Box::pin(peers::serve(&edge, &mut connection.stream, early)).await;
             }
             Next::Link(grant) => {
                 let early = connection.input.take_rest();
                 connection.timer.disarm();
-                return rembus::serve(&edge.rembus, &mut connection.stream, early, grant.map(|grant| *grant)).await;
+                let grant = grant.map(|grant| *grant);
+                return Box::pin(rembus::serve(&edge.rembus, &mut connection.stream, early, grant)).await;
             }
             Next::Close => return connection.end().await,
         };
@@ -382,5 +384,20 @@ impl Drop for Connection {
         if self.stream.is_handshaking() {
             self.edge.metrics.handshake_failed();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each connection has one, also while it is idle or its pop waits.
+    #[test]
+    fn the_task_of_a_connection_is_small() {
+        fn future_bytes<F>(_: impl Fn(Rc<Edge>, Stream, Option<LateConnection>) -> F) -> usize {
+            size_of::<F>()
+        }
+        let bytes = future_bytes(serve);
+        assert!(bytes <= 1536, "{bytes} bytes: box what few connections need");
     }
 }
