@@ -28,6 +28,11 @@ fn assert_counts<T>(broker: &Broker, hold: impl Fn() -> T) {
     let held = eventually("a budget without room", || Some(hold()).filter(|_| (0..20).any(|_| !has_room(broker))));
     assert_eq!(broker.connect().post("/api/v1/ack/batch", " ".repeat(100_000) + "{}").status, 200, "small ones pass");
     drop(held);
+    wait_for_room(broker);
+}
+
+/// A request frees its room only after its answer has left.
+fn wait_for_room(broker: &Broker) {
     eventually("room", || has_room(broker).then_some(()));
 }
 
@@ -91,14 +96,14 @@ fn a_chunked_body_is_freed_once_it_is_served() {
     let mut idle = broker.connect();
     idle.send(chunked("POST", PUSH, push_of(1_500_000).as_bytes()));
     assert_eq!(idle.response().status, 201);
-    assert!(has_room(&broker));
+    wait_for_room(&broker);
 }
 
 #[test]
 fn a_body_as_large_as_the_budget_is_served() {
     let body = push_of(4_194_304 - push_of(0).len());
     for whole in [request("POST", PUSH, &[], body.as_bytes()), chunked("POST", PUSH, body.as_bytes())] {
-        // A broker for each, because a request frees its room only after its answer has left.
+        // A broker for each, because the first request may still have its room.
         let broker = Broker::start(&SMALL_BUDGET);
         let mut client = broker.connect();
         client.send(whole);
@@ -112,19 +117,22 @@ fn a_push_counts_until_it_is_stored() {
     let broker = Broker::start(&[SMALL_BUDGET[0], SMALL_BUDGET[1], ("DATABASE_URL", &database.url)]);
     assert_eq!(broker.connect().post(PUSH, push_of(1)).status, 201);
     database.sql(
-        "CREATE TABLE gate (); INSERT INTO gate DEFAULT VALUES;
+        "CREATE TABLE queen.gate (); INSERT INTO queen.gate DEFAULT VALUES;
          CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS
-         'BEGIN WHILE EXISTS (SELECT FROM public.gate) LOOP PERFORM pg_sleep(0.01); END LOOP; RETURN NULL; END';
+         'BEGIN WHILE EXISTS (SELECT FROM queen.gate) LOOP PERFORM pg_sleep(0.01); END LOOP; RETURN NULL; END';
          CREATE TRIGGER wait BEFORE INSERT ON queen.segment EXECUTE FUNCTION wait()",
     );
     // Its items take more memory than its bytes.
     let items = vec![r#"{"queue":"q","payload":1}"#; 10_000].join(",");
     let mut waiting = broker.connect();
     waiting.send(request("POST", PUSH, &[], format!(r#"{{"items":[{items}]}}"#).as_bytes()));
+    // No probe before that: it could have the room when the push arrives, which is refused then.
+    let at_gate = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'";
+    eventually("the push at the gate", || (!database.sql(at_gate).is_empty()).then_some(()));
     eventually("a budget without room", || (!has_room(&broker)).then_some(()));
-    database.sql("DELETE FROM gate");
-    waiting.response();
-    assert!(has_room(&broker));
+    database.sql("DELETE FROM queen.gate");
+    assert_eq!(waiting.response().status, 201);
+    wait_for_room(&broker);
 }
 
 #[test]
