@@ -13,6 +13,7 @@ use crate::{
             BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicPartition,
             TopicRequest, TopicUpdate,
         },
+        transactions::{TransactionAnswer, TransactionRequest},
     },
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
@@ -49,6 +50,8 @@ pub enum Request {
     CreatePartitions(TenantId, Vec<TopicPartition>),
     /// Read or write Kafka's groups.
     KafkaGroups(GroupJob),
+    /// Read or write Kafka's transactions.
+    KafkaTransaction(Box<TransactionRequest>),
     /// Create a queue, unless it exists.
     CreateTopic {
         /// The tenant.
@@ -517,6 +520,8 @@ pub enum Answer {
     PartitionsCreated(Vec<Option<PartitionId>>),
     /// To a job for Kafka's groups.
     KafkaGroups(GroupOutcome),
+    /// To a request about Kafka's transactions.
+    KafkaTransaction(Box<TransactionAnswer>),
     /// To a configuration.
     Configured(QueueRow),
     /// To a deletion: whether the queue existed.

@@ -9,7 +9,7 @@ use queen_ids::TenantId;
 use crate::{
     expiries::Expiries,
     id::{LeaseId, PartitionId, QueueId, Uuid},
-    kafka::epochs::LeaderEpochs,
+    kafka::{epochs::LeaderEpochs, transactions::Visibility},
     options::QueueOptions,
 };
 
@@ -56,6 +56,8 @@ pub struct PartitionRow {
     pub ahead_us: i64,
     /// Whether the newest segment has a [tail](crate::kafka::producers).
     pub has_tail: bool,
+    /// That of its newest segment.
+    pub visibility: Option<Visibility>,
     /// Where the store has lost messages.
     pub epochs: LeaderEpochs,
 }

@@ -24,6 +24,7 @@ use crate::{
         convert::Conversion,
         epochs::SuspectedLoss,
         groups::{GroupId, GroupJob, GroupOutcome},
+        transactions::{AbortedRange, TransactionJob, TransactionOutcome, Visibility},
     },
     key::{KeyName, KeyRange, KeyRow},
     options::{OptionsPatch, QueueOptions},
@@ -132,6 +133,14 @@ pub enum Load {
         /// The offset below which the segments begin.
         below: u64,
     },
+    /// A partition's aborted transactions whose markers are at `from` or later, in the order of those, at most
+    /// [`ABORTED_PER_PAGE`]: [`Loaded::Aborted`].
+    Aborted {
+        /// The partition.
+        partition: PartitionId,
+        /// The lowest offset of a marker.
+        from: u64,
+    },
     /// Keys by name: [`Loaded::Keys`].
     Keys(Vec<(TenantId, KeyName)>),
     /// Keys in byte order, up to `max_bytes` of values, but at least one if there is one: [`Loaded::KeyPage`].
@@ -179,6 +188,9 @@ pub enum Load {
 /// If nothing has changed since a horizon that is at most this old, a store may answer [`Load::Changed`] with the same one.
 pub const HORIZON_LAG_MAX_US: i64 = 10_000_000;
 
+/// The maximum number of rows of a [`Load::Aborted`].
+pub const ABORTED_PER_PAGE: usize = 1024;
+
 /// What a [`Load`] found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded {
@@ -202,6 +214,8 @@ pub enum Loaded {
     Indexes(Vec<IndexRow>),
     /// Tails, newest first.
     Tails(Vec<Vec<u8>>),
+    /// Aborted transactions.
+    Aborted(Vec<AbortedRange>),
     /// An offset.
     Offset(u64),
     /// The keys that exist, in the order of the request. Expired ones do not.
@@ -250,6 +264,8 @@ pub struct ChangedPartition {
     pub next: u64,
     /// Timestamp of its newest segment.
     pub stamp_us: i64,
+    /// That of its newest segment.
+    pub visibility: Option<Visibility>,
 }
 
 /// A partition that was created, has a new epoch, or whose oldest messages were removed.
@@ -308,6 +324,10 @@ pub struct Append {
     pub tail: Vec<u8>,
     /// The latest timestamp in its Kafka batches, in milliseconds since 1970 by their producers' clocks.
     pub time_max_ms: Option<i64>,
+    /// What readers of committed records get once it is stored.
+    pub visibility: Option<Visibility>,
+    /// The transactions that its markers abort. They are stored if the segment is.
+    pub aborted: Vec<AbortedRange>,
 }
 
 /// A cursor to write. The store skips it if the version is not the expected one, or if the append that it needs was
@@ -472,6 +492,8 @@ pub enum Admin {
     Group(GroupStep),
     /// Reads or writes Kafka's groups: [`AdminOutcome::KafkaGroups`].
     KafkaGroups(Arc<GroupJob>),
+    /// Reads or writes Kafka's transactions: [`AdminOutcome::KafkaTransactions`].
+    KafkaTransactions(Arc<TransactionJob>),
     /// Stores the [epochs](SuspectedLoss::epochs_after) of partitions of a queue: [`AdminOutcome::EpochsBegun`]. A
     /// partition whose row is lost gets a new one, with the id beside it.
     BeginEpochs(QueueId, Vec<(PartitionId, SuspectedLoss)>),
@@ -479,7 +501,7 @@ pub enum Admin {
     NoteQueueMode(Vec<QueueId>),
     /// Stores a trace: [`AdminOutcome::Traced`].
     Trace(Arc<NewTrace>),
-    /// Removes expired keys, receipts and traces: [`AdminOutcome::Pruned`].
+    /// Removes expired keys, receipts, traces and transactional ids: [`AdminOutcome::Pruned`].
     Prune {
         /// Maximum number of each.
         limit: u32,
@@ -522,6 +544,8 @@ pub enum AdminOutcome {
     Group(GroupChanged),
     /// The outcome of the job.
     KafkaGroups(GroupOutcome),
+    /// The outcome of the job.
+    KafkaTransactions(TransactionOutcome),
     /// The partitions as they are now. There are none if their queue is gone.
     EpochsBegun(Vec<PartitionRow>),
     /// It is noted.

@@ -37,6 +37,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_10.sql")),
     Migration::Additive(include_str!("schema_3_11.sql")),
     Migration::Additive(include_str!("schema_3_12.sql")),
+    Migration::Additive(include_str!("schema_3_13.sql")),
+    Migration::Additive(include_str!("schema_3_14.sql")),
 ];
 
 /// The version that this broker writes.

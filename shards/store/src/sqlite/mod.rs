@@ -101,6 +101,10 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_11.sql")),
     // 5.12: the members of Kafka's groups.
     Migration::Additive(include_str!("schema_5_12.sql")),
+    // 5.13: the features of the store.
+    Migration::Additive(include_str!("schema_5_13.sql")),
+    // 5.14: Kafka's transactions.
+    Migration::Additive(include_str!("schema_5_14.sql")),
 ];
 
 /// The version that this broker writes.

@@ -12,6 +12,7 @@ use queen_ids::TenantId;
 use super::{
     dedup::{ID_BYTES, Index},
     inflight::InflightAppends,
+    producer_state::ProducerState,
     shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
 };
@@ -19,7 +20,6 @@ use crate::{
     id::{PartitionId, QueueId},
     kafka::{
         epochs::LeaderEpochs,
-        producers::{Entry, Producers},
         request::Watermarks,
     },
     row::{PartitionRow, QueueRow},
@@ -73,40 +73,6 @@ pub(super) struct Partition {
 
 /// The format and the first offset of a cached segment. Messages may be cached in both formats.
 pub(super) type SegmentKey = (Format, u64);
-
-/// A partition's idempotent producers, after the appends in progress. Not valid once the row has to be read again.
-#[derive(Debug)]
-pub(super) enum ProducerState {
-    /// It has none.
-    None,
-    /// They have to be read before the next append.
-    Unread,
-    Known(Box<Producers>),
-}
-
-impl ProducerState {
-    fn of(row: &PartitionRow) -> Self {
-        if row.has_tail { Self::Unread } else { Self::None }
-    }
-
-    /// Adds a batch of the segment that is being built.
-    pub(super) fn append(&mut self, entry: Entry) {
-        if let Self::None = self {
-            *self = Self::Known(Box::default());
-        }
-        let Self::Known(producers) = self else { unreachable!("they are read before an append") };
-        producers.append(entry);
-    }
-
-    /// Ends the segment that is being built, and returns its tail.
-    pub(super) fn seal(&mut self, now_s: u64) -> Vec<u8> {
-        match self {
-            Self::None => Vec::new(),
-            Self::Unread => unreachable!("they are read before an append"),
-            Self::Known(producers) => producers.seal(now_s),
-        }
-    }
-}
 
 /// A cached segment with the hashes of its transaction ids.
 #[derive(Debug, Clone)]

@@ -12,8 +12,8 @@ use queen_ids::TenantId;
 use super::{
     Log, StepResult,
     batch::{MessagePlan, PartPlan},
-    cache::ProducerState,
     operations::{OpKey, Wait},
+    producer_state::ProducerState,
     resolve::Resolution,
     table::PartitionSlot,
 };

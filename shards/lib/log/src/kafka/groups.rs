@@ -18,6 +18,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 
+use super::transactions::{StagedOffsets, UnstableOffsets};
 use crate::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
@@ -54,6 +55,10 @@ pub enum GroupJob {
     Write(GroupWrite),
     /// Reads a group's offsets in these queues, or in all: [`GroupOutcome::Offsets`].
     Offsets(GroupId, Option<Vec<QueueId>>),
+    /// Stages offsets: [`GroupOutcome::Staged`] or [`GroupOutcome::Fenced`].
+    Stage(StagedOffsets),
+    /// Finds where a group has staged offsets: [`GroupOutcome::Unstable`].
+    Unstable(GroupId),
     /// Lists the groups of a tenant, at most 100,000, or the one with this name: [`GroupOutcome::Groups`].
     List(TenantId, Option<Arc<str>>),
     /// Lists groups of all tenants that have not been written for a while, in order, at most 1,000:
@@ -90,6 +95,10 @@ pub enum GroupOutcome {
     Fenced(i64),
     /// Offsets, by queue.
     Offsets(Vec<QueueOffsets>),
+    /// Whether the offsets are staged. They are not if their transaction is no longer open.
+    Staged(bool),
+    /// Where the group has staged offsets.
+    Unstable(UnstableOffsets),
     /// Groups by name. One that only HTTP's clients have used has no presence.
     Groups(Vec<(Arc<str>, Option<Presence>)>),
     /// A page of groups.

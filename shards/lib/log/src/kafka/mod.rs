@@ -13,3 +13,4 @@ pub mod producers;
 pub mod request;
 pub mod scan;
 pub mod time;
+pub mod transactions;

@@ -8,6 +8,7 @@ use queen_ids::TenantId;
 use super::{
     batch::RecordBatch,
     epochs::{EpochEnd, LeaderEpochs},
+    transactions::ProduceTransaction,
 };
 use crate::{
     id::{PartitionId, QueueId},
@@ -52,6 +53,14 @@ pub enum PartitionError {
     OutOfOrder,
     /// The producer has a newer epoch.
     OldEpoch,
+    /// The transactional id is unknown, or has another producer id.
+    UnknownTransaction,
+    /// No open transaction has the partition, or a batch without one comes from a producer that has one open there.
+    NotInTransaction,
+    /// The batch would begin a transaction beyond the limit, or before the last one could be finished.
+    TransactionBusy,
+    /// The transaction has as many partitions as it may.
+    TransactionFull,
     /// The offset is below the log start or above the high watermark.
     OutOfRange,
     /// The partition has a newer leader epoch than the consumer assumes.
@@ -69,6 +78,8 @@ pub enum PartitionError {
 pub struct ProduceRequest {
     /// The tenant.
     pub tenant: TenantId,
+    /// The transaction of those batches that are transactional.
+    pub transaction: Option<ProduceTransaction>,
     /// The batches.
     pub parts: Vec<ProducePart>,
 }
@@ -133,6 +144,8 @@ pub struct ConsumeEntry {
 /// What is known of the consumer of a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConsumerState {
+    /// Whether it stops at the last stable offset, and gets no aborted records.
+    pub reads_committed: bool,
     /// The leader epoch that it takes the partition to be in, if it says.
     pub current_epoch: Option<i32>,
     /// The leader epoch of the record before its position, if it says.
@@ -172,7 +185,7 @@ pub struct PartitionBatches {
     pub slices: Vec<Bytes>,
     /// The offset after them, if there are any.
     pub next: u64,
-    /// Whether they reach the high watermark.
+    /// Whether they reach the high watermark, or the last stable offset for a reader of committed records.
     pub is_complete: bool,
     /// Where the consumer has to go back to. There are no batches then.
     pub divergence: Option<EpochEnd>,
@@ -185,6 +198,8 @@ pub struct Watermarks {
     pub log_start: u64,
     /// The offset of the next message.
     pub high: u64,
+    /// The last stable offset: where the oldest open transaction begins, or else `high`.
+    pub stable: u64,
 }
 
 /// A request for a queue as a topic.

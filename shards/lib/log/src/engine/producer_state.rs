@@ -1,0 +1,40 @@
+//! What a cached partition knows of its producers.
+
+use crate::{
+    kafka::producers::{Entry, Producers},
+    row::PartitionRow,
+};
+
+/// A partition's idempotent producers, after the appends in progress. Not valid once the row has to be read again.
+#[derive(Debug)]
+pub(super) enum ProducerState {
+    /// It has none.
+    None,
+    /// They have to be read before the next append.
+    Unread,
+    Known(Box<Producers>),
+}
+
+impl ProducerState {
+    pub(super) fn of(row: &PartitionRow) -> Self {
+        if row.has_tail { Self::Unread } else { Self::None }
+    }
+
+    /// Adds a batch of the segment that is being built.
+    pub(super) fn append(&mut self, entry: Entry) {
+        if let Self::None = self {
+            *self = Self::Known(Box::default());
+        }
+        let Self::Known(producers) = self else { unreachable!("they are read before an append") };
+        producers.append(entry);
+    }
+
+    /// Ends the segment that is being built, and returns its tail.
+    pub(super) fn seal(&mut self, now_s: u64) -> Vec<u8> {
+        match self {
+            Self::None => Vec::new(),
+            Self::Unread => unreachable!("they are read before an append"),
+            Self::Known(producers) => producers.seal(now_s),
+        }
+    }
+}
