@@ -13,6 +13,7 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
     const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
     const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
     const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+    const TRANSACTION: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
     let (access, code) = match api {
         Api::ApiVersions
         | Api::SaslHandshake
@@ -21,11 +22,13 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         | Api::DescribeCluster
         | Api::DescribeTopicPartitions
         | Api::FindCoordinator => return Ok(()),
-        Api::DescribeConfigs => (Access::Read, TOPIC),
+        Api::DescribeConfigs | Api::DescribeProducers => (Access::Read, TOPIC),
+        Api::ListTransactions | Api::DescribeTransactions => (Access::Read, TRANSACTION),
         Api::ListGroups | Api::DescribeGroups => (Access::Read, GROUP),
         Api::DescribeLogDirs | Api::DescribeAcls | Api::ListPartitionReassignments => (Access::Read, CLUSTER),
         Api::Produce => (Access::Push, TOPIC),
         Api::InitProducerId => (Access::Push, CLUSTER),
+        Api::AddPartitionsToTxn | Api::EndTxn => (Access::Push, TRANSACTION),
         Api::Fetch
         | Api::ListOffsets
         | Api::OffsetForLeaderEpoch
@@ -33,9 +36,14 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         | Api::CreatePartitions
         | Api::AlterConfigs
         | Api::IncrementalAlterConfigs => (Access::ReadWrite, TOPIC),
-        Api::JoinGroup | Api::SyncGroup | Api::Heartbeat | Api::LeaveGroup | Api::OffsetCommit | Api::OffsetFetch => {
-            (Access::ReadWrite, GROUP)
-        }
+        Api::JoinGroup
+        | Api::SyncGroup
+        | Api::Heartbeat
+        | Api::LeaveGroup
+        | Api::OffsetCommit
+        | Api::OffsetFetch
+        | Api::AddOffsetsToTxn
+        | Api::TxnOffsetCommit => (Access::ReadWrite, GROUP),
         Api::DeleteTopics | Api::DeleteRecords => (Access::Admin, TOPIC),
         Api::DeleteGroups | Api::OffsetDelete => (Access::Admin, GROUP),
         Api::CreateAcls | Api::DeleteAcls | Api::ElectLeaders => (Access::Admin, CLUSTER),

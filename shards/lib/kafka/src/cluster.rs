@@ -1,4 +1,4 @@
-//! The brokers that clients are told of, and which of them a partition or a group belongs to.
+//! The brokers that clients are told of, and which of them a partition, a group or a transactional id belongs to.
 //!
 //! Every broker can serve every partition, because the log is in one database. Leaders only spread the load.
 
@@ -56,6 +56,7 @@ pub struct Cluster(Vec<KafkaNode>);
 enum Domain {
     Partition = 1,
     Group = 2,
+    Transaction = 3,
 }
 
 impl Cluster {
@@ -88,6 +89,12 @@ impl Cluster {
     #[must_use]
     pub fn coordinator(&self, group: &str) -> &KafkaNode {
         self.owner(Domain::Group, format_args!("{group}"))
+    }
+
+    /// The coordinator of a transactional id. The tenant plays no part.
+    #[must_use]
+    pub fn transaction_coordinator(&self, id: &str) -> &KafkaNode {
+        self.owner(Domain::Transaction, format_args!("{id}"))
     }
 
     /// Rendezvous hashing: the highest score wins, and of equal ones the lowest id.
@@ -152,6 +159,13 @@ mod tests {
         let scores = [1, 2, 3].map(|node| Fnv::of(Domain::Group, format_args!("orders-consumer")).score(node));
         assert_eq!(scores, [0x3437_e6ea_2005_0dc2, 0xff65_307c_19dd_155e, 0x8f3d_a208_4947_94ac]);
         assert_eq!(three().coordinator("orders-consumer").id, 2);
+    }
+
+    #[test]
+    fn the_scores_of_transactional_ids_never_change() {
+        let scores = [1, 2].map(|node| Fnv::of(Domain::Transaction, format_args!("tx-1")).score(node));
+        assert_eq!(scores, [0x56f5_e142_7f02_31ec, 0x7a60_7930_6c93_4186]);
+        assert_eq!(["tx-1", "orders-consumer"].map(|id| three().transaction_coordinator(id).id), [2, 2]);
     }
 
     #[test]

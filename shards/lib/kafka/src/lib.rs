@@ -12,6 +12,7 @@ pub mod registry;
 pub mod sasl;
 pub mod session;
 pub mod topic;
+pub mod transaction;
 pub mod validate;
 
 use std::{borrow::Cow, fmt};

@@ -80,7 +80,12 @@ fn require(holds: bool, code: ErrorCode, message: impl std::fmt::Display) -> Res
 ///
 /// # Errors
 /// The first fault.
-pub fn check_header(bytes: &[u8], version: i16, rules: BatchRules) -> Result<RecordBatch<'_>, KafkaError> {
+pub fn check_header(
+    bytes: &[u8],
+    version: i16,
+    has_transactional_id: bool,
+    rules: BatchRules,
+) -> Result<RecordBatch<'_>, KafkaError> {
     const INVALID: ErrorCode = ErrorCode::INVALID_RECORD;
     const CORRUPT: ErrorCode = ErrorCode::CORRUPT_MESSAGE;
     require(bytes.get(MAGIC_AT) == Some(&MAGIC), INVALID, "The records must be one batch with magic 2")?;
@@ -107,7 +112,14 @@ pub fn check_header(bytes: &[u8], version: i16, rules: BatchRules) -> Result<Rec
     let is_numbered =
         batch.producer().is_none_or(|producer| producer.sequence <= SEQUENCE_MAX && producer.epoch.cast_signed() >= 0);
     require(is_numbered, INVALID, "With a producer id, the epoch and the sequence number cannot be negative")?;
-    require(!batch.is_transactional(), ErrorCode::INVALID_TXN_STATE, "This broker does not support transactions")?;
+    if batch.is_transactional() {
+        require(batch.producer().is_some(), INVALID, "A transactional batch needs a producer id")?;
+        require(
+            has_transactional_id,
+            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+            "A transactional batch needs a transactional id in its request",
+        )?;
+    }
     Ok(batch)
 }
 

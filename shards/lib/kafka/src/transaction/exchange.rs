@@ -1,0 +1,92 @@
+//! The requests to the log that one call takes.
+
+use queen_log::kafka::transactions::{
+    RowWrite, Serial, TransactionAnswer, TransactionRequest, TransactionRow, TransactionState, TransactionalId,
+};
+
+use super::{Accepted, Refusal, Step, TransactionCall, step};
+
+/// How often a call looks at the row before the client is told to try again.
+const READS_MAX: u32 = 32;
+
+/// One call on its way. Send the log the [first request](Self::read), and [`advance`](Self::advance) with each answer.
+///
+/// It may be dropped at any time, as it is when the log fails: the client repeats the call.
+#[derive(Debug)]
+pub struct Exchange {
+    id: TransactionalId,
+    call: TransactionCall,
+    unused_id: u64,
+    reads: u32,
+    /// The transaction that the call belongs to, once that is known.
+    serial: Option<Serial>,
+    /// The answer, if the write in progress succeeds.
+    once_written: Option<Accepted>,
+}
+
+/// How an [`Exchange`] goes on.
+#[derive(Debug)]
+pub enum Next {
+    /// With this request to the log.
+    Ask(TransactionRequest),
+    /// With this answer to the client.
+    Done(Result<Accepted, Refusal>),
+}
+
+impl Exchange {
+    /// Begins a call. `entropy` is a random number, from which a new producer id is made if one is needed.
+    #[must_use]
+    pub fn new(id: TransactionalId, call: TransactionCall, entropy: u64) -> Self {
+        Self { id, call, unused_id: entropy >> 2, reads: 0, serial: None, once_written: None }
+    }
+
+    /// The request for the row.
+    #[must_use]
+    pub fn read(&self) -> TransactionRequest {
+        TransactionRequest::Read(self.id.clone())
+    }
+
+    /// Takes the log's answer to the last request.
+    pub fn advance(&mut self, answer: TransactionAnswer) -> Next {
+        match (answer, self.once_written.take()) {
+            (TransactionAnswer::Row(_), Some(accepted)) => Next::Done(Ok(accepted)),
+            (TransactionAnswer::Row(row), None) => {
+                self.decide(row.as_ref()).unwrap_or_else(|refusal| Next::Done(Err(refusal)))
+            }
+            (TransactionAnswer::Conflict, _) => Next::Ask(self.read()),
+            (TransactionAnswer::TooManyOpen, _) => Next::Done(Err(Refusal::TooManyOpen)),
+            (TransactionAnswer::Page(_) | TransactionAnswer::Producers(_), _) => unreachable!("it asks for neither"),
+        }
+    }
+
+    fn decide(&mut self, stored: Option<&TransactionRow>) -> Result<Next, Refusal> {
+        self.reads += 1;
+        self.serial = self.serial.or_else(|| self.transaction_in(stored?));
+        let request = match step(stored, &self.call, self.unused_id)? {
+            Step::Answer(Accepted { serial, .. }) | Step::Write(TransactionRow { serial, .. })
+                if self.serial.is_some_and(|own| own != serial) =>
+            {
+                return Err(Refusal::NotOpen);
+            }
+            Step::Answer(accepted) => return Ok(Next::Done(Ok(accepted))),
+            _ if self.reads >= READS_MAX => return Err(Refusal::Busy),
+            Step::Write(row) => {
+                self.once_written = Some(Accepted::of(&row));
+                let expect = stored.map(|stored| stored.version);
+                TransactionRequest::Write(RowWrite { id: self.id.clone(), expect, row })
+            }
+            Step::Finish => TransactionRequest::Finish(self.id.clone()),
+        };
+        Ok(Next::Ask(request))
+    }
+
+    /// The transaction of a row, if the call is meant for that. While the call waits, its client may repeat it at another
+    /// broker and go on. In the first protocol, nothing else would keep it from acting on the next transaction.
+    fn transaction_in(&self, row: &TransactionRow) -> Option<Serial> {
+        match self.call {
+            TransactionCall::Init { .. } => None,
+            TransactionCall::End { .. } => Some(row.serial),
+            _ => (row.state == TransactionState::Open).then_some(row.serial),
+        }
+    }
+}
