@@ -87,11 +87,15 @@ class Client:
         """The next values of GROUP, sorted. The client commits them and leaves."""
         return sorted(self._run("consume", GROUP, count).splitlines())
 
-    def _run(self, command, *arguments, text=""):
+    def copy(self, topic, group, output, partitions, ends):
+        """Copies the next record of the group in a transaction for each of `ends`, which are "commit" or "abort"."""
+        self._run("copy", group, output, partitions, ",".join(ends), topic=topic)
+
+    def _run(self, command, *arguments, text="", topic=TOPIC):
         program = PROGRAMS[SUBSTITUTES.get((self._name, command), self._name)]
         try:
             return subprocess.run(
-                [*program, command, TOPIC, *map(str, arguments)],
+                [*program, command, topic, *map(str, arguments)],
                 env=self._environment, input=text.encode(), capture_output=True, check=True, timeout=2 * TIMEOUT_S,
             ).stdout.decode()
         except subprocess.CalledProcessError as error:

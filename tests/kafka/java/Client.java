@@ -9,18 +9,20 @@ import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Properties;
 import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.AdminClient;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** kafka-clients behind the command line of ../README.md. It uses only what version 2.1 already has. */
+/** kafka-clients behind the command line of ../README.md. Only `copy` needs a version after 2.1. */
 public class Client {
     public static void main(String[] words) throws Exception {
         switch (words[0]) {
@@ -28,6 +30,7 @@ public class Client {
             case "produce" -> produce(words[1]);
             case "read" -> read(words[1], parseInt(words[2]), parseInt(words[3]));
             case "consume" -> consume(words[1], words[2], parseInt(words[3]));
+            case "copy" -> copy(words[1], words[2], words[3], parseInt(words[4]), words[5].split(","));
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
     }
@@ -107,6 +110,35 @@ public class Client {
                 }
             }
             consumer.commitSync();
+        }
+    }
+
+    static void copy(String topic, String group, String output, int partitions, String[] ends) throws Exception {
+        var config = config();
+        config.putAll(Map.of(
+            "group.id", group, "auto.offset.reset", "earliest", "enable.auto.commit", false, "max.poll.records", 1,
+            "isolation.level", "read_committed", "transactional.id", group));
+        try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer());
+             var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer())) {
+            producer.initTransactions();
+            consumer.subscribe(List.of(topic));
+            for (var end : ends) {
+                var record = consumer.poll(Duration.ofMinutes(1)).iterator().next();
+                var source = new TopicPartition(topic, record.partition());
+                producer.beginTransaction();
+                for (int partition = 0; partition < partitions; partition++) {
+                    producer.send(new ProducerRecord<>(output, partition, null, record.value()));
+                }
+                producer.flush();
+                var offsets = Map.of(source, new OffsetAndMetadata(record.offset() + 1));
+                producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata());
+                if (end.equals("commit")) {
+                    producer.commitTransaction();
+                } else {
+                    producer.abortTransaction();
+                    consumer.seek(source, record.offset());
+                }
+            }
         }
     }
 }

@@ -33,4 +33,31 @@ await run({
     await done
     await consumer.disconnect()
   },
+
+  async copy(topic, groupId, output, partitions, endList) {
+    const ends = endList.split(',')
+    const producer = kafka.producer({ transactionalId: groupId, idempotent: true, maxInFlightRequests: 1 })
+    const consumer = kafka.consumer({ groupId })
+    await Promise.all([producer.connect(), consumer.connect()])
+    await consumer.subscribe({ topic, fromBeginning: true })
+    const { promise: done, resolve, reject } = Promise.withResolvers()
+
+    async function copyUntilCommitted({ partition, message: { value, offset } }) {
+      const messages = Array.from({ length: Number(partitions) }, (_, partition) => ({ partition, value }))
+      const topics = [{ topic, partitions: [{ partition, offset: String(Number(offset) + 1) }] }]
+      for (let end; end !== 'commit' && ends.length > 0; ) {
+        end = ends.shift()
+        const transaction = await producer.transaction()
+        await transaction.send({ topic: output, messages })
+        await transaction.sendOffsets({ consumerGroupId: groupId, topics })
+        await transaction[end]()
+      }
+      if (ends.length === 0) resolve()
+    }
+
+    // The consumer would answer an error by delivering the record again.
+    await consumer.run({ autoCommit: false, eachMessage: record => copyUntilCommitted(record).catch(reject) })
+    await done
+    await Promise.all([producer.disconnect(), consumer.disconnect()])
+  },
 })

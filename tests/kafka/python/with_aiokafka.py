@@ -36,4 +36,22 @@ async def consume(topic, group, count):
         await consumer.commit()
 
 
-run(create, produce, read, consume)
+async def copy(topic, group, output, partitions, ends):
+    options = {**connection_options(), "group_id": group, "auto_offset_reset": "earliest", "enable_auto_commit": False}
+    consumer = AIOKafkaConsumer(topic, **options, isolation_level="read_committed")
+    async with AIOKafkaProducer(**connection_options(), transactional_id=group) as producer, consumer:
+        for end in ends.split(","):
+            record = await consumer.getone()
+            source = TopicPartition(topic, record.partition)
+            await producer.begin_transaction()
+            for partition in range(partitions):
+                await producer.send_and_wait(output, record.value, partition=partition)
+            await producer.send_offsets_to_transaction({source: record.offset + 1}, group)
+            if end == "commit":
+                await producer.commit_transaction()
+            else:
+                await producer.abort_transaction()
+                consumer.seek(source, record.offset)
+
+
+run(create, produce, read, consume, copy)

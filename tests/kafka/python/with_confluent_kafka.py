@@ -56,4 +56,26 @@ def consume(topic, group, count):
     consumer.close()
 
 
-run(create, produce, read, consume)
+def copy(topic, group, output, partitions, ends):
+    producer = Producer({**CONFIG, "transactional.id": group})
+    producer.init_transactions()
+    consumer = Consumer({**CONFIG, "group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False})
+    consumer.subscribe([topic])
+    for end in ends.split(","):
+        record = consumer.poll()
+        check(record.error())
+        producer.begin_transaction()
+        for partition in range(partitions):
+            producer.produce(output, record.value(), partition=partition, on_delivery=check)
+        producer.flush()
+        offsets = [TopicPartition(topic, record.partition(), record.offset() + 1)]
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+        if end == "commit":
+            producer.commit_transaction()
+        else:
+            producer.abort_transaction()
+            consumer.seek(TopicPartition(topic, record.partition(), record.offset()))
+    consumer.close()
+
+
+run(create, produce, read, consume, copy)

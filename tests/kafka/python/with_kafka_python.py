@@ -4,7 +4,7 @@ from contextlib import closing
 from itertools import islice
 
 from command_line import HEADERS, connection_options, input_records, print_record, run
-from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
+from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 
 
 def create(topic, partitions):
@@ -34,4 +34,23 @@ def consume(topic, group, count):
         consumer.commit()
 
 
-run(create, produce, read, consume)
+def copy(topic, group, output, partitions, ends):
+    options = {**connection_options(), "group_id": group, "auto_offset_reset": "earliest", "enable_auto_commit": False}
+    consumer = KafkaConsumer(topic, **options, isolation_level="read_committed")
+    with closing(KafkaProducer(**connection_options(), transactional_id=group)) as producer, closing(consumer):
+        producer.init_transactions()
+        for end, record in zip(ends.split(","), consumer):
+            source = TopicPartition(topic, record.partition)
+            producer.begin_transaction()
+            for partition in range(partitions):
+                producer.send(output, record.value, partition=partition).get()
+            offsets = {source: OffsetAndMetadata(record.offset + 1, "", -1)}
+            producer.send_offsets_to_transaction(offsets, consumer.group_metadata())
+            if end == "commit":
+                producer.commit_transaction()
+            else:
+                producer.abort_transaction()
+                consumer.seek(source, record.offset)
+
+
+run(create, produce, read, consume, copy)

@@ -23,6 +23,7 @@ type Commands struct {
 	Produce func(topic string)
 	Read    func(topic string, partitions, count int32)
 	Consume func(topic, group string, count int32)
+	Copy    func(topic, group, output string, partitions int32, ends []string)
 }
 
 // Run calls the command that the first argument names.
@@ -37,6 +38,8 @@ func (commands Commands) Run() {
 		commands.Read(topic, number(3), number(4))
 	case "consume":
 		commands.Consume(topic, os.Args[3], number(4))
+	case "copy":
+		commands.Copy(topic, os.Args[3], os.Args[4], number(5), strings.Split(os.Args[6], ","))
 	default:
 		log.Fatal("unknown command ", command)
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"log"
 
 	. "clients/cli"
 
@@ -14,16 +15,20 @@ import (
 var ctx = context.Background()
 
 func main() {
-	Commands{Create: create, Produce: produce, Read: read, Consume: consume}.Run()
+	Commands{Create: create, Produce: produce, Read: read, Consume: consume, Copy: copyRecords}.Run()
 }
 
-func connect(options ...kgo.Opt) *kgo.Client {
+func withConnection(options ...kgo.Opt) []kgo.Opt {
 	options = append(options, kgo.SeedBrokers(Bootstrap))
 	if tls := TLS(); tls != nil {
 		login := plain.Auth{User: Username, Pass: Password}
 		options = append(options, kgo.DialTLSConfig(tls), kgo.SASL(login.AsMechanism()))
 	}
-	client := Must(kgo.NewClient(options...))
+	return options
+}
+
+func connect(options ...kgo.Opt) *kgo.Client {
+	client := Must(kgo.NewClient(withConnection(options...)...))
 	Check(client.Ping(ctx))
 	return client
 }
@@ -63,6 +68,32 @@ func consume(topic, group string, count int32) {
 	}
 	Check(client.CommitUncommittedOffsets(ctx))
 	client.Close()
+}
+
+// The session sends the offsets with a commit, and goes back to them after an abort.
+func copyRecords(topic, group, output string, partitions int32, ends []string) {
+	session := Must(kgo.NewGroupTransactSession(withConnection(
+		kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.TransactionalID(group), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	)...))
+	defer session.Close()
+	for _, end := range ends {
+		var polled []*kgo.Record
+		for len(polled) == 0 {
+			fetches := session.PollRecords(ctx, 1)
+			Check(fetches.Err())
+			polled = fetches.Records()
+		}
+		var copies []*kgo.Record
+		for partition := range partitions {
+			copies = append(copies, &kgo.Record{Topic: output, Partition: partition, Value: polled[0].Value})
+		}
+		Check(session.Begin())
+		Check(session.ProduceSync(ctx, copies...).FirstErr())
+		if commits := end == "commit"; Must(session.End(ctx, kgo.TransactionEndTry(commits))) != commits {
+			log.Fatal("the session did not ", end)
+		}
+	}
 }
 
 func poll(client *kgo.Client, count int32) (records []*kgo.Record) {

@@ -10,10 +10,10 @@ import (
 )
 
 func main() {
-	Commands{Create: create, Produce: produce, Consume: consume}.Run()
+	Commands{Create: create, Produce: produce, Consume: consume, Copy: copyRecords}.Run()
 }
 
-func connect() sarama.Client {
+func newConfig() *sarama.Config {
 	config := sarama.NewConfig()
 	// The synchronous producer demands this.
 	config.Producer.Return.Successes = true
@@ -22,7 +22,11 @@ func connect() sarama.Client {
 		config.Net.TLS.Enable, config.Net.TLS.Config = true, tls
 		config.Net.SASL.Enable, config.Net.SASL.User, config.Net.SASL.Password = true, Username, Password
 	}
-	return Must(sarama.NewClient([]string{Bootstrap}, config))
+	return config
+}
+
+func connect() sarama.Client {
+	return Must(sarama.NewClient([]string{Bootstrap}, newConfig()))
 }
 
 func create(topic string, partitions int32) {
@@ -68,5 +72,50 @@ func (p *printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama
 			p.stop()
 		}
 	}
+	return nil
+}
+
+func copyRecords(topic, group, output string, partitions int32, ends []string) {
+	config := newConfig()
+	config.Consumer.IsolationLevel, config.Consumer.Offsets.AutoCommit.Enable = sarama.ReadCommitted, false
+	config.Producer.Transaction.ID, config.Producer.Partitioner = group, sarama.NewManualPartitioner
+	// A transactional producer demands these.
+	config.Producer.Idempotent, config.Producer.RequiredAcks, config.Net.MaxOpenRequests = true, sarama.WaitForAll, 1
+	producer := Must(sarama.NewSyncProducer([]string{Bootstrap}, config))
+	consumer := Must(sarama.NewConsumerGroup([]string{Bootstrap}, group, config))
+	Check(consumer.Consume(context.Background(), []string{topic}, claimHandler(func(records <-chan *sarama.ConsumerMessage) {
+		var record *sarama.ConsumerMessage
+		for _, end := range ends {
+			if record == nil {
+				record = <-records
+			}
+			var copies []*sarama.ProducerMessage
+			for partition := range partitions {
+				value := sarama.ByteEncoder(record.Value)
+				copies = append(copies, &sarama.ProducerMessage{Topic: output, Partition: partition, Value: value})
+			}
+			Check(producer.BeginTxn())
+			Check(producer.SendMessages(copies))
+			Check(producer.AddMessageToTxn(record, group, nil))
+			if end == "commit" {
+				Check(producer.CommitTxn())
+				record = nil
+			} else {
+				Check(producer.AbortTxn())
+			}
+		}
+	})))
+	Check(consumer.Close())
+	Check(producer.Close())
+}
+
+// A claimHandler gets the records of a partition. The session ends when it returns.
+type claimHandler func(records <-chan *sarama.ConsumerMessage)
+
+func (claimHandler) Setup(sarama.ConsumerGroupSession) error   { return nil }
+func (claimHandler) Cleanup(sarama.ConsumerGroupSession) error { return nil }
+
+func (handle claimHandler) ConsumeClaim(_ sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
+	handle(claim.Messages())
 	return nil
 }
