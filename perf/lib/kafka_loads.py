@@ -29,6 +29,11 @@ COLD_RECORDS = 5_000_000
 # What ProducerPerformance sends for each second of a measurement, by the size of a record.
 JAVA_RECORDS_PER_S = {100: 150_000, 1000: 30_000}
 JSON_LINES = 10_000
+TRANSACTION_RECORDS = 100
+TRANSACTION_PARTITIONS = 4
+# A p99 needs some hundreds of commits, so these measurements are this many times as long as the others.
+TRANSACTION_TIME_FACTOR = 5
+CLIENT_WARM_UP_S = 20
 # Ten fetches with the clients' default wait. The median of several windows leaves out a run of autovacuum.
 # Long enough for each window to have one of the full refreshes, which come every 11 s on PostgreSQL.
 IDLE_S = 11
@@ -41,8 +46,8 @@ IDLE_ROWS = {"idle": lambda server: server.cpu_s(), "idle-broker": lambda server
 class JavaTools:
     """Kafka's tools in one JVM, so that they are warmed up only once. The JVM ends with this process."""
 
-    def __init__(self):
-        command = java(str(pathlib.Path(__file__).with_name("Tools.java")))
+    def __init__(self, source="Tools.java"):
+        command = java(str(pathlib.Path(__file__).with_name(source)))
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         self.process = subprocess.Popen(command, text=True, **pipes)
 
@@ -63,6 +68,7 @@ class Loads:
         self.topic_numbers = itertools.count()
         self.cold_topics = {}
         self.warm_codecs = set()
+        self.warm_coordinators = set()
 
     @functools.cached_property
     def tools(self):
@@ -127,6 +133,30 @@ class Loads:
         checks = {} if check_before_s is None else {"check_us": (server.check_s() - check_before_s) * 1e6 / records}
         server.delete_topic(topic)
         return throughput(float(re.findall(r"([\d.]+) records/sec", output)[-1]), size_bytes, cpu_us) | checks
+
+    @functools.cached_property
+    def transaction_client(self):
+        return JavaTools("Transactions.java")
+
+    def transactions(self, server, producers):
+        """Commits transactions with the Java client. A first run warms up the client and the server's coordinator."""
+        if server not in self.warm_coordinators:
+            client_s = 0 if self.warm_coordinators else CLIENT_WARM_UP_S
+            self.warm_coordinators.add(server)
+            self._transactions(server, 16, max(client_s, server.warm_up_s))
+            server.settle()
+        return self._transactions(server, producers, TRANSACTION_TIME_FACTOR * self.seconds)
+
+    def _transactions(self, server, producers, seconds):
+        topic = self._new_topic(server, TRANSACTION_PARTITIONS)
+        # Apache Kafka answers before the new partitions have leaders.
+        kcat(server, f"-C -t {topic} -e -q -X fetch.wait.max.ms=1")
+        before_s = server.cpu_s()
+        load = f"{topic} {TRANSACTION_PARTITIONS} {TRANSACTION_RECORDS} {producers} {seconds}"
+        figures = json.loads(self.transaction_client.run(server.address, load).splitlines()[-1])
+        figures["cpu_us"] = (server.cpu_s() - before_s) * 1e6 / figures.pop("transactions") / TRANSACTION_RECORDS
+        server.delete_topic(topic)
+        return figures
 
     def consume_hot(self, server):
         """Reads records that were written just before."""

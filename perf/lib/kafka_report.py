@@ -8,6 +8,9 @@ from .place import machine_text
 HEADINGS = {
     "records_per_s": "records/s",
     "mb_per_s": "MB/s",
+    "transactions_per_s": "transactions/s",
+    "commit_p50_ms": "commit p50 (ms)",
+    "commit_p99_ms": "commit p99 (ms)",
     "cpu_us": "CPU per record (µs)",
     "check_us": "checking, per record (µs)",
     "p50_ms": "p50 (ms)",
@@ -24,11 +27,13 @@ HEADINGS = {
     "alone_percent": "no topic in use (% of a core)",
 }
 
-# Each goal: how the names of its rows begin, the figure, and the limit of our ratio to each of `KAFKAS`.
+# Each goal: how the names of its rows begin, the figure, and the limit of our ratio to each of `KAFKAS`, or None.
 GOALS = (
     (("produce", "java", "consume"), "records_per_s", "at least", (1, 2)),
     (("produce", "java", "consume"), "cpu_us", "below", (1, 1)),
     ("latency", "p99_ms", "below", (1, 1)),
+    ("transactions", "transactions_per_s", "at least", (None, 2)),
+    ("transactions", "commit_p99_ms", "below", (None, 1)),
     ("memory", "memory_mb", "below", (0.5, 0.5)),
     ("start", "start_ms", "below", (0.1, 0.1)),
 )
@@ -74,6 +79,8 @@ def goals(rows):
         for row in (row for row in rows if row.startswith(prefixes)):
             columns = {server: column(rows[row].get(server, []), name) for server in QUEENS + KAFKAS}
             for kafka, limit in zip(KAFKAS, limits):
+                if limit is None:
+                    continue
                 verdicts = (ratio_verdict(Ratio.of(columns[queen], columns[kafka]), side, limit) for queen in QUEENS)
                 yield [row, HEADINGS[name], f"{side} {limit} × {kafka}", *verdicts]
     for row in (row for row in rows if row.startswith("idle")):

@@ -16,6 +16,11 @@ class Goals(unittest.TestCase):
         servers = {name: [{"records_per_s": rate}] for name, rate in rates.items()}
         self.assertEqual(verdicts("produce-1k", servers)[:2], ["reached", "**not reached**"])
 
+    def test_transactions_are_only_compared_with_kafka_with_fsync(self):
+        figures = {"queen-sqlite": (200, 9), "kafka": (900, 1), "kafka-fsync": (100, 9)}
+        servers = {name: [{"transactions_per_s": rate, "commit_p99_ms": p99}] for name, (rate, p99) in figures.items()}
+        self.assertEqual(verdicts("transactions-16", servers), ["reached", "**not reached**"])
+
     def test_a_failed_round_reaches_nothing(self):
         servers = {"queen-sqlite": [{"p99_ms": 1}], "kafka": [{"p99_ms": 2}], "kafka-fsync": [{}]}
         self.assertEqual(verdicts("latency", servers), ["reached", "not measured"])
