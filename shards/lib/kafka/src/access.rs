@@ -90,3 +90,24 @@ pub fn operations(roles: Roles, resource: Resource, is_requested: bool) -> i32 {
     };
     all.iter().filter(|(_, access)| roles.allow(*access)).map(|(bit, _)| 1 << bit).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_may_run_transactions_without_offsets_and_a_reader_may_look_at_them() {
+        let apis = [
+            Api::AddPartitionsToTxn,
+            Api::EndTxn,
+            Api::AddOffsetsToTxn,
+            Api::TxnOffsetCommit,
+            Api::DescribeTransactions,
+        ];
+        let codes =
+            |role| apis.map(|api| authorize(Roles::from_names([role]), api).err().map_or(0, |error| error.code.0));
+        assert_eq!(codes("write-only"), [0, 0, 30, 30, 53]);
+        assert_eq!(codes("read-only"), [53, 53, 30, 30, 0]);
+        assert_eq!(codes("read-write"), [0; 5]);
+    }
+}

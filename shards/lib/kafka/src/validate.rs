@@ -200,7 +200,13 @@ pub fn settle_time(batch: RecordBatch<'_>, time_max_ms: i64, rules: BatchRules, 
 
 #[cfg(test)]
 mod tests {
-    use queen_log::kafka::batch::{BatchRecord, BatchWriter};
+    use queen_log::{
+        kafka::{
+            batch::{BatchRecord, BatchWriter, marker},
+            transactions::{Decision, ProducerEpoch},
+        },
+        record::Producer,
+    };
 
     use super::*;
 
@@ -213,6 +219,23 @@ mod tests {
         records.into_iter().for_each(|record| writer.push(&record));
         writer.finish(None);
         bytes
+    }
+
+    #[test]
+    fn a_transactional_batch_needs_a_producer_and_a_transactional_id_and_a_marker_never_passes() {
+        let check = |bytes: &[u8], has_id| check_header(bytes, 12, has_id, RULES).err().map(|error| error.code);
+        let of_producer = |id| {
+            let mut bytes = Vec::new();
+            let mut writer = BatchWriter::new(&mut bytes);
+            writer.push(&BatchRecord::default());
+            writer.finish_transactional(Producer { id, epoch: 0, sequence: 0 });
+            bytes
+        };
+        assert_eq!(check(&of_producer(7), true), None);
+        assert_eq!(check(&of_producer(7), false), Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED));
+        assert_eq!(check(&of_producer(u64::MAX), true), Some(ErrorCode::INVALID_RECORD));
+        let marker = marker(ProducerEpoch::default(), Decision::Commit, 0);
+        assert_eq!(check(&marker, true), Some(ErrorCode::INVALID_RECORD));
     }
 
     #[test]

@@ -162,6 +162,23 @@ impl<T: Copy> Group<T> {
         }
     }
 
+    /// The same for offsets that are part of a transaction. A producer need not name the member that it commits for, and
+    /// does not have to wait for assignments.
+    ///
+    /// # Errors
+    /// It names a member that is not in the current generation.
+    pub fn check_transactional_commit(
+        &mut self,
+        member: &MemberRef,
+        generation: i32,
+        now_ms: u64,
+    ) -> Result<(), ErrorCode> {
+        if generation < 0 && (self.members.is_empty() || *member == MemberRef::default()) {
+            return Ok(());
+        }
+        self.check_in(member, generation, now_ms)
+    }
+
     /// Answers a waiting request whose connection has closed. A token that does not wait is ignored.
     ///
     /// The member has its session timeout to come back. A dynamic member that never learnt its id is removed.

@@ -84,9 +84,11 @@ impl Exchange {
     /// broker and go on. In the first protocol, nothing else would keep it from acting on the next transaction.
     fn transaction_in(&self, row: &TransactionRow) -> Option<Serial> {
         match self.call {
-            TransactionCall::Init { .. } => None,
-            TransactionCall::End { .. } => Some(row.serial),
-            _ => (row.state == TransactionState::Open).then_some(row.serial),
+            TransactionCall::Init { .. } | TransactionCall::End { raises_epoch: true, .. } => None,
+            TransactionCall::End { .. } | TransactionCall::CheckGroup(..) => Some(row.serial),
+            TransactionCall::AddPartitions(..) | TransactionCall::AddGroup(..) => {
+                (row.state == TransactionState::Open).then_some(row.serial)
+            }
         }
     }
 }

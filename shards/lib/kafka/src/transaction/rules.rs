@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use queen_log::kafka::transactions::{
-    Decision, ProducerEpoch, TRANSACTION_GROUPS_MAX, TRANSACTION_PARTITIONS_MAX, TransactionRow,
+    Decision, FENCING_EPOCH, ProducerEpoch, TRANSACTION_GROUPS_MAX, TRANSACTION_PARTITIONS_MAX, TransactionRow,
     TransactionState::{Empty, Ended, Ending, Open},
 };
 
 use super::{Accepted, Refusal, TransactionCall};
 
-/// The highest epoch that a producer gets. The one above it is kept for the markers that fence this one.
-pub const EPOCH_MAX: u16 = i16::MAX.cast_unsigned() - 1;
+/// The highest epoch that a producer gets.
+pub const EPOCH_MAX: u16 = FENCING_EPOCH - 1;
 
 /// What to do about a call that is not refused.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -289,6 +289,15 @@ fn a_commit_needs_an_assigned_generation_or_an_empty_group() {
 }
 
 #[test]
+fn a_commit_in_a_transaction_names_no_member_or_one_of_the_current_generation() {
+    let (mut f, [leader]) = Fixture::completing([dynamic()]);
+    let mut check = |member: &MemberRef, generation| f.group.check_transactional_commit(member, generation, f.now_ms);
+    assert_eq!([check(&leader, 1), check(&MemberRef::default(), -1)], [Ok(()); 2]);
+    assert_eq!(check(&leader, 0), Err(ErrorCode::ILLEGAL_GENERATION));
+    assert_eq!(check(&member("gone"), 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+}
+
+#[test]
 fn a_cancelled_join_keeps_only_a_member_that_can_return() {
     let (mut f, [leader, _]) = Fixture::stable([dynamic(), long_session(dynamic())]);
     for join in [join_of(&leader), dynamic()] {
