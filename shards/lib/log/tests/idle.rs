@@ -1,7 +1,7 @@
 //! An idle log only asks to be called when something is due. It does not spin.
 
 #[expect(dead_code, reason = "only the simulation inspects the store")]
-#[path = "simulation/store.rs"]
+#[path = "simulation/store/mod.rs"]
 mod store;
 
 use queen_log::{
@@ -27,6 +27,7 @@ fn log() -> Log<()> {
         answer_bytes_max: 1 << 20,
         default_start: Start::New,
         placement: placement_of,
+        transactions_open_max: 100,
         seed: 7,
     });
     log.set_retention_interval(SECOND_US, 0);

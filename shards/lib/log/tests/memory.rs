@@ -1,7 +1,7 @@
 //! The log's memory use, as the allocator counts it, follows what is stored now, not what was stored once.
 
 #[expect(dead_code, reason = "only the simulation inspects the store")]
-#[path = "simulation/store.rs"]
+#[path = "simulation/store/mod.rs"]
 mod store;
 
 use peak_alloc::PeakAlloc;
@@ -49,6 +49,7 @@ impl Node {
             answer_bytes_max: 1 << 30,
             default_start: Start::New,
             placement: placement_of,
+            transactions_open_max: 100,
             seed: 7,
         });
         log.set_retention_interval(SECOND_US, now_us);

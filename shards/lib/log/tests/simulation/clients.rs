@@ -194,6 +194,7 @@ impl World {
             answer_bytes_max: 300,
             default_start: Start::New,
             placement: placement_of,
+            transactions_open_max: 100,
             seed: self.random.next_u64(),
         };
         let mut log = Log::new(config);

@@ -59,6 +59,7 @@ impl Node {
             answer_bytes_max,
             default_start: Start::New,
             placement: placement_of,
+            transactions_open_max: 100,
             seed,
         };
         let brokers = (0..brokers).map(|at| Log::new(config(at as u64 + 1))).collect();

@@ -69,8 +69,13 @@ fn stored_epochs(node: &Node) -> LeaderEpochs {
     node.store.partition(TENANT, "q", "p").expect("the partition exists").epochs.clone()
 }
 
-const IN_EPOCH_0: ConsumerState =
-    ConsumerState { current_epoch: Some(0), last_epoch: None, connected_for_us: 0, delivered_until: 0 };
+const IN_EPOCH_0: ConsumerState = ConsumerState {
+    current_epoch: Some(0),
+    last_epoch: None,
+    connected_for_us: 0,
+    delivered_until: 0,
+    reads_committed: false,
+};
 
 #[test]
 fn a_loss_starts_one_epoch_whoever_writes_after_it_and_however_much() {

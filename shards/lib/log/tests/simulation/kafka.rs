@@ -7,28 +7,25 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use queen_log::{
-    engine::{Log, LogConfig},
-    id::QueueId,
     kafka::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
         producers::Pipeline,
         request::{
-            BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, PartitionKey, ProducePart,
-            ProduceRequest, TopicPartition,
+            BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, ProducePart, ProduceRequest,
         },
     },
-    options::QueueOptions,
-    placement::placement_of,
     record::{Producer, Record, Records},
-    request::{Answer, FetchEntry, FetchRequest, PushPart, PushRequest, Request, Start},
+    request::{Answer, FetchEntry, FetchRequest, PushPart, PushRequest, Request},
     segment::{Format, Packer},
-    store::{Create, Done, JobId, StoreFailure, Work},
+    store::{StoreFailure, Work},
 };
-use queen_testing::Random;
 
-use crate::{clients::TENANT, for_seeds, setting, store::Store};
+use crate::{
+    clients::TENANT,
+    cluster::{Cluster, QUEUE, Setup, Token, partition},
+    for_seeds, setting,
+};
 
-const TOPIC: QueueId = queen_log::id::Uuid([7; 16]);
 const PARTITIONS: usize = 2;
 const IN_FLIGHT_MAX: usize = 5;
 const STEPS: u64 = 5000;
@@ -56,38 +53,19 @@ struct Client {
     streams: [Stream; PARTITIONS],
     pipeline: Pipeline,
     /// The requests in flight: their tokens, and the partitions that they have a batch for.
-    requests: VecDeque<(u64, Vec<usize>)>,
+    requests: VecDeque<(Token, Vec<usize>)>,
     /// The partitions in which a batch has failed. As real clients do, it sends them again once nothing is in flight.
     failed: [bool; PARTITIONS],
 }
 
-type Outcome = Result<Done, StoreFailure>;
-
-struct Broker {
-    log: Log<u64>,
-    jobs: Vec<(JobId, Work, Option<Outcome>)>,
-    /// Whether it has got a request or an outcome since its last turn.
-    has_input: bool,
-}
-
 struct World {
-    random: Random,
-    now_us: u64,
-    store: Store,
-    has_faults: bool,
-    brokers: Vec<Broker>,
+    cluster: Cluster,
     clients: Vec<Client>,
-    tokens: u64,
-    answers: BTreeMap<u64, Vec<Result<BatchOffsets, PartitionError>>>,
+    answers: BTreeMap<Token, Vec<Result<BatchOffsets, PartitionError>>>,
     /// The partition and the offset of each read in flight.
-    reads: BTreeMap<u64, (usize, u64)>,
+    reads: BTreeMap<Token, (usize, u64)>,
     /// The value that a producer or a consumer was told is at an offset of a partition.
     told: Vec<(usize, u64, Vec<u8>)>,
-    chained: u64,
-}
-
-fn partition(index: usize) -> TopicPartition {
-    TopicPartition { name: "t".into(), key: PartitionKey { topic: TOPIC, index: index as u32 } }
 }
 
 fn producer(client: usize, sequence: u32) -> Producer {
@@ -107,27 +85,23 @@ fn values(batch: RecordBatch<'_>) -> Vec<Vec<u8>> {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let (mut random, mut store, now_us) = (Random::new(seed), Store::default(), 1_700_000_000_000_000);
-        let (name, namespace, task, options) = ("t".into(), "".into(), "".into(), QueueOptions::default());
-        let queue = Create::Queue { id: TOPIC, tenant: TENANT, name, namespace, task, options };
-        store.work(&Work::Create(vec![queue]), now_us as i64);
+        let mut cluster = Cluster::new(seed, Setup::default());
         // With many producers, most tails are not snapshots.
-        let clients = (0..random.pick(&[1, 3, 20])).map(|_| Client::default()).collect();
-        let brokers = (0..2).map(|_| Broker::new(&mut random)).collect();
+        let clients = (0..cluster.random.pick(&[1, 3, 20])).map(|_| Client::default()).collect();
         let (answers, reads, told) = Default::default();
-        Self { random, now_us, store, has_faults: true, brokers, clients, tokens: 0, answers, reads, told, chained: 0 }
+        Self { cluster, clients, answers, reads, told }
     }
 
     fn step(&mut self) {
-        let (client, broker) = (self.random.below(self.clients.len()), self.random.below(2));
-        match self.random.below(1000) {
+        let (client, broker) = (self.cluster.random.below(self.clients.len()), self.cluster.any_broker());
+        match self.cluster.random.below(1000) {
             0..150 => self.send(client),
-            150..940 => self.move_work(broker),
-            _ if !self.has_faults => {}
+            150..940 => self.cluster.move_work(broker),
+            _ if !self.cluster.has_faults => {}
             940..955 => self.push(broker),
             955..975 => self.read(broker),
-            975..990 => self.now_us += self.random.below(50_000),
-            990 => self.now_us += 11_000_000,
+            975..990 => self.cluster.now_us += self.cluster.random.below(50_000),
+            990 => self.cluster.now_us += 11_000_000,
             991 => self.crash(broker),
             _ => self.reconnect(client),
         }
@@ -139,19 +113,12 @@ impl World {
         }
     }
 
-    fn submit(&mut self, broker: usize, request: Request) -> u64 {
-        self.tokens += 1;
-        self.brokers[broker].log.submit(self.tokens, request, self.now_us);
-        self.brokers[broker].has_input = true;
-        self.tokens
-    }
-
     fn send(&mut self, at: usize) {
         let client = &mut self.clients[at];
         let (mut parts, mut indexes) = (Vec::new(), Vec::new());
         for (index, stream) in client.streams.iter_mut().enumerate() {
-            if self.has_faults && stream.batches.len() < IN_FLIGHT_MAX && self.random.chance(70) {
-                let count = 1 + self.random.below(3);
+            if self.cluster.has_faults && stream.batches.len() < IN_FLIGHT_MAX && self.cluster.random.chance(70) {
+                let count = 1 + self.cluster.random.below(3);
                 stream.batches.push_back(Unacknowledged { sequence: stream.next_sequence, count });
                 stream.next_sequence += count;
             }
@@ -168,8 +135,10 @@ impl World {
             indexes.push(index);
         }
         if !parts.is_empty() {
-            let token =
-                self.submit(self.clients[at].broker, Request::Produce(ProduceRequest { tenant: TENANT, parts }));
+            let token = self.cluster.submit(
+                self.clients[at].broker,
+                Request::Produce(ProduceRequest { tenant: TENANT, transaction: None, parts }),
+            );
             self.clients[at].requests.push_back((token, indexes));
         }
     }
@@ -200,11 +169,11 @@ impl World {
     /// A client gives up its connection. What it has sent is still on its way into the log.
     fn reconnect(&mut self, at: usize) {
         let streams = std::mem::take(&mut self.clients[at].streams).map(|stream| Stream { sent: 0, ..stream });
-        self.clients[at] = Client { broker: self.random.below(2), streams, ..Client::default() };
+        self.clients[at] = Client { broker: self.cluster.any_broker(), streams, ..Client::default() };
     }
 
     fn crash(&mut self, at: usize) {
-        self.brokers[at] = Broker::new(&mut self.random);
+        self.cluster.crash(at);
         for client in 0..self.clients.len() {
             if self.clients[client].broker == at {
                 self.reconnect(client);
@@ -214,37 +183,33 @@ impl World {
 
     fn push(&mut self, broker: usize) {
         let mut records = Records::default();
-        records.push(&Record { payload: self.tokens.to_string().as_bytes(), ..Record::default() });
-        let part = PushPart { queue: "t".into(), partition: self.random.below(PARTITIONS).to_string().into(), records };
-        self.submit(broker, Request::Push(PushRequest { tenant: TENANT, parts: vec![part] }));
+        records.push(&Record { payload: self.told.len().to_string().as_bytes(), ..Record::default() });
+        let part = PushPart {
+            queue: QUEUE.into(),
+            partition: self.cluster.random.below(PARTITIONS).to_string().into(),
+            records,
+        };
+        self.cluster.submit(broker, Request::Push(PushRequest { tenant: TENANT, parts: vec![part] }));
     }
 
     /// Reads at an offset that somebody was told, in either format.
     fn read(&mut self, broker: usize) {
-        let Some(&(index, offset, _)) = self.told.get(self.random.below(self.told.len() + 1)) else { return };
-        let request = if self.random.chance(50) {
-            let (max_bytes, consumer) = (self.random.below(500), ConsumerState::default());
+        let Some(&(index, offset, _)) = self.told.get(self.cluster.random.below(self.told.len() + 1)) else { return };
+        let request = if self.cluster.random.chance(50) {
+            let (max_bytes, consumer) = (self.cluster.random.below(500), ConsumerState::default());
             let entries = vec![ConsumeEntry { from: partition(index), offset, max_bytes, consumer }];
             Request::Consume(ConsumeRequest { tenant: TENANT, entries, max_bytes: 400 })
         } else {
             let entries =
-                vec![FetchEntry { queue: "t".into(), partition: index.to_string().into(), offset, max_bytes: 200 }];
+                vec![FetchEntry { queue: QUEUE.into(), partition: index.to_string().into(), offset, max_bytes: 200 }];
             Request::Fetch(FetchRequest { tenant: TENANT, entries, max_bytes: 200, max_wait_ms: 0, min_bytes: 0 })
         };
-        let token = self.submit(broker, request);
+        let token = self.cluster.submit(broker, request);
         self.reads.insert(token, (index, offset));
     }
 
     fn turn(&mut self, at: usize) {
-        let broker = &mut self.brokers[at];
-        let is_due = broker.log.next_time_us().is_some_and(|due_us| due_us <= self.now_us);
-        broker.log.turn(self.now_us);
-        // Most turns have nothing to do.
-        if std::mem::take(&mut broker.has_input) || is_due {
-            broker.log.check_invariants();
-        }
-        broker.jobs.extend(broker.log.take_work().into_iter().map(|(id, work)| (id, work, None)));
-        for (token, answer) in broker.log.take_answers() {
+        for (token, answer) in self.cluster.turn(at) {
             match (answer, self.reads.remove(&token)) {
                 (Answer::Produced(results), _) => drop(self.answers.insert(token, results)),
                 (Answer::Consumed(results), Some((index, mut offset))) => {
@@ -267,41 +232,13 @@ impl World {
         }
     }
 
-    /// Does one piece of a broker's work, or delivers its outcome.
-    fn move_work(&mut self, at: usize) {
-        let Broker { log, jobs, has_input } = &mut self.brokers[at];
-        if jobs.is_empty() {
-            return;
-        }
-        let mut job = self.random.below(jobs.len());
-        if let Work::Commit(batch) = &jobs[job].1
-            && let Some(before) = jobs.iter().position(|(id, ..)| batch.behind == Some(*id))
-            && (jobs[job].2.is_some() || self.random.chance(90))
-        {
-            self.chained += 1;
-            job = before;
-        }
-        match jobs[job].2.take() {
-            Some(outcome) => {
-                log.done(jobs.swap_remove(job).0, outcome, self.now_us);
-                *has_input = true;
-            }
-            None => {
-                jobs[job].2 = Some(match self.random.below(100) {
-                    0..2 if self.has_faults => Err(StoreFailure::Unavailable("test".into())),
-                    2 if self.has_faults => Err(StoreFailure::Refused("test".into())),
-                    _ => Ok(self.store.work(&jobs[job].1, self.now_us as i64)),
-                });
-            }
-        }
-    }
-
     /// Ends the faults, and runs until every batch is acknowledged and the brokers are idle.
     fn finish(&mut self) {
-        self.has_faults = false;
+        self.cluster.has_faults = false;
         for _ in 0..100 * STEPS {
             let mut streams = self.clients.iter().flat_map(|client| &client.streams);
-            if streams.all(|stream| stream.batches.is_empty()) && self.brokers.iter().all(|it| it.log.usage().ops == 0)
+            if streams.all(|stream| stream.batches.is_empty())
+                && self.cluster.brokers.iter().all(|it| it.log.usage().ops == 0)
             {
                 return;
             }
@@ -311,9 +248,9 @@ impl World {
     }
 
     fn check_log(&self, index: usize) {
-        let id = self.store.partition(TENANT, "t", &index.to_string()).expect("it was written").id;
+        let id = self.cluster.row(index).expect("it was written").id;
         let (mut log, mut packer) = (Vec::new(), Packer::default());
-        for row in self.store.segments.values().filter(|row| row.partition == id) {
+        for row in self.cluster.store.segments.values().filter(|row| row.partition == id) {
             let segment = packer.unpack(row).expect("readable");
             match segment.format() {
                 Format::Batches => log.extend(segment.batches_from(0).flat_map(values)),
@@ -332,24 +269,6 @@ impl World {
     }
 }
 
-impl Broker {
-    fn new(random: &mut Random) -> Self {
-        let log = Log::new(LogConfig {
-            cache_bytes: 2000 + random.below(20_000),
-            commits_max: 1 + random.below(4),
-            ops_max: 10_000,
-            timeout_us: 10_000_000,
-            refresh_intervals_us: Some((50_000, 1_000_000)),
-            tells: false,
-            answer_bytes_max: 300,
-            default_start: Start::All,
-            placement: placement_of,
-            seed: random.next_u64(),
-        });
-        Self { log, jobs: Vec::new(), has_input: false }
-    }
-}
-
 /// A million steps. `./test --full simulation` runs fifty times as many.
 #[test]
 fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_error() {
@@ -358,8 +277,8 @@ fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_err
         (0..STEPS).for_each(|_| world.step());
         world.finish();
         (0..PARTITIONS).for_each(|index| world.check_log(index));
-        let has_duplicates = world.brokers.iter().any(|broker| broker.log.counters().duplicates > 0);
-        u64::from(has_duplicates && world.chained > 0 && world.store.conflicts > 0)
+        let has_duplicates = world.cluster.brokers.iter().any(|broker| broker.log.counters().duplicates > 0);
+        u64::from(has_duplicates && world.cluster.chained > 0 && world.cluster.store.conflicts > 0)
     });
     assert!(eventful_runs > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had chains, conflicts and repeats");
 }
@@ -374,15 +293,15 @@ fn a_producer_is_told_whether_a_failed_commit_may_be_stored() {
         while world.clients[0].requests.is_empty() {
             world.send(0);
         }
-        world.has_faults = false;
+        world.cluster.has_faults = false;
         for _ in 0..STEPS {
             world.turn(0);
-            for (_, work, outcome) in &mut world.brokers[0].jobs {
-                if matches!(work, Work::Commit(_)) {
-                    *outcome = Some(Err(failure.clone()));
+            for job in &mut world.cluster.brokers[0].jobs {
+                if matches!(job.work, Work::Commit(_)) {
+                    job.outcome = Some(Err(failure.clone()));
                 }
             }
-            world.move_work(0);
+            world.cluster.move_work(0);
         }
         let results: Vec<_> = world.answers.into_values().flatten().collect();
         assert!(!results.is_empty() && results.iter().all(|result| *result == Err(error)), "{results:?}");

@@ -7,9 +7,11 @@
 
 mod changes;
 mod clients;
+mod cluster;
 mod damage;
 mod directed;
 mod epochs;
+mod exactly_once;
 mod expiries;
 mod kafka;
 mod letters;

@@ -1,5 +1,7 @@
 //! A minimal store in memory. It does what the databases do, and checks the guarantees on every write.
 
+mod transactions;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -13,6 +15,7 @@ use queen_log::{
     kafka::{
         epochs::{Cut, LogEnd, SuspectedLoss},
         producers::is_snapshot,
+        transactions::Visibility,
     },
     key::{KeyName, KeyRow},
     options::QueueOptions,
@@ -26,6 +29,8 @@ use queen_log::{
     transaction::{RECEIPT_US, Receipt},
 };
 
+use self::transactions::TransactionTables;
+
 type Key = (PartitionId, Arc<str>);
 
 #[derive(Default)]
@@ -37,6 +42,8 @@ pub struct Store {
     /// The [mark](queen_log::store::Append::mark) of each segment.
     marks: BTreeMap<(PartitionId, u64), i64>,
     tails: BTreeMap<(PartitionId, u64), Vec<u8>>,
+    /// The last stable offset behind each segment that has a visibility, by the segment's end.
+    stables: BTreeMap<(PartitionId, u64), u64>,
     /// How often a group was registered on a queue of this name.
     pub registrations: BTreeMap<(Arc<str>, Arc<str>), u64>,
     pub cursors: BTreeMap<Key, CursorRow>,
@@ -54,6 +61,7 @@ pub struct Store {
     /// Each key with its newest version. A deleted key has no row.
     pub keys: BTreeMap<(TenantId, KeyName), (u64, Option<KeyRow>)>,
     receipts: BTreeMap<(TenantId, Receipt), i64>,
+    pub transactions: TransactionTables,
     /// Whether it has lost messages.
     has_lost: bool,
     /// Number of batches in which a write was skipped.
@@ -158,6 +166,13 @@ impl Store {
         self.segments.range((partition, 0)..=(partition, u64::MAX)).map(|(_, row)| row)
     }
 
+    /// Where a group starts that skips what is older than this timestamp. That is never inside a transaction.
+    fn offset_at(&self, id: PartitionId, stamp_us: i64) -> u64 {
+        let first = self.segments_of(id).find(|row| row.stamp_us >= stamp_us).map(|row| row.base);
+        let offset = first.unwrap_or_else(|| self.partitions.get(&id).map_or(0, |row| row.next));
+        self.stables.get(&(id, offset)).copied().unwrap_or(offset)
+    }
+
     fn load(&self, load: &Load, now_us: i64) -> Loaded {
         match load {
             Load::Queue { tenant, name } => Loaded::Queue(self.queue(*tenant, name).map(|row| self.with_groups(row))),
@@ -251,16 +266,16 @@ impl Store {
                 }
                 Loaded::Indexes(rows)
             }
-            Load::OffsetAt { partition, stamp_us } => {
-                let next = self.partitions.get(partition).map_or(0, |row| row.next);
-                let first = self.segments_of(*partition).find(|row| row.stamp_us >= *stamp_us);
-                Loaded::Offset(first.map_or(next, |row| row.base))
-            }
+            Load::OffsetAt { partition, stamp_us } => Loaded::Offset(self.offset_at(*partition, *stamp_us)),
             Load::Tails { partition, below } => {
                 let older = self.tails.range((*partition, 0)..(*partition, *below)).rev().map(|(_, tail)| tail);
                 let changes = older.clone().take_while(|tail| !is_snapshot(tail)).count();
                 Loaded::Tails(older.take(changes + 1).cloned().collect())
             }
+            Load::Aborted { partition, from } => Loaded::Aborted {
+                ranges: self.transactions.aborted_from(*partition, *from),
+                log_start: self.partitions.get(partition).map_or(0, |row| row.log_start),
+            },
             Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
             Load::Clock => Loaded::Clock(now_us),
             Load::RetentionQueues { after } => {
@@ -278,7 +293,13 @@ impl Store {
     fn changes(&self, since_us: i64, now_us: i64) -> Loaded {
         let changed = self.partitions.values().filter(|row| row.stamp_us >= since_us && row.next > 0);
         let partitions: Vec<_> = changed
-            .map(|row| ChangedPartition { queue: row.queue, partition: row.id, next: row.next, stamp_us: row.stamp_us })
+            .map(|row| ChangedPartition {
+                queue: row.queue,
+                partition: row.id,
+                next: row.next,
+                stamp_us: row.stamp_us,
+                visibility: row.visibility,
+            })
             .collect();
         let queues = self.changed.iter().filter(|(_, at_us)| **at_us >= since_us).map(|(id, _)| *id);
         let queues: Vec<_> = queues.filter_map(|id| self.queues.get(&id).cloned()).collect();
@@ -325,6 +346,11 @@ impl Store {
             partition.mark = Some(append.mark);
             partition.ahead_us = append.ahead_us;
             partition.has_tail = !append.tail.is_empty();
+            partition.visibility = append.visibility;
+            self.stables.extend(append.visibility.map(|it| ((append.partition, append.next), it.stable)));
+            self.transactions
+                .aborted
+                .extend(append.aborted.iter().map(|range| ((append.partition, range.last), *range)));
             self.tails.insert((append.partition, append.base), append.tail.clone());
             let row = SegmentRow {
                 partition: append.partition,
@@ -537,6 +563,7 @@ impl Store {
                     mark: None,
                     ahead_us: 0,
                     has_tail: false,
+                    visibility: None,
                     epochs: Default::default(),
                 };
                 self.partitions.insert(*id, row.clone());
@@ -622,7 +649,8 @@ impl Store {
             }
             Admin::Reclaim { .. } => AdminOutcome::Reclaimed { more: false },
             Admin::Group(step) => AdminOutcome::Group(self.change_group(step, now_us)),
-            Admin::KafkaGroups(_) => unreachable!("the tests of the databases cover these"),
+            Admin::KafkaGroups(job) => AdminOutcome::KafkaGroups(self.group_job(job)),
+            Admin::KafkaTransactions(job) => AdminOutcome::KafkaTransactions(self.transaction_job(job, now_us)),
             Admin::BeginEpochs(queue, losses) => {
                 let rows = losses.iter().filter_map(|(id, loss)| self.begin_epoch(*queue, *id, loss, now_us));
                 AdminOutcome::EpochsBegun(rows.collect())
@@ -631,6 +659,7 @@ impl Store {
             Admin::Trace(_) => AdminOutcome::Traced,
             Admin::Prune { .. } => {
                 self.receipts.retain(|_, until_us| *until_us > now_us);
+                self.transactions.prune(now_us);
                 AdminOutcome::Pruned { more: false }
             }
         }
@@ -670,6 +699,12 @@ impl Store {
         })
     }
 
+    fn note_changed_group(&mut self, queue: QueueId, group: &Arc<str>, now_us: i64) -> Option<ChangedGroup> {
+        let changed_us = self.changed_groups.entry((queue, Arc::clone(group))).or_default();
+        *changed_us = now_us.max(*changed_us + 1);
+        self.changed_group(queue, group)
+    }
+
     fn change_group(&mut self, step: &GroupStep, now_us: i64) -> GroupChanged {
         let GroupChange { tenant, group, queue, action } = &step.change;
         let is_meant = |row: &&QueueRow| match queue {
@@ -702,9 +737,7 @@ impl Store {
                 },
             };
             if cursors > 0 || registrations > 0 {
-                let changed_us = self.changed_groups.entry(key).or_default();
-                *changed_us = now_us.max(*changed_us + 1);
-                done.groups.extend(self.changed_group(queue, group));
+                done.groups.extend(self.note_changed_group(queue, group, now_us));
             }
             done.cursors += cursors as u64;
             done.registrations += registrations;
@@ -718,28 +751,29 @@ impl Store {
         let partitions: Vec<_> = partitions.filter(|row| name.is_none_or(|name| row.name == *name)).cloned().collect();
         for row in &partitions {
             let next = match to {
-                SeekTarget::End => row.next,
+                SeekTarget::End => visibility(row).stable,
                 SeekTarget::Offset(offset) => offset.min(row.next),
-                SeekTarget::Time(stamp_us) => {
-                    self.segments_of(row.id).find(|row| row.stamp_us >= stamp_us).map_or(row.next, |row| row.base)
-                }
+                SeekTarget::Time(stamp_us) => self.offset_at(row.id, stamp_us),
             };
-            let next = next.max(row.log_start);
-            self.moved_version -= 1;
-            let key = (row.id, Arc::clone(group));
-            let cursor = CursorRow {
-                partition: row.id,
-                group: Arc::clone(group),
-                version: self.moved_version,
-                next,
-                run_end: next,
-                lease: None,
-                failures: Failures::default(),
-                consumed: self.cursors.get(&key).map_or(0, |before| before.consumed),
-            };
-            self.cursors.insert(key, cursor);
+            self.move_cursor(row.id, group, next.max(row.log_start));
         }
         partitions.len()
+    }
+
+    fn move_cursor(&mut self, partition: PartitionId, group: &Arc<str>, next: u64) {
+        self.moved_version -= 1;
+        let key = (partition, Arc::clone(group));
+        let cursor = CursorRow {
+            partition,
+            group: Arc::clone(group),
+            version: self.moved_version,
+            next,
+            run_end: next,
+            lease: None,
+            failures: Failures::default(),
+            consumed: self.cursors.get(&key).map_or(0, |before| before.consumed),
+        };
+        self.cursors.insert(key, cursor);
     }
 
     fn retain(&mut self, retain: &Retain, now_us: i64) -> AdminOutcome {
@@ -747,8 +781,10 @@ impl Store {
         let ids: Vec<_> = self.partitions.values().filter(|row| row.queue == retain.queue).map(|row| row.id).collect();
         for id in ids {
             let consumed = self.cursors.iter().filter(|((of, _), _)| *of == id).map(|(_, row)| row.next).min();
-            let mut start = self.partitions[&id].log_start;
-            for row in self.segments_of(id) {
+            let (mut start, visibility) = (self.partitions[&id].log_start, visibility(&self.partitions[&id]));
+            let consumed =
+                consumed.map(|next| if next >= visibility.readable_end() { visibility.stable } else { next });
+            for row in self.segments_of(id).take_while(|row| row.next <= visibility.stable) {
                 let old = |age_us: Option<i64>| age_us.is_some_and(|age_us| row.stamp_us <= now_us - age_us);
                 let done = old(retain.consumed_age_us) && consumed.is_some_and(|next| next >= row.next);
                 if old(retain.age_us) || done {
@@ -776,27 +812,33 @@ impl Store {
         Some(trimmed)
     }
 
-    /// The end of a partition's oldest segment, if the others have at least this many bytes.
+    /// The end of a partition's oldest segment, if it is stable and the others have at least this many bytes.
     pub fn excess_end(&self, id: PartitionId, limit_bytes: u64) -> Option<u64> {
-        let log_start = self.partitions.get(&id)?.log_start;
-        let mut kept = self.segments_of(id).filter(|row| row.next > log_start);
-        let oldest = kept.next()?;
+        let partition = self.partitions.get(&id)?;
+        let mut kept = self.segments_of(id).filter(|row| row.next > partition.log_start);
+        let oldest = kept.next().filter(|row| row.next <= visibility(partition).stable)?;
         (kept.map(|row| row.data.len() as u64).sum::<u64>() >= limit_bytes).then_some(oldest.next)
     }
 
-    /// Moves a start forward, and removes the segments below it at once.
+    /// Moves a start forward, up to the last stable offset, and removes what lies below it at once.
     fn move_start(&mut self, id: PartitionId, start: u64, now_us: i64) -> Option<StartChange> {
         let partition = self.partitions.get_mut(&id)?;
         let before = partition.log_start;
-        if start <= before || start > partition.next {
+        let start = if start > partition.next { before } else { start.min(visibility(partition).stable) };
+        if start <= before {
             return Some(StartChange { partition: id, before, after: before });
         }
         partition.log_start = start;
         self.started.insert(id, now_us);
         let last = self.segments_of(id).next_back().map(|row| row.base);
         self.segments.retain(|(of, base), row| *of != id || row.next > start || Some(*base) == last);
+        self.transactions.aborted.retain(|(of, last), _| *of != id || *last >= start);
         Some(StartChange { partition: id, before, after: start })
     }
+}
+
+pub fn visibility(row: &PartitionRow) -> Visibility {
+    row.visibility.unwrap_or(Visibility::of_plain(row.next))
 }
 
 fn assert_distinct<K: Ord>(what: &str, keys: impl Iterator<Item = K>) {
