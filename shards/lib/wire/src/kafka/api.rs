@@ -92,6 +92,10 @@ apis! {
     DeleteRecords = 21, delete_records, 0..=2, Some(2);
     InitProducerId = 22, init_producer_id, 0..=5, Some(2);
     OffsetForLeaderEpoch = 23, offset_for_leader_epoch, 2..=4, Some(4);
+    AddPartitionsToTxn = 24, add_partitions_to_txn, 0..=3, Some(3);
+    AddOffsetsToTxn = 25, add_offsets_to_txn, 0..=4, Some(3);
+    EndTxn = 26, end_txn, 0..=5, Some(3);
+    TxnOffsetCommit = 28, txn_offset_commit, 0..=5, Some(3);
     DescribeAcls = 29, describe_acls, 1..=3, Some(2);
     CreateAcls = 30, create_acls, 1..=3, Some(2);
     DeleteAcls = 31, delete_acls, 1..=3, Some(2);
@@ -106,6 +110,9 @@ apis! {
     ListPartitionReassignments = 46, list_partition_reassignments, 0..=0, Some(0);
     OffsetDelete = 47, offset_delete, 0..=0, None;
     DescribeCluster = 60, describe_cluster, 0..=2, Some(0);
+    DescribeProducers = 61, describe_producers, 0..=0, Some(0);
+    DescribeTransactions = 65, describe_transactions, 0..=0, Some(0);
+    ListTransactions = 66, list_transactions, 0..=1, Some(0);
     DescribeTopicPartitions = 75, describe_topic_partitions, 0..=0, Some(0);
 }
 

@@ -1,6 +1,6 @@
 //! Reads the primitives of a frame in place. Every length is checked here before anything is allocated for it.
 
-use super::{api::Format, field::Field, text::InvalidText};
+use super::{api::Format, text::InvalidText};
 
 /// The most array elements in one request, over all of its arrays.
 ///
@@ -153,19 +153,9 @@ impl<'a> Reader<'a> {
         self.tagged_fields(|_, _| Ok(()))
     }
 
-    /// Reads the field with this tag into `value`, if it is there, and skips all other tagged fields.
-    pub fn tagged_field<T: Field<'a>>(&mut self, tag: u8, value: &mut T) -> Result<(), DecodeError> {
-        let format = self.format;
-        self.tagged_fields(|found, bytes| {
-            if found == u32::from(tag) {
-                *value = T::read(&mut Reader::for_response(bytes, format))?;
-            }
-            Ok(())
-        })
-    }
-
+    /// Calls `each` with the tag and the bytes of every tagged field.
     #[inline]
-    fn tagged_fields(
+    pub fn tagged_fields(
         &mut self,
         mut each: impl FnMut(u32, &'a [u8]) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {

@@ -9,8 +9,8 @@
 /// ```
 ///
 /// A field outside its versions is not written, and has its default after reading. An `Option` defaults to `None`.
-/// A struct may be followed by one tagged field, as `tagged { 0 => name: Type }`, which is written unless it has its
-/// default. The lifetime of a struct that borrows must be called `'a`.
+/// A struct may be followed by tagged fields in the order of their tags, each as `tagged { 0 => name: Type }`. They are
+/// written unless they have their default. The lifetime of a struct that borrows must be called `'a`.
 macro_rules! messages {
     (
         $api:ident: $request:ty => $response:ty;
@@ -19,7 +19,7 @@ macro_rules! messages {
             struct $name:ident $(<$lifetime:lifetime>)? {
                 $($field:ident: $type:ty $([$versions:pat])? $({nullable $nullable:pat})? $(= $default:expr)?,)*
             }
-            $(tagged { $tag:literal => $tagged:ident: $tagged_type:ty })?
+            $(tagged { $tag:literal => $tagged:ident: $tagged_type:ty $(= $tagged_default:expr)? })*
         )*
     ) => {
         use super::{Api, DecodeError, api::Format, field::Field, reader::Reader, writer::Writer};
@@ -43,13 +43,16 @@ macro_rules! messages {
                 $(
                     /// Versions: the flexible ones
                     pub $tagged: $tagged_type,
-                )?
+                )*
             }
 
             impl $(<$lifetime>)? Default for $name $(<$lifetime>)? {
                 #[inline]
                 fn default() -> Self {
-                    Self { $($field: messages!(@first $($default,)? Default::default()),)* $($tagged: Default::default())? }
+                    Self {
+                        $($field: messages!(@first $($default,)? Default::default()),)*
+                        $($tagged: messages!(@first $($tagged_default,)? Default::default()),)*
+                    }
                 }
             }
 
@@ -72,7 +75,7 @@ macro_rules! messages {
                             return Err(DecodeError::UnexpectedNull);
                         })?
                     })*
-                    messages!(@first $(reader.tagged_field($tag, &mut value.$tagged),)? reader.skip_tagged_fields())?;
+                    messages!(@read_tagged reader $(, $tag => value.$tagged)*)?;
                     Ok(value)
                 }
 
@@ -86,17 +89,39 @@ macro_rules! messages {
                             value => Field::write(value, writer),
                         }
                     })*
-                    messages!(@first $(writer.tagged_field($tag, &self.$tagged),)? writer.no_tagged_fields());
+                    messages!(@write_tagged writer $(, $tag => self.$tagged, {
+                        let default: $tagged_type = messages!(@first $($tagged_default,)? Default::default());
+                        self.$tagged != default
+                    })*);
                 }
             }
 
             #[cfg(test)]
             impl $(<$lifetime>)? super::tests::Sample for $name $(<$lifetime>)? {
                 fn sample(random: &mut queen_testing::Random) -> Self {
-                    Self { $($field: super::tests::Sample::sample(random),)* $($tagged: super::tests::Sample::sample(random))? }
+                    Self { $($field: super::tests::Sample::sample(random),)* $($tagged: super::tests::Sample::sample(random),)* }
                 }
             }
         )*
+    };
+    (@read_tagged $reader:ident) => { $reader.skip_tagged_fields() };
+    (@read_tagged $reader:ident $(, $tag:literal => $place:expr)+) => {{
+        let format = $reader.format;
+        $reader.tagged_fields(|tag, bytes| {
+            $(if tag == $tag {
+                $place = Field::read(&mut Reader::for_response(bytes, format))?;
+            })+
+            Ok(())
+        })
+    }};
+    (@write_tagged $writer:ident) => { $writer.no_tagged_fields() };
+    (@write_tagged $writer:ident $(, $tag:literal => $value:expr, $is_set:block)+) => {
+        if $writer.format.is_flexible {
+            $writer.tagged_count([$(usize::from($is_set)),+].into_iter().sum());
+            $(if $is_set {
+                $writer.tagged_field($tag, &$value);
+            })+
+        }
     };
     (@is_present $format:expr) => { true };
     (@is_present $format:expr, $versions:pat) => { matches!($format.version, $versions) };

@@ -85,12 +85,15 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes the tagged fields of a struct that has one. Its default is left out.
+    /// Writes how many tagged fields follow, in a flexible version.
     #[inline]
-    pub fn tagged_field<'f, T: Field<'f> + Default + PartialEq>(&mut self, tag: u8, value: &T) {
-        if !self.format.is_flexible || *value == T::default() {
-            return self.no_tagged_fields();
-        }
+    pub fn tagged_count(&mut self, count: usize) {
+        self.varint(count);
+    }
+
+    /// Writes one of them.
+    #[cold]
+    pub fn tagged_field<'f>(&mut self, tag: u8, value: &impl Field<'f>) {
         let mut bytes = Vec::new();
         value.write(&mut Writer {
             format: self.format,
@@ -99,9 +102,8 @@ impl<'a> Writer<'a> {
             gaps: Vec::new(),
             gap_bytes: 0,
         });
-        for number in [1, tag.into(), bytes.len()] {
-            self.varint(number);
-        }
+        self.varint(tag.into());
+        self.varint(bytes.len());
         self.raw(&bytes);
     }
 

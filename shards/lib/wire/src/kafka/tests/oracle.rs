@@ -55,6 +55,10 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 DeleteRecords: delete_records, DeleteRecordsRequest;
                 InitProducerId: init_producer_id, InitProducerIdRequest;
                 OffsetForLeaderEpoch: offset_for_leader_epoch, OffsetForLeaderEpochRequest;
+                AddPartitionsToTxn: add_partitions_to_txn, AddPartitionsToTxnRequest;
+                AddOffsetsToTxn: add_offsets_to_txn, AddOffsetsToTxnRequest;
+                EndTxn: end_txn, EndTxnRequest;
+                TxnOffsetCommit: txn_offset_commit, TxnOffsetCommitRequest;
                 DescribeAcls: describe_acls, DescribeAclsRequest;
                 CreateAcls: create_acls, CreateAclsRequest;
                 DeleteAcls: delete_acls, DeleteAclsRequest;
@@ -69,6 +73,9 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 ListPartitionReassignments: list_partition_reassignments, ListPartitionReassignmentsRequest;
                 OffsetDelete: offset_delete, OffsetDeleteRequest;
                 DescribeCluster: describe_cluster, DescribeClusterRequest;
+                DescribeProducers: describe_producers, DescribeProducersRequest;
+                DescribeTransactions: describe_transactions, DescribeTransactionsRequest;
+                ListTransactions: list_transactions, ListTransactionsRequest;
                 DescribeTopicPartitions: describe_topic_partitions, DescribeTopicPartitionsRequest;
             }
         }
