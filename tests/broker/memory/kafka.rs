@@ -18,6 +18,9 @@ const PARTITIONS: usize = 1024;
 const ELEMENTS_MAX: usize = (DATA_LIMIT / 16 / 400) as usize;
 const UNLIMITED_ELEMENTS_MAX: usize = wire::REQUEST_ELEMENTS_MAX;
 
+/// No transaction ends by itself while its shapes are tried.
+const TIMEOUT_MS: i32 = 900_000;
+
 /// What a request is made of: its outer array has an element for each name, and each of these an array of `inner`.
 struct Shape<'a> {
     names: &'a [String],
@@ -25,6 +28,8 @@ struct Shape<'a> {
     /// The value of each inner string, and of each field of bytes.
     text: &'a str,
     bytes: &'a [u8],
+    /// A transactional id with its producer id, whose epoch is 0.
+    producer: (&'a str, i64),
 }
 
 /// The newest version of an API that has topics by name.
@@ -64,6 +69,7 @@ impl<'a> Shape<'a> {
             ($module:ident $($fields:tt)*) => { encode(&of!($module::Request $($fields)*)) };
         }
         let (text, bytes, group_id) = (self.text, self.bytes, "group");
+        let (transactional_id, producer_id) = self.producer;
         let (names, numbers) = (self.each(|name| name), || self.indexes(|index| index));
         #[allow(clippy::needless_update, reason = "the macro does not know whether all fields are given")]
         match api {
@@ -110,7 +116,28 @@ impl<'a> Shape<'a> {
             Api::DeleteTopics => {
                 request!(delete_topics, topic_names: self.each(|name| if name == TOPIC { "other" } else { name }))
             }
-            Api::InitProducerId => request!(init_producer_id, transactional_id: Some(names[0])),
+            Api::InitProducerId => {
+                request!(init_producer_id, transactional_id: Some(names[0]), transaction_timeout_ms: TIMEOUT_MS)
+            }
+            Api::AddPartitionsToTxn => request!(add_partitions_to_txn, v3_and_below_transactional_id: transactional_id,
+                v3_and_below_producer_id: producer_id, v3_and_below_topics: {
+                self.each(|name| of!(add_partitions_to_txn::RequestTopic, name, partitions: numbers()))
+            }),
+            Api::AddOffsetsToTxn => request!(add_offsets_to_txn, transactional_id, producer_id, group_id: names[0]),
+            Api::EndTxn => request!(end_txn, transactional_id: names[0]),
+            Api::TxnOffsetCommit => {
+                request!(txn_offset_commit, transactional_id, producer_id, group_id, topics: self.each(|name| {
+                    let partition = |partition_index| of!(txn_offset_commit::RequestPartition, partition_index, committed_metadata: Some(text));
+                    of!(txn_offset_commit::RequestTopic, name, partitions: self.indexes(partition))
+                }))
+            }
+            Api::DescribeProducers => request!(describe_producers, topics: {
+                self.each(|name| of!(describe_producers::RequestTopic, name, partition_indexes: numbers()))
+            }),
+            Api::DescribeTransactions => request!(describe_transactions, transactional_ids: names),
+            Api::ListTransactions => {
+                request!(list_transactions, state_filters: names, producer_id_filters: self.indexes(i64::from))
+            }
             Api::OffsetForLeaderEpoch => request!(offset_for_leader_epoch, topics: self.each(|topic| {
                 let partitions = self.indexes(|partition| of!(offset_for_leader_epoch::RequestPartition, partition));
                 of!(offset_for_leader_epoch::RequestTopic, topic, partitions)
@@ -220,7 +247,8 @@ pub fn create_topic(broker: &Limited) {
 
 /// Has all clients produce a batch of 70 KB that decompresses to `bytes` more. Returns the error codes.
 pub fn produce_compressed(broker: &Limited, bytes: usize) -> Vec<wire::ErrorCode> {
-    let frame = Shape { names: &[TOPIC.into()], inner: 1, text: "", bytes: &batch(70_000, bytes) }.frame(Api::Produce);
+    let frame = Shape { names: &[TOPIC.into()], inner: 1, text: "", bytes: &batch(70_000, bytes), producer: ("", -1) }
+        .frame(Api::Produce);
     let address = kafka_address(broker);
     at_once(|_| {
         let response = call(address, &frame).expect("a response");
@@ -228,6 +256,16 @@ pub fn produce_compressed(broker: &Limited, bytes: usize) -> Vec<wire::ErrorCode
             decode_response(&response, version(Api::Produce)).expect("valid");
         response.responses[0].partition_responses[0].error_code
     })
+}
+
+/// The producer id that a new transactional id gets.
+fn init_producer(address: std::net::SocketAddr, name: &str) -> i64 {
+    use wire::init_producer_id::{Request, Response};
+    let request = Request { transactional_id: Some(name), transaction_timeout_ms: TIMEOUT_MS, ..Default::default() };
+    let response = call(address, &encode(&request)).expect("a response");
+    let (_, response): (_, Response) = decode_response(&response, version(Api::InitProducerId)).expect("valid");
+    assert_eq!((response.error_code, response.producer_epoch), (wire::ErrorCode::NONE, 0));
+    response.producer_id
 }
 
 /// Gives groups more offsets than a response has room for, and returns a request for all offsets of all of them.
@@ -269,7 +307,8 @@ pub fn try_largest(broker: &Limited, api: Api, wants: &dyn Fn(&str) -> bool) -> 
         tried += 1;
     };
     let topic = [TOPIC.to_owned()];
-    let one = Shape { names: &topic, inner: 1, text: "", bytes: &[] };
+    let producer = (api.name(), if api.name().contains("Txn") { init_producer(address, api.name()) } else { -1 });
+    let one = Shape { names: &topic, inner: 1, text: "", bytes: &[], producer };
     // Each name that a topic could have costs a read of the store, which takes time and no memory. So most have a `!`.
     let name = |n: usize, bytes| format!("{}{n:x}{}", if n < 2000 { "" } else { "!" }, noise(bytes));
     let names = |count: usize, bytes: usize| (0..count).map(|n| name(n, bytes)).collect::<Vec<_>>();

@@ -22,6 +22,8 @@ pub struct KafkaConfig {
     pub groups: GroupConfig,
     /// How long the offsets of an unused group are kept (`QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`). `None` is for ever.
     pub offsets_retention: Option<Duration>,
+    /// The longest timeout that a producer may give its transactions (`QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS`).
+    pub transaction_timeout_max_ms: u32,
     /// The kind of database, which tools show as the log directory.
     pub store: &'static str,
     /// The width of a topic that was not declared with one (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).

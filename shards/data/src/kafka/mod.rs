@@ -2,8 +2,8 @@
 //!
 //! A connection stays on the shard that has accepted it. [`connection`] cuts its bytes into frames and keeps the
 //! responses in order, [`handlers`] serves each frame, and [`topics`] has the shard's copies of the topics in use.
-//! [`groups`] coordinates consumer groups, and [`registry`] finds out which of them belong to this broker. The rules are
-//! in `queen_kafka`.
+//! [`groups`] coordinates consumer groups, and [`registry`] finds out which of them belong to this broker.
+//! Transactions have all their state in storage, so they need only handlers. The rules are in `queen_kafka`.
 //!
 //! All of this is generic over a [`Host`], which is the shard that it runs on, and reaches records and offsets through
 //! that host's [`Storage`] alone.

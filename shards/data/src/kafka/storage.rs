@@ -14,6 +14,10 @@ use queen_log::{
             TopicUpdate,
         },
         time::TimeTarget,
+        transactions::{
+            ActiveProducer, ListedTransaction, ProduceTransaction, StagedOffsets, TransactionAnswer,
+            TransactionRequest, TransactionRow, TransactionalId, UnstableOffsets,
+        },
     },
     options::{OptionsPatch, QueueOptions},
     retention::{RecordDeletion, StartChange},
@@ -85,7 +89,7 @@ pub(crate) struct GroupWritten {
     pub(crate) lacks_snapshot: bool,
 }
 
-/// Topics, records, groups and the registry of brokers. Each shard has its own instance.
+/// Topics, records, groups, transactions and the registry of brokers. Each shard has its own instance.
 ///
 /// A call that a client causes carries the credential of its connection. Two kinds serve several connections of a
 /// tenant at once: the wait for a topic's next change has the credential of the one that started it, and the write of a
@@ -164,12 +168,13 @@ pub(crate) trait Storage: 'static {
     fn refund(&self, tenant: TenantId, usage: DurableUsage);
 
     /// Hands batches over, at once: those for one partition are stored in the order of the calls, whenever the futures
-    /// are polled. The future is ready when they are durable.
+    /// are polled. The future is ready when they are durable. Those that are transactional belong to `transaction`.
     ///
     /// A refusal that is known at once is returned at once. Rates are no reason for one: the caller has charged them.
     fn append(
         &self,
         credential: &Credential,
+        transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
     ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<Self>, Refusal>;
 
@@ -204,6 +209,17 @@ pub(crate) trait Storage: 'static {
         group: GroupId,
         queues: Option<Vec<QueueId>>,
     ) -> Result<Vec<QueueOffsets>, Refusal>;
+
+    /// The partitions in which a group has staged offsets. Those that a commit takes from here are in
+    /// [`offsets`](Self::offsets) from the same moment on.
+    async fn unstable_offsets(&self, credential: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal>;
+
+    /// Stores offsets that wait for the end of their transaction. Returns `false`, and stores nothing, if that is not open.
+    async fn stage_offsets(
+        &self,
+        credential: &Credential,
+        offsets: StagedOffsets,
+    ) -> Result<Result<bool, Fenced>, Refusal>;
 
     /// Whether a group has a snapshot of its members.
     async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal>;
@@ -241,6 +257,40 @@ pub(crate) trait Storage: 'static {
         with_offsets: Option<Duration>,
         without_offsets: Duration,
     ) -> Result<Vec<GroupId>, Refusal>;
+
+    /// Whether transactions are on. They never go off again, and `false` shows what any broker had done at the time of
+    /// the call.
+    async fn has_transactions(&self, credential: &Credential) -> Result<bool, Refusal>;
+
+    /// Serves a request of an [`Exchange`](queen_kafka::transaction::Exchange). Neither maintenance nor the limits of a
+    /// tenant are a reason to refuse it, because an open transaction holds up the readers of its partitions.
+    async fn transact(
+        &self,
+        credential: &Credential,
+        request: TransactionRequest,
+    ) -> Result<TransactionAnswer, Refusal>;
+
+    /// The row of a transactional id.
+    async fn transaction(
+        &self,
+        credential: &Credential,
+        id: TransactionalId,
+    ) -> Result<Option<TransactionRow>, Refusal>;
+
+    /// The next page after `after` of the transactional ids, by name. The last one has fewer than
+    /// [`PAGE_ROWS`](queen_log::kafka::transactions::PAGE_ROWS).
+    async fn list_transactions(
+        &self,
+        credential: &Credential,
+        after: Option<Arc<str>>,
+    ) -> Result<Vec<ListedTransaction>, Refusal>;
+
+    /// The producers that a partition remembers. `None` if its topic is gone.
+    async fn producers(
+        &self,
+        credential: &Credential,
+        partition: TopicPartition,
+    ) -> Result<Option<Vec<ActiveProducer>>, Refusal>;
 
     /// Renews this broker's row in the registry, unless another live broker has its id. Returns the live brokers.
     async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal>;

@@ -2,7 +2,7 @@
 //!
 //! In each turn it applies the requests that have come, writes once, and only then answers those that depend on the
 //! write. So commits that come together share a transaction, and the members of a new generation find all offsets of the
-//! old one. A coordinator that another broker has fenced can neither commit nor start a generation.
+//! old one, or see that they wait for a transaction. A coordinator that another broker has fenced can neither commit nor start a generation.
 //!
 //! It begins by loading the members that its predecessor has stored; requests wait in the mailbox meanwhile. If it cannot
 //! store a change of the members, it ends, and the next one goes on from what is stored.
@@ -17,12 +17,16 @@ use std::{
 };
 
 use futures_channel::oneshot::{self, Sender};
+use futures_util::{StreamExt, stream};
 use queen_kafka::group::{Group, GroupState};
-use queen_log::kafka::groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover};
+use queen_log::kafka::{
+    groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
+    transactions::StagedOffsets,
+};
 use queen_runtime::{self as rt, Notify};
 use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
 
-use super::{GroupAnswer, GroupRequest, GroupResult, UNAVAILABLE, refusal_code};
+use super::{GroupAnswer, GroupRequest, GroupResult, NOT_STAGED, Stage, UNAVAILABLE, refusal_code};
 use crate::kafka::{
     Host, Kafka,
     host::Millis,
@@ -31,6 +35,9 @@ use crate::kafka::{
 
 /// The maximum number of requests that wait for a coordinator's next turn.
 const REQUESTS_MAX: usize = 10_000;
+
+/// How many transactions have their offsets staged at the same time.
+const CONCURRENT_STAGES: usize = 32;
 
 /// How often the presence is written if nothing changes.
 const RENEW_MS: u64 = PRESENCE_US as u64 / 1000 / 3;
@@ -82,6 +89,8 @@ struct Coordinator<'k, H> {
     /// The offsets for the next write, and the answers that wait for it.
     offsets: Vec<OffsetWrite>,
     after_write: Vec<(Sender<GroupResult>, GroupAnswer)>,
+    /// The offsets of transactions that have passed their check in this turn.
+    stages: Vec<(Sender<GroupResult>, Stage)>,
     /// What the store has, and when it has to be written again.
     stored: Presence,
     stored_revision: u64,
@@ -138,6 +147,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             last_token: 0,
             offsets: Vec::new(),
             after_write: Vec::new(),
+            stages: Vec::new(),
             stored: Presence::default(),
             stored_revision: 0,
             renew_ms: 0,
@@ -244,6 +254,13 @@ impl<'k, H: Host> Coordinator<'k, H> {
                     Err(code) => answer(sender, Err(code)),
                 }
             }
+            GroupRequest::Stage { member, generation, stage } => {
+                match group.check_transactional_commit(&member, generation, now_ms) {
+                    Ok(()) if stage.offsets.is_empty() => answer(sender, Ok(GroupAnswer::Done)),
+                    Ok(()) => self.stages.push((sender, stage)),
+                    Err(code) => answer(sender, Err(code)),
+                }
+            }
             GroupRequest::DeleteOffsets(topics) if group.members() == 0 || group.protocol_type() == PROTOCOL_TYPE => {
                 let subscribed = group.subscribed_topics();
                 let codes = topics.into_iter().map(|(topic, offsets)| {
@@ -281,6 +298,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
 
     /// Writes what has changed, and answers the requests that had to wait for that.
     async fn settle(&mut self, now_ms: Millis) -> Result<(), ErrorCode> {
+        self.stage_offsets().await?;
         let has_changed = self.has_changed();
         let needs_write = has_changed || !self.offsets.is_empty() || now_ms >= self.renew_ms;
         let written = if needs_write { self.write().await } else { Ok(()) };
@@ -298,6 +316,30 @@ impl<'k, H: Host> Coordinator<'k, H> {
             );
         }
         Ok(())
+    }
+
+    /// Stores the offsets of transactions, and answers their requests. Fails only if another broker has the group.
+    async fn stage_offsets(&mut self) -> Result<(), ErrorCode> {
+        if self.stages.is_empty() {
+            return Ok(());
+        }
+        let (stages, this) = (mem::take(&mut self.stages), &*self);
+        let staging = stream::iter(stages).map(|(sender, Stage { id, serial, offsets })| async move {
+            let fence = this.fence_for(this.group.members() > 0);
+            let offsets = StagedOffsets { group: this.id.clone(), fence, id, serial, offsets };
+            let staged = this.unless_fenced(this.kafka.storage().stage_offsets(&this.credential, offsets).await);
+            answer(sender, staged.and_then(|is_staged| is_staged.then_some(GroupAnswer::Done).ok_or(NOT_STAGED)));
+            staged
+        });
+        let results: Vec<_> = staging.buffer_unordered(CONCURRENT_STAGES).collect().await;
+        let fenced = ErrorCode::NOT_COORDINATOR;
+        if results.contains(&Err(fenced)) { Err(fenced) } else { Ok(()) }
+    }
+
+    /// The fence for a write. Brokers without node ids may share a database, and clients outside a group may commit through
+    /// all of them.
+    fn fence_for(&self, involves_members: bool) -> Option<i64> {
+        self.fence.filter(|_| involves_members || self.kafka.config.cluster.is_some())
     }
 
     fn has_changed(&self) -> bool {
@@ -332,11 +374,9 @@ impl<'k, H: Host> Coordinator<'k, H> {
         }
         let is_revised = mem::replace(&mut self.stored_revision, self.group.revision()) != self.group.revision();
         let writes_snapshot = is_revised || renews_presence && self.lacks_snapshot;
-        // Brokers without node ids may share a database, and clients outside a group may commit through all of them.
-        let needs_fence = self.kafka.config.cluster.is_some() || members > 0 || writes_snapshot;
         let write = GroupWrite {
             group: self.id.clone(),
-            fence: self.fence.filter(|_| needs_fence),
+            fence: self.fence_for(members > 0 || writes_snapshot),
             presence,
             renews_presence,
             snapshot: writes_snapshot.then(|| self.group.snapshot()),

@@ -1,7 +1,12 @@
 //! The requests for the coordinator of a group, and its answers. They own their data, so they can cross shards.
 
+use std::sync::Arc;
+
 use queen_kafka::group::{Join, MemberRef, Reply, SyncRequest};
-use queen_log::kafka::groups::{GroupId, OffsetWrite};
+use queen_log::kafka::{
+    groups::{GroupId, OffsetWrite},
+    transactions::Serial,
+};
 use queen_wire::kafka::{ErrorCode, describe_groups};
 
 use crate::kafka::storage::Credential;
@@ -28,12 +33,27 @@ pub(in crate::kafka) enum GroupRequest {
         generation: i32,
         offsets: Vec<OffsetWrite>,
     },
+    /// Stores offsets that wait for the end of a transaction.
+    Stage {
+        member: MemberRef,
+        generation: i32,
+        stage: Stage,
+    },
     /// Deletes offsets, by topic.
     DeleteOffsets(Vec<(String, Vec<OffsetWrite>)>),
     Describe,
     Delete,
     /// Only starts the coordinator, if the group has members.
     Load,
+}
+
+/// Offsets of a transaction.
+#[derive(Debug)]
+pub(in crate::kafka) struct Stage {
+    /// The transactional id.
+    pub(in crate::kafka) id: Arc<str>,
+    pub(in crate::kafka) serial: Serial,
+    pub(in crate::kafka) offsets: Vec<OffsetWrite>,
 }
 
 impl GroupRequest {
@@ -47,11 +67,14 @@ impl GroupRequest {
         const UNKNOWN: ErrorCode = ErrorCode::UNKNOWN_MEMBER_ID;
         match self {
             Self::Join(join) if !join.member.member_id.is_empty() => Some(Err(UNKNOWN)),
-            Self::Sync(_) | Self::Heartbeat { .. } | Self::Commit { generation: 0.., .. } => Some(Err(UNKNOWN)),
+            Self::Sync(_)
+            | Self::Heartbeat { .. }
+            | Self::Commit { generation: 0.., .. }
+            | Self::Stage { generation: 0.., .. } => Some(Err(UNKNOWN)),
             Self::Leave(members) => Some(Ok(GroupAnswer::Codes(vec![UNKNOWN; members.len()]))),
             Self::Describe => Some(Ok(GroupAnswer::Description(None))),
             Self::Load => Some(Ok(GroupAnswer::Done)),
-            Self::Join(_) | Self::Commit { .. } | Self::DeleteOffsets(_) | Self::Delete => None,
+            Self::Join(_) | Self::Commit { .. } | Self::Stage { .. } | Self::DeleteOffsets(_) | Self::Delete => None,
         }
     }
 }

@@ -21,7 +21,7 @@ use queen_log::kafka::groups::GroupId;
 use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 
-pub(super) use self::messages::{GroupAnswer, GroupRequest};
+pub(super) use self::messages::{GroupAnswer, GroupRequest, Stage};
 use self::{
     coordinator::Mailbox,
     messages::{GroupAsk, GroupResult},
@@ -34,6 +34,9 @@ use super::{
 
 /// The code for everything that keeps a coordinator from serving a group now. Clients look for it again and retry.
 pub(super) const UNAVAILABLE: ErrorCode = ErrorCode::COORDINATOR_NOT_AVAILABLE;
+
+/// The code for offsets whose transaction is no longer open.
+pub(super) const NOT_STAGED: ErrorCode = ErrorCode::INVALID_TXN_STATE;
 
 /// Memory for the members of all groups of a node.
 const MEMORY_BYTES_MAX: usize = 512 * 1024 * 1024;

@@ -2,23 +2,42 @@
 
 use queen_wire::kafka::{
     Api, ErrorCode,
-    api_versions::{ApiVersion, Request, Response},
+    api_versions::{ApiVersion, FinalizedFeature, Request, Response, SupportedFeature},
 };
 
 use super::{Call, Host};
 
-pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response {
+/// The feature by which clients choose the newer protocol for transactions (KIP-890).
+///
+/// It is listed even while transactions are off. Clients keep this response, and one that has connected before an operator
+/// turns them on would stay with the older protocol. Until then, no producer gets far enough to use either.
+const TRANSACTION_FEATURE: &str = "transaction.version";
+const TRANSACTION_LEVEL: i16 = 2;
+
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     let (software, version) = (request.client_software_name, request.client_software_version);
     tracing::debug!(from = %call.client.address, software, version, "Kafka client connected");
-    Response { api_keys: Api::ALL.iter().copied().map(versions).collect(), ..Response::default() }
+    let (name, level) = (TRANSACTION_FEATURE, TRANSACTION_LEVEL);
+    Response {
+        api_keys: Api::ALL.iter().copied().map(versions).collect(),
+        supported_features: vec![SupportedFeature { name: name.into(), min_version: level, max_version: level }],
+        // Clients take the features with the highest epoch, so it has to rise whenever they change.
+        finalized_features_epoch: 1,
+        finalized_features: vec![FinalizedFeature {
+            name: name.into(),
+            max_version_level: level,
+            min_version_level: level,
+        }],
+        ..Response::default()
+    }
 }
 
 /// The response to a newer version of this request. The client then asks again with one that is served.
-pub(super) fn unsupported() -> Response {
+pub(super) fn unsupported() -> Response<'static> {
     Response {
         error_code: ErrorCode::UNSUPPORTED_VERSION,
         api_keys: vec![versions(Api::ApiVersions)],
-        throttle_time_ms: 0,
+        ..Response::default()
     }
 }
 

@@ -1,10 +1,12 @@
-//! DeleteRecords: moves the starts of partitions, for HTTP's and Rembus's clients too.
+//! DeleteRecords: moves the starts of partitions, for HTTP's and Rembus's clients too. It stops at the last stable
+//! offset.
 
 use std::collections::BTreeMap;
 
 use queen_kafka::topic::{Topic, TopicRef};
 use queen_log::{
     id::PartitionId,
+    kafka::request::Watermarks,
     retention::{RecordDeletion, StartChange},
 };
 use queen_wire::kafka::{
@@ -74,10 +76,12 @@ fn wanted_start(topic: &Topic, index: i32, offset: i64) -> Result<Option<Start>,
     if !topic.row.queue.options.topic.allows_deletion() {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
+    let Watermarks { high, stable, .. } = topic.watermarks(index);
     let offset = match offset {
-        LATEST => topic.watermarks(index).high,
+        LATEST => high,
         _ => u64::try_from(offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?,
     };
+    let offset = if offset <= high { offset.min(stable) } else { offset };
     match topic.head(index) {
         Some(head) => Ok(Some((head.id, offset))),
         None if offset == 0 => Ok(None),

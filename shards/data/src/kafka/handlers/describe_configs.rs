@@ -7,6 +7,7 @@ use queen_kafka::{
     config::{self, Definition, Kind, Source},
     topic::{TopicRef, check_name, is_internal},
 };
+use queen_log::kafka::transactions::ID_EXPIRY_US;
 use queen_wire::kafka::{
     ErrorCode,
     describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},
@@ -111,6 +112,19 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
         entry("max.connections", INT, &config.max_connections, "QUEEN_KAFKA_MAX_CONNECTIONS"),
         entry("node.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
         entry("num.partitions", INT, &config.default_partitions.of_new(), "QUEEN_KAFKA_DEFAULT_PARTITIONS"),
+        entry("transaction.max.timeout.ms", INT, &config.transaction_timeout_max_ms, "QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS"),
+        entry(
+            "transaction.partition.verification.enable",
+            Kind::Boolean,
+            &true,
+            "A partition only takes the batches of a transaction that it belongs to.",
+        ),
+        entry(
+            "transactional.id.expiration.ms",
+            INT,
+            &(ID_EXPIRY_US / 1000),
+            "A transactional id is forgotten when it has not been used for this long.",
+        ),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! FindCoordinator: the broker that coordinates a consumer group.
+//! FindCoordinator: the broker that coordinates a consumer group or a transactional id.
 
 use queen_kafka::{KafkaError, cluster::KafkaNode};
 use queen_wire::kafka::{
@@ -6,7 +6,7 @@ use queen_wire::kafka::{
     find_coordinator::{Coordinator, Request, Response},
 };
 
-use super::{Call, Host, init_producer_id::no_transactions};
+use super::{Call, Host};
 
 /// The types of keys.
 const GROUP: i8 = 0;
@@ -16,7 +16,15 @@ const TRANSACTION: i8 = 1;
 const BATCHED_VERSION: i16 = 4;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
-    let coordinator = |key: &'a str| match find(call, request.key_type, key) {
+    let is_served = match request.key_type {
+        GROUP => Ok(()),
+        TRANSACTION => call.check_transactions_are_on().await,
+        other => Err(KafkaError::new(
+            ErrorCode::INVALID_REQUEST,
+            format_args!("Key type {other} is not supported: use 0, a consumer group, or 1, a transactional id"),
+        )),
+    };
+    let coordinator = |key: &'a str| match is_served.clone().and_then(|()| Ok(find(call, request.key_type, key)?)) {
         Ok(KafkaNode { id, address }) => Coordinator {
             key: key.into(),
             node_id: id,
@@ -43,13 +51,9 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     Response { error_code, error_message, node_id, host, port, ..Response::default() }
 }
 
-fn find(call: Call<'_, impl Host>, key_type: i8, key: &str) -> Result<KafkaNode, KafkaError> {
-    match key_type {
-        GROUP => Ok(call.kafka.view().coordinator(key, call.kafka.host.now_ms())?.clone()),
-        TRANSACTION => Err(no_transactions(call)),
-        other => Err(KafkaError::new(
-            ErrorCode::INVALID_REQUEST,
-            format_args!("Key type {other} is not supported: use 0, a consumer group"),
-        )),
+fn find(call: Call<'_, impl Host>, key_type: i8, key: &str) -> Result<KafkaNode, ErrorCode> {
+    if key_type == TRANSACTION {
+        return call.transaction_coordinator(key);
     }
+    call.kafka.view().coordinator(key, call.kafka.host.now_ms()).cloned()
 }

@@ -1,26 +1,37 @@
-//! InitProducerId: a new id for an idempotent producer. It has 62 random bits, so nothing has to be stored.
+//! InitProducerId: the id and the epoch of a producer.
+//!
+//! An idempotent producer gets 62 random bits, so nothing has to be stored. A transactional one gets the next epoch of its
+//! transactional id, which fences its predecessor and aborts what that has left open.
 
-use queen_kafka::KafkaError;
+use queen_kafka::transaction::TransactionCall;
+use queen_log::kafka::transactions::ProducerEpoch;
 use queen_runtime::random;
 use queen_wire::kafka::{
     ErrorCode,
     init_producer_id::{Request, Response},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, transaction::FORBIDDEN};
 
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response {
-    // Some clients send an empty id for none.
-    let is_transactional = request.transactional_id.is_some_and(|id| !id.is_empty());
-    match if is_transactional { Err(no_transactions(call)) } else { call.authorize() } {
-        Ok(()) => Response { producer_id: (random::number() >> 2).cast_signed(), ..Response::default() },
-        Err(error) => Response { error_code: error.code, producer_epoch: -1, ..Response::default() },
+    match init(call, request).await {
+        Ok(ProducerEpoch { id, epoch }) => {
+            Response { producer_id: id.cast_signed(), producer_epoch: epoch.cast_signed(), ..Response::default() }
+        }
+        Err(error_code) => Response { error_code, producer_epoch: -1, ..Response::default() },
     }
 }
 
-/// Refuses a transactional producer. Clients give up at once on this code, and would retry others for a minute.
-pub(super) fn no_transactions(call: Call<'_, impl Host>) -> KafkaError {
-    let reason = "This broker does not support transactions: unset transactional.id";
-    call.warn("refused a transactional Kafka producer", reason);
-    KafkaError::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason)
+async fn init(call: Call<'_, impl Host>, request: Request<'_>) -> Result<ProducerEpoch, ErrorCode> {
+    let Request { transactional_id, transaction_timeout_ms, producer_id, producer_epoch } = request;
+    // Some clients send an empty id for none.
+    let Some(name) = transactional_id.filter(|name| !name.is_empty()) else {
+        call.authorize().map_err(|error| error.code)?;
+        return Ok(ProducerEpoch { id: random::number() >> 2, epoch: 0 });
+    };
+    call.authorize().map_err(|_| FORBIDDEN)?;
+    let id = call.own_transactional_id(name).await?;
+    let timeout_max_ms = call.kafka.config.transaction_timeout_max_ms;
+    let init = TransactionCall::init(transaction_timeout_ms, producer_id, producer_epoch, timeout_max_ms);
+    Ok(call.transact(id, init.map_err(|refusal| call.code_for(refusal))?).await?.producer)
 }

@@ -1,4 +1,5 @@
-//! ListOffsets: the ends of partitions, and offsets by time.
+//! ListOffsets: the ends of partitions, and offsets by time. For a reader of committed records, a partition ends at its
+//! last stable offset.
 
 use queen_kafka::topic::TopicRef;
 use queen_log::kafka::{batch::NO_TIME, time::TimeTarget};
@@ -7,7 +8,7 @@ use queen_wire::kafka::{
     list_offsets::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, for_each, produce::code_of, remove_repeats};
+use super::{Call, Host, for_each, produce::code_of, reads_committed, remove_repeats};
 use crate::kafka::{
     storage::{Storage, TimedOffset},
     topics::{Freshness, TopicCopy},
@@ -37,7 +38,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             let response = ResponsePartition { partition_index: partition.partition_index, ..Default::default() };
             let found = match &copy {
                 _ if repeated.contains(&(topic.name, partition.partition_index)) => Err(ErrorCode::INVALID_REQUEST),
-                Ok(copy) => find(call, copy, partition).await,
+                Ok(copy) => find(call, copy, partition, reads_committed(request.isolation_level)).await,
                 Err(error) => Err(error.code),
             };
             partitions.push(match found {
@@ -60,11 +61,13 @@ async fn find(
     call: Call<'_, impl Host>,
     topic: &TopicCopy,
     request: &RequestPartition,
+    reads_committed: bool,
 ) -> Result<TimedOffset, ErrorCode> {
     let index = topic.get().index(request.partition_index)?;
     topic.get().check_leader_epoch(index, request.current_leader_epoch)?;
     let (watermarks, head) = (topic.get().watermarks(index), topic.get().head(index));
     let target = match request.timestamp {
+        LATEST if reads_committed => return Ok(Some((watermarks.stable, NO_TIME))),
         LATEST => return Ok(Some((watermarks.high, NO_TIME))),
         EARLIEST | EARLIEST_LOCAL => return Ok(Some((watermarks.log_start, NO_TIME))),
         MAX_TIMESTAMP => TimeTarget::Latest,
@@ -78,5 +81,6 @@ async fn find(
     }
     let partition = topic.get().partition(index);
     let found = call.storage().find_by_time(&call.credential(), partition, head.id, target).await;
-    found.map_err(|refusal| call.refused(refusal).code)?.map_err(code_of)
+    let found = found.map_err(|refusal| call.refused(refusal).code)?.map_err(code_of)?;
+    Ok(found.filter(|&(offset, _)| !reads_committed || offset < watermarks.stable))
 }

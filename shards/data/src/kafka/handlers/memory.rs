@@ -1,6 +1,6 @@
 //! The memory that a request takes besides its frame. A byte or two on the wire make an array element, and each of
 //! these becomes structs, an entry in the response, and perhaps an error message. So a request with many elements
-//! starts only when the node's budget has room for them.
+//! starts only when the node's budget has room for them. A response that grows with what is stored is charged as it grows.
 
 use queen_runtime as rt;
 use queen_wire::kafka::{
@@ -10,7 +10,10 @@ use queen_wire::kafka::{
 use super::{BUDGET_PAUSE, CHANGES_MAX, Call, Hangup, Host, UNCHARGED_BYTES};
 use crate::{
     kafka::config::ELEMENT_BYTES,
-    net::requests::{Reservation, Turn},
+    net::{
+        budget::{Charge, UnsentBudget},
+        requests::{Reservation, Turn},
+    },
 };
 
 /// What the description of a topic's configs takes.
@@ -18,6 +21,9 @@ const DESCRIPTION_BYTES: usize = 8 * 1024;
 
 /// What the response about a new topic takes, with its configs.
 const NEW_TOPIC_BYTES: usize = 1024;
+
+/// The largest response.
+pub(super) const RESPONSE_BYTES_MAX: usize = 100 * 1024 * 1024;
 
 /// The body of a request, and the owner of what replaces its strings that are not UTF-8.
 #[derive(Clone, Copy)]
@@ -80,5 +86,65 @@ impl<H: Host> Call<'_, H> {
         }
         *memory = Some(Box::new(ElementMemory { _reservation: reservation, _turn: turn }));
         true
+    }
+}
+
+/// What a response holds of the node's budget while it is built, if its size is only known part by part.
+#[derive(Default)]
+pub(super) struct ResponseMemory {
+    bytes: usize,
+    charge: Option<Charge>,
+}
+
+impl ResponseMemory {
+    /// Waits for the memory of the first part. Later ones must not wait, because other requests may need what it holds.
+    pub(super) async fn wait_for(&mut self, call: Call<'_, impl Host>, bytes: usize) -> Result<(), Hangup> {
+        *self = Self { bytes, charge: call.reserve_bytes(bytes).await? };
+        Ok(())
+    }
+
+    /// Adds a part, if the budget has room for it.
+    pub(super) fn try_add(&mut self, budget: &UnsentBudget, part_bytes: usize) -> bool {
+        let bytes = self.bytes + part_bytes;
+        if part_bytes > 0 && bytes > UNCHARGED_BYTES {
+            // Only a single charge may be larger than the budget.
+            let had_charge = self.charge.take().is_some();
+            self.charge = budget.charge(bytes);
+            if self.charge.is_none() {
+                self.charge = had_charge.then(|| budget.charge_anyway(self.bytes));
+                return false;
+            }
+        }
+        self.bytes = bytes;
+        true
+    }
+
+    /// Whether a response may be larger by this part.
+    pub(super) fn has_room_within_limit(&self, call: Call<'_, impl Host>, part_bytes: usize) -> bool {
+        self.bytes + part_bytes <= call.kafka.config.within_limit(RESPONSE_BYTES_MAX)
+    }
+
+    /// Adds a part, if both that limit and the budget have room for it.
+    pub(super) fn try_add_within_limit(&mut self, call: Call<'_, impl Host>, part_bytes: usize) -> bool {
+        self.has_room_within_limit(call, part_bytes) && self.try_add(call.kafka.host.unsent(), part_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_grows_while_the_budget_has_room() {
+        const PART_BYTES: usize = 2 * UNCHARGED_BYTES;
+        let budget = UnsentBudget::new(3 * PART_BYTES as u64);
+        let (mut one, mut other) = (ResponseMemory::default(), ResponseMemory::default());
+        assert!(one.try_add(&budget, PART_BYTES) && other.try_add(&budget, PART_BYTES));
+        assert!(!one.try_add(&budget, 2 * PART_BYTES));
+        assert_eq!(budget.used(), 2 * PART_BYTES as u64);
+        drop(other);
+        assert!(one.try_add(&budget, 9 * PART_BYTES), "a response that is alone may be larger than the budget");
+        drop(one);
+        assert_eq!(budget.used(), 0);
     }
 }

@@ -1,6 +1,8 @@
 //! Serves Kafka's requests. Each kind, or family of small ones, has a file whose `serve` turns a request into its response.
 
 mod acls;
+mod add_offsets_to_txn;
+mod add_partitions_to_txn;
 mod alter_configs;
 mod api_versions;
 mod create_partitions;
@@ -12,13 +14,17 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
+mod describe_producers;
 mod describe_topic_partitions;
+mod describe_transactions;
+mod end_txn;
 mod fetch;
 mod find_coordinator;
 mod init_producer_id;
 mod leadership;
 mod list_groups;
 mod list_offsets;
+mod list_transactions;
 mod membership;
 mod memory;
 mod metadata;
@@ -27,6 +33,8 @@ mod offset_delete;
 mod offset_fetch;
 mod produce;
 mod sasl;
+mod transaction;
+mod txn_offset_commit;
 
 use std::{collections::HashSet, fmt, hash::Hash, rc::Rc, time::Duration};
 
@@ -47,7 +55,7 @@ pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState}
 use super::{
     GroupResult, Host, Kafka,
     client::{Client, Principal},
-    groups::{GroupRequest, refusal_code},
+    groups::{GroupRequest, UNAVAILABLE, refusal_code},
     storage::{Cause, Credential, Refusal, Storage},
     topics::{Freshness, TopicCopy},
 };
@@ -190,10 +198,15 @@ async fn dispatch<'c>(
         Api::DescribeLogDirs => {
             call.frame(&Box::pin(describe_log_dirs::serve(call, call.decode(body, memory).await?)).await?)
         }
+        Api::DescribeProducers => {
+            call.frame(&Box::pin(describe_producers::serve(call, call.decode(body, memory).await?)).await?)
+        }
         Api::DescribeTopicPartitions => {
             call.frame(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
         }
         Api::OffsetFetch => call.frame(&Box::pin(offset_fetch::serve(call, call.decode(body, memory).await?)).await?),
+        Api::AddOffsetsToTxn => serve!(add_offsets_to_txn::serve),
+        Api::AddPartitionsToTxn => serve!(add_partitions_to_txn::serve),
         Api::AlterConfigs => serve!(alter_configs::serve),
         Api::ApiVersions => serve!(api_versions::serve),
         Api::CreateAcls => serve!(acls::serve_create),
@@ -207,7 +220,9 @@ async fn dispatch<'c>(
         Api::DescribeCluster => serve!(describe_cluster::serve),
         Api::DescribeConfigs => serve!(describe_configs::serve),
         Api::DescribeGroups => serve!(describe_groups::serve),
+        Api::DescribeTransactions => serve!(describe_transactions::serve),
         Api::ElectLeaders => serve!(leadership::serve_election),
+        Api::EndTxn => serve!(end_txn::serve),
         Api::FindCoordinator => serve!(find_coordinator::serve),
         Api::Heartbeat => serve!(membership::serve_heartbeat),
         Api::IncrementalAlterConfigs => serve!(alter_configs::serve_incremental),
@@ -216,9 +231,11 @@ async fn dispatch<'c>(
         Api::ListGroups => serve!(list_groups::serve),
         Api::ListOffsets => serve!(list_offsets::serve),
         Api::ListPartitionReassignments => serve!(leadership::serve_reassignments),
+        Api::ListTransactions => serve!(list_transactions::serve),
         Api::OffsetCommit => serve!(offset_commit::serve),
         Api::OffsetDelete => serve!(offset_delete::serve),
         Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
+        Api::TxnOffsetCommit => serve!(txn_offset_commit::serve),
     }))
 }
 
@@ -318,11 +335,25 @@ impl<'c, H: Host> Call<'c, H> {
     /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of
     /// request.
     fn refused(self, refusal: Refusal) -> KafkaError {
+        let is_about_transactional_id = matches!(
+            self.api,
+            Api::FindCoordinator
+                | Api::InitProducerId
+                | Api::AddPartitionsToTxn
+                | Api::AddOffsetsToTxn
+                | Api::EndTxn
+                | Api::DescribeTransactions
+                | Api::ListTransactions
+        );
         let code = match (refusal.cause, self.api) {
-            (_, Api::OffsetCommit | Api::OffsetDelete) => refusal_code(refusal.clone()),
+            (_, Api::OffsetCommit | Api::OffsetDelete | Api::TxnOffsetCommit) => refusal_code(refusal.clone()),
+            (Cause::Forbidden, _) if is_about_transactional_id => transaction::FORBIDDEN,
+            _ if is_about_transactional_id => UNAVAILABLE,
             (Cause::Forbidden, _) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             (_, Api::Produce) => ErrorCode::NOT_ENOUGH_REPLICAS,
-            (_, Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            (_, Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch | Api::DescribeProducers) => {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+            }
             _ => ErrorCode::LEADER_NOT_AVAILABLE,
         };
         KafkaError::new(code, refusal.message)
@@ -357,6 +388,11 @@ impl<'c, H: Host> Call<'c, H> {
 /// Serves the parts of a request, several at a time. The results are in their order.
 async fn for_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
     stream::iter(parts).map(|part| serve(part)).buffered(CONCURRENT_PARTS).collect().await
+}
+
+/// Whether a request with this isolation level sees only committed records.
+fn reads_committed(isolation_level: i8) -> bool {
+    isolation_level != 0
 }
 
 /// Keeps the first part with each key. Returns the keys that there were several parts for.

@@ -1,5 +1,7 @@
 //! OffsetCommit: moves a group's cursors. The coordinator checks the member and writes.
 
+use std::rc::Rc;
+
 use queen_kafka::topic::{Topic, TopicRef};
 use queen_log::kafka::{
     groups::{CommittedOffset, OffsetWrite},
@@ -14,7 +16,7 @@ use super::{Call, Host, membership::member};
 use crate::kafka::{
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
     storage::Storage,
-    topics::Freshness,
+    topics::{Freshness, TopicCopy},
 };
 
 /// The longest metadata, in the units of UTF-16. That is how Apache Kafka counts.
@@ -25,7 +27,7 @@ const ROWS_PER_STEP: usize = 256;
 
 /// The offsets of a request that have passed their checks.
 #[derive(Default)]
-struct Commit {
+pub(super) struct Commit {
     offsets: Vec<OffsetWrite>,
     /// Those that need a cursor in a partition without a row.
     rowless: Vec<(TopicPartition, OffsetWrite)>,
@@ -33,15 +35,12 @@ struct Commit {
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let allowed = call.own_group(request.group_id).map(drop);
-    // A member has read what it commits. A tool may have seen the topic only through another broker.
-    let freshness = if request.generation_id_or_member_epoch < 0 { Freshness::Confirmed } else { Freshness::Cached };
+    let generation = request.generation_id_or_member_epoch;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for RequestTopic { name, partitions } in &request.topics {
         let index_max = partitions.iter().map(|partition| partition.partition_index).max();
         let copy = match allowed {
-            Ok(()) => {
-                call.topic_with(&TopicRef::Name((*name).into()), index_max, freshness).await.map_err(|error| error.code)
-            }
+            Ok(()) => find_topic(call, name, index_max, generation).await,
             Err(code) => Err(code),
         };
         let partitions = partitions.iter().map(|partition| {
@@ -53,7 +52,12 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         });
         topics.push(ResponseTopic { name: (*name).into(), partitions: partitions.collect() });
     }
-    if let Err(code) = commit.send(call, &request).await {
+    let sent = commit.send(call, request.group_id, |offsets| GroupRequest::Commit {
+        member: member(request.member_id, request.group_instance_id),
+        generation,
+        offsets,
+    });
+    if let Err(code) = sent.await {
         let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions
             .filter(|partition| partition.error_code == ErrorCode::NONE)
@@ -62,8 +66,20 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     Response { throttle_time_ms: 0, topics }
 }
 
+/// The topic of offsets up to this partition, which a client commits in this generation.
+pub(super) async fn find_topic(
+    call: Call<'_, impl Host>,
+    name: &str,
+    index_max: Option<i32>,
+    generation: i32,
+) -> Result<Rc<TopicCopy>, ErrorCode> {
+    // A member has read what it commits. A tool may have seen the topic only through another broker.
+    let freshness = if generation < 0 { Freshness::Confirmed } else { Freshness::Cached };
+    call.topic_with(&TopicRef::Name(name.into()), index_max, freshness).await.map_err(|error| error.code)
+}
+
 impl Commit {
-    fn add(&mut self, topic: &Topic, request: &RequestPartition<'_>) -> Result<(), ErrorCode> {
+    pub(super) fn add(&mut self, topic: &Topic, request: &RequestPartition<'_>) -> Result<(), ErrorCode> {
         let (index, metadata) = (topic.index(request.partition_index)?, request.committed_metadata.unwrap_or_default());
         if metadata.len() > METADATA_CHARS_MAX && metadata.encode_utf16().count() > METADATA_CHARS_MAX {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
@@ -81,13 +97,15 @@ impl Commit {
         Ok(())
     }
 
-    async fn send(self, call: Call<'_, impl Host>, request: &Request<'_>) -> Result<(), ErrorCode> {
+    /// Sends the offsets to the group's coordinator, in what `request` makes of them.
+    pub(super) async fn send(
+        self,
+        call: Call<'_, impl Host>,
+        group: &str,
+        request: impl Fn(Vec<OffsetWrite>) -> GroupRequest,
+    ) -> Result<(), ErrorCode> {
         let Self { mut offsets, rowless } = self;
-        let commit = |offsets| {
-            let (member, generation) =
-                (member(request.member_id, request.group_instance_id), request.generation_id_or_member_epoch);
-            call.ask_group(request.group_id, GroupRequest::Commit { member, generation, offsets })
-        };
+        let commit = |offsets| call.ask_group(group, request(offsets));
         for step in rowless.chunks(ROWS_PER_STEP) {
             // Rows are only created for a client that may commit.
             commit(Vec::new()).await?;

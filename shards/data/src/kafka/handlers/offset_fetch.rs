@@ -1,6 +1,8 @@
 //! OffsetFetch: reads a group's cursors from the store, so any broker can serve it.
 //!
 //! An offset that cannot be read is an error of the whole group. Reporting it as -1 would reset the consumer.
+//!
+//! With `require_stable`, a partition whose next offset waits for a transaction has an error, and the client asks again.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -11,29 +13,30 @@ use std::{
 use queen_kafka::topic::TopicRef;
 use queen_log::{
     id::QueueId,
-    kafka::groups::{CommittedOffset, GroupId, QueueOffsets},
+    kafka::{
+        groups::{CommittedOffset, GroupId, QueueOffsets, Ranges},
+        transactions::UnstableOffsets,
+    },
 };
 use queen_wire::kafka::{
     ErrorCode,
     offset_fetch::{Request, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Hangup, Host, UNCHARGED_BYTES, for_each, remove_repeats};
-use crate::{
-    kafka::{
-        groups::{UNAVAILABLE, refusal_code},
-        storage::Storage,
-        topics::{Freshness, TopicCopy},
-    },
-    net::budget::{Charge, UnsentBudget},
+use super::{
+    Call, Hangup, Host, for_each,
+    memory::{RESPONSE_BYTES_MAX, ResponseMemory},
+    remove_repeats,
+};
+use crate::kafka::{
+    groups::{UNAVAILABLE, refusal_code},
+    storage::Storage,
+    topics::{Freshness, TopicCopy},
 };
 
 /// The first version with an error for the whole group, and the first that asks about several groups.
 const GROUP_ERROR_VERSION: i16 = 2;
 const BATCHED_VERSION: i16 = 8;
-
-/// The largest response. The client asks again for the groups that do not fit.
-const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 
 /// What an offset without metadata takes in a frame, and in memory while the frame is built.
 const OFFSET_FRAME_BYTES: usize = 20;
@@ -42,10 +45,24 @@ const OFFSET_MEMORY_BYTES: usize = 100;
 const TOO_LARGE: &str = "refused a large Kafka OffsetFetch";
 const LIMITS: &str = "a response may take 100 MiB, and a sixteenth of a memory limit; ask for fewer partitions";
 
-/// A group's offsets as the store has them, by the name of their topic.
-type Stored = BTreeMap<Arc<str>, (Rc<TopicCopy>, QueueOffsets)>;
+/// A group's offsets as the store has them.
+#[derive(Default)]
+struct Stored {
+    /// By the name of their topic.
+    topics: BTreeMap<Arc<str>, (Rc<TopicCopy>, QueueOffsets)>,
+    /// Empty unless the request requires stable offsets.
+    unstable: UnstableOffsets,
+}
 
-/// What is left of the limits of a response.
+/// A response in the making.
+struct Draft {
+    requires_stable: bool,
+    room: Room,
+    /// That of the groups that are asked for all their offsets. It is only known once they are read.
+    unnamed: ResponseMemory,
+}
+
+/// What is left of the limits of a response. The client asks again for the groups that do not fit.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Room {
     frame_bytes: usize,
@@ -54,7 +71,7 @@ struct Room {
 
 impl Room {
     fn whole(call: Call<'_, impl Host>) -> Self {
-        Self { frame_bytes: FRAME_BYTES_MAX, memory_bytes: call.kafka.config.within_limit(usize::MAX) }
+        Self { frame_bytes: RESPONSE_BYTES_MAX, memory_bytes: call.kafka.config.within_limit(usize::MAX) }
     }
 
     /// How many offsets fit at most.
@@ -73,35 +90,10 @@ impl Room {
     }
 }
 
-/// The memory of the groups that are asked for all their offsets. It is only known once they are read, so it is charged to
-/// the node's budget group by group. That never waits, because other requests may be waiting for what it holds.
-#[derive(Default)]
-struct UnnamedMemory {
-    bytes: usize,
-    charge: Option<Charge>,
-}
-
-impl UnnamedMemory {
-    /// Adds a group, if the budget has room for it.
-    fn try_add(&mut self, budget: &UnsentBudget, group_bytes: usize) -> bool {
-        let bytes = self.bytes + group_bytes;
-        if bytes > UNCHARGED_BYTES {
-            // Only a single charge may be larger than the budget.
-            let had_charge = self.charge.take().is_some();
-            self.charge = budget.charge(bytes);
-            if self.charge.is_none() {
-                self.charge = had_charge.then(|| budget.charge_anyway(self.bytes));
-                return false;
-            }
-        }
-        self.bytes = bytes;
-        true
-    }
-}
-
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Result<Response<'a>, Hangup> {
     remove_repeats(&mut request.groups, |group| group.group_id);
-    let (mut room, mut unnamed) = (Room::whole(call), UnnamedMemory::default());
+    let room = Room::whole(call);
+    let mut draft = Draft { requires_stable: request.require_stable, room, unnamed: ResponseMemory::default() };
     let wanted = request.groups.iter().map(|group| &group.topics).chain([&request.topics]);
     let named: usize = wanted.map(|topics| count_partitions(topics.as_deref())).sum();
     if call.version < GROUP_ERROR_VERSION && named > room.offsets() {
@@ -111,12 +103,12 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     let _memory = call.reserve_bytes(named.min(room.offsets()) * OFFSET_MEMORY_BYTES).await?;
     if call.version < BATCHED_VERSION {
         let ResponseGroup { topics, error_code, .. } =
-            serve_group(call, request.group_id, request.topics, &mut room, &mut unnamed).await;
+            serve_group(call, request.group_id, request.topics, &mut draft).await;
         return Ok(Response { topics, error_code, ..Response::default() });
     }
     let mut groups = Vec::new();
     for group in request.groups {
-        groups.push(serve_group(call, group.group_id, group.topics, &mut room, &mut unnamed).await);
+        groups.push(serve_group(call, group.group_id, group.topics, &mut draft).await);
     }
     Ok(Response { groups, ..Response::default() })
 }
@@ -129,13 +121,12 @@ async fn serve_group<'a>(
     call: Call<'_, impl Host>,
     group: &'a str,
     wanted: Option<Vec<RequestTopic<'a>>>,
-    room: &mut Room,
-    unnamed: &mut UnnamedMemory,
+    draft: &mut Draft,
 ) -> ResponseGroup<'a> {
-    let (topics, error_code) = match answer(call, group, wanted.as_deref(), room, unnamed).await {
+    let (topics, error_code) = match answer(call, group, wanted.as_deref(), draft).await {
         Ok(topics) => (topics, ErrorCode::NONE),
         Err(code) if call.version >= GROUP_ERROR_VERSION => (Vec::new(), code),
-        Err(code) => (named_topics(wanted.as_deref().unwrap_or_default(), Stored::new(), code).collect(), code),
+        Err(code) => (named_topics(wanted.as_deref().unwrap_or_default(), Stored::default(), code).collect(), code),
     };
     ResponseGroup { group_id: group.into(), topics, error_code }
 }
@@ -145,12 +136,11 @@ async fn answer<'a>(
     call: Call<'_, impl Host>,
     group: &str,
     wanted: Option<&[RequestTopic<'a>]>,
-    room: &mut Room,
-    unnamed: &mut UnnamedMemory,
+    Draft { requires_stable, room, unnamed }: &mut Draft,
 ) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
     let group = call.group(group)?;
     if count_partitions(wanted) < room.offsets() {
-        let stored = read(call, group, wanted).await?;
+        let stored = read(call, group, wanted, *requires_stable).await?;
         let fitted = match wanted {
             Some(wanted) => fit(named_topics(wanted, stored, ErrorCode::NONE), *room),
             None => fit(all_topics(stored), *room),
@@ -196,27 +186,37 @@ fn named_topics<'a>(
     wanted.iter().filter_map(move |&RequestTopic { name, .. }| {
         let (mut indexes, mut seen) = (indexes.remove(name)?, HashSet::new());
         indexes.retain(|&index: &i32| seen.insert(index));
-        let mut offsets = stored.remove(name).map(|(topic, rows)| topic.get().committed(&rows)).unwrap_or_default();
-        let partitions =
-            indexes.into_iter().map(|index| entry(index, offsets.remove(&index.cast_unsigned()), error_code));
+        let found = stored.topics.remove(name).map(|(topic, rows)| (rows.queue, topic.get().committed(&rows)));
+        let (queue, mut offsets) = found.unwrap_or_default();
+        let partitions = indexes.into_iter().map(|index| match index.cast_unsigned() {
+            index if stored.unstable.contains(&(queue, index)) => unstable_entry(index),
+            index => entry(index, offsets.remove(&index), error_code),
+        });
         Some(ResponseTopic { name: name.into(), partitions: partitions.collect() })
     })
 }
 
-fn all_topics<'a>(stored: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
-    let topics = stored.into_iter().map(|(name, (topic, rows))| {
+fn all_topics<'a>(Stored { topics, unstable }: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
+    let topics = topics.into_iter().map(move |(name, (topic, rows))| {
         let offsets = topic.get().committed(&rows).into_iter();
-        let partitions = offsets.map(|(index, offset)| entry(index.cast_signed(), Some(offset), ErrorCode::NONE));
+        let partitions = offsets.map(|(index, offset)| {
+            let is_unstable = unstable.contains(&(rows.queue, index));
+            if is_unstable { unstable_entry(index) } else { entry(index, Some(offset), ErrorCode::NONE) }
+        });
         ResponseTopic { name: name.to_string().into(), partitions: partitions.collect() }
     });
     topics.filter(|topic| !topic.partitions.is_empty())
 }
 
-fn entry<'a>(partition_index: i32, offset: Option<CommittedOffset>, error_code: ErrorCode) -> ResponsePartition<'a> {
+fn unstable_entry<'a>(index: u32) -> ResponsePartition<'a> {
+    entry(index, None, ErrorCode::UNSTABLE_OFFSET_COMMIT)
+}
+
+fn entry<'a>(index: u32, offset: Option<CommittedOffset>, error_code: ErrorCode) -> ResponsePartition<'a> {
     let CommittedOffset { next, leader_epoch, metadata } =
         offset.unwrap_or(CommittedOffset { next: -1, leader_epoch: -1, metadata: String::new() });
     ResponsePartition {
-        partition_index,
+        partition_index: index.cast_signed(),
         committed_offset: next,
         committed_leader_epoch: leader_epoch,
         metadata: Some(metadata.into()),
@@ -229,11 +229,23 @@ async fn read(
     call: Call<'_, impl Host>,
     group: GroupId,
     wanted: Option<&[RequestTopic<'_>]>,
+    requires_stable: bool,
 ) -> Result<Stored, ErrorCode> {
     let names = wanted.unwrap_or_default().iter().map(|topic| TopicRef::Name(topic.name.into()));
     let named = find_all(call, names).await?;
-    let queues = wanted.map(|_| named.into_keys().collect());
-    let stored = call.storage().offsets(&call.credential(), group, queues).await.map_err(refusal_code)?;
+    let (storage, credential) = (call.storage(), call.credential());
+    // Read before the cursors. The other way round, a commit in between would be in neither.
+    let unstable = if requires_stable {
+        storage.unstable_offsets(&credential, group.clone()).await.map_err(refusal_code)?
+    } else {
+        UnstableOffsets::new()
+    };
+    let queues = wanted.map(|_| named.keys().copied().collect());
+    let mut stored = storage.offsets(&credential, group, queues).await.map_err(refusal_code)?;
+    // A group's first offsets in a topic may be unstable too.
+    let mut listed: HashSet<_> = stored.iter().map(|offsets| offsets.queue).collect();
+    let first = unstable.iter().filter(|(queue, _)| named.contains_key(queue) && listed.insert(*queue));
+    stored.extend(first.map(|&(queue, _)| QueueOffsets { queue, ranges: Ranges::default(), cursors: Vec::new() }));
     // Read after the cursors, the topics have the partitions of all of them.
     let mut topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue))).await?;
     let by_name = stored.into_iter().filter_map(|offsets| {
@@ -241,7 +253,7 @@ async fn read(
         let name = Arc::clone(&topic.get().row.queue.name);
         Some((name, (topic, offsets)))
     });
-    Ok(by_name.collect())
+    Ok(Stored { topics: by_name.collect(), unstable })
 }
 
 /// Those of the topics that exist.
@@ -256,23 +268,4 @@ async fn find_all(
         copies.extend(found.map_err(refusal_code)?.map(|copy| (copy.get().row.queue.id, Rc::clone(&copy))));
     }
     Ok(copies)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_offsets_of_all_topics_are_charged_while_the_budget_has_room() {
-        const GROUP_BYTES: usize = 2 * UNCHARGED_BYTES;
-        let budget = UnsentBudget::new(3 * GROUP_BYTES as u64);
-        let (mut one, mut other) = (UnnamedMemory::default(), UnnamedMemory::default());
-        assert!(one.try_add(&budget, GROUP_BYTES) && other.try_add(&budget, GROUP_BYTES));
-        assert!(!one.try_add(&budget, 2 * GROUP_BYTES));
-        assert_eq!(budget.used(), 2 * GROUP_BYTES as u64);
-        drop(other);
-        assert!(one.try_add(&budget, 9 * GROUP_BYTES), "a response that is alone may be larger than the budget");
-        drop(one);
-        assert_eq!(budget.used(), 0);
-    }
 }

@@ -94,6 +94,7 @@ fn config(listen: SocketAddr) -> KafkaConfig {
         cluster: None,
         groups: GroupConfig { join_delay_ms: 0, session_min_ms: 1, session_max_ms: 3_600_000 },
         offsets_retention: None,
+        transaction_timeout_max_ms: 900_000,
         default_retention_ms: None,
         store: "memory",
         default_partitions: DefaultWidth::Set(1),

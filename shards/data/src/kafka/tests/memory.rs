@@ -1,4 +1,6 @@
 //! A storage in memory. It notes every call with its credential, and refuses those that a test tells it to.
+//!
+//! It has the rows and the offsets of transactions, but no markers: every record counts at once.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,6 +24,10 @@ use queen_log::{
             TopicUpdate, Watermarks,
         },
         time::TimeTarget,
+        transactions::{
+            ActiveProducer, Decision, ListedTransaction, ProduceTransaction, RowWrite, StagedOffsets,
+            TransactionAnswer, TransactionRequest, TransactionRow, TransactionState, TransactionalId, UnstableOffsets,
+        },
     },
     options::{OptionsPatch, QueueOptions},
     retention::{RecordDeletion, StartChange},
@@ -40,6 +46,9 @@ pub(super) struct Memory(Arc<Mutex<State>>);
 struct State {
     topics: BTreeMap<(TenantId, Arc<str>), Topic>,
     groups: HashMap<GroupId, Group>,
+    transactions: BTreeMap<TransactionalId, TransactionRow>,
+    staged: Vec<StagedOffsets>,
+    fences_before_next_stage: bool,
     nodes: BTreeMap<i32, NodeRow>,
     /// The source of ids and versions.
     counter: u64,
@@ -90,6 +99,11 @@ impl Memory {
         self.state().refusals.insert(name, refusal);
     }
 
+    /// Has another producer take the transactional id just before the next offsets are staged.
+    pub(super) fn fence_before_next_stage(&self) {
+        self.state().fences_before_next_stage = true;
+    }
+
     pub(super) fn set_debt(&self, debt: Debt) {
         self.state().debt = debt;
     }
@@ -133,6 +147,57 @@ impl State {
         self.waiting.drain(..).for_each(Waker::wake);
         self.counter += 1;
         self.counter
+    }
+
+    fn write_group(&mut self, write: GroupWrite) {
+        let before = self.groups.remove(&write.group);
+        let generation = write.presence.generation.max(before.as_ref().map_or(0, |group| group.presence.generation));
+        let (mut offsets, snapshot) = before.map(|group| (group.offsets, group.snapshot)).unwrap_or_default();
+        for change in &write.offsets {
+            if offsets.iter().all(|stored| stored.queue != change.queue) {
+                offsets.push(QueueOffsets { queue: change.queue, ranges: Ranges::default(), cursors: Vec::new() });
+            }
+        }
+        let changes = write.changes(offsets.clone());
+        for (queue, ranges) in changes.queues {
+            let stored = offsets.iter_mut().find(|stored| stored.queue == queue).expect("just added");
+            let is_here = |id| write.offsets.iter().any(|change| (change.queue, change.partition) == (queue, Some(id)));
+            let is_moved = |id| changes.moved.iter().any(|row| row.partition == id);
+            stored.ranges = ranges;
+            stored.cursors.retain(|row| !changes.deleted.contains(&row.partition) && !is_moved(row.partition));
+            stored.cursors.extend(changes.moved.iter().filter(|row| is_here(row.partition)).cloned());
+        }
+        let (presence, snapshot) = (Presence { generation, ..write.presence }, write.snapshot.unwrap_or(snapshot));
+        self.groups.insert(write.group, Group { presence, snapshot, offsets, written: Instant::now() });
+    }
+
+    /// Writes a row, and finishes its transaction if that is decided.
+    fn write_transaction(&mut self, RowWrite { id, expect, mut row }: RowWrite) -> TransactionAnswer {
+        if self.transactions.get(&id).map(|stored| stored.version) != expect {
+            return TransactionAnswer::Conflict;
+        }
+        row.version = self.next_version().cast_signed();
+        if let TransactionState::Ending(decision) = row.state {
+            let is_own = |staged: &mut StagedOffsets| (staged.group.tenant, &staged.id) == (id.tenant, &id.name);
+            let mut own: Vec<_> = self.staged.extract_if(.., is_own).collect();
+            own.retain(|_| decision == Decision::Commit);
+            for StagedOffsets { group, fence, offsets, .. } in own {
+                let presence = self.groups.get(&group).map(|group| group.presence.clone()).unwrap_or_default();
+                self.write_group(GroupWrite {
+                    group,
+                    fence,
+                    presence,
+                    renews_presence: false,
+                    snapshot: None,
+                    offsets,
+                });
+            }
+            row.state = TransactionState::Ended(decision);
+            row.partitions.clear();
+            row.groups.clear();
+        }
+        self.transactions.insert(id, row.clone());
+        TransactionAnswer::Row(Some(row))
     }
 
     fn topics_of(&self, tenant: TenantId) -> impl Iterator<Item = &Topic> {
@@ -311,6 +376,7 @@ impl Storage for Memory {
     fn append(
         &self,
         credential: &Credential,
+        _: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
     ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<>, Refusal> {
         let mut state = self.begin("append", credential)?;
@@ -323,6 +389,7 @@ impl Storage for Memory {
             // A batch begins with its offset.
             partition.batches.push([&base.to_be_bytes(), &part.bytes[8..]].concat().into());
             partition.watermarks.high += part.batch().offsets();
+            partition.watermarks.stable = partition.watermarks.high;
             Ok(BatchOffsets { base, log_start: 0, is_duplicate: false })
         });
         Ok(ready(Ok(results.collect())))
@@ -396,6 +463,28 @@ impl Storage for Memory {
         Ok(offsets)
     }
 
+    async fn unstable_offsets(&self, credential: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal> {
+        let state = self.begin("unstable_offsets", credential)?;
+        let staged = state.staged.iter().filter(|staged| staged.group == group).flat_map(|staged| &staged.offsets);
+        Ok(staged.map(|write| (write.queue, write.index)).collect())
+    }
+
+    async fn stage_offsets(
+        &self,
+        credential: &Credential,
+        offsets: StagedOffsets,
+    ) -> Result<Result<bool, Fenced>, Refusal> {
+        let state = &mut *self.begin("stage_offsets", credential)?;
+        let id = TransactionalId { tenant: credential.tenant, name: Arc::clone(&offsets.id) };
+        let row = state.transactions.get_mut(&id).expect("the handler has read it");
+        if std::mem::take(&mut state.fences_before_next_stage) {
+            (row.producer.epoch, row.state) = (row.producer.epoch + 1, TransactionState::Ended(Decision::Abort));
+        }
+        let is_open = (row.serial, row.state) == (offsets.serial, TransactionState::Open);
+        state.staged.extend(is_open.then_some(offsets));
+        Ok(Ok(is_open))
+    }
+
     async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal> {
         Ok(self.begin("has_snapshot", credential)?.groups.get(&group).is_some_and(|group| !group.snapshot.is_empty()))
     }
@@ -425,26 +514,7 @@ impl Storage for Memory {
         credential: &Credential,
         write: GroupWrite,
     ) -> Result<Result<GroupWritten, Fenced>, Refusal> {
-        let mut state = self.begin("write_group", credential)?;
-        let before = state.groups.remove(&write.group);
-        let generation = write.presence.generation.max(before.as_ref().map_or(0, |group| group.presence.generation));
-        let (mut offsets, snapshot) = before.map(|group| (group.offsets, group.snapshot)).unwrap_or_default();
-        for change in &write.offsets {
-            if offsets.iter().all(|stored| stored.queue != change.queue) {
-                offsets.push(QueueOffsets { queue: change.queue, ranges: Ranges::default(), cursors: Vec::new() });
-            }
-        }
-        let changes = write.changes(offsets.clone());
-        for (queue, ranges) in changes.queues {
-            let stored = offsets.iter_mut().find(|stored| stored.queue == queue).expect("just added");
-            let is_here = |id| write.offsets.iter().any(|change| (change.queue, change.partition) == (queue, Some(id)));
-            let is_moved = |id| changes.moved.iter().any(|row| row.partition == id);
-            stored.ranges = ranges;
-            stored.cursors.retain(|row| !changes.deleted.contains(&row.partition) && !is_moved(row.partition));
-            stored.cursors.extend(changes.moved.iter().filter(|row| is_here(row.partition)).cloned());
-        }
-        let (presence, snapshot) = (Presence { generation, ..write.presence }, write.snapshot.unwrap_or(snapshot));
-        state.groups.insert(write.group, Group { presence, snapshot, offsets, written: Instant::now() });
+        self.begin("write_group", credential)?.write_group(write);
         Ok(Ok(GroupWritten { lacks_snapshot: false }))
     }
 
@@ -465,6 +535,57 @@ impl Storage for Memory {
             after.is_none() && kept.is_some_and(|kept| group.written.elapsed() >= kept)
         };
         Ok(self.state().groups.iter().filter(|(_, group)| is_idle(group)).map(|(id, _)| id.clone()).collect())
+    }
+
+    async fn has_transactions(&self, credential: &Credential) -> Result<bool, Refusal> {
+        self.begin("has_transactions", credential).map(|_| true)
+    }
+
+    async fn transact(
+        &self,
+        credential: &Credential,
+        request: TransactionRequest,
+    ) -> Result<TransactionAnswer, Refusal> {
+        let mut state = self.begin("transact", credential)?;
+        Ok(match request {
+            TransactionRequest::Read(id) => TransactionAnswer::Row(state.transactions.get(&id).cloned()),
+            TransactionRequest::Write(write) => state.write_transaction(write),
+            other => unreachable!("every decision is finished at once, so no exchange asks for {other:?}"),
+        })
+    }
+
+    async fn transaction(
+        &self,
+        credential: &Credential,
+        id: TransactionalId,
+    ) -> Result<Option<TransactionRow>, Refusal> {
+        Ok(self.begin("transaction", credential)?.transactions.get(&id).cloned())
+    }
+
+    /// All are on the first page, and have just begun.
+    async fn list_transactions(
+        &self,
+        credential: &Credential,
+        _: Option<Arc<str>>,
+    ) -> Result<Vec<ListedTransaction>, Refusal> {
+        let state = self.begin("list_transactions", credential)?;
+        let own = state.transactions.iter().filter(|(id, _)| id.tenant == credential.tenant);
+        let listed = own.map(|(id, row)| ListedTransaction {
+            name: Arc::clone(&id.name),
+            producer_id: row.producer.id,
+            state: row.state,
+            age_us: 0,
+        });
+        Ok(listed.collect())
+    }
+
+    /// The tests' batches have no producers.
+    async fn producers(
+        &self,
+        credential: &Credential,
+        partition: TopicPartition,
+    ) -> Result<Option<Vec<ActiveProducer>>, Refusal> {
+        Ok(self.begin("producers", credential)?.topic_of(credential.tenant, &partition).ok().map(|_| Vec::new()))
     }
 
     async fn renew_node(&self, _: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {

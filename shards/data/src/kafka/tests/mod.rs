@@ -4,6 +4,7 @@ mod client;
 mod groups;
 mod listener;
 mod memory;
+mod transactions;
 
 use std::{
     collections::BTreeSet,

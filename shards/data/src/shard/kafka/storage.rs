@@ -5,7 +5,7 @@
 use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use queen_contracts::DurableUsage;
+use queen_contracts::{DurableUsage, Feature};
 use queen_ids::TenantId;
 use queen_log::{
     groups::{GroupAction, GroupChange},
@@ -17,6 +17,10 @@ use queen_log::{
             TopicPartition, TopicRequest, TopicRow, TopicUpdate, TopicWait, index_of,
         },
         time::TimeTarget,
+        transactions::{
+            ActiveProducer, ListedTransaction, ProduceTransaction, StagedOffsets, TransactionAnswer,
+            TransactionRequest, TransactionRow, TransactionalId, UnstableOffsets,
+        },
     },
     options::{Indexing, OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
@@ -36,6 +40,9 @@ use crate::{
 
 const MAINTENANCE: Refusal =
     Refusal { cause: Cause::Maintenance, message: Cow::Borrowed("The broker is in maintenance; try again") };
+
+const UNAVAILABLE: Refusal =
+    Refusal { cause: Cause::Unavailable, message: Cow::Borrowed("The broker's database is unavailable; try again") };
 
 /// The store role, as one shard reaches it.
 pub(crate) struct StoreRole {
@@ -163,6 +170,7 @@ impl Storage for StoreRole {
     fn append(
         &self,
         credential: &Credential,
+        transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
     ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<>, Refusal> {
         let (shard, tenant) = (&self.shard, credential.tenant);
@@ -170,7 +178,7 @@ impl Storage for StoreRole {
             return Err(MAINTENANCE);
         }
         self.check_room(tenant, parts.iter().map(|part| part.bytes.len() as u64).sum())?;
-        let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, parts }));
+        let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, transaction, parts }));
         Ok(answer.map(|answer| match answer.map_err(refusal)? {
             Answer::Produced(results) => Ok(results),
             other => mismatch(other),
@@ -238,6 +246,21 @@ impl Storage for StoreRole {
         }
     }
 
+    async fn unstable_offsets(&self, _: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal> {
+        match run_job(&self.shard, GroupJob::Unstable(group)).await? {
+            GroupOutcome::Unstable(partitions) => Ok(partitions),
+            other => mismatch(other),
+        }
+    }
+
+    async fn stage_offsets(&self, _: &Credential, offsets: StagedOffsets) -> Result<Result<bool, Fenced>, Refusal> {
+        match run_job(&self.shard, GroupJob::Stage(offsets)).await? {
+            GroupOutcome::Staged(is_staged) => Ok(Ok(is_staged)),
+            GroupOutcome::Fenced(fence) => Ok(Err(Fenced(fence))),
+            other => mismatch(other),
+        }
+    }
+
     async fn has_snapshot(&self, _: &Credential, group: GroupId) -> Result<bool, Refusal> {
         match run_job(&self.shard, GroupJob::HasSnapshot(group)).await? {
             GroupOutcome::HasSnapshot(has_snapshot) => Ok(has_snapshot),
@@ -292,6 +315,50 @@ impl Storage for StoreRole {
         }
     }
 
+    async fn has_transactions(&self, _: &Credential) -> Result<bool, Refusal> {
+        self.shard.confirm_feature(Feature::KafkaTransactions).await.ok_or(UNAVAILABLE)
+    }
+
+    async fn transact(&self, _: &Credential, request: TransactionRequest) -> Result<TransactionAnswer, Refusal> {
+        match self.ask(Request::KafkaTransaction(Box::new(request))).await? {
+            Answer::KafkaTransaction(answer) => Ok(*answer),
+            other => mismatch(other),
+        }
+    }
+
+    async fn transaction(
+        &self,
+        credential: &Credential,
+        id: TransactionalId,
+    ) -> Result<Option<TransactionRow>, Refusal> {
+        match self.transact(credential, TransactionRequest::Read(id)).await? {
+            TransactionAnswer::Row(row) => Ok(row),
+            other => mismatch(other),
+        }
+    }
+
+    async fn list_transactions(
+        &self,
+        credential: &Credential,
+        after: Option<Arc<str>>,
+    ) -> Result<Vec<ListedTransaction>, Refusal> {
+        match self.transact(credential, TransactionRequest::List(credential.tenant, after)).await? {
+            TransactionAnswer::Page(page) => Ok(page),
+            other => mismatch(other),
+        }
+    }
+
+    async fn producers(
+        &self,
+        credential: &Credential,
+        partition: TopicPartition,
+    ) -> Result<Option<Vec<ActiveProducer>>, Refusal> {
+        match self.transact(credential, TransactionRequest::Producers(credential.tenant, partition)).await? {
+            TransactionAnswer::Producers(producers) => Ok(producers),
+            other => mismatch(other),
+        }
+    }
+
     async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {
         match run_job(&self.shard, GroupJob::Heartbeat(cluster.into(), row)).await? {
             GroupOutcome::Nodes(rows) => Ok(rows),
@@ -337,11 +404,12 @@ async fn read_groups(shard: &Shard, tenant: TenantId, name: Option<&str>) -> Res
 
 /// The client is not told the details, which may name the database.
 fn refusal(failure: Failure) -> Refusal {
-    let message = match failure {
-        Failure::Overloaded => "The broker's database is overloaded; try again",
-        _ => "The broker's database is unavailable; try again",
-    };
-    Refusal { cause: Cause::Unavailable, message: message.into() }
+    match failure {
+        Failure::Overloaded => {
+            Refusal { cause: Cause::Unavailable, message: "The broker's database is overloaded; try again".into() }
+        }
+        _ => UNAVAILABLE,
+    }
 }
 
 #[track_caller]

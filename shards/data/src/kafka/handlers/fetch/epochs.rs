@@ -5,15 +5,15 @@ use queen_log::kafka::{epochs::EpochEnd, request::ConsumerState};
 use queen_wire::kafka::fetch::{EpochEndOffset, RequestPartition};
 
 /// What a request says of its consumer.
-pub(super) fn consumer_of(request: &RequestPartition) -> ConsumerState {
+pub(super) fn consumer_of(request: &RequestPartition, reads_committed: bool) -> ConsumerState {
     let [current_epoch, last_epoch] =
         [request.current_leader_epoch, request.last_fetched_epoch].map(|epoch| (epoch >= 0).then_some(epoch));
-    ConsumerState { current_epoch, last_epoch, ..ConsumerState::default() }
+    ConsumerState { reads_committed, current_epoch, last_epoch, ..ConsumerState::default() }
 }
 
-/// Whether a consumer at the high watermark may have come there over records that are lost. Only storage can tell.
-pub(super) fn may_have_diverged(consumer: &ConsumerState, topic: &Topic, index: u32, high: u64) -> bool {
-    consumer.last_epoch.is_some() && consumer.divergence(high, &topic.epochs(index), high) != Ok(None)
+/// Whether a consumer with nothing left to read may have come there over records that are lost. Only storage can tell.
+pub(super) fn may_have_diverged(consumer: &ConsumerState, topic: &Topic, index: u32, offset: u64, high: u64) -> bool {
+    consumer.last_epoch.is_some() && consumer.divergence(offset, &topic.epochs(index), high) != Ok(None)
 }
 
 /// The field of the response.

@@ -22,14 +22,15 @@ pub(in crate::kafka) struct IdleFetch {
     /// What it has asked for, if it has no session.
     pub(super) positions_hash: Option<u64>,
     pub(super) version: i16,
+    pub(super) reads_committed: bool,
     pub(super) response: Bytes,
 }
 
 impl IdleFetch {
-    /// Takes the client's last fetch, if it was idle and the shard still follows its topics.
-    pub(super) fn take(call: Call<'_, impl Host>) -> Option<Self> {
-        let idle =
-            call.client.idle_fetch.take().filter(|idle| idle.version == call.version && call.authorize().is_ok())?;
+    /// Takes the client's last fetch, if it was idle, is of the same kind, and the shard still follows its topics.
+    pub(super) fn take(call: Call<'_, impl Host>, reads_committed: bool) -> Option<Self> {
+        let is_alike = |idle: &Self| (idle.version, idle.reads_committed) == (call.version, reads_committed);
+        let idle = call.client.idle_fetch.take().filter(|idle| is_alike(idle) && call.authorize().is_ok())?;
         idle.seen.iter().all(|(copy, _)| copy.keep_following(call.kafka.host.now_ms())).then_some(idle)
     }
 

@@ -1,7 +1,7 @@
 //! Fetch: reads batches, or waits for them.
 //!
 //! The shard's copies of the topics say which partitions have something new. Only those are read from storage, so a
-//! fetch that waits costs it nothing.
+//! fetch that waits costs it nothing. For a reader of committed records, nothing is new behind the last stable offset.
 
 mod epochs;
 mod idle;
@@ -28,7 +28,7 @@ use queen_wire::kafka::{
 };
 
 pub(in crate::kafka) use self::idle::IdleFetch;
-use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of};
+use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of, reads_committed};
 use crate::{
     kafka::{
         storage::{Cause, Refusal},
@@ -45,6 +45,7 @@ const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 /// One look at the partitions of a fetch.
 #[derive(Default)]
 struct Round {
+    reads_committed: bool,
     /// One for each partition, in the order of the set.
     results: Vec<Result<PartitionBatches, ErrorCode>>,
     /// The partitions that have to be read.
@@ -73,7 +74,8 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
         [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
     let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });
     let (deadline, positions_hash) = (Instant::now() + wait, positions_hash(&request));
-    let mut idle = IdleFetch::take(call).filter(|_| !wait.is_zero());
+    let reads_committed = reads_committed(request.isolation_level);
+    let mut idle = IdleFetch::take(call, reads_committed).filter(|_| !wait.is_zero());
     if let Some(idle) = idle.take_if(|idle| positions_hash.is_some() && idle.positions_hash == positions_hash)
         && !has_changed(call, &idle.seen, deadline).await
     {
@@ -91,7 +93,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
     let mut round = match idle.filter(|idle| only_waits && session_id != 0 && idle.session_id == session_id) {
         // A round without results reports no partition.
         Some(idle) if !has_changed(call, &idle.seen, deadline).await => Round { seen: idle.seen, ..Round::default() },
-        _ => gather(call, &set, min_bytes..=max_bytes, deadline).await,
+        _ => gather(call, &set, reads_committed, min_bytes..=max_bytes, deadline).await,
     };
     let charge = round.fit_to_budget(call).await;
     if round.bytes > 0 {
@@ -99,18 +101,24 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
     }
     let chunks = respond(call, set, round.results);
     if round.bytes == 0 && !round.is_withheld && !round.is_final && !wait.is_zero() {
-        let response = chunks[0].clone();
-        IdleFetch { seen: round.seen, session_id, positions_hash, version: call.version, response }.keep(call);
+        let (version, response) = (call.version, chunks[0].clone());
+        IdleFetch { seen: round.seen, session_id, positions_hash, version, reads_committed, response }.keep(call);
     }
     Frame { chunks, charge }
 }
 
 /// Looks at the partitions until they have enough bytes, or the time is over.
-async fn gather(call: Call<'_, impl Host>, set: &FetchSet, bytes: RangeInclusive<usize>, deadline: Instant) -> Round {
+async fn gather(
+    call: Call<'_, impl Host>,
+    set: &FetchSet,
+    reads_committed: bool,
+    bytes: RangeInclusive<usize>,
+    deadline: Instant,
+) -> Round {
     // A fetch that does not wait would miss an update that is on its way.
     let freshness = if Instant::now() < deadline { Freshness::Followed } else { Freshness::Confirmed };
     loop {
-        let mut round = Round::default();
+        let mut round = Round { reads_committed, ..Round::default() };
         for topic in &set.topics {
             round.add_topic(call, topic, freshness).await;
         }
@@ -158,9 +166,11 @@ impl Round {
         let index = topic.index(request.partition)?;
         topic.check_leader_epoch(index, request.current_leader_epoch)?;
         let offset = u64::try_from(request.fetch_offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
-        let (watermarks, consumer) = (topic.watermarks(index), epochs::consumer_of(request));
+        let (watermarks, consumer) = (topic.watermarks(index), epochs::consumer_of(request, self.reads_committed));
+        let Watermarks { high, stable, .. } = watermarks;
+        let end = if self.reads_committed { stable } else { high };
         // The copy may be behind, so only storage can say that an offset is too high.
-        if offset != watermarks.high || epochs::may_have_diverged(&consumer, topic, index, offset) {
+        if !(end..=high).contains(&offset) || epochs::may_have_diverged(&consumer, topic, index, offset, high) {
             let max_bytes = request.partition_max_bytes.max(0) as usize;
             let entry = ConsumeEntry { from: topic.partition(index), offset, max_bytes, consumer };
             self.reads.push(Read { turn: partition.turn(), place: self.results.len(), entry });
@@ -274,7 +284,7 @@ fn describe(
     match result {
         Ok(batches) => {
             response.high_watermark = batches.watermarks.high.cast_signed();
-            response.last_stable_offset = response.high_watermark;
+            response.last_stable_offset = batches.watermarks.stable.cast_signed();
             response.log_start_offset = batches.watermarks.log_start.cast_signed();
             response.diverging_epoch = epochs::diverging_epoch(batches.divergence);
             if let bytes @ 1.. = size_bytes(batches) {

@@ -36,13 +36,14 @@ impl Checker {
         &self,
         call: Call<'_, impl Host>,
         bytes: Bytes,
+        has_transactional_id: bool,
         rules: BatchRules,
     ) -> Result<Bytes, BatchError> {
         if self.busy.get() >= TURN {
             self.busy.take();
             rt::yield_now().await;
         }
-        let (batch, now_ms) = (check_header(&bytes, call.version, rules)?, unix_ms());
+        let (batch, now_ms) = (check_header(&bytes, call.version, has_transactional_id, rules)?, unix_ms());
         let (quick, quick_time) =
             timed(|| if self.was_large.get() { None } else { check_records_quickly(batch, rules, now_ms) });
         self.busy.update(|busy| busy + quick_time);

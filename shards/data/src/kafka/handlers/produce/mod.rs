@@ -1,6 +1,7 @@
 //! Produce: checks the batches, hands them to storage without a copy, and answers when they are durable.
 
 mod check;
+mod transactional;
 
 use std::{
     cell::RefCell,
@@ -27,7 +28,7 @@ use queen_wire::kafka::{
     produce::{RecordError, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use self::check::Checker;
+use self::{check::Checker, transactional::Transaction};
 use super::{Call, Frame, Hangup, Host, Reply};
 use crate::{
     kafka::{
@@ -80,6 +81,7 @@ struct Draft {
     parts: Vec<ProducePart>,
     /// One for each part.
     origins: Vec<Origin>,
+    transaction: Transaction,
     /// The number of bad records that the response names, and what they hold of the budget for responses.
     record_errors: usize,
     charges: Vec<Charge>,
@@ -92,6 +94,7 @@ struct Origin {
     partition: usize,
     sequence: Sequence,
     usage: DurableUsage,
+    is_transactional: bool,
 }
 
 pub(super) async fn serve<'c>(
@@ -100,8 +103,10 @@ pub(super) async fn serve<'c>(
     frame: &Bytes,
 ) -> Result<Reply<'c>, Hangup> {
     let (mut draft, acks) = (Draft::default(), request.acks);
+    // Some clients send an empty id for none.
+    let transactional_id = request.transactional_id.filter(|name| !name.is_empty());
     for topic in &request.topic_data {
-        draft.add_topic(call, topic, acks, frame).await;
+        draft.add_topic(call, topic, transactional_id, acks, frame).await;
     }
     let mut submitted = None;
     if !draft.parts.is_empty() {
@@ -130,7 +135,14 @@ pub(super) async fn serve<'c>(
 
 impl Draft {
     /// Checks the batches for one topic.
-    async fn add_topic(&mut self, call: Call<'_, impl Host>, request: &RequestTopic<'_>, acks: i16, frame: &Bytes) {
+    async fn add_topic(
+        &mut self,
+        call: Call<'_, impl Host>,
+        request: &RequestTopic<'_>,
+        transactional_id: Option<&str>,
+        acks: i16,
+        frame: &Bytes,
+    ) {
         let topic = TopicRef::new(request.name, request.topic_id);
         let index_max = request.partition_data.iter().map(|partition| partition.index).max();
         let copy = match acks {
@@ -149,7 +161,13 @@ impl Draft {
             let checked = async {
                 let copy = copy.as_ref().map_err(KafkaError::clone)?;
                 let (to, rules) = (copy.get().partition(copy.get().index(partition.index)?), copy.get().rules);
-                let part = ProducePart { to, bytes: state.checker.check(call, bytes, rules).await?, has_predecessor };
+                let bytes = state.checker.check(call, bytes, transactional_id.is_some(), rules).await?;
+                let part = ProducePart { to, bytes, has_predecessor };
+                if let Some(name) = transactional_id
+                    && part.batch().is_transactional()
+                {
+                    self.transaction.admit(call, name).await?;
+                }
                 if rules.has_append_time {
                     response.log_append_time_ms = part.batch().time_max_ms();
                 }
@@ -163,6 +181,7 @@ impl Draft {
                         partition: responses.len(),
                         sequence,
                         usage,
+                        is_transactional: transactional_id.is_some() && part.batch().is_transactional(),
                     });
                     self.parts.push(part);
                 }
@@ -201,7 +220,8 @@ impl Draft {
         call: Call<'_, H>,
         booking: Booking<'_, H>,
     ) -> Option<impl Future<Output = Appended> + use<H>> {
-        let appended = call.storage().append(&call.credential(), std::mem::take(&mut self.parts));
+        let (transaction, parts) = (self.transaction.take(), std::mem::take(&mut self.parts));
+        let appended = call.storage().append(&call.credential(), transaction, parts);
         let appended = appended.map_err(|refusal| self.refuse_all(call, refusal)).ok()?;
         self.response.throttle_time_ms = booking.confirm() as i32;
         Some(appended)
@@ -229,7 +249,12 @@ impl Draft {
                     call.kafka.counters.borrow_mut().produced += origin.usage;
                     call.client.producer.settle(origin.sequence, ErrorCode::NONE);
                 }
-                Err(error) => refuse(call, response, origin.sequence, code_of(error).into()),
+                Err(error) => refuse(
+                    call,
+                    response,
+                    origin.sequence,
+                    transactional::explain(call, error, origin.is_transactional),
+                ),
             }
         }
     }
@@ -253,10 +278,13 @@ pub(super) fn code_of(error: PartitionError) -> ErrorCode {
         PartitionError::UnknownTopic => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         PartitionError::OutOfOrder => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         PartitionError::OldEpoch => ErrorCode::INVALID_PRODUCER_EPOCH,
+        PartitionError::UnknownTransaction => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
+        PartitionError::NotInTransaction | PartitionError::TransactionFull => ErrorCode::INVALID_TXN_STATE,
         PartitionError::OutOfRange => ErrorCode::OFFSET_OUT_OF_RANGE,
         PartitionError::OldLeaderEpoch => ErrorCode::FENCED_LEADER_EPOCH,
         PartitionError::Damaged => ErrorCode::KAFKA_STORAGE_ERROR,
-        PartitionError::Unavailable => ErrorCode::NOT_ENOUGH_REPLICAS,
+        // Not all clients would send the batch again for CONCURRENT_TRANSACTIONS.
+        PartitionError::Unavailable | PartitionError::TransactionBusy => ErrorCode::NOT_ENOUGH_REPLICAS,
         PartitionError::InDoubt => ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
     }
 }

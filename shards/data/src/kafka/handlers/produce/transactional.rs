@@ -1,0 +1,66 @@
+//! The transaction of a produce request. Storage checks the producer against the row of its id, at any broker.
+
+use queen_kafka::{
+    KafkaError,
+    transaction::{Refusal, check_id},
+};
+use queen_log::kafka::{request::PartitionError, transactions::ProduceTransaction};
+use queen_wire::kafka::ErrorCode;
+
+use super::{Call, Host, code_of};
+
+/// The first version that knows `TRANSACTION_ABORTABLE`, and the first whose batches add their partitions (KIP-890).
+const ABORTABLE_VERSION: i16 = 11;
+const ADDING_VERSION: i16 = 12;
+
+/// What a request's transactional batches belong to, or why they are refused. `None` before the first of them: without one,
+/// its transactional id means nothing.
+#[derive(Default)]
+pub(super) struct Transaction(Option<Box<Result<ProduceTransaction, KafkaError>>>);
+
+impl Transaction {
+    /// Checks that the request may have a transactional batch.
+    pub(super) async fn admit(&mut self, call: Call<'_, impl Host>, name: &str) -> Result<(), KafkaError> {
+        let found = match &self.0 {
+            Some(found) => found,
+            // Boxed, so that the future of every produce request does not grow by it.
+            None => self.0.insert(Box::new(Box::pin(find(call, name)).await)),
+        };
+        found.as_ref().as_ref().map(drop).map_err(KafkaError::clone)
+    }
+
+    /// The transaction, if a batch was admitted to it.
+    pub(super) fn take(&mut self) -> Option<ProduceTransaction> {
+        self.0.take()?.ok()
+    }
+}
+
+async fn find(call: Call<'_, impl Host>, name: &str) -> Result<ProduceTransaction, KafkaError> {
+    call.check_transactions_are_on().await?;
+    check_id(name).map_err(|refusal| KafkaError::new(ErrorCode::INVALID_PRODUCER_ID_MAPPING, refusal))?;
+    Ok(ProduceTransaction { id: name.into(), adds_partitions: call.version >= ADDING_VERSION })
+}
+
+/// The error for a batch that storage has refused, with a reason if a transaction is the cause.
+pub(super) fn explain(call: Call<'_, impl Host>, error: PartitionError, is_transactional: bool) -> KafkaError {
+    let code = code_of(error);
+    let abortable = if call.version >= ABORTABLE_VERSION { ErrorCode::TRANSACTION_ABORTABLE } else { code };
+    match error {
+        PartitionError::UnknownTransaction => KafkaError::new(code, Refusal::UnknownProducer),
+        PartitionError::OldEpoch if is_transactional => KafkaError::new(code, Refusal::Fenced),
+        PartitionError::NotInTransaction if is_transactional => {
+            KafkaError::new(abortable, "The partition has not been added to an open transaction")
+        }
+        PartitionError::NotInTransaction => KafkaError::new(
+            code,
+            "The producer has an open transaction in the partition, but the batch is not part of it",
+        ),
+        PartitionError::TransactionFull => KafkaError::new(abortable, Refusal::TooManyPartitions),
+        PartitionError::TransactionBusy => {
+            let reason = "Too many transactions are open (QUEEN_KAFKA_TXN_MAX_OPEN), or the last one is still ending";
+            call.warn("delayed a Kafka transaction", reason);
+            KafkaError::new(code, reason)
+        }
+        _ => code.into(),
+    }
+}

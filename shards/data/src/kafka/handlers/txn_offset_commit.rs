@@ -1,0 +1,86 @@
+//! TxnOffsetCommit: stages a group's offsets until their transaction ends.
+//!
+//! Clients send it to the coordinator of the group, which checks the member and writes. The producer is checked here,
+//! because any broker can read the row of its id.
+
+use queen_kafka::transaction::{Refusal, TransactionCall, producer_of};
+use queen_log::kafka::transactions::{Serial, TransactionalId};
+use queen_wire::kafka::{
+    ErrorCode, offset_commit,
+    txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
+};
+
+use super::{
+    Call, Host,
+    membership::member,
+    offset_commit::{Commit, find_topic},
+};
+use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
+
+pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
+    let transaction = find_transaction(call, &request).await;
+    let (mut commit, mut topics) = (Commit::default(), Vec::new());
+    for RequestTopic { name, partitions } in &request.topics {
+        let index_max = partitions.iter().map(|partition| partition.partition_index).max();
+        let copy = match &transaction {
+            Ok(_) => find_topic(call, name, index_max, request.generation_id).await,
+            Err(code) => Err(*code),
+        };
+        let partitions = partitions.iter().map(|partition| {
+            let offset = offset_commit::RequestPartition {
+                partition_index: partition.partition_index,
+                committed_offset: partition.committed_offset,
+                committed_leader_epoch: partition.committed_leader_epoch,
+                committed_metadata: partition.committed_metadata,
+            };
+            let added = copy.clone().and_then(|copy| commit.add(&copy.get(), &offset));
+            ResponsePartition { partition_index: offset.partition_index, error_code: added.err().unwrap_or_default() }
+        });
+        topics.push(ResponseTopic { name: (*name).into(), partitions: partitions.collect() });
+    }
+    if let Ok((id, serial)) = transaction
+        && let Err(code) = stage(call, &request, id, serial, commit).await
+    {
+        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions
+            .filter(|partition| partition.error_code == ErrorCode::NONE)
+            .for_each(|partition| partition.error_code = code);
+    }
+    Response { throttle_time_ms: 0, topics }
+}
+
+/// The producer's open transaction, which has the group. In the newer protocol, this adds it.
+async fn find_transaction(
+    call: Call<'_, impl Host>,
+    request: &Request<'_>,
+) -> Result<(TransactionalId, Serial), ErrorCode> {
+    let id = call.transactional_id(request.transactional_id).await?;
+    let (producer, group) =
+        (producer_of(request.producer_id, request.producer_epoch), call.own_group(request.group_id)?);
+    let accepted =
+        call.transact(id.clone(), TransactionCall::commit_offsets(producer, group.name, call.version)).await?;
+    Ok((id, accepted.serial))
+}
+
+async fn stage(
+    call: Call<'_, impl Host>,
+    request: &Request<'_>,
+    id: TransactionalId,
+    serial: Serial,
+    commit: Commit,
+) -> Result<(), ErrorCode> {
+    let staged = commit.send(call, request.group_id, |offsets| GroupRequest::Stage {
+        member: member(request.member_id, request.group_instance_id),
+        generation: request.generation_id,
+        stage: Stage { id: id.name.clone(), serial, offsets },
+    });
+    match staged.await {
+        // The transaction has ended meanwhile. Its row says whether the producer is fenced.
+        Err(NOT_STAGED) => {
+            let producer = producer_of(request.producer_id, request.producer_epoch);
+            call.transact(id, TransactionCall::CheckGroup(producer, request.group_id.into())).await?;
+            Err(call.code_for(Refusal::GroupNotAdded))
+        }
+        staged => staged,
+    }
+}
