@@ -12,6 +12,8 @@
 //!   long. So a statement whose snapshot lacks the newer segments has ended before the older ones are removed. It only
 //!   needs their keys, so large ones are emptied at once.
 //!
+//! An aborted transaction's range goes when the segment with its marker may, or would if it were not the newest.
+//!
 //! A partition's row also has the size of its log, as far as a [step](queen_log::retention::Trim) has measured it. Appends
 //! do not write that row. Whatever moves the start subtracts the segments that it passes.
 

@@ -117,7 +117,7 @@ impl Access {
     ) -> Result<Candidate, ConnectError> {
         let mark = random::number().to_string();
         let Dialled { client, task, cut } = self.dial(address, purpose, &mark, has_answered).await?;
-        let greeting = Greeting::read(&client).await?;
+        let greeting = Greeting::read(&client, &mark).await?;
         if greeting.is_standby || greeting.is_read_only {
             // The task says goodbye to the server.
             task.detach();
@@ -167,12 +167,13 @@ impl Access {
 }
 
 impl Greeting {
-    async fn read(client: &Client) -> Result<Self, ConnectError> {
+    async fn read(client: &Client, mark: &str) -> Result<Self, ConnectError> {
         let setting = |name: &str| format!("pg_catalog.current_setting('{name}', true)");
         let mut columns = vec!["pg_catalog.pg_is_in_recovery()".to_owned(), STARTED_US.to_owned()];
         columns.extend([MARK, "transaction_read_only", "search_path"].map(setting));
         columns.extend(RESTORED.iter().map(|(name, _)| setting(name)));
-        let sql = format!("{}; SELECT {}; COMMIT", settings::begin_with_timeout(), columns.join(", "));
+        let (begin, announce) = (settings::begin_with_timeout(), settings::announce_features(mark));
+        let sql = format!("{begin}; {announce}; SELECT {}; COMMIT", columns.join(", "));
         let row = client.simple_query(&sql).await?.into_iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) if row.len() == columns.len() => Some(row),
             _ => None,

@@ -10,11 +10,11 @@ use tokio_postgres::types::Type;
 
 use super::{
     create::{self, NewQueue},
-    epochs, groups, kafka_groups, keys, load,
+    epochs, groups, kafka_groups, kafka_transactions, keys, load,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     queue_mode, reclaim, retain,
     session::{QueryError, Session, Sql},
-    traces,
+    staged_offsets, traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
 };
 use crate::{options_text, random};
@@ -30,9 +30,9 @@ const CHANGE: Sql = Sql {
         RETURNING 1",
     types: &[Type::UUID, Type::INT8, Type::TEXT, Type::TEXT, Type::BOOL, Type::TEXT],
 };
-/// Deletes a queue and everything but its segments. Those are found later by the partition ids in `dropped_partition`,
-/// since concurrent statements may still write some. The queue's own id is noted there too, so that other brokers learn
-/// of the deletion even if they know none of its partitions.
+/// Deletes a queue and everything but its segments and aborted ranges. Those are found later by the partition ids in
+/// `dropped_partition`, since concurrent statements may still write some. The queue's own id is noted there too, so that
+/// other brokers learn of the deletion even if they know none of its partitions.
 ///
 /// The queue is named by the columns of all its indexes, so any of them finds it at once.
 const DELETE: Sql = Sql {
@@ -90,10 +90,7 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
         Admin::Configure { id, must_exist, tenant, name, patch } => {
             configure(session, *id, *must_exist, *tenant, name, patch).await
         }
-        Admin::Delete { tenant, name } => {
-            let rows = session.query(&DELETE, &[&Id::from(*tenant), &&**name]).await?;
-            Ok(AdminOutcome::Deleted(rows.first().map(|row| id(row, 0)).transpose()?))
-        }
+        Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(session, *tenant, name).await?)),
         Admin::Extend { tenant, lease, for_us } => extend(session, *tenant, *lease, *for_us).await,
         Admin::Retain(step) => retain::retain(session, step).await,
         Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(session, step).await?)),
@@ -102,11 +99,14 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
         }
         Admin::Reclaim { limit } => Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(session, *limit).await? }),
         Admin::Prune { limit } => {
-            let more = keys::prune(session, *limit).await? | traces::prune(session, *limit).await?;
+            let more = keys::prune(session, *limit).await?
+                | traces::prune(session, *limit).await?
+                | kafka_transactions::prune(session, *limit).await?;
             Ok(AdminOutcome::Pruned { more })
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(session, step).await?)),
         Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(session, job).await?)),
+        Admin::KafkaTransactions(_) => unreachable!("they choose their own connections"),
         Admin::BeginEpochs(queue, losses) => {
             Ok(AdminOutcome::EpochsBegun(epochs::begin(session, *queue, losses).await?))
         }
@@ -156,6 +156,16 @@ async fn configure(
             return Ok(AdminOutcome::Configured(queue, groups));
         }
     }
+}
+
+async fn delete(session: &Session, tenant: TenantId, name: &str) -> Result<Option<QueueId>, QueryError> {
+    let Some(row) = session.query(&DELETE, &[&Id::from(tenant), &name]).await?.pop() else { return Ok(None) };
+    let queue = id(&row, 0)?;
+    // The queue is gone in any case, and the offsets would go with their transactions.
+    if let Err(error) = staged_offsets::forget_queue(session, tenant, queue).await {
+        tracing::debug!("staged offsets of a deleted queue not removed yet: {error}");
+    }
+    Ok(Some(queue))
 }
 
 async fn extend(session: &Session, tenant: TenantId, lease: LeaseId, for_us: i64) -> Result<AdminOutcome, QueryError> {

@@ -9,6 +9,7 @@ use queen_log::store::{Batch, Committed};
 use tokio_postgres::types::Type;
 
 use super::{
+    aborted,
     columns::Columns,
     commit::insert_segments,
     lookup::segment_at,
@@ -17,27 +18,36 @@ use super::{
 };
 
 /// Returns the segments that were written, and the time.
-const APPEND: Sql = Sql {
-    text: concat!(
-        "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us)
+macro_rules! append_segments {
+    ($($visibility:literal: $($type:expr),+)?) => {
+        Sql {
+            text: concat!(
+                "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us)
     ",
-        insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11"),
-        "partition_id, stamp_us, (SELECT now_us FROM clock)"
-    ),
-    types: &[
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT8_ARRAY,
-    ],
-};
+                insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11" $(, $visibility)?),
+                "partition_id, stamp_us, (SELECT now_us FROM clock)"
+            ),
+            types: &[
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::INT8_ARRAY,
+                $($($type,)+)?
+            ],
+        }
+    };
+}
+const APPEND: Sql = append_segments!();
+const APPEND_WITH_VISIBILITY: Sql =
+    append_segments!("$12, $13, $14": Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY);
+
 /// Returns those segments of a batch that are stored, and the time in any case.
 const MARKED: Sql = Sql {
     text: concat!(
@@ -57,7 +67,8 @@ pub(super) async fn append(session: &Session, batch: &Batch, is_retry: bool) -> 
     let mut committed = Committed { now_us: 0, stamps: vec![None; batch.appends.len()], cursors: Vec::new() };
     let mut columns = Columns::default();
     columns.add_appends(batch.appends.iter());
-    apply_rows(&mut committed, batch, &session.query(&APPEND, &columns.after(&[])).await?)?;
+    let sql = if columns.add_visibility(batch.appends.iter()) { &APPEND_WITH_VISIBILITY } else { &APPEND };
+    apply_rows(&mut committed, batch, &aborted::commit_with(session, sql, &columns.after(&[]), &batch.appends).await?)?;
     let left_out = committed.stamps.iter().filter(|stamp| stamp.is_none()).count();
     // If nothing was written, there is no row, and so no time.
     if left_out == batch.appends.len() || left_out > 0 && is_retry {

@@ -10,6 +10,7 @@
 //! 6. [`WRITE`] finds the bundles of which a part does not fit. Of the others, it writes what is left: cursors, keys, dead
 //!    letters and receipts. If the bundles have only keys, [`WRITE_KEYS`] does.
 //! 7. [`UNDO`] deletes the segments and new cursors of the bundles that do not fit.
+//! 8. [`aborted::STORE`] stores the aborted transactions of the segments that are left.
 //!
 //! Each statement sees what was committed before it began. So a statement that has waited for a lock must not be the one
 //! that reads what the lock protects. Every broker takes its locks in this order, and batches take theirs in the same one.
@@ -25,6 +26,7 @@ use queen_log::{
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
+    aborted,
     columns::Columns,
     commit::{
         BundleOutcomes, Outcome, cursor_place, insert_cursors, insert_letters, insert_segments, lock_cursors,
@@ -104,25 +106,33 @@ const OPEN: Sql = Sql {
         WHERE id = $1 AND batch = $2 - 1 AND NOT closed",
     types: &[Type::UUID, Type::INT8],
 };
-/// Parameters: 1 lane, 2 batch; 3-13 appends.
-const APPEND: Sql = Sql {
-    text: concat!("WITH ", clock!(), " ", insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13"), "1"),
-    types: &[
-        Type::UUID,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT8_ARRAY,
-    ],
-};
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-16 the visibility behind them, if any has one.
+macro_rules! append_segments {
+    ($($visibility:literal: $($type:expr),+)?) => {
+        Sql {
+            text: concat!("WITH ", clock!(), " ", insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?), "1"),
+            types: &[
+                Type::UUID,
+                Type::INT8,
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::INT8_ARRAY,
+                $($($type,)+)?
+            ],
+        }
+    };
+}
+const APPEND: Sql = append_segments!();
+const APPEND_WITH_VISIBILITY: Sql =
+    append_segments!("$14, $15, $16": Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY);
 /// Parameters: 1 lane, 2 batch; 3-17 cursors.
 const CURSORS: Sql = Sql {
     text: concat!(
@@ -388,7 +398,11 @@ impl<'a> Parts<'a> {
     pub(super) async fn commit(&self, session: &Session, lane: Id, batch: i64) -> Result<Option<Outcome>, QueryError> {
         let first: [&(dyn ToSql + Sync); 2] = [&lane, &batch];
         let (mut appends, mut cursors) = (Columns::default(), Columns::default());
-        appends.add_appends(self.appends.iter().map(|(_, append)| *append));
+        let segments = self.appends.iter().map(|(_, append)| *append);
+        appends.add_appends(segments.clone());
+        let append = if appends.add_visibility(segments.clone()) { &APPEND_WITH_VISIBILITY } else { &APPEND };
+        let ranges = aborted::columns(segments);
+        let ranges = ranges.as_ref().map(|ranges| ranges.after(&[]));
         cursors.add_cursors(self.cursors.iter().map(|(_, cursor)| *cursor));
         let (writes, undo) = (self.write_columns(), self.undo_columns());
         let (appends, cursors, writes) = (appends.after(&first), cursors.after(&first), writes.after(&first));
@@ -403,7 +417,7 @@ impl<'a> Parts<'a> {
         }
         steps.push((&OPEN, &first));
         if !self.appends.is_empty() {
-            steps.push((&APPEND, &appends));
+            steps.push((append, &appends));
         }
         if !self.cursors.is_empty() {
             steps.push((&CURSORS, &cursors));
@@ -415,6 +429,9 @@ impl<'a> Parts<'a> {
         steps.push((if self.has_only_keys() { &WRITE_KEYS } else { &WRITE }, &writes));
         if !self.appends.is_empty() || !self.cursors.is_empty() {
             steps.push((&UNDO, &undo));
+        }
+        if let Some(ranges) = &ranges {
+            steps.push((&aborted::STORE, ranges));
         }
         let rows = session.transaction(&steps).await?;
         rows[write].first().map(Outcome::of).transpose()

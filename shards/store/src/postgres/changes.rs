@@ -47,11 +47,14 @@ const PROBE: Sql = Sql {
     ),
     types: &[Type::INT8, Type::INT8],
 };
+/// `v` has the end and the visibility of the newest segment that has one.
 const CHANGED_PARTITIONS: Sql = Sql {
     text: concat!(
-        "SELECT p.queue_id, p.id, s.next, s.stamp_us FROM (
-            SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us
-            FROM (SELECT partition_id, next, stamp_us FROM queen.segment WHERE stamp_us >= $1 OFFSET 0) s
+        "SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4] FROM (
+            SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us,
+                max(ARRAY[next, stable, data_end, aborted_end]) FILTER (WHERE stable IS NOT NULL) AS v
+            FROM (SELECT partition_id, next, stamp_us, stable, data_end, aborted_end FROM queen.segment
+                WHERE stamp_us >= $1 OFFSET 0) s
             GROUP BY partition_id) s
         CROSS JOIN LATERAL ",
         partition_by_id!("s.partition_id"),
@@ -93,6 +96,7 @@ pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, Qu
                 partition: id(&row, 1)?,
                 next: count(&row, 2)?,
                 stamp_us: get(&row, 3)?,
+                visibility: values::visibility(&row, 4)?,
             });
         }
         for row in of_starts {

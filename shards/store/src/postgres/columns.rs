@@ -1,6 +1,10 @@
 //! Turns the parts of a batch into parameters, column by column. Large values are borrowed.
 
 use queen_log::{
+    kafka::{
+        groups::{GroupId, OffsetChanges},
+        transactions::TransactionalId,
+    },
     row::DeadLetter,
     store::{Append, Batch, CursorWrite, KEEP_LEASE, LeaseWrite},
 };
@@ -26,6 +30,18 @@ impl<'a> Columns<'a> {
         self.add(appends.clone(), |append| append.data.as_slice());
         self.add(appends.clone(), |append| append.tail.as_slice());
         self.add(appends, |append| append.time_max_ms);
+    }
+
+    /// The visibility behind appends: three columns, unless none of them has any. Returns whether they were added.
+    pub(super) fn add_visibility(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) -> bool {
+        let all = appends.map(|append| append.visibility);
+        let has_any = all.clone().any(|visibility| visibility.is_some());
+        if has_any {
+            self.add(all.clone(), |visibility| Some(visibility?.stable.cast_signed()));
+            self.add(all.clone(), |visibility| Some(visibility?.data_end.cast_signed()));
+            self.add(all, |visibility| Some(visibility?.aborted_end.cast_signed()));
+        }
+        has_any
     }
 
     /// Partitions, offsets and marks of appends: three columns.
@@ -91,6 +107,35 @@ impl<'a> Columns<'a> {
         self.add(letters.clone(), |letter| letter.error.as_bytes());
         self.add(letters.clone(), |letter| letter.retries);
         self.add(letters, |letter| letter.record.as_slice());
+    }
+
+    /// Two columns.
+    pub(super) fn add_transactional_ids(&mut self, ids: impl Iterator<Item = &'a TransactionalId> + Clone) {
+        self.add(ids.clone(), |id| Id::from(id.tenant));
+        self.add(ids, |id| id.name.as_bytes());
+    }
+
+    /// Three values.
+    pub(super) fn add_group(&mut self, group: &'a GroupId, fence: Option<i64>) {
+        self.add_one(Id::from(group.tenant));
+        self.add_one(&*group.name);
+        self.add_one(fence);
+    }
+
+    /// The version for the cursors, and six columns.
+    pub(super) fn add_offset_changes(&mut self, version: i64, changes: &'a OffsetChanges) {
+        self.add_one(version);
+        self.add(&changes.moved, |row| Id(row.partition));
+        self.add(&changes.moved, |row| row.next.cast_signed());
+        self.add(&changes.moved, |row| &row.note[..]);
+        self.add(&changes.deleted, |partition| Id(*partition));
+        self.add(&changes.queues, |(queue, _)| Id(*queue));
+        self.add(&changes.queues, |(_, ranges)| ranges.to_string());
+    }
+
+    /// One value instead of a column.
+    pub(super) fn add_one(&mut self, value: impl ToSql + Sync + 'a) {
+        self.0.push(Box::new(value));
     }
 
     /// One column.

@@ -42,18 +42,32 @@ macro_rules! lane_and_clock {
 )"
     };
 }
-/// Inserts segments from eleven columns, with the time in `clock`. A segment is left out if its partition is gone, or if
-/// the newest segment there does not end where this one begins or is not the one that it follows.
+/// Inserts segments from eleven columns, and three more if they have a visibility, with the time in `clock`. A segment is
+/// left out if its partition is gone, or if the newest segment there does not end where this one begins or is not the one
+/// that it follows.
 macro_rules! insert_segments {
     ($columns:literal) => {
+        insert_segments!($columns, "", "")
+    };
+    ($columns:literal, $visibility:literal) => {
+        insert_segments!($columns, concat!(", ", $visibility), ", stable, data_end, aborted_end")
+    };
+    ($columns:literal, $more_columns:expr, $more_names:literal) => {
         concat!(
             "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail,
-        time_max_ms, bytes)
+        time_max_ms, bytes",
+            $more_names,
+            ")
     SELECT a.partition_id, a.base, a.next, greatest(a.floor_us, clock.now_us, newest.stamp_us), a.ahead_us, a.mark,
-        a.hashes, a.data, a.tail, a.time_max_ms, octet_length(a.data)
+        a.hashes, a.data, a.tail, a.time_max_ms, octet_length(a.data)",
+            $more_names,
+            "
     FROM clock CROSS JOIN unnest(",
             $columns,
-            ") AS a(partition_id, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms)
+            $more_columns,
+            ") AS a(partition_id, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms",
+            $more_names,
+            ")
     LEFT JOIN LATERAL (
         SELECT s.next, s.stamp_us, s.mark FROM queen.segment s
         WHERE s.partition_id = a.partition_id ORDER BY s.base DESC LIMIT 1) newest ON true
@@ -193,16 +207,18 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters. Returns no row if the lane's row is
-/// not as expected.
-const COMMIT: Sql = Sql {
-    text: concat!(
-        "WITH ",
-        lane_and_clock!(),
-        ", appended AS (
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the appends, if
+/// any has one. Returns no row if the lane's row is not as expected.
+macro_rules! commit_batch {
+    ($($visibility:literal: $($type:expr),+)?) => {
+        Sql {
+            text: concat!(
+                "WITH ",
+                lane_and_clock!(),
+                ", appended AS (
     ",
-        insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13"),
-        "partition_id
+                insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+                "partition_id
 ), done AS MATERIALIZED (
     SELECT clock.now_us, (SELECT array_agg(a.place)
         FROM unnest($3::uuid[]) WITH ORDINALITY AS a(partition_id, place)
@@ -210,8 +226,8 @@ const COMMIT: Sql = Sql {
     FROM clock
 ), wanted AS MATERIALIZED (
     SELECT w.*, done.now_us, ",
-        cursor_place!(),
-        "
+                cursor_place!(),
+                "
     FROM done CROSS JOIN unnest($14::uuid[], $15::text[], $16::int8[], $17::int8[], $18::uuid[], $19::int8[],
         $20::int8[], $21::uuid[], $22::int8[], $23::int8[], $24::int8[], $25::int8[], $26::int8[], $27::int8[],
         $28::int8[], $29::bytea[]) WITH ORDINALITY
@@ -219,11 +235,11 @@ const COMMIT: Sql = Sql {
             consumed, failed_at, failures, lease_length_us, expiries, place)
     WHERE w.needs IS NULL OR w.needs IN (SELECT partition_id FROM appended)
 ), ",
-        cursors_written!(),
-        ", buried AS (
+                cursors_written!(),
+                ", buried AS (
     ",
-        insert_letters!(),
-        "
+                insert_letters!(),
+                "
     FROM done t CROSS JOIN unnest($30::uuid[], $31::int8[], $32::uuid[], $33::int8[], $34::text[], $35::bytea[],
         $36::bytea[], $37::int8[], $38::bytea[])
         AS d(id, place, partition_id, at_offset, group_name, transaction_id, error, retries, record)
@@ -232,52 +248,58 @@ const COMMIT: Sql = Sql {
     ON CONFLICT DO NOTHING
 )
 ",
-        outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
-    ),
-    types: &[
-        Type::UUID,
-        Type::INT8,
-        // Appends.
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT8_ARRAY,
-        // Cursors.
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        // Dead letters.
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-    ],
-};
+                outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
+            ),
+            types: &[
+                Type::UUID,
+                Type::INT8,
+                // Appends.
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::INT8_ARRAY,
+                // Cursors.
+                Type::UUID_ARRAY,
+                Type::TEXT_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::INT8_ARRAY,
+                Type::BYTEA_ARRAY,
+                // Dead letters.
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::UUID_ARRAY,
+                Type::INT8_ARRAY,
+                Type::TEXT_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::BYTEA_ARRAY,
+                Type::INT8_ARRAY,
+                Type::BYTEA_ARRAY,
+                $($($type,)+)?
+            ],
+        }
+    };
+}
+const COMMIT: Sql = commit_batch!();
+const COMMIT_WITH_VISIBILITY: Sql =
+    commit_batch!("$39, $40, $41": Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY);
 
 /// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-17 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {
@@ -336,7 +358,8 @@ pub(super) fn statement(batch: &Batch) -> (&'static Sql, Columns<'_>) {
     columns.add_appends(batch.appends.iter());
     columns.add_cursors_with_needs(batch);
     columns.add_dead(&batch.dead);
-    (&COMMIT, columns)
+    let has_visibility = columns.add_visibility(batch.appends.iter());
+    (if has_visibility { &COMMIT_WITH_VISIBILITY } else { &COMMIT }, columns)
 }
 
 /// The outcome of a lane's last batch, from the lane's row.

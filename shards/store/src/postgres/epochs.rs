@@ -78,8 +78,11 @@ pub(super) async fn begin(
 async fn begin_in(session: &Session, id: Id, loss: &SuspectedLoss) -> Result<Option<PartitionRow>, QueryError> {
     loop {
         let Some(stored) = session.query(&STORED, &[&id]).await?.pop() else { return Ok(None) };
-        let (row, text, now_us) =
-            (values::partition(&stored, 0)?, get::<Option<&str>>(&stored, 10)?, get(&stored, 11)?);
+        let (row, text, now_us) = (
+            values::partition(&stored, 0)?,
+            get::<Option<&str>>(&stored, 10)?,
+            get(&stored, values::PARTITION_COLUMNS)?,
+        );
         let mut cuts = Vec::new();
         for end in &loss.ends {
             let cut = session.query(&CUT, &[&id, &end.stamp_us]).await?.pop().expect("it returns one row");

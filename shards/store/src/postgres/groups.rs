@@ -19,8 +19,11 @@ use tokio_postgres::{
 
 use super::{
     kafka_groups,
-    lookup::{cursors_of, group_by_name, groups_of, has_no_cursor, partitions_of, queue_by_id, queues_of},
+    lookup::{
+        cursors_of, group_by_name, groups_of, has_no_cursor, offset_at_time, partitions_of, queue_by_id, queues_of,
+    },
     session::{QueryError, Session, Sql},
+    staged_offsets,
     values::{self, Id, count, get, group_columns, id, partition_from, text},
 };
 use crate::random;
@@ -33,7 +36,7 @@ const POSITIONS: Sql = Sql {
         "WITH page AS MATERIALIZED (
             SELECT q.id AS queue_id, q.name AS queue, p.*
             FROM (SELECT id, name FROM queen.queue WHERE tenant = $1 AND name >= $2 ORDER BY name) q CROSS JOIN LATERAL (
-                SELECT p.id, p.number, p.name, p.log_start, coalesce(n.next, 0) AS next FROM ",
+                SELECT p.id, p.number, p.name, p.log_start, coalesce(n.readable_end, 0) AS readable_end FROM ",
         partition_from!(),
         "       WHERE p.queue_id = q.id AND p.number > CASE WHEN q.name = $2 THEN $3 ELSE 0 END
                 ORDER BY p.number LIMIT $4) p
@@ -44,8 +47,9 @@ const POSITIONS: Sql = Sql {
  cursors_of!("p.id"),
  " c
             UNION ALL
-            SELECT p.*, g.group_name, CASE WHEN g.from_us <= 0 THEN 0 ELSE coalesce((SELECT s.next FROM queen.segment s
-                WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0) END,
+            SELECT p.*, g.group_name, CASE WHEN g.from_us <= 0 THEN 0 ELSE coalesce(",
+        offset_at_time!("p.id", "g.from_us"),
+        ", 0) END,
                 0, NULL, NULL, false
             FROM page p CROSS JOIN LATERAL ",
  groups_of!("p.queue_id"),
@@ -67,7 +71,8 @@ const POSITIONS: Sql = Sql {
             (extract(epoch FROM now()) * 1000000)::int8, ",
         group_columns!(),
         " FROM (
-            SELECT p.*, greatest(p.log_start, p.at) AS start, greatest(p.next - greatest(p.log_start, p.at), 0) AS pending
+            SELECT p.*, greatest(p.log_start, p.at) AS start,
+                greatest(p.readable_end - greatest(p.log_start, p.at), 0) AS pending
             FROM placed p WHERE p.group_name IS NULL OR $5 IS NULL OR p.group_name = $5
         ) p LEFT JOIN LATERAL ",
  group_by_name!("p.queue_id", "p.group_name"),
@@ -139,8 +144,8 @@ const SEEK: Sql = Sql {
         "WITH wanted AS MATERIALIZED (
             SELECT p.id, greatest(p.log_start, least(coalesce(n.next, 0), CASE
                 WHEN $5 IS NOT NULL THEN $5
-                WHEN $4 IS NULL THEN coalesce(n.next, 0)
-                ELSE coalesce((SELECT s.next FROM queen.segment s
+                WHEN $4 IS NULL THEN coalesce(n.stable, n.next, 0)
+                ELSE coalesce((SELECT coalesce(s.stable, s.next) FROM queen.segment s
                     WHERE s.partition_id = p.id AND s.stamp_us < $4 AND $4 > (
                         SELECT o.stamp_us FROM queen.segment o WHERE o.partition_id = p.id AND o.next > p.log_start
                         ORDER BY o.base LIMIT 1)
@@ -296,7 +301,8 @@ pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupC
             if &**group == QUEUE_MODE {
                 super::queue_mode::set(session, &queues, false).await?;
             }
-            session.query(&DELETE, &[&queues, &&**group, registration]).await?
+            let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
+            staged_offsets::forget_group_with(session, (*tenant, group), &queues, (&DELETE, &deletion)).await?
         }
         GroupAction::StartFrom(from_us) => session.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
     };

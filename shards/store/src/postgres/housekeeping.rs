@@ -1,9 +1,9 @@
-//! Removes obsolete rows: segments of deleted queues, and the lanes of dead brokers.
+//! Removes obsolete rows: segments and aborted ranges of deleted queues, and the lanes of dead brokers.
 
 use std::rc::Rc;
 
 use queen_log::id::PartitionId;
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{ToSql, Type};
 
 use super::{
     Server,
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::retention::{REMOVAL_DELAY_US, STEP_BYTES, STEP_SEGMENTS};
 
-/// Removes at most `$1` segments of deleted queues, and about `$2` bytes, from the partition `$3` on. Returns the last
+/// Removes at most `$2` segments of deleted queues, and about `$3` bytes, from the partition `$1` on. Returns the last
 /// partition that had any.
 ///
 /// The rows are deleted by their places (`ctid`). A join would be planned for the table's size at the time, and a plan for
@@ -22,16 +22,26 @@ const SEGMENTS_OF_DROPPED: Sql = Sql {
     text: concat!(
         "WITH found AS MATERIALIZED (
             SELECT s.id, s.at, ",
-        fits_step!("$2"),
+        fits_step!("$3"),
         " AS fits FROM (
                 SELECT d.id, s.at, s.bytes FROM queen.dropped_partition d CROSS JOIN LATERAL (
                     SELECT s.ctid AS at, coalesce(s.bytes, octet_length(s.data)) AS bytes FROM queen.segment s
-                    WHERE s.partition_id = d.id ORDER BY s.base LIMIT $1) s
-                WHERE d.id >= $3 ORDER BY d.id LIMIT $1) s),
+                    WHERE s.partition_id = d.id ORDER BY s.base LIMIT $2) s
+                WHERE d.id >= $1 ORDER BY d.id LIMIT $2) s),
         gone AS (DELETE FROM queen.segment WHERE ctid = ANY(ARRAY(SELECT at FROM found WHERE fits)))
         SELECT id FROM found WHERE fits ORDER BY id DESC LIMIT 1"
     ),
-    types: &[Type::INT8, Type::INT8, Type::UUID],
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+/// The same for at most `$2` aborted ranges.
+const RANGES_OF_DROPPED: Sql = Sql {
+    text: "WITH found AS MATERIALIZED (
+            SELECT d.id, r.at FROM queen.dropped_partition d CROSS JOIN LATERAL (
+                SELECT ctid AS at FROM queen.aborted_range WHERE partition_id = d.id ORDER BY last_offset LIMIT $2) r
+            WHERE d.id >= $1 ORDER BY d.id LIMIT $2),
+        gone AS (DELETE FROM queen.aborted_range WHERE ctid = ANY(ARRAY(SELECT at FROM found)))
+        SELECT id FROM found ORDER BY id DESC LIMIT 1",
+    types: &[Type::UUID, Type::INT8],
 };
 /// Removes what concurrent statements wrote for partitions of a deleted queue, once these statements must have ended.
 const DROPPED: Sql = Sql {
@@ -40,7 +50,8 @@ const DROPPED: Sql = Sql {
                WHERE dropped_us < (extract(epoch FROM now()) * 1000000)::int8 - $1 ORDER BY id FOR UPDATE SKIP LOCKED),
            cursors AS (DELETE FROM queen.cursor WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
            letters AS (DELETE FROM queen.dead_letter WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
-           segments AS (DELETE FROM queen.segment WHERE partition_id = ANY(ARRAY(SELECT id FROM over)))
+           segments AS (DELETE FROM queen.segment WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
+           ranges AS (DELETE FROM queen.aborted_range WHERE partition_id = ANY(ARRAY(SELECT id FROM over)))
            DELETE FROM queen.dropped_partition WHERE id = ANY(ARRAY(SELECT id FROM over))",
     types: &[Type::INT8],
 };
@@ -68,19 +79,26 @@ pub(super) async fn sweep(server: Rc<Server>, session: Rc<Session>) {
 }
 
 async fn try_sweep(session: &Session) -> Result<(), QueryError> {
-    let (segments, bytes) = (i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
-    let first = PartitionId::default();
-    let mut from = first;
-    loop {
-        from = match session.query(&SEGMENTS_OF_DROPPED, &[&segments, &bytes, &Id(from)]).await?.first() {
-            Some(row) => id(row, 0)?,
-            // More queues may have been deleted meanwhile.
-            None if from != first => first,
-            None => break,
-        };
-    }
+    let (rows, bytes) = (i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
+    remove_in_steps(session, &RANGES_OF_DROPPED, &[&rows]).await?;
+    remove_in_steps(session, &SEGMENTS_OF_DROPPED, &[&rows, &bytes]).await?;
     session.query(&DROPPED, &[&REMOVAL_DELAY_US]).await?;
     session.query(&LANES, &[]).await?;
     session.query(&GROUP_CHANGES, &[]).await?;
     Ok(())
+}
+
+/// Repeats a statement that removes rows of deleted queues until there are none.
+async fn remove_in_steps(session: &Session, sql: &Sql, limits: &[&(dyn ToSql + Sync)]) -> Result<(), QueryError> {
+    let first = PartitionId::default();
+    let mut from = first;
+    loop {
+        let start: [&(dyn ToSql + Sync); 1] = [&Id(from)];
+        from = match session.query(sql, &[&start, limits].concat()).await?.first() {
+            Some(row) => id(row, 0)?,
+            // More queues may have been deleted meanwhile.
+            None if from != first => first,
+            None => return Ok(()),
+        };
+    }
 }

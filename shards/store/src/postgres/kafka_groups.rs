@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
+    groups::ChangedGroup,
     id::{PartitionId, QueueId, Uuid},
     kafka::groups::{
         GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence, QueueOffsets,
@@ -18,9 +19,10 @@ use tokio_postgres::{
 use super::{
     columns::Columns,
     groups::{changed_group, locked_cursor, noted_us},
-    lookup::{group_by_name, groups_of, optional_name, queue_by_id},
+    lookup::{group_by_name, groups_of, offset_at_time, optional_name, queue_by_id},
     registry,
     session::{QueryError, Session, Sql},
+    staged_offsets,
     values::{Id, count, get, group_columns, id, newest_cursor, text},
 };
 use crate::random;
@@ -28,6 +30,17 @@ use crate::random;
 macro_rules! now_us {
     () => {
         "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
+    };
+}
+pub(super) use now_us;
+
+/// The condition that a group has staged offsets.
+macro_rules! has_staged {
+    ($tenant:literal, $name:literal) => {
+        concat!(
+            concat!("(SELECT true FROM queen.kafka_staged_offset WHERE tenant = ", $tenant),
+            concat!(" AND group_name BETWEEN ", $name, " AND ", $name, " ORDER BY group_name LIMIT 1) IS NOT NULL")
+        )
     };
 }
 
@@ -119,8 +132,9 @@ const IDLE: Sql = Sql {
                 AND k.tenant::text || k.name NOT IN (SELECT unnest(ARRAY(
                     SELECT DISTINCT q.tenant::text || g.group_name FROM queen.queue q CROSS JOIN LATERAL ",
         groups_of!("q.id"),
-        " g))))
-        ORDER BY k.tenant, k.name LIMIT 1000"
+        " g)))) AND NOT ",
+        has_staged!("k.tenant", "k.name"),
+        " ORDER BY k.tenant, k.name LIMIT 1000"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8],
 };
@@ -144,14 +158,17 @@ const REGISTERED: Sql = Sql {
     types: &[Type::UUID, Type::TEXT],
 };
 
+/// Also tells whether the group has staged offsets anywhere.
 const RANGES: Sql = Sql {
     text: concat!(
-        "SELECT q.id, coalesce(g.kafka_ranges, '') FROM (SELECT id FROM queen.queue WHERE id = ANY($1) ORDER BY id) q
+        "SELECT q.id, coalesce(g.kafka_ranges, ''), ",
+        has_staged!("$3", "$2"),
+        " FROM (SELECT id FROM queen.queue WHERE id = ANY($1) ORDER BY id) q
         LEFT JOIN LATERAL ",
         group_by_name!("q.id", "$2"),
         " g ON true ORDER BY q.id"
     ),
-    types: &[Type::UUID_ARRAY, Type::TEXT],
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::UUID],
 };
 
 /// A group's cursors in these partitions.
@@ -168,9 +185,9 @@ const CURSORS: Sql = Sql {
 /// A group's cursors in these queues, and its start positions where it has none.
 const POSITIONS: Sql = Sql {
     text: concat!(
-        "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, (
-                SELECT s.next FROM queen.segment s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
-                ORDER BY s.base DESC LIMIT 1))), coalesce(c.note, '')
+        "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, ",
+        offset_at_time!("p.id", "g.from_us", if "g.from_us > 0"),
+        ")), coalesce(c.note, '')
         FROM queen.partition p LEFT JOIN LATERAL ",
         group_by_name!("p.queue_id", "$2"),
         " g ON true LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
@@ -180,25 +197,13 @@ const POSITIONS: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::TEXT],
 };
 
-/// Writes the group's row if the fence allows it. Everything else depends on that, and follows in the order of
-/// [`super::groups`]: existing cursors, new ones, registrations, and the notes for other brokers. Returns no row if the
-/// fence is too low.
+/// Writes offsets of the group `$2` if `owned` has a row, in the order of [`super::groups`]: existing cursors, new ones,
+/// registrations, and the notes for other brokers. Returns the rows for [`changed_groups`].
 ///
-/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues,
-/// 15 snapshot.
-const WRITE: Sql = Sql {
-    text: concat!("WITH owned AS (
-            INSERT INTO queen.kafka_group AS k
-                (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot)
-            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, '')
-            FROM (SELECT ", now_us!(), " AS us OFFSET 0) now
-            ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
-                generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
-                written_us = excluded.written_us, snapshot_us = excluded.written_us,
-                snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
-            WHERE $3 IS NULL OR k.fence <= $3
-            RETURNING k.written_us
-        ), wanted AS MATERIALIZED (
+/// Parameters: 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues.
+macro_rules! write_offsets {
+    () => {
+        concat!("wanted AS MATERIALIZED (
             SELECT w.id FROM owned, unnest($9 || $12) AS w(id) ORDER BY w.id
         ), held AS MATERIALIZED (
             SELECT count(*) AS locks FROM wanted w CROSS JOIN LATERAL ", locked_cursor!("w.id"), " c
@@ -231,11 +236,58 @@ const WRITE: Sql = Sql {
             RETURNING k.queue_id, k.changed_us
         )
         SELECT q.id, q.name, ", noted_us!("q.id"), ", g.group_name, ", group_columns!(), "
-        FROM owned LEFT JOIN (registered g CROSS JOIN LATERAL ", queue_by_id!("g.queue_id"), " q) ON true"),
-    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT, Type::INT4, Type::INT4, Type::TEXT, Type::INT8,
-        Type::UUID_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY,
-        Type::BYTEA],
+        FROM owned LEFT JOIN (registered g CROSS JOIN LATERAL ", queue_by_id!("g.queue_id"), " q) ON true")
+    };
+}
+pub(super) use write_offsets;
+
+/// Writes the group's row if the fence allows it, and then its offsets. Returns no row if the fence is too low.
+///
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot.
+pub(super) const WRITE: Sql = Sql {
+    text: concat!(
+        "WITH owned AS (
+            INSERT INTO queen.kafka_group AS k
+                (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot)
+            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, '')
+            FROM (SELECT ",
+        now_us!(),
+        " AS us OFFSET 0) now
+            ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
+                generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
+                written_us = excluded.written_us, snapshot_us = excluded.written_us,
+                snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
+            WHERE $3 IS NULL OR k.fence <= $3
+            RETURNING k.written_us
+        ), ",
+        write_offsets!()
+    ),
+    types: &[
+        Type::UUID,
+        Type::TEXT,
+        Type::INT8,
+        Type::TEXT,
+        Type::INT4,
+        Type::INT4,
+        Type::TEXT,
+        Type::INT8,
+        Type::UUID_ARRAY,
+        Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::UUID_ARRAY,
+        Type::UUID_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::BYTEA,
+    ],
 };
+
+/// What is stored of a group in some queues.
+#[derive(Default)]
+pub(super) struct StoredOffsets {
+    pub(super) queues: Vec<QueueOffsets>,
+    /// Whether it had staged offsets when its ranges were read.
+    has_staged: bool,
+}
 
 /// Runs one job.
 pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
@@ -248,12 +300,16 @@ pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcom
             page(session, &UNATTENDED, after.as_ref(), [&or_taken_by.as_deref(), &PRESENCE_US]).await?
         }
         GroupJob::Write(write) => self::write(session, write).await?,
-        GroupJob::Offsets(group, Some(queues)) => GroupOutcome::Offsets(offsets(session, group, queues, None).await?),
+        GroupJob::Offsets(group, Some(queues)) => {
+            GroupOutcome::Offsets(offsets(session, group, queues, None).await?.queues)
+        }
         GroupJob::Offsets(group, None) => {
             let rows = query_group(session, &REGISTERED, group).await?;
             let queues = rows.iter().map(|row| id(row, 0)).collect::<Result<Vec<_>, _>>()?;
-            GroupOutcome::Offsets(offsets(session, group, &queues, None).await?)
+            GroupOutcome::Offsets(offsets(session, group, &queues, None).await?.queues)
         }
+        GroupJob::Stage(staged) => staged_offsets::stage(session, staged).await?,
+        GroupJob::Unstable(group) => GroupOutcome::Unstable(staged_offsets::unstable(session, group).await?),
         GroupJob::List(tenant, name) => {
             let rows = session.query(&LIST, &[&Id::from(*tenant), &name.as_deref()]).await?;
             let group = |row| Ok::<_, QueryError>((text(row, 5)?, presence(row)?));
@@ -319,14 +375,15 @@ async fn offsets(
     group: &GroupId,
     queues: &[QueueId],
     partitions: Option<&[PartitionId]>,
-) -> Result<Vec<QueueOffsets>, QueryError> {
+) -> Result<StoredOffsets, QueryError> {
     if queues.is_empty() {
-        return Ok(Vec::new());
+        return Ok(StoredOffsets::default());
     }
     let ids = |ids: &[Uuid]| ids.iter().copied().map(Id).collect::<Vec<_>>();
     let (sql, keys) = partitions.map_or((&POSITIONS, queues), |partitions| (&CURSORS, partitions));
+    let (tenant, name) = (Id::from(group.tenant), &*group.name);
     let [ranges, cursors] =
-        session.queries([(&RANGES, &[&ids(queues), &&*group.name]), (sql, &[&ids(keys), &&*group.name])]).await?;
+        session.queries([(&RANGES, &[&ids(queues), &name, &tenant]), (sql, &[&ids(keys), &name])]).await?;
     let mut offsets = Vec::with_capacity(ranges.len());
     for row in &ranges {
         offsets.push(QueueOffsets { queue: id(row, 0)?, ranges: Ranges::parse(get(row, 1)?), cursors: Vec::new() });
@@ -336,56 +393,51 @@ async fn offsets(
             offsets[at].cursors.push(OffsetRow { partition: id(row, 1)?, next: count(row, 2)?, note: get(row, 3)? });
         }
     }
-    Ok(offsets)
+    Ok(StoredOffsets { queues: offsets, has_staged: ranges.first().map_or(Ok(false), |row| get(row, 2))? })
 }
 
-/// Reading and writing need not be atomic: only a group's coordinator writes its ranges, one write at a time.
-async fn write(session: &Session, write: &GroupWrite) -> Result<GroupOutcome, QueryError> {
+/// The stored offsets that a write is compared with.
+pub(super) async fn stored_offsets(session: &Session, write: &GroupWrite) -> Result<StoredOffsets, QueryError> {
     let (queues, partitions) = write.scope();
-    let changes = write.changes(offsets(session, &write.group, &queues, Some(&partitions)).await?);
-    let has_changes = write.renews_presence || !changes.queues.is_empty();
-    if has_changes && let Some(written) = write_changes(session, write, &changes).await? {
-        return Ok(written);
-    }
-    let stored = stored_fence(session, &write.group).await?;
-    Ok(if has_changes || write.fence.is_some_and(|fence| fence < stored) {
-        GroupOutcome::Fenced(stored)
+    offsets(session, &write.group, &queues, Some(&partitions)).await
+}
+
+/// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges, one write
+/// at a time.
+async fn write(session: &Session, write: &GroupWrite) -> Result<GroupOutcome, QueryError> {
+    let stored = stored_offsets(session, write).await?;
+    let changes = write.changes(stored.queues);
+    let changed = if stored.has_staged {
+        staged_offsets::overtake(session, write).await?
+    } else if write.renews_presence || !changes.queues.is_empty() {
+        changed_groups(&session.query(&WRITE, &write_columns(write, &changes).after(&[])).await?)?
     } else {
-        GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() }
+        let stored = stored_fence(session, &write.group).await?;
+        write.fence.is_none_or(|fence| fence >= stored).then(Vec::new)
+    };
+    Ok(match changed {
+        Some(changed) => GroupOutcome::Written { lacks_snapshot: false, changed },
+        None => GroupOutcome::Fenced(stored_fence(session, &write.group).await?),
     })
 }
 
-/// `None` if the fence is too low.
-async fn write_changes(
-    session: &Session,
-    write: &GroupWrite,
-    changes: &OffsetChanges,
-) -> Result<Option<GroupOutcome>, QueryError> {
+/// The parameters of [`WRITE`].
+pub(super) fn write_columns<'a>(write: &'a GroupWrite, changes: &'a OffsetChanges) -> Columns<'a> {
     let GroupWrite { group, fence, presence, snapshot, .. } = write;
     let mut columns = Columns::default();
-    columns.add(&changes.moved, |row| Id(row.partition));
-    columns.add(&changes.moved, |row| row.next.cast_signed());
-    columns.add(&changes.moved, |row| &row.note[..]);
-    columns.add(&changes.deleted, |partition| Id(*partition));
-    columns.add(&changes.queues, |(queue, _)| Id(*queue));
-    columns.add(&changes.queues, |(_, ranges)| ranges.to_string());
-    let first: [&(dyn ToSql + Sync); 8] = [
-        &Id::from(group.tenant),
-        &&*group.name,
-        fence,
-        &&*presence.state,
-        &presence.members.cast_signed(),
-        &presence.generation,
-        &&*presence.protocol_type,
-        &random::number(),
-    ];
-    let mut parameters = columns.after(&first);
-    parameters.push(snapshot);
-    let rows = session.query(&WRITE, &parameters).await?;
+    columns.add_group(group, *fence);
+    columns.add_one(&*presence.state);
+    columns.add_one(presence.members.cast_signed());
+    columns.add_one(presence.generation);
+    columns.add_one(&*presence.protocol_type);
+    columns.add_offset_changes(random::number(), changes);
+    columns.add_one(snapshot);
+    columns
+}
+
+/// From the rows of [`write_offsets`]. `None` if nothing was written.
+pub(super) fn changed_groups(rows: &[Row]) -> Result<Option<Vec<ChangedGroup>>, QueryError> {
     let Some(row) = rows.first() else { return Ok(None) };
-    let changed = if get::<Option<Id>>(row, 0)?.is_some() { &rows[..] } else { &[] };
-    Ok(Some(GroupOutcome::Written {
-        lacks_snapshot: false,
-        changed: changed.iter().map(changed_group).collect::<Result<_, _>>()?,
-    }))
+    let changed = if get::<Option<Id>>(row, 0)?.is_some() { rows } else { &[] };
+    changed.iter().map(changed_group).collect::<Result<_, _>>().map(Some)
 }

@@ -26,7 +26,7 @@ use queen_runtime::{self as rt, Task};
 use tokio_postgres::types::Type;
 
 use super::{
-    Server,
+    Server, aborted,
     access::Purpose,
     append,
     bundles::Parts,
@@ -201,7 +201,8 @@ impl Lane {
                 let (statement, columns) = commit::statement(batch);
                 let bytes = batch.appends.iter().map(|append| append.data.len()).sum();
                 let send = async |session: &Session, id: Id, number: i64| {
-                    let rows = session.query(statement, &columns.after(&[&id, &number])).await?;
+                    let parameters = columns.after(&[&id, &number]);
+                    let rows = aborted::commit_with(session, statement, &parameters, &batch.appends).await?;
                     rows.first().map(Outcome::of).transpose()
                 };
                 let outcome = self.commit_with_row(server, job, failovers, bytes, send).await?;

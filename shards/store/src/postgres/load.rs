@@ -10,8 +10,8 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    changes, kafka_groups, keys,
-    lookup::{partition_by_id, partition_by_name, queue_by_id, queue_by_name},
+    aborted, changes, kafka_groups, keys,
+    lookup::{offset_at_time, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{
         self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -147,12 +147,12 @@ const INDEXES: Sql = Sql {
         ORDER BY base DESC LIMIT 10000",
     types: &[Type::UUID, Type::INT8, Type::INT8],
 };
-/// Timestamps rise with offsets, and most requests ask for a recent time. So this searches from the end for the last
-/// segment that is too early.
 const OFFSET_AT: Sql = Sql {
-    text: "SELECT greatest(p.log_start, coalesce((SELECT s.next FROM queen.segment s
-            WHERE s.partition_id = p.id AND s.stamp_us < $2 ORDER BY s.base DESC LIMIT 1), 0))
-        FROM queen.partition p WHERE p.id = $1",
+    text: concat!(
+        "SELECT greatest(p.log_start, ",
+        offset_at_time!("p.id", "$2"),
+        ") FROM queen.partition p WHERE p.id = $1"
+    ),
     types: &[Type::UUID, Type::INT8],
 };
 const CLOCK: Sql = Sql { text: "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8", types: &[] };
@@ -187,7 +187,8 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&PARTITION_BY_ID, &[&Id(*partition)]).await?;
             Loaded::PartitionById(match rows.first() {
                 Some(row) => {
-                    let (partition, queue) = (values::partition(row, 0)?, values::queue(row, 11)?);
+                    let (partition, queue) =
+                        (values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?);
                     let with_groups = with_groups(session, vec![queue]).await?.pop();
                     with_groups.map(|(queue, groups)| (partition, queue, groups))
                 }
@@ -225,6 +226,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&TAILS, &[&Id(*partition), &below.cast_signed()]).await?;
             Loaded::Tails(rows.iter().map(|row| get(row, 0)).collect::<Result<_, _>>()?)
         }
+        Load::Aborted { partition, from } => aborted::load(session, *partition, *from).await?,
         Load::OffsetAt { partition, stamp_us } => {
             let rows = session.query(&OFFSET_AT, &[&Id(*partition), stamp_us]).await?;
             Loaded::Offset(rows.first().map_or(Ok(0), |row| count(row, 0))?)

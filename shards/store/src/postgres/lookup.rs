@@ -130,6 +130,19 @@ macro_rules! segment_at {
     };
 }
 
+/// The offset at which a reader begins who wants the messages of a partition from a time on, or null if no segment is older.
+/// It is never inside a transaction that was open then. Timestamps rise with offsets, and most readers ask for a recent
+/// time, so this searches from the end. With a `$condition` that is false, it reads nothing.
+macro_rules! offset_at_time {
+    ($partition:literal, $time:literal $(, if $condition:literal)?) => {
+        concat!(
+            "(SELECT coalesce(e.stable, e.next) FROM queen.segment e WHERE ",
+            $(concat!($condition, " AND "),)?
+            concat!("e.partition_id = ", $partition, " AND e.stamp_us < ", $time, " ORDER BY e.base DESC LIMIT 1)")
+        )
+    };
+}
+
 /// The first `$limit` segments of a partition from the one that holds an offset on, in order, without their data: `at`,
 /// `base`, `next`, `stamp_us` and `bytes`. With `below`, only those that end by that offset.
 macro_rules! segments_from {
@@ -157,6 +170,7 @@ pub(super) use group_by_name;
 pub(super) use groups_of;
 pub(super) use has_no_cursor;
 pub(super) use letter_place;
+pub(super) use offset_at_time;
 pub(super) use optional_name;
 pub(super) use partition_by_id;
 pub(super) use partition_by_name;

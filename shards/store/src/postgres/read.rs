@@ -3,10 +3,12 @@
 //! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
-//! lie below the log's start.
+//! lie below the log's start. Messages are counted up to the
+//! [readable end](Visibility::readable_end).
 
 use queen_ids::TenantId;
 use queen_log::{
+    kafka::transactions::Visibility,
     read::{ChangedEntry, ChangedRow, Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
     row::{QUEUE_MODE, QueueRow},
 };
@@ -14,24 +16,25 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{
     changes, groups, letters, load,
-    lookup::{partitions_of, queues_of},
+    lookup::{offset_at_time, partitions_of, queues_of},
     messages,
     session::{QueryError, Session, Sql},
     summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
 
-/// The partitions `p` of a subquery, with their end, their newest timestamp and the position of the slowest
+/// The partitions `p` of a subquery, with their readable end, their newest timestamp and the position of the slowest
 /// group. `$1` is the name of queue mode.
 macro_rules! partitions {
     ($partitions:expr) => {
         concat!(
-            "(SELECT p.*, coalesce(n.next, 0) AS next, n.stamp_us, greatest(p.log_start, coalesce(
+            "(SELECT p.*, coalesce(n.readable_end, 0) AS readable_end, n.stamp_us, greatest(p.log_start, coalesce(
                 (SELECT min(g.position) FROM (
                     SELECT c.next AS position FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name <> $1
                     UNION ALL
-                    SELECT coalesce((SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id
-                        AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
+                    SELECT coalesce(",
+            offset_at_time!("p.id", "g.from_us"),
+            ", 0)
                     FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> $1 AND NOT EXISTS (
                         SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name
                         OFFSET 0)) g),
@@ -45,8 +48,8 @@ macro_rules! partitions {
 /// The columns of [`counts`] for a `p` from `partitions!`.
 macro_rules! count_columns {
     () => {
-        "p.next - p.log_start AS total, greatest(p.next - p.position, 0) AS pending,
-         coalesce((SELECT max(c.run_end - c.next) FROM queen.cursor c WHERE c.partition_id = p.id
+        "greatest(p.readable_end - p.log_start, 0) AS total, greatest(p.readable_end - p.position, 0) AS pending,
+         greatest((SELECT max(least(c.run_end, p.readable_end) - c.next) FROM queen.cursor c WHERE c.partition_id = p.id
             AND c.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8), 0) AS processing,
          (SELECT count(*) FROM queen.dead_letter d WHERE d.partition_id = p.id) AS dead"
     };
@@ -55,7 +58,7 @@ macro_rules! count_columns {
 macro_rules! oldest_column {
     () => {
         "(SELECT s.stamp_us FROM queen.segment s WHERE s.partition_id = p.id AND s.next > p.position
-            ORDER BY s.base LIMIT 1) AS oldest_us"
+            AND p.readable_end > p.position ORDER BY s.base LIMIT 1) AS oldest_us"
     };
 }
 pub(super) use count_columns;
@@ -86,7 +89,7 @@ const QUEUES: Sql = Sql {
 };
 const PARTITIONS: Sql = Sql {
     text: concat!(
-        "SELECT p.id, p.name, p.created_us, p.next > p.log_start, p.stamp_us, ",
+        "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, ",
         oldest_column!(),
         ", ",
         count_columns!(),
@@ -98,9 +101,9 @@ const PARTITIONS: Sql = Sql {
 };
 const PENDING: Sql = Sql {
     text: concat!(
-        "SELECT p.name, p.next - p.position FROM ",
+        "SELECT p.name, p.readable_end - p.position FROM ",
         partitions!(partitions_of!("$2")),
-        " WHERE p.next > p.position ORDER BY p.number"
+        " WHERE p.readable_end > p.position ORDER BY p.number"
     ),
     types: &[Type::TEXT, Type::UUID],
 };
@@ -110,14 +113,15 @@ const REGISTERED: Sql = Sql {
 };
 const PENDING_OF: Sql = Sql {
     text: concat!(
-        "SELECT name, next - position FROM (
-            SELECT p.number, p.name, coalesce(n.next, 0) AS next, greatest(p.log_start, coalesce(
+        "SELECT name, readable_end - position FROM (
+            SELECT p.number, p.name, coalesce(n.readable_end, 0) AS readable_end, greatest(p.log_start, coalesce(
                 (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $2),
-                (SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id AND e.stamp_us < $3
-                 ORDER BY e.base DESC LIMIT 1), 0)) AS position
+                ",
+        offset_at_time!("p.id", "$3"),
+        ", 0)) AS position
             FROM ",
         partition_from!(),
-        " WHERE p.queue_id = $1) p WHERE next > position ORDER BY number"
+        " WHERE p.queue_id = $1) p WHERE readable_end > position ORDER BY number"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8],
 };
@@ -281,11 +285,12 @@ async fn changed(
     let rows = session.query(&CHANGED, &[&Id(queue.id), &after, &entry.since_us, &limit]).await?;
     let row = |row: &Row| {
         let partition = values::partition(row, 0)?;
+        let next = partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
         Ok(ChangedRow {
             name: partition.name,
             id: partition.id,
             number: partition.number,
-            next: partition.next,
+            next,
             log_start: partition.log_start,
             stamp_us: partition.stamp_us,
         })

@@ -52,9 +52,9 @@ const EMPTY: Sql = Sql {
 };
 
 /// Removes segments that an earlier step has released: at most `$1` and about `$2` bytes, from at most `$1` partitions.
-/// The newest segments of a partition stay, and are emptied if all their messages are released. If that was all, it
-/// releases the segments that the starts of these partitions have passed since, to be removed after `$3`. Returns whether
-/// there may be more.
+/// The newest segments of a partition stay, and are emptied if all their messages are released. At most `$1` aborted
+/// ranges go with them. If that was all, it releases the segments that the starts of these partitions have passed since, to
+/// be removed after `$3`. Returns whether there may be more.
 const REMOVE: Sql = Sql {
     text: concat!(
         "WITH due AS MATERIALIZED (
@@ -81,7 +81,16 @@ const REMOVE: Sql = Sql {
         emptied AS (
             UPDATE queen.segment SET data = '', bytes = 0
             WHERE ctid = ANY(ARRAY(SELECT at FROM released WHERE fits AND stays))),
-        step AS MATERIALIZED (SELECT count(*) < $1 AND coalesce(bool_and(fits), true) AS is_last FROM released),
+        ranges AS (
+            DELETE FROM queen.aborted_range WHERE ctid = ANY(ARRAY(
+                SELECT r.ctid FROM due p CROSS JOIN LATERAL (
+                    SELECT ctid FROM queen.aborted_range WHERE partition_id = p.id AND last_offset < p.removable_start
+                    ORDER BY last_offset) r
+                LIMIT $1))
+            RETURNING 1),
+        step AS MATERIALIZED (
+            SELECT count(*) < $1 AND coalesce(bool_and(fits), true) AND (SELECT count(*) FROM ranges) < $1 AS is_last
+            FROM released),
         done AS (
             UPDATE queen.partition p SET removed_start = p.removable_start, removable_start = p.log_start,
                 removable_us = CASE WHEN p.log_start > p.removable_start

@@ -1,4 +1,6 @@
 //! Moves the starts of logs: by age, by size, or to given offsets. [`super::reclaim`] frees the space below them.
+//!
+//! No start passes the last stable offset.
 
 use queen_log::{
     id::PartitionId,
@@ -8,9 +10,9 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    lookup::{queue_by_id, segments_from},
+    lookup::{offset_at_time, queue_by_id, segments_from},
     session::{QueryError, Session, Sql},
-    values::{Id, count, get, id},
+    values::{Id, count, get, id, partition_from},
 };
 use crate::{options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 
@@ -21,22 +23,30 @@ macro_rules! log_end {
     };
 }
 
+/// The last stable offset of a partition `p`. Null stands for its high watermark.
+macro_rules! stable {
+    () => {
+        "(SELECT stable FROM queen.segment WHERE partition_id = p.id ORDER BY base DESC LIMIT 1)"
+    };
+}
+
 /// Finds the new starts of the first `$3` partitions behind the number `$2`: the first segment that is neither `$4` old,
-/// nor `$5` old and consumed by every group. A group without a cursor has consumed all messages older than its start. It
-/// passes at most `$3` segments of each, and tells if it has stopped there.
+/// nor `$5` old and consumed by every group. A group without a cursor has consumed all messages older than its start, and
+/// one that has consumed all messages has consumed the markers and aborted records behind them. It passes at most `$3`
+/// segments of each, and tells if it has stopped there.
 const EXPIRED: Sql = Sql {
     text: concat!(
         "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us)
-        SELECT p.id, p.log_start, coalesce(kept.base, ",
-        log_end!(),
-        "), p.number, coalesce(kept.place > $3, false)
-        FROM (SELECT * FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3) p
-        CROSS JOIN LATERAL (
-            SELECT min(done) AS next FROM (
+        SELECT p.id, p.log_start, coalesce(kept.base, n.next, 0), p.number, coalesce(kept.place > $3, false)
+        FROM ",
+        partition_from!("(SELECT * FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3)"),
+        " CROSS JOIN LATERAL (
+            SELECT min(CASE WHEN greatest(done, p.log_start) >= n.readable_end THEN n.next ELSE done END) AS next FROM (
                 SELECT c.next AS done FROM queen.cursor c WHERE $5 IS NOT NULL AND c.partition_id = p.id
                 UNION ALL
-                SELECT coalesce((SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id
-                    AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
+                SELECT coalesce(",
+        offset_at_time!("p.id", "g.from_us"),
+        ", 0)
                 FROM queen.queue_group g WHERE $5 IS NOT NULL AND g.queue_id = p.queue_id AND NOT EXISTS (
                     SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name OFFSET 0)
             ) d) consumed
@@ -44,7 +54,7 @@ const EXPIRED: Sql = Sql {
             SELECT s.base, s.place FROM (SELECT s.*, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS place FROM ",
         segments_from!("p.id", "p.log_start", "$3 + 1"),
         " s) s
-            WHERE s.place > $3 OR (s.stamp_us <= (SELECT us FROM now) - $4
+            WHERE s.place > $3 OR s.next > n.stable OR (s.stamp_us <= (SELECT us FROM now) - $4
                 OR s.stamp_us <= (SELECT us FROM now) - $5 AND s.next <= consumed.next) IS NOT TRUE
             LIMIT 1) kept ON true"
     ),
@@ -59,12 +69,14 @@ const OVERSIZED: Sql = Sql {
     text: concat!(
         "WITH held AS MATERIALIZED (
             SELECT p.id, p.log_start, CASE WHEN p.is_measured THEN p.measured_next ELSE p.log_start END AS next,
-                CASE WHEN p.is_measured THEN p.measured_bytes ELSE 0 END AS bytes
+                CASE WHEN p.is_measured THEN p.measured_bytes ELSE 0 END AS bytes, ",
+        stable!(),
+        " AS stable
             FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL (
                 SELECT *, measured_start = log_start AND measured_bytes IS NOT NULL AS is_measured
                 FROM queen.partition WHERE id = w.id FOR UPDATE) p),
         measured AS MATERIALIZED (
-            SELECT h.id, h.log_start, new.next, h.bytes + coalesce(new.bytes, 0) AS bytes, new.segments
+            SELECT h.id, h.log_start, h.stable, new.next, h.bytes + coalesce(new.bytes, 0) AS bytes, new.segments
             FROM held h CROSS JOIN LATERAL (
                 SELECT max(s.next) AS next, sum(s.bytes) AS bytes, count(*) AS segments FROM ",
         segments_from!("h.id", "h.next", "$3"),
@@ -75,10 +87,10 @@ const OVERSIZED: Sql = Sql {
         SELECT m.id, m.log_start, coalesce(kept.base, m.log_start), m.segments = $3 OR coalesce(kept.place > $3, false)
         FROM measured m LEFT JOIN LATERAL (
             SELECT s.base, s.place FROM (
-                SELECT s.base, row_number() OVER oldest AS place, sum(s.bytes) OVER oldest AS passed FROM ",
+                SELECT s.base, s.next, row_number() OVER oldest AS place, sum(s.bytes) OVER oldest AS passed FROM ",
         segments_from!("m.id", "m.log_start", "$3 + 1"),
         " s WINDOW oldest AS (ROWS UNBOUNDED PRECEDING)) s
-            WHERE s.place > $3 OR m.bytes - s.passed < $2 LIMIT 1) kept ON true"
+            WHERE s.place > $3 OR s.next > m.stable OR m.bytes - s.passed < $2 LIMIT 1) kept ON true"
     ),
     types: &[Type::UUID_ARRAY, Type::INT8, Type::INT8],
 };
@@ -90,7 +102,9 @@ const ADVANCE: Sql = Sql {
         "WITH held AS MATERIALIZED (
             SELECT p.*, CASE WHEN w.start BETWEEN p.log_start AND ",
         log_end!(),
-        " THEN w.start ELSE p.log_start END AS start
+        " THEN greatest(p.log_start, least(w.start, ",
+        stable!(),
+        ")) ELSE p.log_start END AS start
             FROM unnest($1::uuid[], $2::int8[]) AS w(id, start)
             CROSS JOIN LATERAL (SELECT * FROM queen.partition WHERE id = w.id FOR UPDATE) p),
         moved AS (

@@ -10,6 +10,7 @@ use queen_log::{
 use tokio_postgres::types::Type;
 
 use super::{
+    lookup::offset_at_time,
     read::{self, count_columns, partitions},
     session::{QueryError, Session, Sql},
     values::{self, Id, count, id, partition_from, queue_columns},

@@ -5,7 +5,7 @@ use queen_log::row::QUEUE_MODE;
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    lookup::{cursors_of, groups_of, has_no_cursor, queue_by_id},
+    lookup::{cursors_of, groups_of, has_no_cursor, offset_at_time, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, partition_from, tenant, text},
 };
@@ -16,7 +16,7 @@ use crate::{
 
 const PARTITIONS: Sql = Sql {
     text: concat!(
-        "SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(n.next, 0) FROM ",
+        "SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(n.readable_end, 0) FROM ",
         partition_from!(),
         " WHERE (p.queue_id, p.number) > ($1, $2) ORDER BY p.queue_id, p.number LIMIT $3"
     ),
@@ -36,8 +36,9 @@ const GROUPS: Sql = Sql {
         " c
             UNION ALL
             SELECT p.id, p.queue_id, p.next, g.group_name, true, greatest(p.log_start, CASE WHEN g.from_us > 0 THEN
-                (SELECT e.next FROM queen.segment e WHERE e.partition_id = p.id AND e.stamp_us < g.from_us
-                 ORDER BY e.base DESC LIMIT 1) END)
+                ",
+        offset_at_time!("p.id", "g.from_us"),
+        " END)
             FROM page p CROSS JOIN LATERAL ",
         groups_of!("p.queue_id"),
         " g WHERE g.group_name <> $1 AND ",

@@ -7,7 +7,7 @@ use queen_ids::TenantId;
 use queen_log::{
     expiries::Expiries,
     id::Uuid,
-    kafka::epochs::LeaderEpochs,
+    kafka::{epochs::LeaderEpochs, transactions::Visibility},
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
 };
 use tokio_postgres::{
@@ -62,10 +62,13 @@ macro_rules! queue_columns {
 macro_rules! partition_columns {
     () => {
         "p.id, p.number, p.queue_id, p.name, p.log_start, n.next, n.stamp_us, n.ahead_us, n.mark, n.has_tail,
-         p.leader_epochs"
+         p.leader_epochs, n.stable, n.data_end, n.aborted_end"
     };
 }
-/// A partition `p` and its newest segment `n`. The partition is a row of the table, or of a [subquery](super::lookup).
+/// The number of those columns.
+pub(super) const PARTITION_COLUMNS: usize = 14;
+/// A partition `p` and its newest segment `n`, with the [offset](Visibility::readable_end) up to which messages are
+/// counted. The partition is a row of the table, or of a [subquery](super::lookup).
 macro_rules! partition_from {
     () => {
         partition_from!("queen.partition")
@@ -74,8 +77,9 @@ macro_rules! partition_from {
         concat!(
             $partitions,
             " p LEFT JOIN LATERAL (
-            SELECT s.next, s.stamp_us, s.ahead_us, s.mark, s.tail <> '' AS has_tail FROM queen.segment s
-            WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1) n ON true"
+            SELECT s.next, s.stamp_us, s.ahead_us, s.mark, s.tail <> '' AS has_tail, s.stable, s.data_end,
+                s.aborted_end, coalesce(least(s.stable, s.data_end), s.next) AS readable_end
+            FROM queen.segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1) n ON true"
         )
     };
 }
@@ -181,7 +185,14 @@ pub(super) fn partition(row: &Row, at: usize) -> Result<PartitionRow, QueryError
         mark: get(row, at + 8)?,
         has_tail: get::<Option<bool>>(row, at + 9)?.unwrap_or(false),
         epochs: LeaderEpochs::from_text(get(row, at + 10)?),
+        visibility: visibility(row, at + 11)?,
     })
+}
+
+/// From three columns, of which the first is null if there is none.
+pub(super) fn visibility(row: &Row, at: usize) -> Result<Option<Visibility>, QueryError> {
+    let Some(stable) = get::<Option<i64>>(row, at)?.map(i64::cast_unsigned) else { return Ok(None) };
+    Ok(Some(Visibility { stable, data_end: count(row, at + 1)?, aborted_end: count(row, at + 2)? }))
 }
 
 pub(super) fn group(row: &Row, at: usize) -> Result<GroupRow, QueryError> {

@@ -11,7 +11,7 @@ use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 use super::{
     columns::{self, CURSOR},
     create::{self, NewQueue},
-    epochs, groups, kafka_groups, keys, queue_mode, reclaim, retain, traces,
+    epochs, groups, kafka_groups, kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, traces,
 };
 use crate::{options_text, random};
 
@@ -35,11 +35,16 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
             Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(connection, *limit, appended_bytes)? })
         }
         Admin::Prune { limit } => {
-            let more = keys::prune(connection, *limit, now_us)? | traces::prune(connection, *limit, now_us)?;
+            let more = keys::prune(connection, *limit, now_us)?
+                | traces::prune(connection, *limit, now_us)?
+                | kafka_transactions::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })
         }
         Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(connection, step, now_us)?)),
         Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(connection, job, now_us)?)),
+        Admin::KafkaTransactions(job) => {
+            Ok(AdminOutcome::KafkaTransactions(kafka_transactions::run(connection, job, now_us)?))
+        }
         Admin::BeginEpochs(queue, losses) => {
             Ok(AdminOutcome::EpochsBegun(epochs::begin(connection, *queue, losses, now_us)?))
         }
@@ -101,7 +106,8 @@ pub(super) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &st
     Ok(removed > 0)
 }
 
-/// Deletes a queue. Its segments are left to [`reclaim::remove_dropped`], because all writes wait for this.
+/// Deletes a queue. Its segments and aborted ranges are left to [`reclaim::remove_dropped`], because all writes wait for
+/// this.
 fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueId>> {
     let id: Option<[u8; 16]> = connection
         .prepare_cached("DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id")?
@@ -111,7 +117,8 @@ fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Optio
     connection
         .prepare_cached(
             "INSERT INTO dropped_partition SELECT p.id FROM partition p
-             WHERE p.queue_id = ?1 AND EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)",
+             WHERE p.queue_id = ?1 AND (EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
+                OR EXISTS (SELECT 1 FROM aborted_range r WHERE r.partition_id = p.id))",
         )?
         .execute(params![id])?;
     for table in ["cursor", "dead_letter"] {
@@ -124,7 +131,9 @@ fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Optio
     for table in ["queue_group", "partition"] {
         connection.prepare_cached(&format!("DELETE FROM {table} WHERE queue_id = ?1"))?.execute(params![id])?;
     }
-    Ok(Some(queen_log::id::Uuid(id)))
+    let id = queen_log::id::Uuid(id);
+    staged_offsets::forget_queue(connection, tenant, id)?;
+    Ok(Some(id))
 }
 
 /// Never shortens a lease.

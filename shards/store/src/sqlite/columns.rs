@@ -6,7 +6,7 @@ use queen_ids::TenantId;
 use queen_log::{
     expiries::Expiries,
     id::Uuid,
-    kafka::epochs::LeaderEpochs,
+    kafka::{epochs::LeaderEpochs, transactions::Visibility},
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
@@ -17,10 +17,11 @@ use crate::options_text;
 pub(super) const QUEUE: &str = "q.id, q.tenant, q.name, q.namespace, q.task, q.created_us, q.options";
 /// The columns of [`partition`], to be followed by [`PARTITION_FROM`].
 pub(super) const PARTITION: &str = "p.id, p.number, p.queue_id, p.name, p.log_start, s.next, s.stamp_us, s.ahead_us, \
-    s.mark, coalesce(length(s.tail), 0) > 0, p.leader_epochs";
-/// A partition and its newest segment.
+    s.mark, coalesce(length(s.tail), 0) > 0, p.leader_epochs, v.stable, v.data_end, v.aborted_end";
+/// A partition, its newest segment, and the visibility behind that.
 pub(super) const PARTITION_FROM: &str = "partition p LEFT JOIN segment s
-    ON s.partition_id = p.id AND s.base = (SELECT max(n.base) FROM segment n WHERE n.partition_id = p.id)";
+    ON s.partition_id = p.id AND s.base = (SELECT max(n.base) FROM segment n WHERE n.partition_id = p.id)
+    LEFT JOIN segment_visibility v ON v.partition_id = p.id AND v.base = s.base";
 /// The columns of [`group`].
 pub(super) const GROUP: &str = "g.group_name, g.mode, g.from_us, g.created_us, g.conflation";
 /// The columns of [`cursor`]. If an older broker has written the row last, its failures count for the next message, and
@@ -73,7 +74,14 @@ pub(super) fn partition(row: &Row<'_>) -> Result<PartitionRow> {
         mark: row.get(8)?,
         has_tail: row.get(9)?,
         epochs: LeaderEpochs::from_text(row.get_ref(10)?.as_str_or_null()?),
+        visibility: visibility(row, 11)?,
     })
+}
+
+/// From three columns, which are null if there is none.
+pub(super) fn visibility(row: &Row<'_>, at: usize) -> Result<Option<Visibility>> {
+    let Some(stable) = row.get::<_, Option<i64>>(at)?.map(i64::cast_unsigned) else { return Ok(None) };
+    Ok(Some(Visibility { stable, data_end: count(row, at + 1)?, aborted_end: count(row, at + 2)? }))
 }
 
 /// From a row of [`GROUP`].

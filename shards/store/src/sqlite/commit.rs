@@ -8,6 +8,8 @@ use queen_log::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
+use super::aborted;
+
 /// Writes those parts of a batch that find the rows they expect.
 pub(super) fn commit(connection: &Connection, batch: &Batch, now_us: i64) -> Result<Committed> {
     let stamps: Vec<_> =
@@ -78,7 +80,21 @@ pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> R
             append.tail,
             append.time_max_ms
         ])?;
-    Ok((written == 1).then_some(stamp_us))
+    if written == 0 {
+        return Ok(None);
+    }
+    if let Some(visibility) = append.visibility {
+        let [base, stable, data_end, aborted_end] =
+            [append.base, visibility.stable, visibility.data_end, visibility.aborted_end].map(u64::cast_signed);
+        connection
+            .prepare_cached(
+                "INSERT OR REPLACE INTO segment_visibility (partition_id, base, stable, data_end, aborted_end)
+                 VALUES (?1, ?2, ?3, ?4, ?5)",
+            )?
+            .execute(params![append.partition.0, base, stable, data_end, aborted_end])?;
+    }
+    aborted::store(connection, append)?;
+    Ok(Some(stamp_us))
 }
 
 /// Writes a cursor if it has the expected version. Returns whether it had.

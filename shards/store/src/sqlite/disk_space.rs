@@ -14,7 +14,10 @@ use std::{
 };
 
 use queen_contracts::store::DiskUsage;
-use queen_log::store::{Admin, Create, Work};
+use queen_log::{
+    kafka::transactions::{RowWrite, TransactionJob, TransactionState},
+    store::{Admin, Create, Work},
+};
 use rusqlite::{Connection, ErrorCode, Result};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
@@ -39,6 +42,10 @@ const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// Pages by which the database may grow on a full disk for jobs other than pushes, which write positions of groups and
 /// dead letters. Jobs that free space may use as many again, which the others must leave to them.
 const SPARE_PAGES: u64 = 256;
+
+/// The same for the end of a Kafka transaction. Until then its messages can be neither consumed nor removed, so it gets more
+/// than positions do.
+const ENDING_PAGES: u64 = SPARE_PAGES + SPARE_PAGES / 2;
 
 /// With fewer free pages than this, pushes fail or will soon fail.
 const FREE_PAGES_MIN: u64 = 256;
@@ -260,7 +267,18 @@ fn spare_pages(job: &Job) -> u64 {
         | Job::Remove(_) => {
             return 2 * SPARE_PAGES;
         }
-        Job::Log(Work::Commit(batch)) => !batch.appends.is_empty(),
+        Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => {
+            return if let TransactionJob::Write(writes) = &**job {
+                writes.iter().map(spare_pages_of_row).max().unwrap_or(0)
+            } else {
+                ENDING_PAGES
+            };
+        }
+        Job::Log(Work::Commit(batch)) if batch.appends.is_empty() => false,
+        Job::Log(Work::Commit(batch)) if batch.appends.iter().all(|append| append.has_only_markers) => {
+            return ENDING_PAGES;
+        }
+        Job::Log(Work::Commit(_)) => true,
         Job::Log(Work::Bundles(bundles)) => bundles::appended_bytes(bundles) > 0,
         Job::Log(Work::Create(creates)) => creates.iter().any(|create| !matches!(create, Create::Group { .. })),
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
@@ -269,6 +287,15 @@ fn spare_pages(job: &Job) -> u64 {
         _ => false,
     };
     if adds_data { 0 } else { SPARE_PAGES }
+}
+
+/// The same for a transaction's row. A transaction that has only offsets records what was consumed.
+fn spare_pages_of_row(RowWrite { expect, row, .. }: &RowWrite) -> u64 {
+    match row.state {
+        TransactionState::Ending(_) | TransactionState::Ended(_) => ENDING_PAGES,
+        TransactionState::Empty | TransactionState::Open if expect.is_none() || !row.partitions.is_empty() => 0,
+        TransactionState::Empty | TransactionState::Open => SPARE_PAGES,
+    }
 }
 
 /// The size of the segments that these jobs append.
@@ -291,4 +318,85 @@ fn set_pragma(connection: &Connection, pragma: &str, value: u64) -> Result<()> {
     let mut rows = statement.query([])?;
     while rows.next()?.is_some() {}
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use queen_ids::TenantId;
+    use queen_log::{
+        id::Uuid,
+        kafka::transactions::{Decision, ProducerEpoch, TransactionRow, TransactionalId},
+        store::{Append, Batch},
+    };
+
+    use super::*;
+    use crate::sqlite::{Sqlite, admin, commit};
+
+    /// More than the free space in a page, so that each job needs new ones.
+    const LARGE_BYTES: usize = 20_000;
+
+    fn segment(has_only_markers: bool) -> Work {
+        let append = Append {
+            partition: Uuid::default(),
+            queue: Uuid::default(),
+            base: 0,
+            next: 1,
+            floor_us: 0,
+            ahead_us: 0,
+            mark: 1,
+            follows: None,
+            hashes: Vec::new(),
+            data: vec![0; LARGE_BYTES],
+            tail: Vec::new(),
+            time_max_ms: None,
+            visibility: None,
+            aborted: Vec::new(),
+            has_only_markers,
+        };
+        Work::Commit(Batch { appends: vec![append], ..Batch::default() })
+    }
+
+    fn row(state: TransactionState) -> Work {
+        let row = TransactionRow {
+            version: 1,
+            producer: ProducerEpoch::default(),
+            previous: None,
+            has_timed_out: false,
+            marker: ProducerEpoch::default(),
+            serial: 1,
+            state,
+            timeout_ms: 1,
+            started_us: 0,
+            written_us: 0,
+            partitions: [].into(),
+            groups: ["g".repeat(LARGE_BYTES).into()].into(),
+        };
+        let write = RowWrite { id: TransactionalId { tenant: TenantId::DEFAULT, name: "t".into() }, expect: None, row };
+        Work::Admin(Admin::KafkaTransactions(Arc::new(TransactionJob::Write(vec![write]))))
+    }
+
+    #[test]
+    fn a_transaction_ends_when_positions_have_used_all_their_spare_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        let connection = &Sqlite::open(dir.path()).unwrap().0.connection;
+        let partition = "INSERT INTO partition (id, queue_id, name, created_us) VALUES (zeroblob(16), x'', '0', 0)";
+        connection.execute(partition, []).unwrap();
+        let pages_max = Some(get_pragma(connection, "page_count").unwrap());
+        connection.execute_batch("CREATE TABLE positions AS SELECT zeroblob(260 * 4096)").unwrap();
+        let database = Box::leak(Box::new(tempfile::tempfile().unwrap()));
+        let space = DiskSpace { dir: dir.path().into(), pages_max, database, pops_failed_at: None };
+        let fits = |work: Work| {
+            space.allow_growth_for(&Job::Log(work.clone()), connection).unwrap();
+            let written = match &work {
+                Work::Commit(batch) => commit::commit(connection, batch, 0).map(drop),
+                Work::Admin(job) => admin::admin(connection, job, 0, 0).map(drop),
+                other => unreachable!("{other:?}"),
+            };
+            written.inspect_err(|error| assert!(is_disk_full(error), "{error}")).is_ok()
+        };
+        assert!(!fits(segment(false)) && !fits(row(TransactionState::Empty)));
+        assert!(fits(row(TransactionState::Ending(Decision::Abort))) && fits(segment(true)));
+    }
 }

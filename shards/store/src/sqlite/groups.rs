@@ -15,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params}
 use super::{
     columns::{self, GROUP},
     filter::equals_if,
-    kafka_groups,
+    kafka_groups, staged_offsets,
 };
 use crate::random;
 
@@ -24,14 +24,15 @@ use crate::random;
 const POSITIONS: &str = "
     WITH page AS MATERIALIZED (
         SELECT q.id AS queue_id, q.name AS queue, p.id, p.number, p.name, p.log_start, coalesce((
-            SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0) AS next
+            SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
+            AS readable_end
         FROM queue q CROSS JOIN partition p ON p.queue_id = q.id AND p.number > iif(q.name = :queue, :number, 0)
         WHERE q.tenant = :tenant AND q.name >= :queue ORDER BY q.name, p.number LIMIT :limit
     ), placed AS (
         SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, 1 AS has_cursor
         FROM page p CROSS JOIN cursor c ON c.partition_id = p.id
         UNION ALL
-        SELECT p.*, g.group_name, iif(g.from_us <= 0, 0, coalesce((SELECT s.next FROM segment s
+        SELECT p.*, g.group_name, iif(g.from_us <= 0, 0, coalesce((SELECT s.stable FROM segment_end s
             WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0
         FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
@@ -46,8 +47,8 @@ const POSITIONS: &str = "
             WHERE s.partition_id = p.id AND s.base <= p.start ORDER BY s.base DESC LIMIT 1), NULL),
         p.consumed, p.lease_id, coalesce(p.lease_until_us > :now_us, 0)
     FROM (
-        SELECT p.*, max(p.log_start, p.at) AS start, max(p.next - max(p.log_start, p.at), 0) AS pending FROM placed p
-        WHERE p.group_name IS NULL OR :group IS NULL OR p.group_name = :group
+        SELECT p.*, max(p.log_start, p.at) AS start, max(p.readable_end - max(p.log_start, p.at), 0) AS pending
+        FROM placed p WHERE p.group_name IS NULL OR :group IS NULL OR p.group_name = :group
     ) p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = p.group_name
     ORDER BY p.queue, p.number, p.group_name";
 
@@ -59,8 +60,9 @@ fn seek(has_partition: bool) -> String {
     SELECT id, :group, :version, at, at, 0, 0, 0, 0, :version FROM (
         SELECT p.id, max(p.log_start, min(p.next, CASE
             WHEN :offset IS NOT NULL THEN :offset
-            WHEN :time_us IS NULL THEN p.next
-            ELSE coalesce((SELECT s.next FROM segment s
+            WHEN :time_us IS NULL THEN coalesce((
+                SELECT s.stable FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT s.stable FROM segment_end s
                 WHERE s.partition_id = p.id AND s.stamp_us < :time_us AND :time_us > (
                     SELECT o.stamp_us FROM segment o WHERE o.partition_id = p.id AND o.next > p.log_start
                     ORDER BY o.base LIMIT 1)
@@ -133,6 +135,9 @@ pub(super) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> 
     let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
     let mut changed = GroupChanged { next, ..GroupChanged::default() };
     for (queue, queue_name) in queues {
+        if matches!(action, GroupAction::Delete { .. }) {
+            staged_offsets::forget_group(connection, *tenant, group, queue)?;
+        }
         let (cursors, registrations) = change_on(connection, queue, group, action)?;
         changed.cursors += cursors;
         changed.registrations += registrations;

@@ -8,12 +8,13 @@ use queen_log::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
     kafka::groups::{
-        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetRow, PRESENCE_US, Presence, QueueOffsets, Ranges, TakenGroup,
+        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence, QueueOffsets,
+        Ranges, TakenGroup,
     },
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::{columns, disk_space, filter::equals_if, groups::registration};
+use super::{columns, disk_space, filter::equals_if, groups::registration, staged_offsets};
 use crate::random;
 
 /// The columns of [`presence`], from the table `k`.
@@ -29,7 +30,7 @@ const CURSOR: &str = "SELECT p.queue_id, p.id, c.next, coalesce(c.note, x'') FRO
 
 /// A group's cursors in a queue, and its start positions where it has none.
 const POSITIONS: &str = "SELECT p.queue_id, p.id, coalesce(c.next, max(p.log_start, coalesce((
-        SELECT s.next FROM segment s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
+        SELECT s.stable FROM segment_end s WHERE g.from_us > 0 AND s.partition_id = p.id AND s.stamp_us < g.from_us
         ORDER BY s.base DESC LIMIT 1), 0))), coalesce(c.note, x'')
     FROM partition p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = ?2
     LEFT JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
@@ -48,6 +49,8 @@ pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Resul
         GroupJob::Offsets(group, None) => {
             offsets(connection, group, &registered_queues(connection, group)?, None).map(GroupOutcome::Offsets)
         }
+        GroupJob::Stage(staged) => staged_offsets::stage(connection, staged, now_us).map(GroupOutcome::Staged),
+        GroupJob::Unstable(group) => staged_offsets::unstable(connection, group).map(GroupOutcome::Unstable),
         GroupJob::List(tenant, name) => list(connection, *tenant, name.as_deref(), now_us),
         GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
             idle(connection, after.as_ref(), *with_offsets_us, *without_offsets_us, now_us)
@@ -150,9 +153,10 @@ fn idle(
 ) -> Result<GroupOutcome> {
     let (tenant, name) = after.map(|group| (group.tenant.0, &*group.name)).unzip();
     let mut statement = connection.prepare_cached(
-        "SELECT tenant, name FROM kafka_group WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
+        "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
             AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
                 SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
+            AND NOT EXISTS (SELECT 1 FROM kafka_staged_offset s WHERE s.tenant = k.tenant AND s.group_name = k.name)
          ORDER BY tenant, name LIMIT 1000",
     )?;
     let groups = statement.query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], group_id)?;
@@ -216,9 +220,15 @@ fn offsets(
     Ok(offsets)
 }
 
+/// How the offsets of a write differ from the stored ones.
+pub(super) fn changes(connection: &Connection, write: &GroupWrite) -> Result<OffsetChanges> {
+    let (queues, partitions) = write.scope();
+    Ok(write.changes(offsets(connection, &write.group, &queues, Some(&partitions))?))
+}
+
 fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<GroupOutcome> {
-    let (GroupWrite { group, presence, .. }, (queues, partitions)) = (write, write.scope());
-    let changes = write.changes(offsets(connection, group, &queues, Some(&partitions))?);
+    let (GroupWrite { group, presence, .. }, changes) = (write, changes(connection, write)?);
+    staged_offsets::overtake(connection, write)?;
     if changes.queues.is_empty() && !write.renews_presence {
         return Ok(GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() });
     }
@@ -242,6 +252,16 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
         Some(snapshot) => !replace_snapshot(connection, group, snapshot)?,
         None => false,
     };
+    Ok(GroupOutcome::Written { lacks_snapshot, changed: write_offsets(connection, group, &changes, now_us)? })
+}
+
+/// Writes a group's cursors and registrations.
+pub(super) fn write_offsets(
+    connection: &Connection,
+    group: &GroupId,
+    changes: &OffsetChanges,
+    now_us: i64,
+) -> Result<Vec<ChangedGroup>> {
     let mut moved = connection.prepare_cached(
         "INSERT OR REPLACE INTO cursor
             (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures, as_of_version, note)
@@ -256,9 +276,7 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
             .prepare_cached("DELETE FROM cursor WHERE partition_id = ?1 AND group_name = ?2")?
             .execute(params![partition.0, group.name])?;
     }
-    let changed =
-        changes.queues.iter().map(|(queue, ranges)| register(connection, *queue, &group.name, ranges, now_us));
-    Ok(GroupOutcome::Written { lacks_snapshot, changed: changed.collect::<Result<_>>()? })
+    changes.queues.iter().map(|(queue, ranges)| register(connection, *queue, &group.name, ranges, now_us)).collect()
 }
 
 /// Registers a group on a queue, unless it is, and sets its ranges there.

@@ -10,6 +10,7 @@ use queen_log::{
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{
+    aborted,
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
     kafka_groups, keys,
 };
@@ -91,6 +92,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Segments { partition, from, max_bytes } => segments(connection, *partition, *from, *max_bytes)?,
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,
         Load::Tails { partition, below } => tails(connection, *partition, *below)?,
+        Load::Aborted { partition, from } => aborted::load(connection, *partition, *from)?,
         Load::OffsetAt { partition, stamp_us } => Loaded::Offset(offset_at(connection, *partition, *stamp_us)?),
         Load::Lease { tenant, lease } => Loaded::Cursors(
             connection
@@ -203,11 +205,11 @@ fn tails(connection: &Connection, partition: Uuid, below: u64) -> Result<Loaded>
 
 /// The first retained offset with a timestamp of `stamp_us` or later, or the high watermark. Timestamps rise with
 /// offsets, and most requests ask for a recent time. So this searches from the end for the last segment that is too
-/// early.
+/// early. The result is never inside a transaction that was open then.
 fn offset_at(connection: &Connection, partition: Uuid, stamp_us: i64) -> Result<u64> {
     let offset = connection
         .prepare_cached(
-            "SELECT max(p.log_start, coalesce((SELECT s.next FROM segment s
+            "SELECT max(p.log_start, coalesce((SELECT s.stable FROM segment_end s
                  WHERE s.partition_id = p.id AND s.stamp_us < ?2 ORDER BY s.base DESC LIMIT 1), 0))
              FROM partition p WHERE p.id = ?1",
         )?
@@ -224,9 +226,11 @@ fn changed(connection: &Connection, since_us: i64, now_us: i64, safe_us: i64) ->
     }
     let partitions = connection
         .prepare_cached(
-            "SELECT p.queue_id, p.id, max(s.next), max(s.stamp_us)
-             FROM segment s CROSS JOIN partition p ON p.id = s.partition_id
-             WHERE s.stamp_us >= ?1 GROUP BY p.id",
+            "SELECT c.queue_id, c.id, c.next, c.stamp_us, v.stable, v.data_end, v.aborted_end FROM (
+                 SELECT p.queue_id, p.id, max(s.base) AS base, max(s.next) AS next, max(s.stamp_us) AS stamp_us
+                 FROM segment s CROSS JOIN partition p ON p.id = s.partition_id
+                 WHERE s.stamp_us >= ?1 GROUP BY p.id) c
+             LEFT JOIN segment_visibility v ON v.partition_id = c.id AND v.base = c.base",
         )?
         .query_map(params![since_us], |row| {
             Ok(ChangedPartition {
@@ -234,6 +238,7 @@ fn changed(connection: &Connection, since_us: i64, now_us: i64, safe_us: i64) ->
                 partition: columns::id(row, 1)?,
                 next: columns::count(row, 2)?,
                 stamp_us: row.get(3)?,
+                visibility: columns::visibility(row, 4)?,
             })
         })?
         .collect::<Result<_>>()?;

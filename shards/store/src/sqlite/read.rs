@@ -3,12 +3,14 @@
 //! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
-//! lie below the log's start.
+//! lie below the log's start. Messages are counted up to the
+//! [readable end](Visibility::readable_end). A start by time is never inside a transaction that was open then.
 
 use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
+    kafka::transactions::Visibility,
     read::{ChangedEntry, ChangedRow, Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
     row::{QUEUE_MODE, QueueRow},
 };
@@ -20,30 +22,32 @@ use super::{
     groups, letters, messages, summary, topics, traces,
 };
 
-/// All partitions: their columns, `next`, `stamp_us`, and the `position` of the slowest group.
+/// All partitions: their columns, `readable_end`, `stamp_us`, and the `position` of the slowest group.
 pub(super) const PARTITIONS: &str = "
-    SELECT p.*, coalesce(n.next, 0) AS next, n.stamp_us AS stamp_us, max(p.log_start, coalesce(
+    SELECT p.*, coalesce(min(v.stable, v.data_end), n.next, 0) AS readable_end, n.stamp_us, max(p.log_start, coalesce(
         (SELECT min(position) FROM (
             SELECT c.next AS position FROM cursor c WHERE c.partition_id = p.id AND c.group_name <> :queue_mode
             UNION ALL
-            SELECT coalesce((SELECT e.next FROM segment e WHERE e.partition_id = p.id AND e.stamp_us < g.from_us
+            SELECT coalesce((SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < g.from_us
                 ORDER BY e.base DESC LIMIT 1), 0)
             FROM queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> :queue_mode AND NOT EXISTS (
                 SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
         )),
         (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode), 0)) AS position
     FROM partition p LEFT JOIN segment n
-        ON n.partition_id = p.id AND n.base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = p.id)";
+        ON n.partition_id = p.id AND n.base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = p.id)
+    LEFT JOIN segment_visibility v ON v.partition_id = p.id AND v.base = n.base";
 
 /// The columns of [`counts`] for `PARTITIONS AS p`.
-pub(super) const COUNTS: &str = "p.next - p.log_start AS total, max(p.next - p.position, 0) AS pending,
-    coalesce((SELECT max(c.run_end - c.next) FROM cursor c
+pub(super) const COUNTS: &str = "max(p.readable_end - p.log_start, 0) AS total,
+    max(p.readable_end - p.position, 0) AS pending,
+    coalesce((SELECT max(max(min(c.run_end, p.readable_end) - c.next, 0)) FROM cursor c
         WHERE c.partition_id = p.id AND c.lease_until_us > :now_us), 0) AS processing,
     (SELECT count(*) FROM dead_letter d WHERE d.partition_id = p.id) AS dead";
 
 /// The timestamp of the first pending message.
-const OLDEST: &str = "(SELECT s.stamp_us FROM segment s WHERE s.partition_id = p.id AND s.next > p.position
-    ORDER BY s.base LIMIT 1)";
+const OLDEST: &str = "CASE WHEN p.readable_end > p.position THEN (
+    SELECT s.stamp_us FROM segment s WHERE s.partition_id = p.id AND s.next > p.position ORDER BY s.base LIMIT 1) END";
 
 /// Runs one read. No segment with a timestamp below `safe_us` can still appear.
 pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i64) -> Result<ReadAnswer> {
@@ -140,7 +144,7 @@ fn queues(connection: &Connection, tenant: TenantId, name: Option<&Arc<str>>, no
 fn partitions(connection: &Connection, queue: &QueueRow, now_us: i64) -> Result<Vec<PartitionStats>> {
     connection
         .prepare_cached(&format!(
-            "SELECT p.id, p.name, p.created_us, p.next > p.log_start, p.stamp_us, {OLDEST}, {COUNTS}
+            "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, {OLDEST}, {COUNTS}
              FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p ORDER BY p.number"
         ))?
         .query_map(named_params! {":queue": queue.id.0, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
@@ -162,8 +166,8 @@ fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>) -> Resu
     let Some(group) = group else {
         let pending = connection
             .prepare_cached(&format!(
-                "SELECT p.name, p.next - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
-                 WHERE p.next > p.position ORDER BY p.number"
+                "SELECT p.name, p.readable_end - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
+                 WHERE p.readable_end > p.position ORDER BY p.number"
             ))?
             .query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?
             .collect::<Result<_>>()?;
@@ -176,16 +180,16 @@ fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>) -> Resu
     let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
     let pending = connection
         .prepare_cached(
-            "SELECT name, next - position FROM (
+            "SELECT name, readable_end - position FROM (
                  SELECT p.number, p.name,
-                     coalesce((SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
-                         AS next,
+                     coalesce((SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id
+                         ORDER BY s.base DESC LIMIT 1), 0) AS readable_end,
                      max(p.log_start, coalesce(
                          (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :group),
-                         (SELECT e.next FROM segment e WHERE e.partition_id = p.id AND e.stamp_us < :from_us
+                         (SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < :from_us
                           ORDER BY e.base DESC LIMIT 1), 0)) AS position
                  FROM partition p WHERE p.queue_id = :queue)
-             WHERE next > position ORDER BY number",
+             WHERE readable_end > position ORDER BY number",
         )?
         .query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?
         .collect::<Result<_>>()?;
@@ -238,11 +242,13 @@ fn changed(connection: &Connection, tenant: TenantId, entry: &ChangedEntry) -> R
             },
             |row| {
                 let partition = columns::partition(row)?;
+                let next =
+                    partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
                 Ok(ChangedRow {
                     name: partition.name,
                     id: partition.id,
                     number: partition.number,
-                    next: partition.next,
+                    next,
                     log_start: partition.log_start,
                     stamp_us: partition.stamp_us,
                 })

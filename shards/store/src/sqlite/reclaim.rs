@@ -1,8 +1,10 @@
-//! Removes segments in steps: those below the starts of logs, and those of deleted queues. [`crate::retention`] has the
-//! rules.
+//! Removes segments and aborted ranges in steps: those below the starts of logs, and those of deleted queues.
+//! [`crate::retention`] has the rules.
 
+use queen_log::id::Uuid;
 use rusqlite::{Connection, Result, TransactionBehavior, params};
 
+use super::aborted;
 use crate::retention::{STEP_BYTES, STEP_SEGMENTS};
 
 /// Hardly a segment is smaller.
@@ -60,6 +62,7 @@ pub(super) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
     )?;
     let mut done =
         connection.prepare_cached("UPDATE partition SET removable_start = ?2, removed_start = ?2 WHERE id = ?1")?;
+    let mut ranges_left = allowance.segments;
     for (id, start) in &due {
         let base: i64 = newest.query_row([id], |row| row.get(0))?;
         // One more than may go, to see whether that was all.
@@ -72,6 +75,10 @@ pub(super) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
             }
             connection.prepare_cached(if stays { EMPTY_SEGMENT } else { REMOVE_SEGMENT })?.execute([rowid])?;
         }
+        ranges_left -= aborted::remove_below(connection, Uuid(*id), *start, ranges_left)?;
+        if ranges_left == 0 {
+            return Ok(true);
+        }
         done.execute(params![id, start])?;
     }
     Ok(due.len() == limit as usize)
@@ -83,6 +90,9 @@ pub(super) fn remove_dropped(connection: &mut Connection) -> Result<bool> {
         return Ok(false);
     }
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    if aborted::remove_dropped(&transaction, STEP_SEGMENTS)? == STEP_SEGMENTS {
+        return transaction.commit().map(|()| true);
+    }
     let segments: Vec<(i64, u32, [u8; 16])> = transaction
         .prepare_cached(
             "SELECT s.rowid, length(s.data), d.id FROM dropped_partition d CROSS JOIN segment s ON s.partition_id = d.id

@@ -1,25 +1,30 @@
 //! Moves the starts of logs: by age, by size, or to given offsets. [`super::reclaim`] frees the space below them.
+//!
+//! No start passes the last stable offset.
 
 use queen_log::{
     id::{PartitionId, QueueId},
+    kafka::transactions::Visibility,
     retention::{Retain, StartChange, Trim, Trimmed},
     store::AdminOutcome,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::columns;
+use super::columns::{self, PARTITION_FROM};
 use crate::{options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 
-/// The columns of [`Partition`].
-const PARTITION: &str =
-    "id, number, log_start, measured_next, CASE WHEN measured_start = log_start THEN measured_bytes END";
+/// The columns of [`Partition`], to be followed by [`PARTITION_FROM`].
+const PARTITION: &str = "p.id, p.number, p.log_start, p.measured_next,
+    CASE WHEN p.measured_start = p.log_start THEN p.measured_bytes END, coalesce(s.next, 0), v.stable, v.data_end,
+    v.aborted_end";
 
 /// The offset up to which every group of the queue `?2` has consumed the partition `?1`. A group without a cursor has
-/// consumed all messages older than its start.
-const CONSUMED: &str = "SELECT coalesce(min(done), 0) FROM (
+/// consumed all messages older than its start. Null if there is no group.
+const CONSUMED: &str = "SELECT min(done) FROM (
     SELECT next AS done FROM cursor WHERE partition_id = ?1
     UNION ALL
-    SELECT coalesce((SELECT next FROM segment WHERE partition_id = ?1 AND stamp_us < g.from_us ORDER BY base DESC LIMIT 1), 0)
+    SELECT coalesce((
+        SELECT stable FROM segment_end WHERE partition_id = ?1 AND stamp_us < g.from_us ORDER BY base DESC LIMIT 1), 0)
     FROM queue_group g WHERE g.queue_id = ?2 AND NOT EXISTS (
         SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name))";
 
@@ -32,6 +37,8 @@ struct Partition {
     number: u64,
     log_start: u64,
     size: Option<Size>,
+    next: u64,
+    visibility: Visibility,
 }
 
 /// The size of a log, from its start up to an offset.
@@ -58,7 +65,7 @@ struct Run {
 pub(super) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Result<AdminOutcome> {
     let page: Vec<_> = connection
         .prepare_cached(&format!(
-            "SELECT {PARTITION} FROM partition WHERE queue_id = ?1 AND number > ?2 ORDER BY number LIMIT ?3"
+            "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number > ?2 ORDER BY p.number LIMIT ?3"
         ))?
         .query_map(params![step.queue.0, step.after.cast_signed(), step.limit], Partition::of)?
         .collect::<Result<_>>()?;
@@ -70,7 +77,8 @@ pub(super) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
     for partition in &page {
         let consumed = if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue)? } else { 0 };
         let expired = partition.walk(connection, partition.log_start, segments_left, |segment, _| {
-            is_old(segment, step.age_us) || is_old(segment, step.consumed_age_us) && segment.next <= consumed
+            let is_consumed = is_old(segment, step.consumed_age_us) && segment.next <= consumed;
+            partition.is_stable(segment) && (is_old(segment, step.age_us) || is_consumed)
         })?;
         if expired.segments > 0 {
             starts.push(partition.move_start(connection, expired.next, Some(expired.bytes))?);
@@ -99,7 +107,7 @@ pub(super) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimme
         let size = Size { next: new.next, bytes: before.bytes + new.bytes };
         partition.size = Some(size);
         let excess = partition.walk(connection, partition.log_start, step.limit, |segment, passed_bytes| {
-            passed_bytes + segment.bytes + limit_bytes <= size.bytes
+            partition.is_stable(segment) && passed_bytes + segment.bytes + limit_bytes <= size.bytes
         })?;
         if new.segments + excess.segments > 0 {
             let change = partition.move_start(connection, excess.next, Some(excess.bytes))?;
@@ -114,14 +122,11 @@ pub(super) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimme
 
 /// Moves the starts of partitions to these offsets, and returns the changes of all that exist.
 pub(super) fn advance(connection: &Connection, starts: &[(PartitionId, u64)]) -> Result<Vec<StartChange>> {
-    let mut log_end = connection.prepare_cached(
-        "SELECT coalesce((SELECT next FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1), 0)",
-    )?;
     let (mut changes, mut segments_left) = (Vec::new(), SUBTRACTED_SEGMENTS_MAX);
-    for &(id, start) in starts {
+    for &(id, wanted) in starts {
         let Some(partition) = Partition::load(connection, id)? else { continue };
-        let before = partition.log_start;
-        if start <= before || start > log_end.query_row([id.0], |row| columns::count(row, 0))? {
+        let (before, start) = (partition.log_start, wanted.min(partition.visibility.stable));
+        if start <= before || wanted > partition.next {
             changes.push(StartChange { partition: id, before, after: before });
             continue;
         }
@@ -139,21 +144,33 @@ pub(super) fn advance(connection: &Connection, starts: &[(PartitionId, u64)]) ->
 impl Partition {
     fn of(row: &Row<'_>) -> Result<Self> {
         let size = row.get::<_, Option<i64>>(3)?.zip(row.get::<_, Option<i64>>(4)?);
+        let next = columns::count(row, 5)?;
         Ok(Self {
             id: columns::id(row, 0)?,
             number: columns::count(row, 1)?,
             log_start: columns::count(row, 2)?,
             size: size.map(|(next, bytes)| Size { next: next.cast_unsigned(), bytes: bytes.cast_unsigned() }),
+            next,
+            visibility: columns::visibility(row, 6)?.unwrap_or(Visibility::of_plain(next)),
         })
     }
 
     fn load(connection: &Connection, id: PartitionId) -> Result<Option<Self>> {
-        let mut statement = connection.prepare_cached(&format!("SELECT {PARTITION} FROM partition WHERE id = ?1"))?;
+        let mut statement =
+            connection.prepare_cached(&format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.id = ?1"))?;
         statement.query_row([id.0], Self::of).optional()
     }
 
+    /// Groups that have consumed all messages have consumed the markers and aborted records behind them.
     fn consumed(&self, connection: &Connection, queue: QueueId) -> Result<u64> {
-        connection.prepare_cached(CONSUMED)?.query_row([self.id.0, queue.0], |row| columns::count(row, 0))
+        let done: Option<i64> =
+            connection.prepare_cached(CONSUMED)?.query_row([self.id.0, queue.0], |row| row.get(0))?;
+        let Some(done) = done.map(i64::cast_unsigned) else { return Ok(0) };
+        Ok(if done.max(self.log_start) >= self.visibility.readable_end() { self.next } else { done })
+    }
+
+    fn is_stable(&self, segment: &Segment) -> bool {
+        segment.next <= self.visibility.stable
     }
 
     /// Passes at most `limit` segments from an offset on, as long as `passes` says so. It also gets the bytes of those

@@ -15,8 +15,8 @@ use crate::{
 
 const PARTITIONS: &str = "
     SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(
-        (SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0), q.tenant, q.name,
-        q.has_queue_mode
+        (SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0),
+        q.tenant, q.name, q.has_queue_mode
     FROM partition p JOIN queue q ON q.id = p.queue_id
     WHERE (p.queue_id, p.number) > (?1, ?2) ORDER BY p.queue_id, p.number LIMIT ?3";
 
@@ -24,7 +24,7 @@ const PARTITIONS: &str = "
 /// and their dead letters. A group without a cursor starts where [`read`](super::read) says. The segment that holds a
 /// position is the last one that begins at or before it.
 const GROUPS: &str = "
-    SELECT group_name, is_known, max(:next - position, 0), CASE WHEN :next > position THEN
+    SELECT group_name, is_known, max(:end - position, 0), CASE WHEN :end > position THEN
         (SELECT s.stamp_us FROM segment s WHERE s.partition_id = :id AND s.base <= position ORDER BY s.base DESC LIMIT 1)
         END, 0
     FROM (
@@ -32,7 +32,7 @@ const GROUPS: &str = "
         WHERE c.partition_id = :id
         UNION ALL
         SELECT g.group_name, 1, max(:log_start, CASE WHEN g.from_us > 0 THEN coalesce(
-            (SELECT e.next FROM segment e WHERE e.partition_id = :id AND e.stamp_us < g.from_us
+            (SELECT e.stable FROM segment_end e WHERE e.partition_id = :id AND e.stamp_us < g.from_us
              ORDER BY e.base DESC LIMIT 1), 0) ELSE 0 END)
         FROM queue_group g WHERE g.queue_id = :queue AND g.group_name <> :queue_mode AND NOT EXISTS (
             SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = g.group_name)
@@ -51,7 +51,7 @@ struct Partition {
     queue: QueueId,
     number: u64,
     log_start: i64,
-    next: i64,
+    readable_end: i64,
     tenant: TenantId,
     /// The queue's name.
     name: Arc<str>,
@@ -71,7 +71,7 @@ pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) ->
     for of in &partitions {
         let rows = find_groups.query_map(
             named_params! {
-                ":id": of.id, ":queue": of.queue.0, ":log_start": of.log_start, ":next": of.next,
+                ":id": of.id, ":queue": of.queue.0, ":log_start": of.log_start, ":end": of.readable_end,
                 ":queue_mode": QUEUE_MODE, ":has_queue_mode": of.has_queue_mode
             },
             |row| group(row, of, now_us),
@@ -95,7 +95,7 @@ fn partition(row: &Row<'_>) -> Result<Partition> {
         queue: columns::id(row, 1)?,
         number: columns::count(row, 2)?,
         log_start: row.get(3)?,
-        next: row.get(4)?,
+        readable_end: row.get(4)?,
         tenant: row.get(5).map(TenantId)?,
         name: columns::text(row, 6)?,
         has_queue_mode: row.get(7)?,

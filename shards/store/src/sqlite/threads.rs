@@ -18,7 +18,10 @@ use std::{
 };
 
 use queen_contracts::{ControlAsk, store::StoreFault};
-use queen_log::store::{Admin, Done, Load, Loaded, StoreFailure, Work};
+use queen_log::{
+    kafka::transactions::TransactionJob,
+    store::{Admin, Done, Load, Loaded, StoreFailure, Work},
+};
 use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior, ffi};
 
 use super::{
@@ -44,7 +47,7 @@ const JOBS_MAX: usize = 256;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of prepared statements that a connection keeps.
-const STATEMENT_CACHE_SIZE: usize = 96;
+const STATEMENT_CACHE_SIZE: usize = 128;
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done.
 #[derive(Debug)]
@@ -106,6 +109,11 @@ impl Threads {
             Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
             Job::Log(Work::Load(_)) | Job::Declarations | Job::Control(ControlAsk::Load) => &self.loader,
             Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => &self.reader,
+            Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => match **job {
+                TransactionJob::Read(_) | TransactionJob::Unfinished => &self.loader,
+                TransactionJob::List(..) => &self.reader,
+                TransactionJob::Write(_) | TransactionJob::EndOffsets(_) => &self.writer,
+            },
             Job::Log(Work::Commit(_) | Work::Bundles(_) | Work::Create(_) | Work::Admin(_))
             | Job::Declare(_)
             | Job::Remove(_)
@@ -167,6 +175,9 @@ fn serve_queries(connection: &Connection, jobs: &Receiver<(u64, Job)>, outcomes:
             }
             Job::Log(Work::Read(read)) => {
                 read::read(connection, read, clock.now_us(), safe_us).map(|answer| log(Done::Read(answer)))
+            }
+            Job::Log(Work::Admin(job @ Admin::KafkaTransactions(_))) => {
+                admin::admin(connection, job, 0, clock.now_us()).map(|outcome| log(Done::Admin(outcome)))
             }
             Job::Declarations => declarations::load(connection).map(JobOutput::Declarations),
             Job::Control(ask) => control::control(connection, ask),

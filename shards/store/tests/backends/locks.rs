@@ -18,7 +18,8 @@ use crate::{
 };
 
 const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks
-    WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
+    WHERE locktype = 'advisory' AND classid <> 1366648166
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 const SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()";
 
 /// A bundle that creates the keys `0` to `count - 1`, if none of them exists.
@@ -39,7 +40,7 @@ async fn written(rig: &Rig, job: u64) -> Result<(), BundlePart> {
 }
 
 /// Waits until this many sessions match a condition.
-async fn until_sessions(rig: &Rig, count: u64, condition: &str) {
+pub async fn until_sessions(rig: &Rig, count: u64, condition: &str) {
     for _ in 0..3000 {
         if rig.count(&format!("{SESSIONS} AND {condition}")) == count {
             return;
@@ -50,10 +51,10 @@ async fn until_sessions(rig: &Rig, count: u64, condition: &str) {
 }
 
 /// Another client, in a transaction that stays open.
-struct Transaction(Child);
+pub struct Transaction(Child);
 
 impl Transaction {
-    async fn begin(rig: &Rig, database: &TestDatabase, sql: &str) -> Self {
+    pub async fn begin(rig: &Rig, database: &TestDatabase, sql: &str) -> Self {
         let mut transaction = Self(psql(database));
         transaction.send(&format!("BEGIN; {sql}; SELECT 'begun';"));
         until_sessions(rig, 1, "state = 'idle in transaction' AND query LIKE '%begun%'").await;
@@ -64,14 +65,14 @@ impl Transaction {
         writeln!(self.0.stdin.as_mut().expect("stdin is piped"), "{sql}").expect("psql reads");
     }
 
-    fn commit(mut self) {
+    pub fn commit(mut self) {
         self.send("COMMIT;");
         drop(self.0.stdin.take());
         assert!(self.0.wait().expect("psql ends").success());
     }
 }
 
-fn on_postgres(test: impl AsyncFnOnce(&Rig, &TestDatabase) + Send + 'static) {
+pub fn on_postgres(test: impl AsyncFnOnce(&Rig, &TestDatabase) + Send + 'static) {
     let database = TestDatabase::new();
     let init = open(config_for(&database)).init;
     rig::run(async move || test(&rig_on(init.start(), &database), &database).await);

@@ -12,6 +12,7 @@ mod server;
 mod snapshot;
 mod sqlite_file;
 mod suite;
+mod transactions;
 
 /// Runs each function of the suite on both databases.
 macro_rules! on_both {
@@ -121,6 +122,25 @@ on_both! {
         a_snapshot_stays_until_it_is_replaced_or_removed,
         a_snapshot_ends_when_an_older_broker_writes_or_deletes_its_group,
         groups_with_snapshots_are_listed_for_their_own_broker_or_once_they_are_unattended,
+    };
+    transactions::{
+        a_transactions_row_comes_back_as_it_was_written,
+        a_write_needs_the_version_that_it_expects_or_its_own,
+        unfinished_transactions_are_counted_and_ids_are_listed_in_pages,
+        only_ids_without_an_unfinished_transaction_expire,
+        staged_offsets_become_cursors_with_the_commit_and_only_once,
+        offsets_are_staged_only_while_their_transaction_is_open,
+        the_offset_that_came_last_counts_whichever_is_committed_first,
+        deleted_groups_and_queues_take_their_staged_offsets_along,
+        transactions_keep_a_group_from_expiring_and_leave_its_members_alone,
+    };
+    visibility::{
+        visibility_and_aborted_ranges_are_stored_only_with_their_segment,
+        aborted_ranges_come_in_pages_and_go_below_the_start_and_with_their_queue,
+        no_start_passes_an_open_transaction,
+        markers_and_aborted_records_count_as_consumed_with_the_last_message,
+        messages_are_counted_up_to_the_readable_end,
+        a_start_by_time_takes_in_the_transactions_that_were_open_then,
     };
     letters::{
         letters_are_listed_from_the_newest_failure_on,

@@ -68,6 +68,8 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
         database,
         cache_bytes: 1 << 20,
         requests_max: 1000,
+        new_store_features: queen_contracts::Features::NONE,
+        transactions_open_max: 1024,
         request_timeout: Duration::from_secs(10),
         answer_bytes_max: 1 << 20,
         refresh_interval_max: Duration::from_secs(1),

@@ -13,6 +13,7 @@ use queen_log::{
         epochs::{LeaderEpochs, LogEnd, SuspectedLoss},
         groups::{CommittedOffset, GroupId, GroupJob, GroupWrite, OffsetWrite, Presence, Takeover},
         time::TimeTarget,
+        transactions::{Decision, TransactionJob, TransactionState},
     },
     key::{KeyName, KeyRange},
     letter::{LetterList, LetterPlace, LetterSelection},
@@ -28,7 +29,13 @@ use queen_runtime as rt;
 use queen_store::{Job, JobOutput, SurveyPage};
 
 use super::{OTHERS, meter::Meter};
-use crate::rig::{TENANT, append, cursor, id, partition, queue};
+use crate::{
+    rig::{TENANT, append, cursor, id, partition, queue},
+    suite::{
+        transactions::{group, named, offset, plain, row, staged},
+        visibility::aborts,
+    },
+};
 
 const PAGE: Page = Page { offset: 0, limit: 10 };
 
@@ -60,6 +67,8 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.one_of_many_partitions().await;
     subject.groups().await;
     subject.kafka_groups().await;
+    subject.kafka_transactions().await;
+    subject.markers().await;
     subject.notes().await;
     subject.traces().await;
     subject.whole_tables().await;
@@ -204,6 +213,7 @@ impl Subject<'_> {
             Load::Segments { partition, from: 0, max_bytes: 1000 },
             Load::Indexes { partition, since_us: i64::MAX, below: 3 },
             Load::OffsetAt { partition, stamp_us: i64::MAX },
+            Load::Aborted { partition, from: 0 },
             Load::Tails { partition, below: 3 },
             Load::KafkaMembers(GroupId { tenant: TENANT, name: "g".into() }),
         ] {
@@ -299,6 +309,43 @@ impl Subject<'_> {
         run(OTHERS, GroupJob::List(TENANT, None)).await;
         run(OTHERS, GroupJob::List(TENANT, Some("kafka".into()))).await;
         run(OTHERS, GroupJob::Idle { after: None, with_offsets_us: None, without_offsets_us: 0 }).await;
+    }
+
+    /// As many transactions as partitions, each with an offset of the group `g`. One has offsets of another group too.
+    async fn kafka_transactions(&self) {
+        let run = async |items, job| self.meter.admin(items, Admin::KafkaTransactions(Arc::new(job))).await;
+        let for_group = async |items, job| self.meter.admin(items, Admin::KafkaGroups(Arc::new(job))).await;
+        let names = self.each(|row| format!("{}-{:0>3}", self.name, row.name));
+        let offsets = self.each(|row| OffsetWrite { index: row.name.parse().expect("a number"), ..offset(row, 2) });
+        for (expect, version) in [(None, 1), (Some(1), 2)] {
+            let writes = names.iter().map(|name| row(name, expect, version, TransactionState::Open));
+            run(self.width, TransactionJob::Write(writes.collect())).await;
+        }
+        run(self.width, TransactionJob::Read(names.iter().map(|name| named(name)).collect())).await;
+        for (name, group) in [(&names[0], "kafka"), (&names[0], "g"), (&names[names.len() - 1], "g")] {
+            for_group(self.width, GroupJob::Stage(staged(name, group, offsets.clone()))).await;
+        }
+        for_group(self.width, GroupJob::Unstable(group("g"))).await;
+        for_group(self.width, GroupJob::Write(plain(offsets[..offsets.len() / 2].to_vec()))).await;
+        let ends = names.iter().map(|name| (named(name), 1, Decision::Commit));
+        run(self.width, TransactionJob::EndOffsets(ends.collect())).await;
+        run(self.width, TransactionJob::Unfinished).await;
+        run(10, TransactionJob::List(TENANT, Some("other-99".into()))).await;
+        let writes = names.iter().map(|name| row(name, Some(2), 3, TransactionState::Ended(Decision::Commit)));
+        run(self.width, TransactionJob::Write(writes.collect())).await;
+    }
+
+    /// Segments that abort transactions: alone, with cursors, and in a bundle.
+    async fn markers(&self) {
+        let appends = |base| self.each(|row| aborts(row, base, base + 1));
+        let cursors = self.each(|row| cursor(row, "markers", 0));
+        for work in [
+            Work::Commit(Batch { appends: appends(3), ..Batch::default() }),
+            Work::Commit(Batch { appends: appends(4), cursors, ..Batch::default() }),
+            Work::Bundles(vec![Bundle { appends: appends(5), ..Bundle::default() }]),
+        ] {
+            self.meter.work(self.width, work).await;
+        }
     }
 
     /// What the log stores by itself.

@@ -29,3 +29,11 @@ INSERT INTO queen.trace_name SELECT tenant, 'other', number FROM queen.trace ON 
 INSERT INTO queen.kafka_group (tenant, name, fence, state, members, generation, protocol_type, written_us)
     SELECT tenant, 'other-' || n, 0, 'Empty', 0, 0, '', us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.durable_usage SELECT queue, 1, 1, 1 FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.aborted_range SELECT md5('partition2')::uuid, :count + n, 0, n, 0 FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.kafka_transaction (tenant, name, version, producer_id, epoch, has_timed_out, marker_id, marker_epoch,
+        serial, state, timeout_ms, started_us, written_us, partitions, group_names)
+    SELECT tenant, ('other-' || n)::bytea, 1, n, 0, false, 0, 0, 1, 'committed', 1, us, us, '[]', '[]' FROM other
+    ON CONFLICT DO NOTHING;
+INSERT INTO queen.kafka_staged_offset (tenant, group_name, queue_id, partition_index, transactional_id, serial, next,
+        leader_epoch, metadata)
+    SELECT tenant, 'staged-' || n, queue, 0, ('other-' || n)::bytea, 1, 0, -1, '' FROM other ON CONFLICT DO NOTHING;

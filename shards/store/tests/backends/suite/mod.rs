@@ -16,3 +16,5 @@ pub mod read;
 pub mod retain;
 pub mod starts;
 pub mod traces;
+pub mod transactions;
+pub mod visibility;

@@ -16,7 +16,7 @@ use queen_testing::Random;
 use super::retain::{bases, reclaim, reclaim_all};
 use crate::rig::{Rig, TENANT, append, id};
 
-async fn delete_below(rig: &Rig, partition: PartitionId, start: u64) -> Option<(u64, u64)> {
+pub async fn delete_below(rig: &Rig, partition: PartitionId, start: u64) -> Option<(u64, u64)> {
     let queue = QueueName { id: id(), tenant: TENANT, name: "q".into() };
     match rig.admin(Admin::DeleteRecords(Arc::new(RecordDeletion { queue, starts: vec![(partition, start)] }))).await {
         AdminOutcome::RecordsDeleted(_, starts) => starts.first().map(|change| (change.before, change.after)),
@@ -24,23 +24,23 @@ async fn delete_below(rig: &Rig, partition: PartitionId, start: u64) -> Option<(
     }
 }
 
-async fn configure(rig: &Rig, patch: OptionsPatch) {
+pub async fn configure(rig: &Rig, patch: OptionsPatch) {
     rig.admin(Admin::Configure { id: id(), must_exist: false, tenant: TENANT, name: "q".into(), patch: patch.into() })
         .await;
 }
 
-fn size_limit(bytes: i64) -> OptionsPatch {
+pub fn size_limit(bytes: i64) -> OptionsPatch {
     OptionsPatch { retention_bytes: Change::Set(bytes), ..OptionsPatch::default() }
 }
 
-async fn trim(rig: &Rig, partition: &PartitionRow, limit: u32) -> Option<Trimmed> {
+pub async fn trim(rig: &Rig, partition: &PartitionRow, limit: u32) -> Option<Trimmed> {
     match rig.admin(Admin::Trim(Trim { queue: partition.queue, partitions: vec![partition.id], limit })).await {
         AdminOutcome::Trimmed(trimmed) => trimmed,
         other => panic!("{other:?}"),
     }
 }
 
-async fn commit(rig: &Rig, append: Append) {
+pub async fn commit(rig: &Rig, append: Append) {
     rig.commit(Batch { appends: vec![append], ..Batch::default() }).await.stamps[0].expect("stored");
 }
 
