@@ -75,6 +75,8 @@ pub(super) fn store_config(settings: &Settings) -> StoreConfig {
             SubscriptionMode::New => Start::New,
             SubscriptionMode::All => Start::All,
         },
+        new_store_features: storage.features,
+        transactions_open_max: usize::try_from(settings.kafka.transactions_open_max).unwrap_or(usize::MAX),
         seed: rt::random::number(),
     }
 }

@@ -27,6 +27,7 @@ pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tl
             session_max_ms: kafka.session_max_ms,
         },
         offsets_retention: kafka.offsets_retention_minutes.map(Duration::from_mins),
+        transaction_timeout_max_ms: kafka.transaction_timeout_max_ms as u32,
         store: if matches!(settings.storage.config(), DatabaseConfig::Postgres(_)) { "postgres" } else { "sqlite" },
         default_partitions: kafka.default_width,
         auto_creates_topics: kafka.auto_creates_topics,

@@ -50,6 +50,10 @@ pub struct Kafka {
     pub default_retention_ms: Option<u64>,
     /// `QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`
     pub offsets_retention_minutes: Option<u64>,
+    /// `QUEEN_KAFKA_TXN_MAX_OPEN`
+    pub transactions_open_max: u64,
+    /// `QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS`
+    pub transaction_timeout_max_ms: u64,
     /// `QUEEN_KAFKA_NODE_ID`
     pub node_id: Option<u64>,
     /// `QUEEN_KAFKA_CLUSTER`
@@ -76,14 +80,12 @@ impl Kafka {
 
 /// Settings of features that this broker does not have, each with the reason. Ignoring them would hide that.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = {
-    const TRANSACTIONS: &str = "this broker does not support Kafka's transactions yet";
+    const TRANSACTIONS: &str = "a transaction is not staged in memory, so its size has no limit";
     const CHILD: &str = "the Kafka listener runs inside the broker, not as a child process";
     &[
         ("QUEEN_KAFKA_TXN_MAX_BYTES", TRANSACTIONS),
         ("QUEEN_KAFKA_TXN_MAX_RECORDS", TRANSACTIONS),
         ("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", TRANSACTIONS),
-        ("QUEEN_KAFKA_TXN_MAX_OPEN", TRANSACTIONS),
-        ("QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS", TRANSACTIONS),
         ("QUEEN_KAFKA_BIN", CHILD),
         ("QUEEN_KAFKA_SHUTDOWN_GRACE_MS", CHILD),
     ]

@@ -7,6 +7,7 @@ use std::{
     path::PathBuf,
 };
 
+use queen_contracts::Features;
 use queen_data::CallPolicy;
 use queen_fabric::placement::CpuList;
 use queen_kafka::{cluster::Address, sasl::Mechanism};
@@ -99,6 +100,8 @@ pub(super) enum Kind {
     Encryption(Field<SslMode>),
     /// Where new consumer groups start.
     Subscription(Field<SubscriptionMode>),
+    /// Features of the store.
+    Features(Field<Features>),
     /// Which component gets a call.
     Policy(Field<CallPolicy>),
     /// A URL to fetch something from.
@@ -146,6 +149,7 @@ impl Kind {
             }
             Self::Encryption(_) => "one of disable, allow, prefer, require, verify-ca, verify-full".into(),
             Self::Subscription(_) => "one of new, all".into(),
+            Self::Features(_) => format!("all, none, or names separated by commas, out of: {}", Features::ALL),
             Self::Policy(_) => "one of first_up, round_robin, less_busy".into(),
             Self::WebUrl(_) => {
                 "an http or https URL without user and password, such as https://issuer.example/jwks.json".into()
@@ -245,6 +249,7 @@ impl Kind {
                 let word = SubscriptionMode::WORDS.iter().find(|(word, _)| *word == text);
                 *(field.get_mut)(settings) = word?.1;
             }
+            Self::Features(field) => *(field.get_mut)(settings) = features(text)?,
             Self::Policy(field) => {
                 *(field.get_mut)(settings) = POLICIES.iter().find(|(word, _)| *word == text)?.1;
             }
@@ -292,6 +297,7 @@ impl Kind {
             }
             Self::Encryption(field) => Some((field.get)(settings).to_string()),
             Self::Subscription(field) => Some((field.get)(settings).to_string()),
+            Self::Features(field) => Some((field.get)(settings).to_string()),
             Self::Policy(field) => {
                 let policy = (field.get)(settings);
                 POLICIES.iter().find(|(_, known)| known == policy).map(|(word, _)| (*word).to_owned())
@@ -316,6 +322,14 @@ fn boolean(text: &str) -> Option<bool> {
         "true" | "1" | "yes" | "on" => Some(true),
         "false" | "0" | "no" | "off" => Some(false),
         _ => None,
+    }
+}
+
+fn features(text: &str) -> Option<Features> {
+    match text {
+        "all" => Some(Features::ALL),
+        "none" => Some(Features::NONE),
+        names => Features::of_names(names.split(',').map(str::trim)).ok(),
     }
 }
 

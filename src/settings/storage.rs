@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use queen_contracts::Features;
 use queen_store::{DatabaseConfig, PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode};
 
 use super::{SettingError, env_file::oddity};
@@ -32,6 +33,8 @@ pub struct Storage {
     pub named_statements: Option<bool>,
     /// `QUEEN_APPLY_SCHEMA`: whether the schema is created and migrated, or only checked.
     pub apply_schema: bool,
+    /// `QUEEN_STORE_FEATURES`: the features that a new store gets.
+    pub features: Features,
     /// `POP_WAIT_MAX_INTERVAL_MS`: the time between two checks for messages that other brokers have stored.
     pub pop_wait_max_interval_ms: u64,
     /// `QUEEN_LOG_CACHE_BYTES`: memory for the newest messages.

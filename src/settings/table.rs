@@ -354,7 +354,8 @@ pub(super) const TABLE: &[Setting] = &[
         "connections",
         1..=1_000,
         storage.pool_size,
-        "How many batches can commit in parallel. Eight more connections do everything else."
+        "How many batches can commit in parallel. Eight more connections do everything else, or eleven with Kafka's \
+         transactions."
     ),
     Setting {
         name: "QUEEN_PG_PREPARE",
@@ -371,6 +372,15 @@ pub(super) const TABLE: &[Setting] = &[
         unit: "",
         meaning: "Whether to create and migrate the schema; false only checks its version.",
         kind: Kind::Boolean(field!(storage.apply_schema)),
+    },
+    Setting {
+        name: "QUEEN_STORE_FEATURES",
+        aliases: &[],
+        unset: Unset::Value("all"),
+        unit: "",
+        meaning: "The features that a new store gets; older brokers refuse a store that has one. An existing store stays \
+                  as it is, until PUT /api/v1/system/features.",
+        kind: Kind::Features(field!(storage.features)),
     },
     Setting {
         name: "DEFAULT_SUBSCRIPTION_MODE",
@@ -860,6 +870,23 @@ pub(super) const TABLE: &[Setting] = &[
         meaning: "How long the offsets of a Kafka group are kept after its last member and its last commit.",
         kind: Kind::OptionalInteger { min: 1, max: 52_560_000, field: field!(kafka.offsets_retention_minutes) },
     },
+    integer!(
+        "QUEEN_KAFKA_TXN_MAX_OPEN",
+        "1024",
+        "transactions",
+        1..=1_000_000,
+        kafka.transactions_open_max,
+        "The most Kafka transactions that a tenant has open at a time, over all brokers. A producer that would begin \
+         another has to wait."
+    ),
+    integer!(
+        "QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS",
+        "900000",
+        "ms",
+        1..=2_147_483_647,
+        kafka.transaction_timeout_max_ms,
+        "The longest transaction.timeout.ms that a producer may ask for. Flink asks for 3600000."
+    ),
     Setting {
         name: "QUEEN_KAFKA_NODE_ID",
         aliases: &[],

@@ -95,6 +95,7 @@ fn roles_and_routes_have_the_documented_access_levels() {
         ("DELETE", "/api/v1/resources/queues/:queue", Access::Admin),
         ("POST", "/api/v1/system/ephemeral", Access::Admin),
         ("PUT", "/api/v1/system/ephemeral/quota/:tenant", Access::Admin),
+        ("PUT", "/api/v1/system/features", Access::Admin),
     ] {
         assert_eq!(level(method, path), Some(expected), "{method} {path}");
     }

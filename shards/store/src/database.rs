@@ -12,7 +12,7 @@ use std::{
 };
 
 use queen_contracts::{
-    Control, ControlAsk, DurableUsage,
+    Control, ControlAsk, DurableUsage, Features,
     store::{Declaration, DiskUsage, StoreFault},
 };
 use queen_ids::{QueueKey, TenantId};
@@ -50,7 +50,8 @@ pub enum Job {
     Remove(Box<QueueKey>),
     /// Load all declarations: [`JobOutput::Declarations`].
     Declarations,
-    /// Change a switch or a grant, if asked for, and load all of them: [`JobOutput::Control`].
+    /// Change a switch or a grant, if asked for, and load all of them: [`JobOutput::Control`]. The requests about
+    /// features may have other results: [`JobOutput::Features`] and [`JobOutput::OlderBrokers`].
     Control(ControlAsk),
     /// Add to what these tenants have used, and load the sums: [`JobOutput::Usage`]. If this fails, it may have been
     /// done.
@@ -92,6 +93,10 @@ pub enum JobOutput {
         /// Whether the job changed anything.
         changed: bool,
     },
+    /// The features that are on.
+    Features(Features),
+    /// No feature was turned on, because of these brokers.
+    OlderBrokers(Vec<String>),
     /// What tenants have used over all brokers, each at most once.
     Usage(Vec<(TenantId, DurableUsage)>),
     /// The findings of a survey.
@@ -139,16 +144,24 @@ pub struct OpenDatabase {
 }
 
 impl DatabaseInit {
-    /// Opens a database; `dir` is the data directory. This blocks on the disk and the network, for up to 10 s if
-    /// PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since the threads that it starts
-    /// inherit that.
+    /// Opens a database as [`open_with`](Self::open_with) does. A new one gets no features.
+    ///
+    /// # Errors
+    /// See [`StoreError`].
+    pub fn open(config: &DatabaseConfig, dir: &Path) -> Result<OpenDatabase, StoreError> {
+        Self::open_with(config, dir, Features::NONE)
+    }
+
+    /// Opens a database, or creates it with `features`; `dir` is the data directory. This blocks on the disk and the
+    /// network, for up to 10 s if PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since
+    /// the threads that it starts inherit that.
     ///
     /// # Errors
     /// See [`StoreError`]. An unreachable PostgreSQL is not an error: the broker keeps trying.
-    pub fn open(config: &DatabaseConfig, dir: &Path) -> Result<OpenDatabase, StoreError> {
+    pub fn open_with(config: &DatabaseConfig, dir: &Path, features: Features) -> Result<OpenDatabase, StoreError> {
         match config {
             DatabaseConfig::Sqlite => {
-                let (file, declarations) = Sqlite::open(dir)?;
+                let (file, declarations) = Sqlite::open_with(dir, features)?;
                 let control = file.control()?;
                 let init = Self(InitKind::Sqlite(Threads::start(file)?));
                 Ok(OpenDatabase { init, declarations: Some(declarations), control: Some(control) })
@@ -157,7 +170,7 @@ impl DatabaseInit {
                 let mut in_file = if dir.join(DATABASE_FILE).exists() { Sqlite::open(dir)?.1 } else { Vec::new() };
                 // Only nodes without a shared store need tombstones.
                 in_file.retain(|declared| declared.options_json.is_some());
-                let (init, data) = PostgresInit::open(config, in_file)?;
+                let (init, data) = PostgresInit::open(config, in_file, features)?;
                 let (declarations, control) = data.unzip();
                 Ok(OpenDatabase { init: Self(InitKind::Postgres(Box::new(init))), declarations, control })
             }

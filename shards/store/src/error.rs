@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use queen_contracts::features::UnknownFeatures;
 use queen_runtime::ExecutorError;
 use rusqlite::ErrorCode;
 
@@ -59,6 +60,14 @@ pub enum StoreError {
         /// The version that this broker supports.
         known: SchemaVersion,
     },
+    /// A newer broker has turned features on.
+    #[error("the store {store} has features that this broker does not know ({features}): start the newer broker again")]
+    UnknownFeatures {
+        /// The file, or the address of the server.
+        store: String,
+        /// Their names.
+        features: UnknownFeatures,
+    },
     /// A thread could not be started.
     #[error("the store's threads cannot be started: {0}")]
     Thread(#[from] io::Error),
@@ -111,6 +120,7 @@ impl StoreError {
         match self {
             Self::Foreign { .. }
             | Self::Newer { .. }
+            | Self::UnknownFeatures { .. }
             | Self::Tls(_)
             | Self::Encoding { .. }
             | Self::NewerSchema { .. }

@@ -20,6 +20,7 @@ mod role;
 mod sqlite;
 mod survey;
 mod traces;
+mod transaction_row;
 
 pub use database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, Outcome};
 pub use error::StoreError;

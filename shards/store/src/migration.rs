@@ -5,8 +5,14 @@
 //! ignores that count and keeps working; a newer one can tell from a row whether an older one has written it since.
 //!
 //! Only a breaking migration raises the version. Brokers refuse a version that is higher than the one they know.
+//!
+//! That is also how the releases from before [features](queen_contracts::features) are kept from a store that has one:
+//! its version is stored with [`FEATURES_OFFSET`] added. Later brokers take that off, and read the names of the features.
 
 use std::fmt;
+
+/// What is added to the stored version while any feature is on. No count of breaking migrations reaches it.
+pub(crate) const FEATURES_OFFSET: i32 = 1000;
 
 /// The version of a schema, displayed as `version.additions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +39,11 @@ pub(crate) enum Migration {
 }
 
 impl SchemaVersion {
+    /// The version of a store that has these numbers.
+    pub(crate) fn of_stored(version: i32, additions: i32) -> Self {
+        Self { version: if version > FEATURES_OFFSET { version - FEATURES_OFFSET } else { version }, additions }
+    }
+
     /// The version after all these migrations.
     pub(crate) const fn of(migrations: &[Migration]) -> Self {
         let mut reached = Self { version: 0, additions: 0 };

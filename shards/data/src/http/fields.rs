@@ -529,6 +529,10 @@ pub(crate) const READY: &[Field] =
 /// The body of a switch.
 pub(crate) const SWITCH: &[Field] = &[required("enabled", Kind::Boolean, "Whether it is on from now on.")];
 
+/// The body that turns features on.
+pub(crate) const FEATURES: &[Field] =
+    &[required("enable", Kind::Texts, "The names of the features to turn on. All others stay as they are.")];
+
 /// The body of a tenant's grant.
 pub(crate) const GRANT: &[Field] = &[
     field("enabled", Kind::Boolean, "Whether the tenant may use ephemeral queues; true by default."),

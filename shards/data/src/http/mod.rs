@@ -2,7 +2,7 @@
 //!
 //! [`listener`] accepts connections, and [`connection`] reads their requests. [`dispatch`] finds the route of each
 //! request ([`routes`]), has the caller checked ([`admission`]), and calls the handler: in [`ephemeral`], [`durable`],
-//! [`system`] or [`observe`].
+//! [`system`], [`features`] or [`observe`].
 
 pub(crate) mod admission;
 pub(crate) mod audit;
@@ -10,6 +10,7 @@ pub(crate) mod connection;
 pub(crate) mod dispatch;
 pub(crate) mod durable;
 pub(crate) mod ephemeral;
+pub(crate) mod features;
 pub(crate) mod fields;
 pub(crate) mod ignored;
 pub(crate) mod listener;

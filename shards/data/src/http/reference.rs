@@ -20,7 +20,8 @@ pub(crate) static OPENAPI: LazyLock<Vec<u8>> = LazyLock::new(openapi);
 fn error_statuses(surface: Surface) -> &'static [u16] {
     match surface {
         Surface::Ephemeral => &[400, 401, 403, 404, 409, 413, 429, 503, 504],
-        Surface::Durable | Surface::System => &[400, 401, 403, 404, 412, 413, 503],
+        Surface::Durable => &[400, 401, 403, 404, 412, 413, 503],
+        Surface::System => &[400, 401, 403, 404, 409, 412, 413, 503],
         Surface::Node => &[400, 401, 403, 503],
     }
 }

@@ -370,6 +370,13 @@ routes! {
     /// Pauses durable pops, or resumes them.
     SwitchPopMaintenance "pop_maintenance_switch" Post ["/api/v1/system/maintenance/pop"] Admin System body SWITCH =>
         200 r#"{"popMaintenanceMode":true}"#;
+    /// Lists the features of the store that this broker knows, and says which are on.
+    Features "features" Read ["/api/v1/system/features"] Admin System =>
+        200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"description":"Kafka producers with a transactional.id"}]}"#;
+    /// Turns features of the store on for all brokers, and for good. Older brokers refuse the store from then on. While one
+    /// is connected, the answer is 409 `older_broker`.
+    EnableFeatures "features_enable" Put ["/api/v1/system/features"] Admin System body FEATURES =>
+        200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"description":"Kafka producers with a transactional.id"}]}"#;
     /// Shows the maintenance switches in the form of queen-engine's report about shared state.
     SharedState "shared_state" Read ["/api/v1/system/shared-state"] Admin System =>
         200 r#"{"enabled":false,"reason":"single_node_segments_broker","maintenance_mode":false,"pop_maintenance_mode":false}"#;
@@ -446,6 +453,7 @@ impl Route {
                 | Self::DeleteDurableQuota
                 | Self::SwitchMaintenance
                 | Self::SwitchPopMaintenance
+                | Self::EnableFeatures
         )
     }
 

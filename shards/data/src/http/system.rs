@@ -19,6 +19,7 @@ use crate::{
         Edge,
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
+        features::older_brokers,
         reply::Reply,
         routes::Route,
     },
@@ -220,6 +221,7 @@ fn control_of(answer: StoreAnswer) -> Result<(Arc<Control>, u64, bool), ApiError
         StoreAnswer::Unavailable(why) => {
             Err(ApiError::new(Code::StoreUnavailable, format!("The store is unavailable: {why}")))
         }
+        StoreAnswer::OlderBrokers(brokers) => Err(older_brokers(&brokers)),
         other => unreachable!("asked for switches and grants, got {other:?}"),
     }
 }

@@ -83,6 +83,8 @@ codes! {
     MessageNotFound 404 "message_not_found" None;
     /// Another request already waits at the inbox that the requester chose.
     InboxInUse 409 "inbox_in_use" None;
+    /// A broker that does not know the feature uses the store.
+    OlderBroker 409 "older_broker" None;
     /// `If-Match` or another conditional header does not hold, or the route cannot check it. Nothing was changed.
     PreconditionFailed 412 "precondition_failed" None;
     /// The message is larger than its queue may ever hold, or a key or its value is longer than allowed.

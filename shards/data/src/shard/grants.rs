@@ -22,7 +22,7 @@ use std::{
 };
 
 use crossbeam_skiplist::SkipMap;
-use queen_contracts::control::{Control, DurableLimits, Grant};
+use queen_contracts::{Control, DurableLimits, Features, Grant};
 use queen_ephemeral::{Engine, TenantLimit, TenantUsage};
 use queen_fabric::budget::Pool;
 use queen_ids::TenantId;
@@ -172,6 +172,11 @@ impl Grants {
     /// Whether durable pops return nothing.
     pub(crate) fn is_pop_maintenance(&self) -> bool {
         self.latest.borrow().pop_maintenance
+    }
+
+    /// The features of the store that are on. `None` until the store was read.
+    pub(crate) fn features(&self) -> Option<Features> {
+        (self.version.get() > 0).then(|| self.latest.borrow().features)
     }
 
     /// A tenant's limits for durable queues, if it has any.

@@ -11,6 +11,7 @@ pub(crate) mod clock;
 pub(crate) mod config;
 pub(crate) mod engine;
 pub(crate) mod error;
+pub(crate) mod features;
 pub(crate) mod grants;
 pub(crate) mod health;
 pub(crate) mod hours;

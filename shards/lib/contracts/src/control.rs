@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use queen_ids::TenantId;
 
+use crate::features::Features;
+
 /// The switches and grants that operators have set. They are kept in the store, and apply to every broker that uses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Control {
@@ -17,6 +19,8 @@ pub struct Control {
     pub grants: HashMap<TenantId, Grant>,
     /// The limits of tenants that may not use durable queues as much as they like.
     pub durable_limits: HashMap<TenantId, DurableLimits>,
+    /// The features of the store that are on.
+    pub features: Features,
 }
 
 impl Default for Control {
@@ -28,6 +32,7 @@ impl Default for Control {
             pop_maintenance: false,
             grants: HashMap::new(),
             durable_limits: HashMap::new(),
+            features: Features::NONE,
         }
     }
 }
@@ -112,6 +117,10 @@ pub struct DurableLimits {
 pub enum ControlAsk {
     /// Read them from the database.
     Load,
+    /// Read only the features, which costs less.
+    LoadFeatures,
+    /// Turn these features on, unless a broker that does not know them is connected.
+    Enable(Features),
     /// Set a switch.
     Set(Switch, bool),
     /// Give a tenant this grant, in place of an earlier one.

@@ -1,10 +1,12 @@
 //! Messages between roles whose crates do not depend on each other.
 
 pub mod control;
+pub mod features;
 pub mod mesh;
 pub mod observation;
 pub mod store;
 pub mod usage;
 
 pub use control::{Control, ControlAsk, DurableLimits, Grant, Switch};
+pub use features::{Feature, Features};
 pub use usage::DurableUsage;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 pub use queen_log::histogram::{TIME_BOUNDS_US, TimeHistogram};
+use queen_log::kafka::transactions::OpenTransactions;
 
 /// What a consumer group has yet to consume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +59,19 @@ impl Backlogs {
         });
         Self { groups: Vec::new(), rest: sum }
     }
+}
+
+/// Kafka's transactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransactionCounts {
+    /// The unfinished ones of all brokers.
+    pub open: OpenTransactions,
+    /// Those that this broker has committed.
+    pub committed: u64,
+    /// Those that it has aborted.
+    pub aborted: u64,
+    /// Those among the aborted ones whose time was over.
+    pub timed_out: u64,
 }
 
 /// What the store role has measured.

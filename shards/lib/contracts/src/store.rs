@@ -9,7 +9,7 @@ use queen_log::request::{Answer, Request};
 
 use crate::{
     control::{Control, ControlAsk, DurableLimits},
-    observation::StoreObservation,
+    observation::{StoreObservation, TransactionCounts},
     usage::DurableUsage,
 };
 
@@ -152,6 +152,8 @@ pub enum StoreAsk {
     /// Send what the role has measured. It is answered at once. The backlogs are only counted while somebody asks for
     /// them. Answered by [`StoreAnswer::Observed`].
     Observe,
+    /// Count Kafka's transactions. Answered at once, by [`StoreAnswer::Transactions`].
+    CountTransactions,
 }
 
 /// An answer of the store, sent once the result is durable.
@@ -182,6 +184,8 @@ pub enum StoreAnswer {
         /// Whether the request changed anything: for a grant that is removed, whether there was one.
         changed: bool,
     },
+    /// No feature was turned on, because of these brokers. Each is described for an operator.
+    OlderBrokers(Vec<String>),
     /// The answer to [`StoreAsk::ControlApplied`].
     ControlApplied {
         /// Whether every data shard applies the version. If not, a newer one is known.
@@ -191,6 +195,8 @@ pub enum StoreAnswer {
     Usage(Vec<(TenantId, DurableUsage)>),
     /// What the role has measured.
     Observed(Box<StoreObservation>),
+    /// The counts of Kafka's transactions.
+    Transactions(Box<TransactionCounts>),
     /// The store cannot do it now. Nothing was changed. If the store failed while committing, the outcome is unknown.
     Unavailable(Box<str>),
 }

@@ -1,7 +1,7 @@
 //! The operators' switches and grants.
 //!
 //! Each job is one statement, since jobs share their connection. It makes the change and returns all rows as they were
-//! before. The change is then applied to these here.
+//! before. The change is then applied to these here. The [features] are read after that.
 
 use queen_contracts::{Control, ControlAsk, DurableLimits, Grant, Switch};
 use tokio_postgres::{
@@ -10,6 +10,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    features,
     session::{QueryError, Session, Sql},
     values::{Id, get},
 };
@@ -79,7 +80,8 @@ const REMOVE_DURABLE_LIMITS: Sql = Sql {
 
 /// Loads all switches and grants.
 pub(super) async fn load(session: &Session) -> Result<Control, QueryError> {
-    Ok(read(&session.query(&LOAD, &[]).await?)?.0)
+    let (control, _) = read(&session.query(&LOAD, &[]).await?)?;
+    Ok(Control { features: features::load_known(session).await?, ..control })
 }
 
 /// Makes a change, if one is asked for, and returns all switches and grants after it.
@@ -87,6 +89,11 @@ pub(super) async fn control(session: &Session, ask: &ControlAsk) -> Result<JobOu
     let (mut control, changed);
     match ask {
         ControlAsk::Load => (control, changed) = read(&session.query(&LOAD, &[]).await?)?,
+        ControlAsk::LoadFeatures => return features::load_known(session).await.map(JobOutput::Features),
+        ControlAsk::Enable(asked) => match features::enable(session, *asked).await? {
+            Ok(was_off) => (control, changed) = (read(&session.query(&LOAD, &[]).await?)?.0, was_off),
+            Err(brokers) => return Ok(JobOutput::OlderBrokers(brokers)),
+        },
         ControlAsk::Set(switch, on) => {
             let parameters: [&(dyn ToSql + Sync); 3] = [&switch.name(), on, &switch.default_on()];
             (control, changed) = read(&session.query(&SET, &parameters).await?)?;
@@ -122,6 +129,7 @@ pub(super) async fn control(session: &Session, ask: &ControlAsk) -> Result<JobOu
             control.durable_limits.remove(tenant);
         }
     }
+    control.features = features::load_known(session).await?;
     Ok(JobOutput::Control { control, changed })
 }
 

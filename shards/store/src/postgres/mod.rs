@@ -12,8 +12,9 @@
 //! schema    migrations                         rights    what the database role may do
 //! faults    errors, counted and logged         lane      connections that commit
 //! commit    a batch as one statement           trial     a test write
+//! features  those of the store, and older brokers
 //! load, create, admin, retain, reclaim, read, keys, groups, letters, messages, summary, traces, declarations, control,
-//! usage, survey: the other jobs
+//! usage, survey, kafka_transactions, staged_offsets, aborted: the other jobs
 //! ```
 //!
 //! A lost connection is replaced at once. If that fails, the server counts as unreachable, and jobs fail immediately.
@@ -26,6 +27,7 @@
 //! A server that answers but takes no batches, for example because its disk is full, still gets all jobs: stored
 //! messages can be consumed, and queues can be deleted.
 
+mod aborted;
 mod access;
 mod admin;
 mod append;
@@ -43,9 +45,11 @@ mod dial;
 mod encoding;
 mod epochs;
 mod faults;
+mod features;
 mod groups;
 mod housekeeping;
 mod kafka_groups;
+mod kafka_transactions;
 mod keys;
 mod lane;
 mod letters;
@@ -67,6 +71,7 @@ mod search;
 mod session;
 mod settings;
 mod socket;
+mod staged_offsets;
 mod standby;
 mod summary;
 mod survey;
@@ -88,7 +93,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::{Control, store::Declaration};
+use queen_contracts::{Control, Features, store::Declaration};
 use queen_log::{
     kafka::groups::GroupJob,
     store::{Admin, Done, StoreFailure, Work},
@@ -144,6 +149,8 @@ pub(crate) struct PostgresInit {
     tls: Arc<ClientConfig>,
     /// Declarations from the data directory, which are imported once.
     local_declarations: Vec<Declaration>,
+    /// The features that a new schema gets.
+    features: Features,
     /// Why the server was unavailable at boot; `None` if it was available.
     unavailable: Option<Box<str>>,
     /// The primary at boot.
@@ -168,6 +175,7 @@ impl PostgresInit {
     pub(crate) fn open(
         config: &PostgresConfig,
         local_declarations: Vec<Declaration>,
+        features: Features,
     ) -> Result<(Self, Option<BootData>), StoreError> {
         let tls = tls::client_config(&config.tls)?;
         if config.options.allow_lost_commits() {
@@ -175,13 +183,14 @@ impl PostgresInit {
                 "DATABASE_URL turns synchronous_commit off: a crash of PostgreSQL loses acknowledged writes"
             );
         }
-        let init = Self { config: config.clone(), tls, local_declarations, unavailable: None, location: None };
+        let init =
+            Self { config: config.clone(), tls, local_declarations, features, unavailable: None, location: None };
         let (at_boot, at_boot_tls, local_declarations) =
             (config.clone(), Arc::clone(&init.tls), init.local_declarations.clone());
         let executor = Executor::spawn("queen-store-boot", ExecutorOptions::default(), move || async move {
             let faults = Rc::new(Faults::new(Arc::new(Outcomes::new(Health::Connected))));
             let access = Access::new(at_boot, at_boot_tls, faults, Primary::default());
-            let booted = timeout(BOOT_TIMEOUT, boot(&access, &local_declarations)).await;
+            let booted = timeout(BOOT_TIMEOUT, boot(&access, &local_declarations, features)).await;
             let booted = booted.unwrap_or_else(|| {
                 let reason = format!("not ready within {} s", BOOT_TIMEOUT.as_secs());
                 Err(QueryError::Unavailable(reason.into()).into())
@@ -203,6 +212,9 @@ impl PostgresInit {
             Err(SchemaError::Newer(version)) => {
                 Err(StoreError::NewerSchema { server: config.to_string(), version, known: schema::VERSION })
             }
+            Err(SchemaError::UnknownFeatures(features)) => {
+                Err(StoreError::UnknownFeatures { store: format!("at {config}"), features })
+            }
             Err(SchemaError::Older(version)) => {
                 Err(StoreError::OlderSchema { server: config.to_string(), version, known: schema::VERSION })
             }
@@ -215,6 +227,7 @@ impl PostgresInit {
 async fn boot(
     access: &Access,
     local_declarations: &[Declaration],
+    features: Features,
 ) -> Result<Result<BootData, StoreError>, SchemaError> {
     let session = access.connect(Purpose::Change).await.map_err(|error| QueryError::Unavailable(error.reason))?;
     if session.is_pooled() {
@@ -223,7 +236,7 @@ async fn boot(
     if let Some(encoding) = encoding::refused(&session).await? {
         return Ok(Err(StoreError::Encoding { server: access.config.to_string(), encoding }));
     }
-    schema::prepare(&session, access.config.apply(false)).await?;
+    schema::prepare(&session, access.config.apply(false), features).await?;
     declarations::import(&session, local_declarations).await?;
     Ok(Ok((declarations::load(&session).await?, control::load(&session).await?)))
 }
@@ -236,12 +249,15 @@ struct Server {
     access: Access,
     pool: Pool,
     local_declarations: Vec<Declaration>,
+    /// The features that a new schema gets.
+    features: Features,
     outcomes: Arc<Outcomes>,
     lanes: RefCell<Lanes>,
     changer: SharedConnection,
     /// For Kafka's groups, and for its registry. Neither may wait behind retention, nor one behind the other.
     kafka_groups: SharedConnection,
     registry: SharedConnection,
+    transactions: kafka_transactions::Connections,
     loaders: [SharedConnection; LOADERS],
     reader: SharedConnection,
     /// For waits for the standby, behind which no other job may queue.
@@ -266,7 +282,7 @@ struct Server {
 
 impl Postgres {
     pub(crate) fn start(init: PostgresInit) -> Self {
-        let PostgresInit { config, tls, local_declarations, unavailable, location } = init;
+        let PostgresInit { config, tls, local_declarations, features, unavailable, location } = init;
         let was_unavailable = unavailable.is_some();
         let outcomes = Arc::new(Outcomes::new(unavailable.map_or(Health::Connected, Health::Disconnected)));
         let faults = Rc::new(Faults::new(Arc::clone(&outcomes)));
@@ -274,11 +290,13 @@ impl Postgres {
             access: Access::new(config, tls, faults, Primary::at(location)),
             pool: Pool::default(),
             local_declarations,
+            features,
             outcomes,
             lanes: RefCell::default(),
             changer: SharedConnection::new(Purpose::Change),
             kafka_groups: SharedConnection::new(Purpose::Change),
             registry: SharedConnection::new(Purpose::Change),
+            transactions: kafka_transactions::Connections::default(),
             loaders: std::array::from_fn(|_| SharedConnection::new(Purpose::Load)),
             reader: SharedConnection::new(Purpose::Read),
             standby: SharedConnection::new(Purpose::Watch),
@@ -342,6 +360,7 @@ impl Server {
     /// of what tenants have used are not: rather than added twice, they are lost.
     async fn run_job(self: &Rc<Self>, job: Job) -> Result<JobOutput, StoreFailure> {
         let connection = match &job {
+            Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => return kafka_transactions::run(self, job).await,
             Job::Log(Work::Load(_)) => {
                 let loader = self.next_loader.get();
                 self.next_loader.set((loader + 1) % LOADERS);
@@ -349,9 +368,12 @@ impl Server {
             }
             Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => &self.reader,
             Job::Log(Work::Admin(Admin::KafkaGroups(job))) => match **job {
-                GroupJob::TakeOver(_) | GroupJob::HasSnapshot(_) | GroupJob::Write(_) | GroupJob::Offsets(..) => {
-                    &self.kafka_groups
-                }
+                GroupJob::TakeOver(_)
+                | GroupJob::HasSnapshot(_)
+                | GroupJob::Write(_)
+                | GroupJob::Offsets(..)
+                | GroupJob::Stage(_)
+                | GroupJob::Unstable(_) => &self.kafka_groups,
                 GroupJob::List(..) | GroupJob::Idle { .. } | GroupJob::Unattended { .. } => &self.reader,
                 GroupJob::Heartbeat(..) | GroupJob::Leave(..) => &self.registry,
             },
@@ -483,7 +505,7 @@ impl Server {
         }
         // A migration's transaction needs a connection of its own.
         let apply = if pooled.is_shared() { Apply::Nothing } else { self.access.config.apply(self.had_schema.get()) };
-        let prepared = schema::prepare(&session, apply).await;
+        let prepared = schema::prepare(&session, apply, self.features).await;
         self.schema_is_unusable.set(prepared.is_err());
         prepared.map_err(|error| match error {
             SchemaError::Server(error) => error.to_string().into(),
@@ -496,6 +518,7 @@ impl Server {
                 format!("the schema queen has version {version}, this broker needs {needed} and cannot migrate it now")
                     .into()
             }
+            SchemaError::UnknownFeatures(unknown) => features::reason(&unknown),
             SchemaError::Dropped => {
                 "the schema queen is missing or incomplete; restore it and the broker uses it again".into()
             }

@@ -8,12 +8,12 @@ use super::{
     values::get,
 };
 
-/// The condition for tables `c` that this broker uses and that every version of the schema has. Tables that a newer
-/// broker has added do not matter here.
+/// The condition for tables `c` that this broker uses and that every version of the schema has, and the one that it reads
+/// first of all. Tables that a newer broker has added do not matter here.
 macro_rules! own_tables {
     () => {
         "c.relnamespace = to_regnamespace('queen') AND c.relname IN ('state', 'ephemeral_queue', 'queue', 'partition',
-            'segment', 'cursor', 'queue_group', 'dead_letter', 'lane', 'dropped_partition')"
+            'segment', 'cursor', 'queue_group', 'dead_letter', 'lane', 'dropped_partition', 'feature')"
     };
 }
 pub(super) use own_tables;

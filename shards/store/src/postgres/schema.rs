@@ -10,10 +10,12 @@
 
 use std::time::Duration;
 
+use queen_contracts::{Features, features::UnknownFeatures};
 use queen_runtime as rt;
 use tokio_postgres::types::Type;
 
 use super::{
+    features,
     rights::{Rights, own_tables},
     session::{QueryError, Session, Sql},
     values::get,
@@ -94,6 +96,8 @@ pub(super) enum SchemaError {
     Server(QueryError),
     /// A newer broker migrated it.
     Newer(SchemaVersion),
+    /// A newer broker has turned these features on.
+    UnknownFeatures(UnknownFeatures),
     /// It is missing or older, and this broker may not change it.
     Older(SchemaVersion),
     /// It existed earlier, and is now missing or incomplete.
@@ -118,8 +122,9 @@ pub(super) enum Apply {
     Everything,
 }
 
-/// Brings the schema to this version, or checks that it has it. Then it makes a test write.
-pub(super) async fn prepare(session: &Session, apply: Apply) -> Result<(), SchemaError> {
+/// Brings the schema to this version, or checks that it has it. Then it makes a test write. A new schema gets
+/// `of_new`.
+pub(super) async fn prepare(session: &Session, apply: Apply, of_new: Features) -> Result<(), SchemaError> {
     let rights = Rights::of(session).await?;
     rights.check_usage()?;
     rights.check_write()?;
@@ -131,7 +136,7 @@ pub(super) async fn prepare(session: &Session, apply: Apply) -> Result<(), Schem
         if version == SchemaVersion::default() {
             rights.check_create()?;
         }
-        migrate_with_retries(session).await.map_err(|error| rights.explain(error))?;
+        migrate_with_retries(session, of_new).await.map_err(|error| rights.explain(error))?;
         let before = version;
         version = self::version(session).await?;
         if version != before {
@@ -141,7 +146,11 @@ pub(super) async fn prepare(session: &Session, apply: Apply) -> Result<(), Schem
     match version {
         _ if version.version > VERSION.version => Err(SchemaError::Newer(version)),
         _ if version.is_older_than(VERSION) => Err(SchemaError::Older(version)),
-        _ => Ok(session.query(&PROBE, &[&VERSION.version]).await.map(drop)?),
+        _ => {
+            // The write waits for a broker that is turning a feature on.
+            session.query(&PROBE, &[&VERSION.version]).await?;
+            features::load(session).await?.map(drop).map_err(SchemaError::UnknownFeatures)
+        }
     }
 }
 
@@ -153,14 +162,14 @@ async fn version(session: &Session) -> Result<SchemaVersion, QueryError> {
     }
     let rows = session.query(&READ, &[]).await?;
     let number = |at| rows.first().map_or(Ok(0), |row| get(row, at));
-    Ok(SchemaVersion { version: number(0)?, additions: number(1)? })
+    Ok(SchemaVersion::of_stored(number(0)?, number(1)?))
 }
 
 /// Migrates the schema. Retries for some seconds while other clients have locked its tables.
-async fn migrate_with_retries(session: &Session) -> Result<(), QueryError> {
+async fn migrate_with_retries(session: &Session, of_new: Features) -> Result<(), QueryError> {
     let mut tries = 1;
     loop {
-        let waited = match migrate(session).await {
+        let waited = match migrate(session, of_new).await {
             Err(QueryError::Unavailable(reason)) => reason,
             outcome => return outcome,
         };
@@ -180,14 +189,14 @@ async fn migrate_with_retries(session: &Session) -> Result<(), QueryError> {
 
 /// Applies all missing migrations in one transaction. What is missing is read under the lock, as another broker may
 /// have been faster.
-async fn migrate(session: &Session) -> Result<(), QueryError> {
+async fn migrate(session: &Session, of_new: Features) -> Result<(), QueryError> {
     session.begin().await?;
-    let migrated = migrate_locked(session).await;
+    let migrated = migrate_locked(session, of_new).await;
     session.end(migrated.is_ok()).await?;
     migrated
 }
 
-async fn migrate_locked(session: &Session) -> Result<(), QueryError> {
+async fn migrate_locked(session: &Session, of_new: Features) -> Result<(), QueryError> {
     session.batch(LOCK).await?;
     // An administrator may have created it. Even then, `IF NOT EXISTS` would need the privilege to create a schema, and
     // log a notice.
@@ -205,13 +214,14 @@ async fn migrate_locked(session: &Session) -> Result<(), QueryError> {
     }
     for (migration, reached) in version.missing(MIGRATIONS) {
         let (sql, noted) = match migration {
-            Migration::Breaking(sql) => (sql, format!("version = {}", reached.version)),
+            Migration::Breaking(sql) => (sql, "version = version + 1".to_owned()),
             Migration::Additive(sql) => (sql, format!("additions = {}", reached.additions)),
         };
         session.batch(sql).await?;
         session.batch(&format!("UPDATE queen.state SET {noted}")).await?;
     }
     if !exists {
+        features::initialize(session, of_new).await?;
         session.batch(VACUUM_PACE).await?;
     }
     Ok(())

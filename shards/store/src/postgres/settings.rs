@@ -3,6 +3,8 @@
 
 use std::fmt::Write;
 
+use queen_contracts::Features;
+
 /// The settings that a connection asks for when it logs in.
 ///
 /// Each statement of a transaction has to see what was committed before it began, so there is only one isolation level.
@@ -18,6 +20,8 @@ const REQUIRED: &[(&str, &str)] = &[
     ("enable_hashjoin", "off"),
     ("enable_mergejoin", "off"),
     ("enable_sort", "off"),
+    // The triggers for older brokers leave sessions alone that have this.
+    ("queen.features", "on"),
 ];
 
 /// PostgreSQL's own defaults, as it shows them. Older versions lack some. Behind a pooler only those are set that had
@@ -162,6 +166,18 @@ impl FoundSettings {
         let path = &self.search_path;
         path.contains("pg_catalog").then(|| set_config("search_path", &format!("pg_catalog, {path}"), is_local))
     }
+}
+
+/// The statement by which a new connection tells others how many features its broker knows. With a server process of its
+/// own, it holds a shared lock with that number. A pooler keeps nothing but its name, which becomes `queen load +1`.
+pub(super) fn announce_features(mark: &str) -> String {
+    let level = Features::ALL.level();
+    format!(
+        "SELECT CASE pg_catalog.current_setting('{MARK}', true)
+            WHEN '{mark}' THEN pg_catalog.pg_advisory_lock_shared(1366648166, {level})::text
+            ELSE pg_catalog.set_config('application_name', pg_catalog.regexp_replace(
+                pg_catalog.current_setting('application_name'), '^(queen [a-z]+)( [+][0-9]+)?', E'\\\\1 +{level}'), false) END"
+    )
 }
 
 /// Begins a transaction whose next statements have the broker's timeout.

@@ -41,7 +41,7 @@ pub(super) struct ControlState {
     jobs: VecDeque<ControlJob>,
     /// The pause between two reloads; `None` if no other broker uses the database.
     interval: Option<Duration>,
-    /// When the next reload is due; `None` while a job is running.
+    /// When the next reload is due; `None` from a job that loads everything until no job is left.
     due: Option<Instant>,
 }
 
@@ -72,8 +72,13 @@ impl ControlState {
     }
 
     /// Queues a job for a request.
-    pub(super) fn ask(&mut self, ticket: Ticket, ask: ControlAsk, database: &Database) {
-        self.enqueue(Some(ticket), ask, database);
+    pub(super) fn ask(&mut self, ticket: Ticket, ask: ControlAsk, database: &Database, port: &Port<StoreProtocol>) {
+        match ask {
+            ControlAsk::LoadFeatures if self.version == 0 => self.enqueue(Some(ticket), ControlAsk::Load, database),
+            // No other broker can have changed them.
+            ControlAsk::LoadFeatures if self.interval.is_none() => port.answer(ticket, self.answer(false)),
+            ask => self.enqueue(Some(ticket), ask, database),
+        }
     }
 
     /// Answers as soon as the version is not `seen`.
@@ -161,9 +166,16 @@ impl ControlState {
     /// Queues a reload if other brokers may have made changes. It comes after the running job, even if that is a
     /// reload, since that one may still fail.
     pub(super) fn reload(&mut self, database: &Database) {
-        let is_queued = self.jobs.iter().skip(1).any(|job| job.ticket.is_none());
+        let is_queued = self.jobs.iter().skip(1).any(|job| job.ticket.is_none() && job.ask == ControlAsk::Load);
         if self.interval.is_some() && !is_queued {
             self.enqueue(None, ControlAsk::Load, database);
+        }
+    }
+
+    /// Queues a read of the features alone, unless the role is busy with switches and grants, which bring them too.
+    pub(super) fn reload_features(&mut self, database: &Database) {
+        if self.jobs.is_empty() {
+            self.enqueue(None, ControlAsk::LoadFeatures, database);
         }
     }
 
@@ -181,10 +193,17 @@ impl ControlState {
                 self.update(control, port);
                 self.answer(changed)
             }
+            Ok(JobOutput::Features(features)) => {
+                if features != self.control.features {
+                    self.update(Control { features, ..Control::clone(&self.control) }, port);
+                }
+                self.answer(false)
+            }
+            Ok(JobOutput::OlderBrokers(brokers)) => StoreAnswer::OlderBrokers(brokers),
             Ok(other) => panic!("a job about control was answered with {other:?}"),
             Err(failure) => {
-                if ask != ControlAsk::Load {
-                    tracing::error!("change of a switch or grant not stored: {failure}");
+                if !matches!(ask, ControlAsk::Load | ControlAsk::LoadFeatures) {
+                    tracing::error!("change of a switch, grant or feature not stored: {failure}");
                 }
                 StoreAnswer::Unavailable(failure.to_string().into())
             }
@@ -195,7 +214,7 @@ impl ControlState {
         }
         match self.jobs.front() {
             Some(next) => database.start(JOB, Job::Control(next.ask.clone())),
-            None => self.due = self.interval.map(|interval| Instant::now() + interval),
+            None => self.due = self.due.or_else(|| self.interval.map(|interval| Instant::now() + interval)),
         }
     }
 
@@ -223,8 +242,10 @@ impl ControlState {
     }
 
     fn enqueue(&mut self, ticket: Option<Ticket>, ask: ControlAsk, database: &Database) {
-        if self.jobs.is_empty() {
+        if ask != ControlAsk::LoadFeatures {
             self.due = None;
+        }
+        if self.jobs.is_empty() {
             database.start(JOB, Job::Control(ask.clone()));
         }
         self.jobs.push_back(ControlJob { ticket, ask, since: Instant::now() });

@@ -2,11 +2,12 @@
 //!
 //! Requests arrive over the port and go into the pure [`Log`]. The log's work goes to the [`Database`], the outcomes
 //! return to the log, and its answers leave over the port. Declarations of ephemeral queues bypass the log, as do
-//! switches and grants ([`control`]), what tenants use ([`usage`]) and what the metrics show of the store ([`survey`]).
+//! switches, grants ([`control`]) and [`features`], what tenants use ([`usage`]) and what the metrics show of the store ([`survey`]).
 //! Nothing here blocks, so the task may run on a data shard's executor.
 
 mod control;
 mod dormant_limits;
+mod features;
 mod peers;
 mod survey;
 mod unconfirmed;
@@ -23,9 +24,9 @@ use std::{
 
 use hashbrown::HashMap;
 use queen_contracts::{
-    Control, Switch,
+    Control, Features, Switch,
     mesh::MeshProtocol,
-    observation::StoreObservation,
+    observation::{StoreObservation, TransactionCounts},
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
 use queen_fabric::{
@@ -45,6 +46,7 @@ use queen_wire::mesh::{Message, Place, QueueName};
 use self::{
     control::ControlState,
     dormant_limits::DormantLimits,
+    features::FeatureWatch,
     peers::Peers,
     survey::SurveyState,
     unconfirmed::UnconfirmedAnswers,
@@ -87,6 +89,10 @@ pub struct StoreConfig {
     pub metrics_names_max: usize,
     /// Where a new consumer group starts if its first pop does not say.
     pub default_start: Start,
+    /// The features that the store gets if it is new.
+    pub new_store_features: Features,
+    /// The maximum number of Kafka's transactions that are open at a time.
+    pub transactions_open_max: usize,
     /// The seed for random ids and versions. It must differ at every start.
     pub seed: u64,
 }
@@ -121,7 +127,8 @@ impl Store {
         dir: &Path,
         on_event: OnEvent,
     ) -> Result<(Self, Option<Vec<Declaration>>), StoreError> {
-        let OpenDatabase { init, declarations, control } = DatabaseInit::open(&config.database, dir)?;
+        let OpenDatabase { init, declarations, control } =
+            DatabaseInit::open_with(&config.database, dir, config.new_store_features)?;
         Ok((Self { init, control, config, on_event }, declarations))
     }
 }
@@ -153,6 +160,7 @@ struct Role {
     failovers: u64,
     declarations: DeclarationRequests,
     control: ControlState,
+    features: FeatureWatch,
     usage: UsageState,
     survey: SurveyState,
     dormant_limits: DormantLimits,
@@ -196,6 +204,7 @@ impl Role {
             answer_bytes_max: config.answer_bytes_max,
             default_start: config.default_start,
             placement: placement_of,
+            transactions_open_max: config.transactions_open_max,
             seed: config.seed,
         });
         log.set_retention_interval(micros(config.retention_interval), 0);
@@ -218,6 +227,7 @@ impl Role {
             failovers: 0,
             declarations: DeclarationRequests::default(),
             control,
+            features: FeatureWatch::new(config.new_store_features),
             usage: UsageState::default(),
             survey: SurveyState::new(config.metrics_names_max),
             dormant_limits,
@@ -293,11 +303,12 @@ impl Role {
             self.load_declarations();
             more = true;
         }
+        let features = self.features.turn(&mut self.control, &self.database);
         let surveys = self.count_and_survey();
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
-        let due = [log_time, self.control.due(), surveys, hints, timeout, standby];
+        let due = [log_time, self.control.due(), features, surveys, hints, timeout, standby];
         self.deadline.set(due.into_iter().flatten().min());
         more |= self.deadline.poll(cx).is_ready();
         if more {
@@ -415,7 +426,7 @@ impl Role {
                     self.declarations.waiting.push(ticket);
                     self.load_declarations();
                 }
-                StoreAsk::Control(ask) => self.control.ask(ticket, *ask, &self.database),
+                StoreAsk::Control(ask) => self.control.ask(ticket, *ask, &self.database, &self.port),
                 StoreAsk::WatchControl { seen } => self.control.watch(ticket, seen, &self.port),
                 StoreAsk::ControlApplied { version } => self.control.applied(ticket, version, &self.port),
                 StoreAsk::Usage { after, limit } => self.start_declaration_job(ticket, Job::Usage { after, limit }),
@@ -423,6 +434,9 @@ impl Role {
                     let delivered = self.log.delivery_times();
                     let observation = StoreObservation { delivered, backlogs: self.survey.watch() };
                     self.port.answer(ticket, StoreAnswer::Observed(Box::new(observation)));
+                }
+                StoreAsk::CountTransactions => {
+                    self.port.answer(ticket, StoreAnswer::Transactions(Box::new(self.count_transactions())))
                 }
             },
             // A declaration cannot be cancelled, as it may be in a commit already. It is answered as usual.
@@ -432,6 +446,16 @@ impl Role {
             },
             Incoming::Tell { tell, .. } => match tell {},
             Incoming::Orphan { .. } => unreachable!("the store sends no requests here"),
+        }
+    }
+
+    fn count_transactions(&self) -> TransactionCounts {
+        let counters = self.log.counters();
+        TransactionCounts {
+            open: self.log.open_transactions(self.now_us()),
+            committed: counters.transactions_committed,
+            aborted: counters.transactions_aborted,
+            timed_out: counters.transactions_timed_out,
         }
     }
 
@@ -469,8 +493,12 @@ impl Role {
             }
             Ok(JobOutput::Usage(_)) => {}
             Ok(
-                other
-                @ (JobOutput::Log(_) | JobOutput::Control { .. } | JobOutput::Surveyed(_) | JobOutput::Replicated),
+                other @ (JobOutput::Log(_)
+                | JobOutput::Control { .. }
+                | JobOutput::Features(_)
+                | JobOutput::OlderBrokers(_)
+                | JobOutput::Surveyed(_)
+                | JobOutput::Replicated),
             ) => {
                 panic!("a job about declarations was answered with {other:?}")
             }

@@ -12,6 +12,7 @@ use hashbrown::HashSet;
 use queen_contracts::store::{StoreAnswer, StoreProtocol};
 use queen_fabric::port::{Port, Ticket};
 use queen_log::{
+    kafka::transactions::TransactionAnswer,
     request::{AckRefusal, Acked, Answer, Failure, Pushed},
     store::StoreFailure,
     transaction::{Rollback, TransactionOutcome},
@@ -107,6 +108,7 @@ fn reports_earlier_write(answer: &Answer) -> bool {
             !matches!(rollback, Rollback::Placement { .. } | Rollback::LetterBytes { .. })
         }
         Answer::Deleted(false) | Answer::TopicCreated(None) => true,
+        Answer::KafkaTransaction(answer) => matches!(**answer, TransactionAnswer::Row(Some(_))),
         _ => false,
     }
 }

@@ -4,11 +4,12 @@ use queen_contracts::{Control, ControlAsk, DurableLimits, Grant, Switch};
 use queen_ids::TenantId;
 use rusqlite::{Connection, Result, Row, params};
 
+use super::features;
 use crate::{database::JobOutput, limit};
 
 /// Loads all switches and grants.
 pub(super) fn load(connection: &Connection) -> Result<Control> {
-    let mut control = Control::default();
+    let mut control = Control { features: features::load_known(connection)?, ..Control::default() };
     let mut switches = connection.prepare_cached("SELECT name, enabled FROM switch")?;
     let mut rows = switches.query([])?;
     while let Some(row) = rows.next()? {
@@ -51,6 +52,8 @@ fn durable_limits(row: &Row<'_>) -> Result<(TenantId, DurableLimits)> {
 pub(super) fn control(connection: &Connection, ask: &ControlAsk) -> Result<JobOutput> {
     let changed = match ask {
         ControlAsk::Load => 0,
+        ControlAsk::LoadFeatures => return features::load_known(connection).map(JobOutput::Features),
+        ControlAsk::Enable(asked) => features::enable(connection, *asked)?,
         ControlAsk::Set(switch, on) => set(connection, *switch, *on)?,
         ControlAsk::PutGrant(tenant, grant) => put_grant(connection, *tenant, grant)?,
         ControlAsk::RemoveGrant(tenant) => {

@@ -3,6 +3,7 @@
 //! failure. `PRAGMA user_version` holds the version of the schema, and the table `state` the number of additive
 //! migrations, see [`crate::migration`].
 
+mod aborted;
 mod admin;
 mod bundles;
 mod checkpoint;
@@ -14,11 +15,13 @@ mod create;
 mod declarations;
 mod disk_space;
 mod epochs;
+mod features;
 mod filter;
 mod groups;
 #[cfg(test)]
 mod growth;
 mod kafka_groups;
+mod kafka_transactions;
 mod keys;
 mod letters;
 mod load;
@@ -27,6 +30,7 @@ mod queue_mode;
 mod read;
 mod reclaim;
 mod retain;
+mod staged_offsets;
 mod summary;
 mod survey;
 pub(crate) mod threads;
@@ -40,7 +44,7 @@ use std::{
     time::Duration,
 };
 
-use queen_contracts::{Control, store::Declaration};
+use queen_contracts::{Control, Features, store::Declaration};
 use rusqlite::Connection;
 
 use crate::{
@@ -118,11 +122,20 @@ pub(crate) struct Sqlite {
 }
 
 impl Sqlite {
-    /// Opens the file in `dir`, or creates it, and migrates it to this version. Returns the declarations in it, too.
+    /// Opens the file as [`open_with`](Self::open_with) does. A new one gets no features.
     ///
     /// # Errors
     /// See [`StoreError`].
     pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<Declaration>), StoreError> {
+        Self::open_with(dir, Features::NONE)
+    }
+
+    /// Opens the file in `dir` and migrates it to this version, or creates it with `features`. Returns the declarations in
+    /// it, too.
+    ///
+    /// # Errors
+    /// See [`StoreError`].
+    pub(crate) fn open_with(dir: &Path, features: Features) -> Result<(Self, Vec<Declaration>), StoreError> {
         let path = dir.join(DATABASE_FILE);
         let failed = |source| StoreError::of(&path, source);
         disk_space::release_reserve_to_open(dir);
@@ -137,7 +150,10 @@ impl Sqlite {
             return Err(StoreError::Newer { path, version, known: VERSION });
         }
         configure(&connection).map_err(failed)?;
-        migrate(&mut connection, version).map_err(failed)?;
+        migrate(&mut connection, version, MIGRATIONS, features).map_err(failed)?;
+        if let Err(features) = features::load(&connection).map_err(failed)? {
+            return Err(StoreError::UnknownFeatures { store: path.display().to_string(), features });
+        }
         let declarations = declarations::load(&connection).map_err(failed)?;
         Ok((Self { path, connection }, declarations))
     }
@@ -166,7 +182,11 @@ fn identity(connection: &Connection) -> rusqlite::Result<(i32, SchemaVersion, u3
     } else {
         0
     };
-    Ok((application_id, SchemaVersion { version, additions }, tables))
+    Ok((application_id, SchemaVersion::of_stored(version, additions), tables))
+}
+
+fn stored_version(connection: &Connection) -> rusqlite::Result<i32> {
+    connection.pragma_query_value(None, "user_version", |row| row.get(0))
 }
 
 fn configure(connection: &Connection) -> rusqlite::Result<()> {
@@ -175,24 +195,32 @@ fn configure(connection: &Connection) -> rusqlite::Result<()> {
     connection.pragma_update(None, "synchronous", "FULL")
 }
 
-/// Applies the missing migrations, all or none.
-fn migrate(connection: &mut Connection, version: SchemaVersion) -> rusqlite::Result<()> {
-    if !version.is_older_than(VERSION) {
+/// Applies the missing migrations, all or none. A new file gets `features`.
+fn migrate(
+    connection: &mut Connection,
+    version: SchemaVersion,
+    migrations: &[Migration],
+    features: Features,
+) -> rusqlite::Result<()> {
+    if !version.is_older_than(SchemaVersion::of(migrations)) {
         return Ok(());
     }
     let transaction = connection.transaction()?;
     transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
-    for (migration, reached) in version.missing(MIGRATIONS) {
+    for (migration, reached) in version.missing(migrations) {
         match migration {
             Migration::Breaking(sql) => {
                 transaction.execute_batch(sql)?;
-                transaction.pragma_update(None, "user_version", reached.version)?;
+                transaction.pragma_update(None, "user_version", stored_version(&transaction)? + 1)?;
             }
             Migration::Additive(sql) => {
                 transaction.execute_batch(sql)?;
                 transaction.execute("UPDATE state SET additions = ?1", [reached.additions])?;
             }
         }
+    }
+    if version == SchemaVersion::default() {
+        features::enable(&transaction, features)?;
     }
     transaction.commit()
 }
@@ -417,6 +445,23 @@ mod tests {
         sqlite.connection.execute("UPDATE state SET additions = 99", []).unwrap();
         drop(sqlite);
         Sqlite::open(dir.path()).expect("additions of a newer broker are accepted");
+    }
+
+    #[test]
+    fn later_migrations_apply_to_a_file_with_a_feature_and_keep_older_brokers_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut connection = Sqlite::open_with(dir.path(), Features::ALL).unwrap().0.connection;
+        let mut migrations = MIGRATIONS.to_vec();
+        for (next, stored) in
+            [(Migration::Additive("CREATE TABLE a (x)"), 1005), (Migration::Breaking("DROP TABLE a"), 1006)]
+        {
+            migrations.push(next);
+            let version = identity(&connection).unwrap().1;
+            migrate(&mut connection, version, &migrations, Features::NONE).unwrap();
+            assert_eq!(identity(&connection).unwrap().1, SchemaVersion::of(&migrations));
+            assert_eq!(stored_version(&connection).unwrap(), stored);
+        }
+        assert!(matches!(Sqlite::open(dir.path()), Err(StoreError::Newer { .. })));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use queen_contracts::Features;
 use queen_runtime as rt;
 use queen_store::{
     DatabaseConfig, DatabaseInit, Health, OpenDatabase, PostgresConfig, PostgresOptions, SchemaVersion, StoreError,
@@ -59,10 +60,32 @@ fn older_schema(database: &TestDatabase) {
 fn additive_migrations_keep_the_version_of_the_schema() {
     let database = TestDatabase::new();
     older_schema(&database);
-    assert!(open(config_for(&database)).declarations.is_some());
-    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|12");
+    assert_eq!(features_at_boot(&database, Features::ALL), Features::NONE);
+    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|14");
+    assert_eq!(database.sql("SELECT count(*) FROM queen.feature"), "0");
     database.sql("UPDATE queen.state SET additions = 99");
     assert!(open(config_for(&database)).declarations.is_some(), "additions of a newer broker are accepted");
+}
+
+/// Opens a database, which gets `of_new` if it has no schema.
+fn features_at_boot(database: &TestDatabase, of_new: Features) -> Features {
+    let config = DatabaseConfig::Postgres(Box::new(config_for(database)));
+    let opened = DatabaseInit::open_with(&config, Path::new("/nonexistent"), of_new).expect("it opens");
+    opened.control.expect("it is available").features
+}
+
+#[test]
+fn a_schema_with_a_feature_is_migrated_and_keeps_the_version_that_older_brokers_refuse() {
+    let database = TestDatabase::new();
+    older_schema(&database);
+    for addition in 1..=13 {
+        let file = format!("{}/src/postgres/schema_3_{addition}.sql", env!("CARGO_MANIFEST_DIR"));
+        database.sql(&std::fs::read_to_string(file).expect("a migration"));
+    }
+    database.sql("INSERT INTO queen.feature VALUES ('kafka-transactions')");
+    database.sql("UPDATE queen.state SET version = 1003, additions = 13");
+    assert_eq!(features_at_boot(&database, Features::NONE), Features::ALL);
+    assert_eq!(database.sql("SELECT version, additions > 13 FROM queen.state"), "1003|t");
 }
 
 /// `pg_dump` locks all tables in one transaction until it is done.

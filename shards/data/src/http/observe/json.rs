@@ -3,7 +3,7 @@
 use queen_contracts::mesh::Report;
 use queen_wire::json::write::{Value, member};
 
-use super::{ENGINE, process};
+use super::{ENGINE, process, transactions::TransactionReport};
 use crate::{
     http::reply::Reply,
     shard::{
@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// `/status`: the node's roles, their cores and their load.
-pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report) -> Reply {
+pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report, transactions: &TransactionReport) -> Reply {
     let sum = |of: fn(&Observation) -> u64| shards.iter().map(of).sum::<u64>();
     Reply::object(200, |body| {
         member(body, "status").plain("ok");
@@ -33,6 +33,7 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report) -> Repl
             member(body, "maxBytes").number(node.config.ephemeral_max_bytes);
             member(body, "enabled").boolean(shards.iter().all(|shard| shard.ephemeral_enabled));
         });
+        transactions.append_features(body);
         member(body, "rembus").object(|body| {
             let load = shards.iter().map(|shard| shard.rembus.load).find(|load| load.links > 0).unwrap_or_default();
             member(body, "links").number(load.links);
@@ -46,7 +47,7 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report) -> Repl
                 member(body, "phase").text(if node.is_stopping() { "stopping" } else { "running" });
                 member(body, "connections").number(sum(|shard| shard.kafka.connections));
                 member(body, "groups").number(sum(|shard| shard.kafka.groups));
-                member(body, "openTransactions").number(0);
+                transactions.append_counts(body);
                 member(body, "nodes").number(sum(|shard| shard.kafka.nodes));
             });
         }

@@ -11,6 +11,7 @@ mod probes;
 mod process;
 mod prometheus;
 mod queues;
+mod transactions;
 
 use std::{rc::Rc, sync::Arc};
 
@@ -88,7 +89,7 @@ impl Edge {
         }
         let mesh = self.mesh.report().await?;
         match route {
-            Route::Status => return Ok(json::status(&self.node, &shards, &mesh)),
+            Route::Status => return Ok(json::status(&self.node, &shards, &mesh, &self.transaction_report().await)),
             Route::SystemMetrics => return Ok(analytics::system_metrics(&self.node, &shards, &mesh)),
             _ => {}
         }
@@ -96,7 +97,8 @@ impl Edge {
         if !shows_names {
             store.backlogs = Arc::new(store.backlogs.without_names());
         }
-        let mut reply = Reply::json(200, prometheus::render(&self.node, &shards, &mesh, &store).into_bytes());
+        let page = prometheus::render(&self.node, &shards, &mesh, &store, &self.transaction_report().await);
+        let mut reply = Reply::json(200, page.into_bytes());
         reply.content_type = ContentType::Prometheus;
         Ok(reply)
     }

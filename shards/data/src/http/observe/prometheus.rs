@@ -13,7 +13,7 @@ use queen_contracts::{
 use queen_rembus::router::Load;
 use queen_wire::kafka::Api;
 
-use super::{process, queues};
+use super::{process, queues, transactions::TransactionReport};
 use crate::{
     http::routes::Route,
     kafka::KafkaObservation,
@@ -59,7 +59,7 @@ impl Page {
     }
 
     /// A family with one sample and no labels.
-    fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
+    pub(super) fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
         self.family(name, kind, help);
         self.sample(name, &[], value);
     }
@@ -81,7 +81,13 @@ impl Page {
 }
 
 /// The whole page.
-pub(super) fn render(node: &Node, shards: &[Observation], mesh: &Report, store: &StoreObservation) -> String {
+pub(super) fn render(
+    node: &Node,
+    shards: &[Observation],
+    mesh: &Report,
+    store: &StoreObservation,
+    transactions: &TransactionReport,
+) -> String {
     let mut page = Page { text: String::with_capacity(16 * 1024) };
     process_families(&mut page, node, shards);
     edge_families(&mut page, node, shards);
@@ -92,6 +98,7 @@ pub(super) fn render(node: &Node, shards: &[Observation], mesh: &Report, store: 
     rembus_families(&mut page, shards);
     kafka_families(&mut page, shards);
     kafka_request_durations(&mut page, shards);
+    transactions.write_families(&mut page);
     mesh_families(&mut page, mesh);
     shard_families(&mut page, shards);
     lane_families(&mut page, shards);

@@ -9,7 +9,7 @@ use futures_channel::oneshot::Receiver;
 use futures_util::FutureExt;
 use queen_contracts::{
     control::Control,
-    observation::StoreObservation,
+    observation::{StoreObservation, TransactionCounts},
     store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::{
@@ -131,6 +131,14 @@ impl StoreLane {
         match self.port.ask_parked(self.role(), StoreAsk::Observe).await.answer {
             StoreAnswer::Observed(observation) => *observation,
             other => unreachable!("asked for measurements, got {other:?}"),
+        }
+    }
+
+    /// The counts of Kafka's transactions. Like [`observe`](Self::observe), this takes no credit.
+    pub(crate) async fn count_transactions(&self) -> TransactionCounts {
+        match self.port.ask_parked(self.role(), StoreAsk::CountTransactions).await.answer {
+            StoreAnswer::Transactions(counts) => *counts,
+            other => unreachable!("asked for the counts of transactions, got {other:?}"),
         }
     }
 

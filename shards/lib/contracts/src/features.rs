@@ -1,0 +1,158 @@
+//! The features of a store: kinds of data that an older broker would misread or damage.
+//!
+//! A store lists the features that are on. A broker that does not know one of them refuses the store, so a feature is
+//! only turned on when no such broker is left, and it is never turned off.
+
+use std::{fmt, ops::BitOr};
+
+/// A feature of a store. New ones go to the end: brokers tell each other what they know by a count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Kafka's transactions. Partitions then hold markers, and records that are aborted or still open.
+    KafkaTransactions,
+}
+
+impl Feature {
+    /// All features that this broker knows, oldest first.
+    pub const ALL: [Self; 1] = [Self::KafkaTransactions];
+
+    /// Its name in the store, in settings and in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::KafkaTransactions => "kafka-transactions",
+        }
+    }
+
+    /// What it allows, for operators.
+    #[must_use]
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::KafkaTransactions => "Kafka producers with a transactional.id",
+        }
+    }
+
+    /// The feature with this name, if this broker knows it.
+    #[must_use]
+    pub fn of_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|feature| feature.name() == name)
+    }
+
+    /// Tells an operator how to turn it on.
+    #[must_use]
+    pub fn remedy(self) -> String {
+        format!(
+            "once every broker is upgraded, turn it on for good with: curl -X PUT \
+             http://BROKER:PORT/api/v1/system/features -d '{{\"enable\":[\"{}\"]}}'",
+            self.name()
+        )
+    }
+}
+
+/// A set of features, displayed as their names or as `none`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Features(u32);
+
+impl Features {
+    /// No feature.
+    pub const NONE: Self = Self(0);
+    /// All that this broker knows.
+    pub const ALL: Self = Self((1 << Feature::ALL.len()) - 1);
+
+    /// The features with these names.
+    ///
+    /// # Errors
+    /// The names that this broker does not know.
+    pub fn of_names<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> Result<Self, UnknownFeatures> {
+        let (mut known, mut unknown) = (Self::NONE, Vec::new());
+        for name in names {
+            match Feature::of_name(name.as_ref()) {
+                Some(feature) => known = known | feature.into(),
+                None => unknown.push(name.as_ref().to_owned()),
+            }
+        }
+        if unknown.is_empty() { Ok(known) } else { Err(UnknownFeatures(unknown)) }
+    }
+
+    /// Whether it has this feature.
+    #[must_use]
+    pub fn contains(self, feature: Feature) -> bool {
+        self.0 & Self::from(feature).0 != 0
+    }
+
+    /// Whether it has none.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self == Self::NONE
+    }
+
+    /// Those that `other` lacks.
+    #[must_use]
+    pub fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+
+    /// The features, oldest first.
+    pub fn iter(self) -> impl Iterator<Item = Feature> {
+        Feature::ALL.into_iter().filter(move |&feature| self.contains(feature))
+    }
+
+    /// How many of [`Feature::ALL`] a broker has to know to know all of these.
+    #[must_use]
+    pub const fn level(self) -> u32 {
+        u32::BITS - self.0.leading_zeros()
+    }
+}
+
+impl From<Feature> for Features {
+    fn from(feature: Feature) -> Self {
+        Self(1 << feature as u32)
+    }
+}
+
+impl BitOr for Features {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_empty() {
+            return f.write_str("none");
+        }
+        f.write_str(&self.iter().map(Feature::name).collect::<Vec<_>>().join(","))
+    }
+}
+
+/// Names of features that this broker does not know, displayed in quotes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnknownFeatures(pub Vec<String>);
+
+impl fmt::Display for UnknownFeatures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_feature_is_found_by_its_name_and_has_the_level_of_its_place() {
+        for (level, feature) in (1..).zip(Feature::ALL) {
+            let found = Features::of_names([feature.name(); 2]).unwrap();
+            assert_eq!((found.iter().collect::<Vec<_>>(), found.level()), (vec![feature], level));
+            assert!(Features::ALL.contains(feature) && !Features::ALL.without(found).contains(feature));
+        }
+    }
+
+    #[test]
+    fn all_unknown_names_are_reported() {
+        let unknown = Features::of_names(["a\n", "kafka-transactions", "b"]).unwrap_err();
+        assert_eq!(unknown.to_string(), r#""a\n", "b""#);
+    }
+}

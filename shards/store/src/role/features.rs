@@ -1,0 +1,57 @@
+//! Follows the features of the store. While one is off, any broker on a shared database may turn it on, so they are read
+//! every second. The log says which are off, and when that changes.
+
+use std::time::{Duration, Instant};
+
+use queen_contracts::Features;
+
+use super::control::ControlState;
+use crate::database::Database;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the role has seen of the features.
+pub(super) struct FeatureWatch {
+    /// Those that a new store would have got.
+    of_new_store: Features,
+    /// Those that were on at the last turn. `None` until the database was read.
+    seen: Option<Features>,
+    due: Option<Instant>,
+}
+
+impl FeatureWatch {
+    pub(super) fn new(of_new_store: Features) -> Self {
+        Self { of_new_store, seen: None, due: None }
+    }
+
+    /// Logs changes, and has the features read if that is due. Returns when it is due next.
+    pub(super) fn turn(&mut self, control: &mut ControlState, database: &Database) -> Option<Instant> {
+        let on = control.known()?.features;
+        match self.seen.replace(on) {
+            None => self.log_start(on),
+            Some(before) if before != on => tracing::info!(features = %on, "the features of the store have changed"),
+            Some(_) => {}
+        }
+        if on == Features::ALL || !database.is_shared() {
+            return None;
+        }
+        let now = Instant::now();
+        if self.due.take_if(|due| *due <= now).is_some() {
+            control.reload_features(database);
+        }
+        Some(*self.due.get_or_insert(now + INTERVAL))
+    }
+
+    fn log_start(&self, on: Features) {
+        for feature in Features::ALL.without(on).iter() {
+            let (name, remedy) = (feature.name(), feature.remedy());
+            tracing::info!(
+                "the store feature {name} is off (QUEEN_STORE_FEATURES only counts for a new store); {remedy}"
+            );
+        }
+        let unwanted = on.without(self.of_new_store);
+        if !unwanted.is_empty() {
+            tracing::warn!(features = %unwanted, "features of the store stay on: QUEEN_STORE_FEATURES only counts for a new store");
+        }
+    }
+}
