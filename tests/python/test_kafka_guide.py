@@ -1,4 +1,4 @@
-"""docs/guide/kafka.md is true: its commands print what it shows."""
+"""docs/guide/kafka.md and exactly-once.md are true: their commands print what they show."""
 
 import pathlib
 import re
@@ -14,9 +14,11 @@ sys.path.append(str(ROOT / "tests/docs"))
 import console  # noqa: E402
 
 
-@pytest.mark.parametrize("with_java", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_the_commands_of_the_guide_print_what_it_shows(start_node, with_java):
-    page = (ROOT / "docs/guide/kafka.md").read_text()
+@pytest.mark.parametrize("name, with_java", [
+    ("kafka.md", False), pytest.param("kafka.md", True, marks=pytest.mark.full), ("exactly-once.md", False),
+])
+def test_the_commands_of_the_guide_print_what_it_shows(start_node, name, with_java):
+    page = (ROOT / "docs/guide" / name).read_text()
     node = start_node(flag_host=re.search(r"cargo run --release -- --kafka (\S+):9092", page)[1])
     page = page.replace("localhost:9092", node.address)
     if not with_java:
