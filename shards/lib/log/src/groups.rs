@@ -185,9 +185,9 @@ pub enum GroupAction {
 /// Where a cursor moves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeekTarget {
-    /// Behind the newest message.
+    /// Behind the newest message that can be read: to the last stable offset.
     End,
-    /// To the first message with this timestamp or a later one.
+    /// To the first message with this timestamp or a later one, or to the beginning of a transaction that was open then.
     Time(i64),
     /// To this offset, or to the nearest one that is stored or comes next.
     Offset(u64),

@@ -131,7 +131,8 @@ pub struct ChangedEntry {
     pub limit: u32,
 }
 
-/// Message counts of a queue or partition.
+/// Message counts of a queue or partition. They count offsets, up to the
+/// [readable end](crate::kafka::transactions::Visibility::readable_end).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Stored now.
@@ -200,7 +201,8 @@ pub struct ChangedRow {
     pub id: PartitionId,
     /// Its number. For the next page, pass the last row's number as [`ChangedEntry::after`].
     pub number: u64,
-    /// The high watermark.
+    /// The offset after the messages that can be read, at least `log_start`. Without Kafka's transactions, this is the high
+    /// watermark.
     pub next: u64,
     /// The oldest offset that is kept.
     pub log_start: u64,

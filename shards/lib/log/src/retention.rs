@@ -3,6 +3,9 @@
 //! That takes two stages. First the start of a partition's log moves, which hides everything below it from all readers:
 //! by age ([`Retain`]), by size ([`Trim`]), or because a client asks for it ([`RecordDeletion`]). Then
 //! [`Admin::Reclaim`](crate::store::Admin::Reclaim) frees the space of the segments that lie wholly below the start.
+//!
+//! No start moves beyond the [last stable offset](crate::kafka::transactions::Visibility::stable), so an open transaction
+//! keeps all its records. Its marker makes the partition grow, which is what has it trimmed again.
 
 use std::sync::Arc;
 
@@ -27,6 +30,7 @@ pub struct Retain {
     /// Removes segments of this age or older.
     pub age_us: Option<i64>,
     /// Removes segments of this age or older that every group has consumed. If there is no group, none are removed.
+    /// A group that has read all messages has consumed the markers and aborted records behind them too.
     pub consumed_age_us: Option<i64>,
     /// Maximum number of partitions, and of segments in each.
     pub limit: u32,
@@ -63,7 +67,7 @@ pub struct RecordDeletion {
     /// The queue.
     pub queue: QueueName,
     /// Its partitions, sorted, each with its new start. That may lie inside a segment. A start never moves back, and an
-    /// offset above the high watermark changes nothing.
+    /// offset above the high watermark changes nothing. Any other one above the last stable offset stands for that.
     pub starts: Vec<(PartitionId, u64)>,
 }
 

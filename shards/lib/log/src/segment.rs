@@ -80,16 +80,17 @@ pub struct Segment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Body {
     /// `ends` has the end of each record in `bytes`.
-    Records {
-        bytes: Arc<[u8]>,
-        ends: Arc<[u32]>,
-    },
+    Records { bytes: Arc<[u8]>, ends: Arc<[u32]> },
     Batches {
         bytes: Bytes,
         ends: Box<[BatchEnd]>,
+        /// Whether any of them is part of a transaction, or a marker.
+        has_transactions: bool,
     },
     /// Offsets without records: those of a batch that cannot be decoded.
     Hole(DecodeError),
+    /// Offsets without messages: those of markers and aborted batches, which have this size.
+    Gap { hidden_bytes: usize },
 }
 
 /// Where a batch ends: in its segment's bytes, and in the log.
@@ -121,7 +122,9 @@ impl Segment {
 
     fn of_batches_in(leader_epoch: i32, base: u64, stamp_us: i64, mut bytes: Vec<u8>) -> Self {
         let (mut ends, mut end) = (Vec::new(), BatchEnd { at: 0, next: base });
+        let mut has_transactions = false;
         while let Some(batch) = RecordBatch::first(&bytes[end.at..]) {
+            has_transactions |= batch.is_transactional();
             let start = end;
             end = BatchEnd { at: start.at + batch.bytes().len(), next: start.next + batch.offsets() };
             batch::set_base(&mut bytes[start.at..], start.next, leader_epoch);
@@ -129,11 +132,23 @@ impl Segment {
         }
         // Shrinking would not free the spare capacity, which the cache does not count.
         let bytes = if bytes.capacity() > bytes.len() { Bytes::copy_from_slice(&bytes) } else { bytes.into() };
-        Self { base, next: end.next, stamp_us, body: Body::Batches { bytes, ends: ends.into() } }
+        Self { base, next: end.next, stamp_us, body: Body::Batches { bytes, ends: ends.into(), has_transactions } }
     }
 
     pub(crate) fn of_hole(offsets: Range<u64>, stamp_us: i64, reason: DecodeError) -> Self {
         Self { base: offsets.start, next: offsets.end, stamp_us, body: Body::Hole(reason) }
+    }
+
+    /// The gap that a batch leaves which readers of records do not get.
+    pub(crate) fn of_gap(batch: RecordBatch<'_>, stamp_us: i64) -> Self {
+        let (base, body) = (batch.base(), Body::Gap { hidden_bytes: batch.bytes().len() });
+        Self { base, next: base + batch.offsets(), stamp_us, body }
+    }
+
+    /// One gap for both, if they are gaps and the other one follows this one.
+    pub(crate) fn joined_with(&self, other: &Self) -> Option<Self> {
+        let body = Body::Gap { hidden_bytes: self.hidden_bytes()?.saturating_add(other.hidden_bytes()?) };
+        (self.next == other.base).then_some(Self { base: self.base, next: other.next, stamp_us: self.stamp_us, body })
     }
 
     /// The offset after its last message.
@@ -142,11 +157,11 @@ impl Segment {
         self.next
     }
 
-    /// Its format. Only readers of records see holes.
+    /// Its format. Only readers of records see holes and gaps.
     #[must_use]
     pub fn format(&self) -> Format {
         match self.body {
-            Body::Records { .. } | Body::Hole(_) => Format::Records,
+            Body::Records { .. } | Body::Hole(_) | Body::Gap { .. } => Format::Records,
             Body::Batches { .. } => Format::Batches,
         }
     }
@@ -154,6 +169,21 @@ impl Segment {
     /// Why it has no messages, if it is a hole.
     pub(crate) fn hole(&self) -> Option<DecodeError> {
         if let Body::Hole(reason) = self.body { Some(reason) } else { None }
+    }
+
+    /// Whether it stands for markers and aborted records. Unlike a hole, a gap is no fault: nothing is missing there.
+    pub(crate) fn is_gap(&self) -> bool {
+        self.hidden_bytes().is_some()
+    }
+
+    /// The size of the batches that it stands for, if it is a gap.
+    pub(crate) fn hidden_bytes(&self) -> Option<usize> {
+        if let Body::Gap { hidden_bytes } = self.body { Some(hidden_bytes) } else { None }
+    }
+
+    /// Whether it has batches of transactions, or their markers.
+    pub(crate) fn has_transactions(&self) -> bool {
+        matches!(self.body, Body::Batches { has_transactions: true, .. })
     }
 
     /// The record at `offset`.
@@ -195,15 +225,15 @@ impl Segment {
     /// Its batches, from the one that contains `offset` on. A segment of records has none.
     pub fn batches_from(&self, offset: u64) -> impl Iterator<Item = RecordBatch<'_>> {
         RecordBatch::all(match &self.body {
-            Body::Batches { bytes, ends } => &bytes[skip_to(ends, offset).0..],
-            Body::Records { .. } | Body::Hole(_) => &[],
+            Body::Batches { bytes, ends, .. } => &bytes[skip_to(ends, offset).0..],
+            Body::Records { .. } | Body::Hole(_) | Body::Gap { .. } => &[],
         })
     }
 
     /// The batches from the one that contains `offset` on, as many as fit into `max_bytes`, and the offset after them.
     /// With `at_least_one`, the first is taken whatever its size.
     pub(crate) fn slice(&self, offset: u64, max_bytes: usize, at_least_one: bool) -> Option<(Bytes, u64)> {
-        let Body::Batches { bytes, ends } = &self.body else { return None };
+        let Body::Batches { bytes, ends, .. } = &self.body else { return None };
         let (start, ends) = skip_to(ends, offset);
         let fitting = ends.partition_point(|end| end.at - start <= max_bytes).max(usize::from(at_least_one));
         let end = ends.get(fitting.checked_sub(1)?)?;
@@ -216,7 +246,7 @@ impl Segment {
         match &self.body {
             Body::Records { bytes, .. } => bytes.len(),
             Body::Batches { bytes, .. } => bytes.len(),
-            Body::Hole(_) => 0,
+            Body::Hole(_) | Body::Gap { .. } => 0,
         }
     }
 
@@ -226,7 +256,7 @@ impl Segment {
         let index_bytes = match &self.body {
             Body::Records { ends, .. } => size_of_val(&**ends),
             Body::Batches { ends, .. } => size_of_val(&**ends),
-            Body::Hole(_) => 0,
+            Body::Hole(_) | Body::Gap { .. } => 0,
         };
         self.len_bytes() + index_bytes + 128
     }
@@ -237,7 +267,7 @@ impl Segment {
         let own = match self.body {
             Body::Records { .. } => self.record(offset).id,
             Body::Batches { .. } => None,
-            Body::Hole(_) => return false,
+            Body::Hole(_) | Body::Gap { .. } => return false,
         };
         own.map_or_else(|| message_id(number, offset, self.stamp_us).text() == id, |own| own == id)
     }

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use queen_log::{
     browse::{
-        Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage, PartitionProgress,
-        SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
+        AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
+        PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
@@ -18,7 +18,7 @@ use tokio_postgres::{
 
 use super::{
     letters, load,
-    lookup::{groups_of, has_no_cursor, partitions_of, queues_of, segment_at},
+    lookup::{groups_of, has_no_cursor, offset_at_time, partitions_of, queues_of, segment_at},
     session::{QueryError, Session, Sql},
     values::{self, Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
 };
@@ -47,9 +47,9 @@ const CURSORS: Sql = Sql {
 /// The groups that have no cursor in these partitions yet, and where they will start.
 const REGISTERED: Sql = Sql {
     text: concat!(
-        "SELECT p.id, g.group_name, coalesce((SELECT e.next FROM queen.segment e
-            WHERE g.from_us > 0 AND e.partition_id = p.id AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
-        FROM queen.partition p CROSS JOIN LATERAL ",
+        "SELECT p.id, g.group_name, coalesce(",
+        offset_at_time!("p.id", "g.from_us", if "g.from_us > 0"),
+        ", 0) FROM queen.partition p CROSS JOIN LATERAL ",
         groups_of!("p.queue_id"),
         " g WHERE p.id = ANY($1) AND ",
         has_no_cursor!("p.id", "g.group_name")
@@ -58,9 +58,12 @@ const REGISTERED: Sql = Sql {
 };
 const SPANS: Sql = Sql {
     text: "SELECT w.id, s.base, s.next, s.stamp_us, ARRAY(SELECT DISTINCT d.at_offset FROM queen.dead_letter d
-            WHERE d.partition_id = w.id AND d.at_offset >= s.base AND d.at_offset < s.next ORDER BY d.at_offset)
+            WHERE d.partition_id = w.id AND d.at_offset >= s.base AND d.at_offset < s.next ORDER BY d.at_offset),
+            s.may_hide
         FROM unnest($1, $2) WITH ORDINALITY AS w(id, below, place)
-        CROSS JOIN LATERAL (SELECT s.base, s.next, s.stamp_us FROM queen.segment s
+        CROSS JOIN LATERAL (
+            SELECT s.base, s.next, s.stamp_us, s.stable IS NOT NULL AND s.time_max_ms IS NOT NULL AS may_hide
+            FROM queen.segment s
             WHERE s.partition_id = w.id AND s.base < w.below ORDER BY s.base DESC LIMIT $3) s
         ORDER BY w.place, s.base DESC",
     types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8],
@@ -105,17 +108,35 @@ pub(super) async fn list(session: &Session, list: &MessageList) -> Result<Messag
         &i64::from(list.partitions_max()),
     ];
     let rows = session.query(&PARTITIONS, &parameters).await?;
-    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, 11)?)));
+    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?)));
     let partitions = with_groups(session, found.collect::<Result<_, QueryError>>()?, now_us).await?;
     let mut browser = Browser::new(list, partitions, now_us);
     while let Some(read) = browser.next_read() {
-        let spans = spans(session, &read).await?;
-        browser.add(&read, spans);
+        match read {
+            BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
+            BrowseRead::Contents(mut read) => {
+                let segments = first_segments(session, &read.segments).await?;
+                find_aborted(session, &mut read.aborted).await?;
+                browser.add_contents(&read, &segments);
+            }
+        }
     }
+    let segments = first_segments(session, &browser.segments()).await?;
+    Ok(browser.page(&segments))
+}
+
+/// The first of these segments, up to the limit of their size.
+async fn first_segments(session: &Session, wanted: &[(PartitionId, u64)]) -> Result<Vec<SegmentRow>, QueryError> {
     let (partitions, bases): (Vec<_>, Vec<_>) =
-        browser.segments().into_iter().map(|(partition, base)| (Id(partition), base.cast_signed())).unzip();
-    let rows = session.query(&SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await?;
-    Ok(browser.page(&segments(&rows)?))
+        wanted.iter().map(|&(partition, base)| (Id(partition), base.cast_signed())).unzip();
+    segments(&session.query(&SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await?)
+}
+
+async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(), QueryError> {
+    while let Some(page) = search.next_load() {
+        search.add(&load::load(session, &page).await?);
+    }
+    Ok(())
 }
 
 /// One message.
@@ -138,10 +159,12 @@ pub(super) async fn find(session: &Session, address: &MessageAddress) -> Result<
     let parameters: [&(dyn ToSql + Sync); 4] =
         [&Id(partition.id), &partition.log_start.cast_signed(), &&hash[..], &i64::from(SEARCHED_SEGMENTS_MAX)];
     found.extend(segments(&session.query(&SEGMENTS_WITH_HASH, &parameters).await?)?);
+    let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
+    find_aborted(session, &mut aborted).await?;
     let letters = letters::of_message(session, address).await?.rows;
     let now_us = now_us(session).await?;
     let progress = with_groups(session, vec![(partition, queue)], now_us).await?.pop();
-    Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &letters)))
+    Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters)))
 }
 
 async fn now_us(session: &Session) -> Result<i64, QueryError> {
@@ -187,6 +210,7 @@ async fn spans(session: &Session, read: &SpanRead) -> Result<Vec<Span>, QueryErr
             next: count(row, 2)?,
             stamp_us: get(row, 3)?,
             dead: get::<Vec<i64>>(row, 4)?.into_iter().map(i64::cast_unsigned).collect(),
+            may_hide: get(row, 5)?,
         })
     };
     session.query(&SPANS, &[&partitions, &below, &i64::from(read.limit)]).await?.iter().map(span).collect()

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use queen_log::{
     browse::{
-        Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage, PartitionProgress,
-        SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
+        AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
+        PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
@@ -22,11 +22,23 @@ use super::{
 pub(super) fn list(connection: &Connection, list: &MessageList, now_us: i64) -> Result<MessagePage> {
     let mut browser = Browser::new(list, partitions(connection, list, now_us)?, now_us);
     while let Some(read) = browser.next_read() {
-        let spans = spans(connection, &read)?;
-        browser.add(&read, spans);
+        match read {
+            BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
+            BrowseRead::Contents(mut read) => {
+                let segments = segments(connection, &read.segments)?;
+                find_aborted(connection, &mut read.aborted, now_us)?;
+                browser.add_contents(&read, &segments);
+            }
+        }
     }
+    let segments = segments(connection, &browser.segments())?;
+    Ok(browser.page(&segments))
+}
+
+/// The first of these segments, up to the limit of their size.
+fn segments(connection: &Connection, wanted: &[(PartitionId, u64)]) -> Result<Vec<SegmentRow>> {
     let (mut segments, mut bytes) = (Vec::new(), 0);
-    for (partition, base) in browser.segments() {
+    for &(partition, base) in wanted {
         if bytes > SEGMENT_BYTES_MAX as usize {
             break;
         }
@@ -36,7 +48,14 @@ pub(super) fn list(connection: &Connection, list: &MessageList, now_us: i64) -> 
             segments.push(row);
         }
     }
-    Ok(browser.page(&segments))
+    Ok(segments)
+}
+
+fn find_aborted(connection: &Connection, search: &mut AbortedSearch, now_us: i64) -> Result<()> {
+    while let Some(page) = search.next_load() {
+        search.add(&load::load(connection, &page, now_us, now_us)?);
+    }
+    Ok(())
 }
 
 /// One message.
@@ -70,8 +89,10 @@ pub(super) fn find(connection: &Connection, address: &MessageAddress, now_us: i6
         segments.extend(segment(connection, partition.id, base)?);
     }
     let letters = letters::of_message(connection, address, now_us)?.rows;
+    let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
+    find_aborted(connection, &mut aborted, now_us)?;
     let progress = progress(connection, queue, partition, now_us)?;
-    Ok(MessageDetail::find(progress, transaction_id, &segments, &letters))
+    Ok(MessageDetail::find(progress, transaction_id, &segments, &aborted, &letters))
 }
 
 /// The partitions that match, those with the newest messages first.
@@ -120,7 +141,7 @@ fn progress(
         .query_map([partition.id.0], |row| Ok(GroupProgress::of(&columns::cursor(row)?, now_us)))?
         .collect::<Result<_>>()?;
     let mut registered = connection.prepare_cached(
-        "SELECT g.group_name, coalesce((SELECT e.next FROM segment e
+        "SELECT g.group_name, coalesce((SELECT e.stable FROM segment_end e
              WHERE g.from_us > 0 AND e.partition_id = ?1 AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
          FROM queue_group g WHERE g.queue_id = ?2
          AND NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)",
@@ -134,8 +155,13 @@ fn progress(
 }
 
 fn spans(connection: &Connection, read: &SpanRead) -> Result<Vec<Span>> {
+    // In the table, time_max_ms lies behind the data.
     let mut newest = connection.prepare_cached(
-        "SELECT base, next, stamp_us FROM segment WHERE partition_id = ?1 AND base < ?2 ORDER BY base DESC LIMIT ?3",
+        "SELECT base, next, stamp_us, EXISTS (
+             SELECT 1 FROM segment_visibility v CROSS JOIN segment t INDEXED BY segment_time
+             WHERE v.partition_id = ?1 AND v.base = s.base
+             AND t.partition_id = ?1 AND t.base = v.base AND t.time_max_ms IS NOT NULL)
+         FROM segment s WHERE partition_id = ?1 AND base < ?2 ORDER BY base DESC LIMIT ?3",
     )?;
     let mut dead = connection.prepare_cached(
         "SELECT DISTINCT at_offset FROM dead_letter WHERE partition_id = ?1 AND at_offset >= ?2 AND at_offset < ?3
@@ -153,6 +179,7 @@ fn spans(connection: &Connection, read: &SpanRead) -> Result<Vec<Span>> {
                 next: next.cast_unsigned(),
                 stamp_us: row.get(2)?,
                 dead: dead.collect::<Result<_>>()?,
+                may_hide: row.get(3)?,
             });
         }
     }

@@ -1,18 +1,21 @@
 //! Chooses the messages of a page: merges the partitions' segments by time, the newest first.
 //!
 //! Timestamps rise with offsets, so each partition is read from its end. A partition is read only when it may have the
-//! next message, and twice as far each time.
+//! next message, and twice as far each time. Segments that may have markers or aborted records are opened before their
+//! offsets are counted, so that pages are full and continue each other.
 
 use std::{
     collections::{BinaryHeap, VecDeque},
+    ops::Range,
     sync::Arc,
 };
 
 use hashbrown::HashMap;
 
-use super::{MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress};
+use super::{AbortedSearch, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress};
 use crate::{
     id::PartitionId,
+    kafka::aborted::range_with,
     row::SegmentRow,
     segment::{Packer, Segment},
 };
@@ -25,6 +28,12 @@ const READ_MIN: usize = 4;
 
 /// Maximum size in bytes of the segments that are decoded for one page. A page ends there, but has one at least.
 const DECODED_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The same for the segments that are opened to find what they hide.
+const OPENED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Maximum number of segments that are opened at once.
+const OPENED_AT_ONCE_MAX: usize = 1000;
 
 /// The offsets of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +48,26 @@ pub struct Span {
     pub stamp_us: i64,
     /// The offsets of those messages that have a dead letter, sorted.
     pub dead: Vec<u64>,
+    /// Whether it may have markers or aborted records: it has Kafka's batches, and a visibility.
+    pub may_hide: bool,
+}
+
+/// What a [`Browser`] needs next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BrowseRead {
+    /// The offsets of more segments, for [`Browser::add`].
+    Spans(SpanRead),
+    /// What some of them hold, for [`Browser::add_contents`].
+    Contents(ContentRead),
+}
+
+/// Segments of one partition to open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ContentRead {
+    /// By partition and base, the newest first. The first ones are enough, if they are large.
+    pub segments: Vec<(PartitionId, u64)>,
+    /// The search for the transactions that are aborted in them.
+    pub aborted: AbortedSearch,
 }
 
 /// Segments to read: of each partition the newest ones that begin below an offset, the newest first.
@@ -68,6 +97,9 @@ pub struct Browser {
     /// Number of segments that may still be read.
     spans_left: usize,
     reads: u32,
+    /// Number of segments that were opened, and their size.
+    opened: usize,
+    opened_bytes: usize,
 }
 
 /// A partition.
@@ -76,6 +108,8 @@ struct Source {
     progress: Arc<PartitionProgress>,
     /// Segments that are read, the newest first.
     spans: VecDeque<Span>,
+    /// The offsets without messages in those that were opened, by base.
+    hidden: HashMap<u64, Vec<Range<u64>>>,
     /// Segments that begin below this offset are not read yet.
     unread_below: u64,
 }
@@ -102,9 +136,10 @@ impl Browser {
     pub fn new(list: &MessageList, partitions: Vec<PartitionProgress>, now_us: i64) -> Self {
         let is_cut = partitions.len() >= list.partitions_max() as usize;
         let source = |progress: PartitionProgress| Source {
-            unread_below: progress.partition.next,
+            unread_below: progress.readable_end(),
             progress: Arc::new(progress),
             spans: VecDeque::new(),
+            hidden: HashMap::new(),
         };
         let sources: Vec<_> = partitions.into_iter().map(source).collect();
         let rows = || sources.iter().map(|source| &source.progress.partition).enumerate();
@@ -121,12 +156,14 @@ impl Browser {
             more: is_cut,
             spans_left: SPANS_MAX,
             reads: 0,
+            opened: 0,
+            opened_bytes: 0,
         }
     }
 
-    /// Chooses messages until it needs more segments. They have to be [added](Self::add) before the next call. `None`
+    /// Chooses messages until it needs more segments. They have to be added before the next call. `None`
     /// if the page is complete.
-    pub fn next_read(&mut self) -> Option<SpanRead> {
+    pub fn next_read(&mut self) -> Option<BrowseRead> {
         while let Some(&(latest_us, number, index)) = self.newest.peek() {
             let source = &mut self.sources[index];
             if source.spans.is_empty() && !source.has_unread() {
@@ -141,11 +178,16 @@ impl Browser {
                 return None;
             }
             match source.spans.front() {
-                None => return self.read_more(),
+                None => return self.read_more().map(BrowseRead::Spans),
                 Some(span) if span.stamp_us < latest_us => {
                     let stamp_us = span.stamp_us;
                     self.newest.pop();
                     self.newest.push((stamp_us, number, index));
+                }
+                Some(span)
+                    if span.may_hide && span.stamp_us <= self.to_us && !source.hidden.contains_key(&span.base) =>
+                {
+                    return self.open_more(index).map(BrowseRead::Contents);
                 }
                 Some(_) => {
                     let span = source.spans.pop_front().expect("just seen");
@@ -194,13 +236,51 @@ impl Browser {
         }
     }
 
+    /// Opens the next segments of a partition: enough for the page if half of their offsets are hidden, and at least as
+    /// many as were opened before. Ends the page if enough were opened.
+    fn open_more(&mut self, index: usize) -> Option<ContentRead> {
+        if self.opened_bytes > OPENED_BYTES_MAX {
+            self.more = true;
+            return None;
+        }
+        let Source { progress, spans, .. } = &self.sources[index];
+        let (end, wanted) = (spans.front()?.next, 2 * (self.skip + self.limit - self.chosen.len()) as u64);
+        let hiding = spans.iter().filter(|span| span.may_hide).take(OPENED_AT_ONCE_MAX).enumerate();
+        let needed = hiding.take_while(|(before, span)| end - span.next < wanted || *before < self.opened);
+        let segments: Vec<_> = needed.map(|(_, span)| (span.partition, span.base)).collect();
+        Some(ContentRead { aborted: AbortedSearch::new(&progress.partition, segments.last()?.1..end), segments })
+    }
+
+    /// Takes the segments to open that were found, once the search for their aborted transactions is finished.
+    pub fn add_contents(&mut self, read: &ContentRead, rows: &[SegmentRow]) {
+        let Some(&(partition, first)) = read.segments.first() else { return };
+        let (source, mut packer) = (&mut self.sources[self.indexes[&partition]], Packer::default());
+        if rows.first().is_none_or(|row| row.base != first) {
+            // Retention has removed it since, with all before it.
+            (source.spans, source.unread_below) = (VecDeque::new(), 0);
+            return;
+        }
+        for row in rows {
+            // A damaged segment is listed, without payloads.
+            let segment = packer.unpack(row).ok();
+            self.opened += 1;
+            self.opened_bytes += segment.as_ref().map_or(row.data.len(), Segment::len_bytes);
+            source.hidden.insert(row.base, segment.map_or_else(Vec::new, |segment| read.aborted.hidden_in(&segment)));
+            if self.opened_bytes > OPENED_BYTES_MAX {
+                break;
+            }
+        }
+    }
+
     /// Takes the messages of a segment, the newest first.
     fn choose(&mut self, index: usize, span: &Span) {
         if span.stamp_us > self.to_us {
             return;
         }
-        let progress = &self.sources[index].progress;
-        for offset in (span.base.max(progress.partition.log_start)..span.next).rev() {
+        let Source { progress, hidden, .. } = &mut self.sources[index];
+        let hidden = hidden.remove(&span.base).unwrap_or_default();
+        let offsets = span.base.max(progress.partition.log_start)..span.next.min(progress.readable_end());
+        for offset in offsets.rev().filter(|&offset| range_with(&hidden, offset).is_none()) {
             let status = progress.status(offset, span.dead.binary_search(&offset).is_ok());
             if self.status.is_some_and(|wanted| wanted != status) {
                 continue;
@@ -290,7 +370,7 @@ mod tests {
     }
 
     fn span(number: u64, base: u64, next: u64, stamp_us: i64) -> Span {
-        Span { partition: Uuid([number as u8; 16]), base, next, stamp_us, dead: Vec::new() }
+        Span { partition: Uuid([number as u8; 16]), base, next, stamp_us, dead: Vec::new(), may_hide: false }
     }
 
     /// A partition with these segments, the oldest first.
@@ -317,6 +397,7 @@ mod tests {
                 mark: None,
                 ahead_us: 0,
                 has_tail: false,
+                visibility: None,
                 epochs: Default::default(),
             },
             groups: Vec::new(),
@@ -332,6 +413,7 @@ mod tests {
         let mut browser = Browser::new(list, partitions.iter().map(|(progress, _)| progress.clone()).collect(), now_us);
         let mut count = 0;
         while let Some(read) = browser.next_read() {
+            let BrowseRead::Spans(read) = read else { panic!("no segment hides anything") };
             let mut found = Vec::new();
             for (id, below) in &read.partitions {
                 let (_, spans) =

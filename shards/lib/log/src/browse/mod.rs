@@ -1,16 +1,22 @@
 //! Messages as clients list and inspect them, without consuming them.
 //!
-//! The store lists the partitions in question, and a [`Browser`] chooses the messages among them.
+//! The store lists the partitions in question, and a [`Browser`] chooses the messages among them. Like a pop, it only
+//! sees what Kafka's transactions have committed, up to the last stable offset.
 
 mod browser;
+mod hidden;
 
 use std::sync::Arc;
 
 use queen_ids::TenantId;
 
-pub use self::browser::{Browser, Span, SpanRead};
+pub use self::{
+    browser::{BrowseRead, Browser, ContentRead, Span, SpanRead},
+    hidden::AbortedSearch,
+};
 use crate::{
     id::{PartitionId, Uuid, message_id, offset_of_message_id},
+    kafka::{aborted::range_with, transactions::Visibility},
     letter::LetterRow,
     row::{CursorRow, PartitionRow, QUEUE_MODE, QueueRow, SegmentRow},
     segment::Packer,
@@ -165,6 +171,11 @@ impl GroupProgress {
 }
 
 impl PartitionProgress {
+    /// The offset after the messages that can be read.
+    fn readable_end(&self) -> u64 {
+        self.partition.visibility.map_or(self.partition.next, Visibility::readable_end)
+    }
+
     /// The progress of queue mode, if anybody has popped without a group.
     #[must_use]
     pub fn queue_mode(&self) -> Option<&GroupProgress> {
@@ -256,15 +267,26 @@ pub struct MessageDetail {
 
 impl MessageDetail {
     /// Finds a message by its transaction id in its partition, or its dead letter if it is gone. `segments` has the
-    /// segments that may hold it, and `letters` its dead letters.
+    /// segments that may hold it, and `letters` its dead letters. `aborted` is the finished
+    /// [search for it](AbortedSearch::for_message).
     #[must_use]
-    pub fn find(progress: PartitionProgress, id: &str, segments: &[SegmentRow], letters: &[LetterRow]) -> Option<Self> {
+    pub fn find(
+        progress: PartitionProgress,
+        id: &str,
+        segments: &[SegmentRow],
+        aborted: &AbortedSearch,
+        letters: &[LetterRow],
+    ) -> Option<Self> {
         let (number, mut packer) = (progress.partition.number, Packer::default());
+        let stable = progress.partition.visibility.map_or(progress.partition.next, |visibility| visibility.stable);
         let is_message_id = |id: &str| offset_of_message_id(id, number).is_some();
         let found = segments.iter().find_map(|row| {
             let segment = packer.unpack(row).ok()?;
-            let kept = segment.base.max(progress.partition.log_start)..segment.next();
+            let kept = segment.base.max(progress.partition.log_start)..segment.next().min(stable);
             let offset = kept.rev().find(|&offset| segment.has_id(offset, id.as_bytes(), number))?;
+            if range_with(&aborted.hidden_in(&segment), offset).is_some() {
+                return None;
+            }
             Some((offset, segment.base, segment.stamp_us, segment.records_at(offset).encoded(offset).to_vec()))
         });
         let of_message =

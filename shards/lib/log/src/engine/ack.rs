@@ -188,6 +188,9 @@ impl<T: Copy> Log<T> {
         }
         let queue = &self.cache.queue_of(partition).row.options;
         let update = apply_acks(&position, position.retry_limit(queue, &acks), &acks);
+        let row = &self.cache[partition];
+        // Markers and aborted records behind the last message that is done must not count as pending.
+        let (next, passed) = (row.past_gaps(update.next), row.count_messages(position.next..update.next));
         // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
         let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
         let keeps_dead = queue.keeps_dead_letters();
@@ -201,11 +204,11 @@ impl<T: Copy> Log<T> {
         let results = self.ack_results(ack, &found, cursor, &update, live.is_some(), dead.is_some());
         let after = Position {
             version: self.new_version(),
-            next: update.next,
-            run_end: position.run_end.max(update.next),
+            next,
+            run_end: position.run_end.max(next),
             lease: None,
             failures: update.failures,
-            consumed: position.consumed + (update.next - position.next),
+            consumed: position.consumed + passed,
         };
         // A dead letter needs its message anyway.
         if update.dead.is_none() && found.iter().all(|(_, found)| *found != AckTarget::NotFound) {
@@ -304,7 +307,7 @@ impl<T: Copy> Log<T> {
     fn ids_of_run(&mut self, key: OpKey, partition: PartitionSlot, position: &Position) -> Option<RunIds> {
         let row = &self.cache[partition];
         let mut ids = hashbrown::HashMap::new();
-        let (from, to) = (position.next.max(row.log_start), position.run_end.min(row.next));
+        let (from, to) = (position.next.max(row.log_start), position.run_end.min(row.stable()));
         let mut offset = from;
         while offset < to {
             let Some(cached) = row.segment(offset) else {
@@ -376,6 +379,7 @@ impl<T: Copy> Log<T> {
         kept_letter: bool,
     ) -> Vec<(usize, Acked)> {
         let conflates = self.groups[cursor.group].row.as_ref().is_some_and(|row| row.conflation);
+        let skipped_before = |offset| self.cache[cursor.partition].count_messages(cursor.position.next..offset);
         let results = found.iter().map(|&(item, found)| {
             let status = ack.request.acks[item].status;
             let result = match found {
@@ -383,7 +387,7 @@ impl<T: Copy> Log<T> {
                     result: Ok(AckSuccess {
                         noop: false,
                         dead: kept_letter && update.dead == Some(offset),
-                        conflated: (conflates && status == AckStatus::Completed).then(|| offset - cursor.position.next),
+                        conflated: (conflates && status == AckStatus::Completed).then(|| skipped_before(offset)),
                     }),
                     lease_released: was_live && update.released,
                 },

@@ -75,14 +75,15 @@ impl<T: Copy> Log<T> {
             let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
             DeadLetter { retries: deliveries - 1, ..self.letter_of(cursor, offset, error) }
         });
-        let next = offset + 1;
+        let row = &self.cache[partition];
+        let (next, passed) = (row.past_gaps(offset + 1), row.count_messages(position.next..offset + 1));
         let after = Position {
             version: self.new_version(),
             next,
             run_end: position.run_end.max(next),
             lease: None,
             failures: position.failures_at(next),
-            consumed: position.consumed + (next - position.next),
+            consumed: position.consumed + passed,
         };
         let purpose = WritePurpose::Internal { op: key };
         let tag = self.plan_cursor(group, partition, Some(position.version), after, None, purpose);

@@ -12,6 +12,7 @@ use queen_ids::TenantId;
 use super::{
     dedup::{ID_BYTES, Index},
     inflight::InflightAppends,
+    isolation::{AbortedCache, Isolation},
     producer_state::ProducerState,
     shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
@@ -19,12 +20,14 @@ use super::{
 use crate::{
     id::{PartitionId, QueueId},
     kafka::{
+        aborted::BatchFilter,
         epochs::LeaderEpochs,
         request::Watermarks,
+        transactions::{AbortedRange, Visibility},
     },
     row::{PartitionRow, QueueRow},
     segment::{Format, Segment},
-    store::JobId,
+    store::{JobId, Load},
 };
 
 /// A cached queue.
@@ -68,6 +71,7 @@ pub(super) struct Partition {
     pub(super) fetched_until: u64,
     pub(super) index: Index,
     pub(super) producers: ProducerState,
+    pub(super) isolation: Isolation,
     segments: BTreeMap<SegmentKey, CachedSegment>,
 }
 
@@ -124,12 +128,13 @@ impl Partition {
             fetched_until: row.next,
             index: Index::starting_at(row.next, row.stamp_us),
             producers: ProducerState::of(row),
+            isolation: Isolation::of(row.visibility),
             segments: BTreeMap::new(),
         }
     }
 
     pub(super) fn watermarks(&self) -> Watermarks {
-        Watermarks { log_start: self.log_start, high: self.next }
+        Watermarks { log_start: self.log_start, high: self.next, stable: self.stable() }
     }
 
     /// The cached segment of records that holds an offset.
@@ -196,6 +201,7 @@ pub(super) struct Cache {
     /// skipped.
     indexed: VecDeque<PartitionId>,
     indexed_ids: usize,
+    aborted: AbortedCache,
     /// Deleted queues that a commit in flight still refers to.
     zombies: Vec<QueueSlot>,
 }
@@ -289,13 +295,14 @@ impl Cache {
                 return key;
             }
             if row.next > partition.next {
-                self.advance(key, row.next, row.stamp_us);
+                self.advance(key, row.next, row.stamp_us, row.visibility);
             }
             let partition = &mut self.partitions[key];
             if partition.stale || partition.mark != row.mark || row.mark.is_none() {
                 partition.producers = ProducerState::of(row);
             }
             partition.mark = row.mark;
+            partition.isolation.set(row.visibility);
             // The row does not know yet how far the clock was set back before its last segment was written.
             partition.ahead_us = partition.ahead_us.max(row.ahead_us);
             partition.stale = false;
@@ -308,8 +315,9 @@ impl Cache {
     }
 
     /// Notes that another broker has written up to `next`.
-    pub(super) fn advance(&mut self, key: PartitionSlot, next: u64, stamp_us: i64) {
+    pub(super) fn advance(&mut self, key: PartitionSlot, next: u64, stamp_us: i64, visibility: Option<Visibility>) {
         let partition = &mut self.partitions[key];
+        partition.isolation.set(visibility);
         // Even if none are cached, some may be on their way from the store.
         partition.unconfirmed.get_or_insert((partition.next, partition.stamp_us));
         let end = (partition.next, partition.stamp_us);
@@ -324,13 +332,16 @@ impl Cache {
         partition.mark = None;
     }
 
-    /// Drops all cached messages of a partition, because the store has lost some. Its log ends at `next` now.
+    /// Drops all cached messages of a partition, because the store has lost some. Its log ends at `next` now. If
+    /// that is another offset than before, its row has to be [put](Self::put_partition) next, for the visibility.
     pub(super) fn forget_messages(&mut self, key: PartitionSlot, next: u64, stamp_us: i64) {
         let partition = &mut self.partitions[key];
         partition.unconfirmed = None;
         // Where lost messages were read, the log seemed to start behind them. Its row or the next read will tell.
         partition.log_start = 0;
         partition.fetched_until = partition.fetched_until.min(next);
+        partition.isolation.forget_messages();
+        self.aborted.forget(partition.id);
         for (_, cached) in std::mem::take(&mut partition.segments) {
             self.subtract(&cached);
         }
@@ -354,6 +365,7 @@ impl Cache {
             self.subtract(cached);
         }
         self.indexed_ids -= partition.index.ids();
+        self.aborted.forget(partition.id);
     }
 
     /// Frees a queue's name, so that the next lookup reads it from the store.
@@ -410,8 +422,32 @@ impl Cache {
     /// The same for segments that were converted.
     pub(super) fn put_converted(&mut self, key: PartitionSlot, converted: Vec<Segment>) {
         for segment in converted.into_iter().rev() {
+            let segment = if segment.is_gap() { self.join_gap(key, segment) } else { segment };
             self.put_used(key, segment, Arc::default(), true);
         }
+    }
+
+    /// Takes the gap before a new one out of the cache, and returns both as one. So the way through a large aborted
+    /// transaction is not evicted by the segments that lie on it.
+    fn join_gap(&mut self, key: PartitionSlot, gap: Segment) -> Segment {
+        let partition = &mut self.partitions[key];
+        partition.isolation.note_gap();
+        let before = gap.base.checked_sub(1).and_then(|last| partition.segment(last));
+        let Some(joined) = before.and_then(|before| before.segment.joined_with(&gap)) else { return gap };
+        let before = partition.segments.remove(&(Format::Records, joined.base)).expect("just found");
+        self.subtract(&before);
+        joined
+    }
+
+    /// Caches the next aborted transactions whose markers are at `from` or later.
+    pub(super) fn put_aborted(&mut self, key: PartitionSlot, from: u64, ranges: &[AbortedRange]) {
+        self.aborted.add(self.partitions[key].id, from, ranges);
+    }
+
+    /// What readers of committed records get of a partition's batches from an offset on, or what has to be read to tell.
+    pub(super) fn filter(&self, key: PartitionSlot, offset: u64) -> Result<BatchFilter<'_>, Load> {
+        let partition = &self.partitions[key];
+        self.aborted.filter(partition.id, partition.visibility(), offset)
     }
 
     fn put_used(&mut self, key: PartitionSlot, segment: Segment, hashes: Arc<[u64]>, is_converted: bool) {
@@ -489,7 +525,8 @@ impl Cache {
     /// a group is reading it.
     pub(super) fn shrink(&mut self, max_bytes: usize) {
         self.tidy();
-        while self.segment_bytes > max_bytes {
+        let segment_bytes_max = self.aborted.shrink(max_bytes);
+        while self.segment_bytes > segment_bytes_max {
             let reads_too_much = self.read_bytes > max_bytes / 2 && self.read.len() > 1;
             let appended = if reads_too_much { None } else { self.segments.pop_front() };
             let Some((id, segment)) = appended.or_else(|| self.read.pop_first().map(|(_, place)| place)) else {
@@ -574,9 +611,9 @@ impl Cache {
         }
     }
 
-    /// Size of the cached segments in bytes, number of indexed ids, of queues and of partitions.
+    /// Size of the cached segments and aborted transactions in bytes, number of indexed ids, of queues and of partitions.
     pub(super) fn usage(&self) -> (usize, usize, usize, usize) {
-        (self.segment_bytes, self.indexed_ids, self.queues.len(), self.partitions.len())
+        (self.segment_bytes + self.aborted.memory_bytes(), self.indexed_ids, self.queues.len(), self.partitions.len())
     }
 }
 
@@ -613,6 +650,15 @@ impl std::ops::IndexMut<PartitionSlot> for Cache {
 }
 
 #[cfg(feature = "invariants")]
+impl Partition {
+    /// The cached segments that were converted from Kafka's batches.
+    pub(super) fn converted_records(&self) -> impl Iterator<Item = &Segment> {
+        let converted = self.segments.values().filter(|cached| cached.is_converted).map(|cached| &*cached.segment);
+        converted.filter(|segment| segment.format() == Format::Records)
+    }
+}
+
+#[cfg(feature = "invariants")]
 impl Cache {
     pub(super) fn partitions(&self) -> impl Iterator<Item = (PartitionSlot, &Partition)> {
         self.partitions.iter().map(|(slot, partition)| (slot, &**partition))
@@ -643,6 +689,7 @@ impl Cache {
         assert_eq!((self.read.len(), self.read_bytes), (read, read_bytes), "segments that were read, and their bytes");
         assert_eq!(self.indexed_ids, ids, "indexed ids");
         assert!(bytes <= max_bytes && ids * ID_BYTES <= max_bytes / 4, "the cache stays within its limits");
+        self.aborted.check(max_bytes, |id| self.partition_ids.contains_key(&id));
     }
 }
 
@@ -675,6 +722,7 @@ mod tests {
             stamp_us: 0,
             mark: None,
             has_tail: false,
+            visibility: None,
             epochs: Default::default(),
             ahead_us: 0,
         };

@@ -48,8 +48,8 @@ impl<T: Copy> Log<T> {
             let for_us = lease_s.saturating_mul(1_000_000);
             let lease = lease_id.map(|id| LeaseWrite { id, floor_us: i64::MIN, for_us, length_us: Some(for_us) });
             let before = claim.position;
-            let passed = if options.auto_ack { claim.end - claim.next } else { 0 };
-            let next = claim.next + passed;
+            let passed = if options.auto_ack { row.count_messages(claim.next..claim.end) } else { 0 };
+            let next = if options.auto_ack { row.past_gaps(claim.end) } else { claim.next };
             let run = Run {
                 queue: Arc::clone(&queue.name),
                 partition: Arc::clone(&row.name),
@@ -63,7 +63,7 @@ impl<T: Copy> Log<T> {
             let after = Position {
                 version: self.new_version(),
                 next,
-                run_end: claim.end,
+                run_end: claim.end.max(next),
                 lease: None,
                 failures: before.map_or(Failures::default(), |position| position.failures_at(next)),
                 consumed: before.map_or(0, |position| position.consumed) + passed,
@@ -84,7 +84,7 @@ impl<T: Copy> Log<T> {
 
     /// Lets waiting pops claim messages in the commit that appends them, so that a message is delivered after one
     /// commit instead of two. Only does so if a pop would certainly get the message afterwards: it is the group's next
-    /// one, the partition is not leased, and nothing delays it.
+    /// one, the partition is not leased, and neither a delay nor an open transaction holds it back.
     pub(super) fn claim_on_append(&mut self) {
         let of_records = self.commits.next_appends().filter(|append| append.format == Format::Records);
         let mut appended: Vec<_> = of_records.map(|append| append.partition).collect();
@@ -93,6 +93,9 @@ impl<T: Copy> Log<T> {
             let queue = self.cache[partition].queue;
             let options = &self.cache[queue].row.options;
             if options.delayed_s > 0 || options.window_buffer_s > 0 || options.min_pop_wait_ms > 0 {
+                continue;
+            }
+            if self.cache[partition].stable() < self.cache[partition].next {
                 continue;
             }
             for group in self.cache.groups_of(queue) {

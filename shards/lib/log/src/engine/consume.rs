@@ -1,36 +1,66 @@
 //! Consume: reads batches for Kafka's consumers, as slices of the cache.
+//!
+//! A reader of committed records gets neither aborted batches nor the markers between its batches: some clients hand
+//! both to the application. Only an entry's last batch may be a [marker](closing_marker).
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
+use bytes::Bytes;
 use queen_ids::TenantId;
 
 use super::{Log, StepResult, operations::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
 use crate::{
     kafka::{
+        batch,
         epochs::LeaderEpochs,
         request::{ConsumeEntry, ConsumeRequest, ConsumerState, PartitionBatches, PartitionError, Watermarks},
+        transactions::{Decision, ProducerEpoch},
     },
+    record::Producer,
     request::Answer,
-    segment::Format,
+    segment::{Format, Segment},
     store::Load,
 };
 
 /// One request has at most this many partitions read or converted at a time.
 const LOADS_MAX: u32 = 16;
 
+/// One request leaves out at most this many batches, and one more for each entry. That takes less than a millisecond.
+const SKIPS_MAX: usize = 10_000;
+
 /// What a request may still take, and what it has taken.
 struct Budget {
     bytes: usize,
+    /// Number of batches that it may still leave out.
+    skips: usize,
     /// Whether it has found a batch, or is waiting for one.
     has_first: bool,
     wait_for_more: bool,
     taken: Vec<(PartitionSlot, Range<u64>, ConsumerState)>,
 }
 
+impl Budget {
+    /// Adds batches to an entry's result. `next` is the offset after them.
+    fn add(&mut self, found: &mut PartitionBatches, batches: Bytes, next: u64) {
+        self.bytes = self.bytes.saturating_sub(batches.len());
+        self.has_first = true;
+        found.slices.push(batches);
+        found.next = next;
+    }
+
+    fn note_delivery(&mut self, partition: PartitionSlot, offsets: Range<u64>, consumer: ConsumerState) {
+        match self.taken.last_mut() {
+            Some((of, taken, _)) if *of == partition && taken.end == offsets.start => taken.end = offsets.end,
+            _ => self.taken.push((partition, offsets, consumer)),
+        }
+    }
+}
+
 impl<T: Copy> Log<T> {
     pub(super) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
         let wait_for_more = self.may_wait_for_more(key);
-        let mut budget = Budget { bytes: request.max_bytes, has_first: false, wait_for_more, taken: Vec::new() };
+        let mut budget =
+            Budget { bytes: request.max_bytes, skips: SKIPS_MAX, has_first: false, wait_for_more, taken: Vec::new() };
         let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
         let results = results.collect();
         if self.ops[key].waits() > 0 {
@@ -74,9 +104,6 @@ impl<T: Copy> Log<T> {
         if !(budget.wait_for_more && self.reread_partition(key, partition)) {
             self.take_batches(key, partition, entry, budget, &mut found)?;
         }
-        if !found.slices.is_empty() {
-            budget.taken.push((partition, entry.offset..found.next, entry.consumer));
-        }
         Ok(found)
     }
 
@@ -88,34 +115,79 @@ impl<T: Copy> Log<T> {
         budget: &mut Budget,
         found: &mut PartitionBatches,
     ) -> Result<(), PartitionError> {
+        let reads_committed = entry.consumer.reads_committed;
+        let end = if reads_committed { found.watermarks.stable } else { found.watermarks.high };
         let (mut offset, mut room) = (entry.offset, entry.max_bytes.min(budget.bytes));
-        while offset < found.watermarks.high && (room > 0 || !budget.has_first) {
+        // The segment with the batch before `offset`, if that was left out.
+        let mut skipped_in = None;
+        while offset < end && (room > 0 || !budget.has_first) {
             self.cache[partition].set_leader_epoch(offset);
             let row = &self.cache[partition];
-            let Some(cached) = row.segment_in(Format::Batches, offset) else {
-                let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
+            let filter = reads_committed.then(|| self.cache.filter(partition, offset)).transpose();
+            let (Some(cached), &Ok(filter)) = (row.segment_in(Format::Batches, offset), &filter) else {
+                let segments = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
+                let load = filter.err().unwrap_or(segments);
+                let has_progress = offset > entry.offset;
                 if self.is_absent(key, &load) {
-                    return if found.slices.is_empty() { Err(PartitionError::Damaged) } else { Ok(()) };
+                    if has_progress {
+                        break;
+                    }
+                    return Err(PartitionError::Damaged);
                 }
                 let is_worth_waiting = budget.wait_for_more && room > entry.max_bytes / 2;
-                if !budget.has_first || is_worth_waiting && self.ops[key].waits() < LOADS_MAX {
+                if !(budget.has_first || has_progress) || is_worth_waiting && self.ops[key].waits() < LOADS_MAX {
                     self.need_in(key, Format::Batches, load);
                     budget.has_first = true;
                     budget.bytes -= room.min(LOAD_BYTES as usize);
                 }
                 break;
             };
-            let Some((slice, next)) = cached.segment.slice(offset, room, !budget.has_first) else { break };
-            self.cache.touch(partition, cached.key());
-            (offset, room) = (next, room.saturating_sub(slice.len()));
-            budget.bytes = budget.bytes.saturating_sub(slice.len());
-            budget.has_first = true;
-            found.slices.push(slice);
-            found.next = next;
+            let (segment, used) = (&cached.segment, cached.key());
+            let mut max_bytes = room;
+            if let Some(filter) = filter.filter(|_| segment.has_transactions()) {
+                let mut batches =
+                    segment.batches_from(offset).take_while(|batch| batch.base() < filter.until).peekable();
+                if batches.peek().is_some_and(|&first| filter.hides(first)) {
+                    let hidden = batches.take_while(|&batch| filter.hides(batch)).take(budget.skips.max(1));
+                    let (before, last) = hidden.enumerate().last().expect("the first is hidden");
+                    budget.skips = budget.skips.saturating_sub(before + 1);
+                    (offset, skipped_in) = (last.base() + last.offsets(), Some(Arc::clone(segment)));
+                    if budget.skips == 0 {
+                        break;
+                    }
+                    continue;
+                }
+                max_bytes =
+                    room.min(batches.take_while(|&batch| !filter.hides(batch)).map(|batch| batch.bytes().len()).sum());
+            }
+            let Some((slice, next)) = segment.slice(offset, max_bytes, !budget.has_first) else { break };
+            self.cache.touch(partition, used);
+            budget.note_delivery(partition, offset..next, entry.consumer);
+            (offset, room, skipped_in) = (next, room.saturating_sub(slice.len()), None);
+            budget.add(found, slice, next);
         }
-        found.is_complete = offset >= found.watermarks.high;
+        if let Some(marker) = skipped_in.map(|segment| closing_marker(&segment, offset - 1))
+            && (marker.len() <= room || !budget.has_first)
+        {
+            budget.add(found, marker, offset);
+        }
+        found.is_complete = found.next.max(entry.offset) >= end;
         Ok(())
     }
+}
+
+/// The marker that ends an answer whose last batch was left out, so that the consumer's position moves past that batch.
+/// An aborted one gets a marker in the place of its last record, because its real marker may be far away, or not stable.
+/// An empty batch would not do: KafkaJS does not move past one.
+fn closing_marker(segment: &Segment, offset: u64) -> Bytes {
+    let skipped = segment.batches_from(offset).next().expect("the segment has the offset");
+    if skipped.is_control() {
+        return segment.slice(offset, 0, true).expect("the segment has the offset").0;
+    }
+    let Producer { id, epoch, .. } = skipped.producer().expect("an aborted batch has a producer");
+    let mut marker = batch::marker(ProducerEpoch { id, epoch }, Decision::Abort, segment.stamp_us / 1000);
+    batch::set_base(&mut marker, offset, skipped.leader_epoch());
+    marker.into()
 }
 
 /// A result without batches, unless the consumer's position is wrong.

@@ -58,12 +58,12 @@ impl<T: Copy> Log<T> {
     fn fetch_entry(
         &mut self,
         key: OpKey,
-        fetch: &FetchOp,
+        fetch: &mut FetchOp,
         index: usize,
         bytes_left: u64,
         wait_for_more: bool,
     ) -> Option<(Fetched, Option<PartitionSlot>, u64)> {
-        let entry = &fetch.request.entries[index];
+        let entry = &mut fetch.request.entries[index];
         let unknown = || Some((Fetched { error: Some(FetchError::Unknown), ..Fetched::default() }, None, 0));
         let (queue, name) = (Arc::clone(&entry.queue), Arc::clone(&entry.partition));
         let queue = match self.resolve_queue(key, fetch.request.tenant, &queue, false) {
@@ -85,13 +85,15 @@ impl<T: Copy> Log<T> {
             plain_payloads: self.cache[queue].row.options.topic.plain_payloads,
             number: row.number,
             slices: Vec::new(),
-            high_watermark: row.next,
+            high_watermark: row.readable_end().max(row.log_start),
             log_start: row.log_start,
         };
         if entry.offset < row.log_start || entry.offset > row.next {
             fetched.error = Some(FetchError::OutOfRange);
             return Some((fetched, Some(partition), 0));
         }
+        // The next step goes on behind the gaps, even if they are evicted by then.
+        entry.offset = row.past_gaps(entry.offset);
         if bytes_left == 0 {
             return Some((fetched, Some(partition), 0));
         }

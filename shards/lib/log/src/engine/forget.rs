@@ -86,6 +86,7 @@ impl<T: Copy> Log<T> {
     /// Topics that are watched are read at once, so that their consumers hear of a loss.
     pub fn store_was_replaced(&mut self) {
         self.cache.mark_all_stale();
+        self.forget_transactions();
         self.forget_topics();
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.forget_cursors(group);

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     id::{PartitionId, message_id},
-    kafka::convert::Conversion,
+    kafka::{aborted::BatchFilter, convert::Conversion},
     row::{DeadLetter, Failures},
     segment::{Format, Segment},
     store::{Load, Work},
@@ -23,26 +23,37 @@ use crate::{
 
 impl<T: Copy> Log<T> {
     /// Reads rows for an operation and makes it wait for them. Segments that are cached in the other format are
-    /// converted instead.
-    pub(super) fn need_in(&mut self, key: OpKey, format: Format, load: Load) {
-        if let Load::Segments { partition, from, .. } = load
-            && let Some(conversion) = self.conversion(partition, from, format)
+    /// converted instead. For records, the aborted transactions among them are read first.
+    pub(super) fn need_in(&mut self, key: OpKey, format: Format, mut load: Load) {
+        if let Load::Segments { partition: id, from, .. } = load
+            && let Some(partition) = self.cache.partition_by_id(id)
         {
-            let wait = Wait::Conversion(partition, format, from);
-            if self.ops.wait(key, wait.clone()) {
-                self.start(Job::Convert(partition, wait), Work::Convert(conversion));
+            let filter = match format {
+                Format::Records => self.cache.filter(partition, from),
+                Format::Batches => Ok(BatchFilter { until: u64::MAX, aborted: None }),
+            };
+            match filter.map(|filter| self.conversion(partition, from, format, filter)) {
+                Ok(Some(conversion)) => {
+                    let wait = Wait::Conversion(id, format, from);
+                    if self.ops.wait(key, wait.clone()) {
+                        self.start(Job::Convert(id, wait), Work::Convert(conversion));
+                    }
+                    return;
+                }
+                Ok(None) => {}
+                Err(aborted) => load = aborted,
             }
-        } else {
-            self.read(load.clone());
-            self.ops.wait(key, Wait::Load(load));
         }
+        self.read(load.clone());
+        self.ops.wait(key, Wait::Load(load));
     }
 
     /// The conversion that provides the messages from an offset on, if they are cached in the other format.
-    fn conversion(&self, id: PartitionId, from: u64, format: Format) -> Option<Conversion> {
-        let row = &self.cache[self.cache.partition_by_id(id)?];
+    fn conversion(&self, key: PartitionSlot, from: u64, format: Format, filter: BatchFilter<'_>) -> Option<Conversion> {
+        let row = &self.cache[key];
         let (mut sources, mut offset, mut bytes) = (Vec::new(), from, 0);
         while bytes < LOAD_BYTES as usize
+            && offset < filter.until
             && let Some(stored) = row.stored_segment(offset)
         {
             if row.segment_in(format, offset).is_none() {
@@ -51,7 +62,8 @@ impl<T: Copy> Log<T> {
             bytes += stored.segment.memory_bytes();
             offset = stored.segment.next();
         }
-        (!sources.is_empty()).then_some(Conversion { from, sources })
+        let hidden = sources.iter().flat_map(|source| filter.hidden_in(source, from)).collect();
+        (!sources.is_empty()).then_some(Conversion { from, until: filter.until, hidden, sources })
     }
 
     pub(super) fn converted(&mut self, id: PartitionId, wait: &Wait, segments: Vec<Segment>) {
@@ -85,18 +97,33 @@ impl<T: Copy> Log<T> {
             retries: 0,
             record: Vec::new(),
         };
+        let tag = self.pass_offsets(key, group, partition, before, next, next - base);
+        self.commits.add_letter(tag, Some(letter));
+        self.counters.dead += 1;
+    }
+
+    /// Moves a group's cursor to `next` without a delivery, past this many messages. The pop waits for that. Returns the
+    /// tag of the write.
+    pub(super) fn pass_offsets(
+        &mut self,
+        key: OpKey,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        before: Option<Position>,
+        next: u64,
+        messages: u64,
+    ) -> usize {
         let after = Position {
             version: self.new_version(),
             next,
-            run_end: next,
+            run_end: before.map_or(next, |position| position.run_end.max(next)),
             lease: None,
             failures: before.map_or(Failures::default(), |position| position.failures_at(next)),
-            consumed: before.map_or(0, |position| position.consumed) + next - base,
+            consumed: before.map_or(0, |position| position.consumed) + messages,
         };
         let expect = before.map(|position| position.version);
         let tag = self.plan_cursor(group, partition, expect, after, None, WritePurpose::Internal { op: key });
-        self.commits.add_letter(tag, Some(letter));
-        self.counters.dead += 1;
         self.ops.wait(key, Wait::Cursor(group, partition));
+        tag
     }
 }

@@ -208,13 +208,14 @@ impl Group {
         self.cursors.entry(key).or_insert_with(|| Cursor { state, ..Cursor::default() })
     }
 
-    /// Where the group starts in a partition without a cursor, if that can be told without reading segments.
+    /// Where the group starts in a partition without a cursor, if that can be told without reading segments. A
+    /// transaction that was open at that time counts as new, so the group gets all of it.
     pub(super) fn start(&self, partition: &Partition) -> Option<u64> {
         let row = self.row.as_ref()?;
         if row.from_us <= 0 {
             Some(partition.log_start)
         } else if partition.stamp_us < row.from_us {
-            Some(partition.next)
+            Some(partition.stable())
         } else {
             None
         }
@@ -241,17 +242,19 @@ impl Group {
         };
         let next = next.max(partition.log_start);
         // If the row is stale, the end of the log is unknown.
-        if next >= partition.next && !partition.stale {
+        let end = partition.readable_end();
+        if next >= end && !partition.stale {
             return Availability::Nothing;
         }
         let mut from_us = lease.map_or(0, |lease| lease.until_us);
         let options = &queue.row.options;
         if options.delayed_s > 0 || options.window_buffer_s > 0 {
             // A segment that is not cached has to be checked. Old messages are not delayed for long anyway.
+            let next = partition.past_gaps(next);
             if let Some(cached) = partition.segment(next) {
                 let stamp_us = cached.segment.stamp_us;
                 from_us = from_us.max(stamp_us + options.delayed_s * 1_000_000);
-                if partition.next.saturating_sub(next) < WINDOW_MESSAGES {
+                if end.saturating_sub(next) < WINDOW_MESSAGES {
                     from_us = from_us.max(stamp_us + options.window_buffer_s * 1_000_000);
                 }
             }

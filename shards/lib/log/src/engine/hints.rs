@@ -107,7 +107,7 @@ impl<T: Copy> Log<T> {
     /// that are waiting.
     pub fn pause_pops(&mut self, paused: bool, mono_us: u64) {
         self.mono_us = mono_us;
-        self.pops_paused = paused;
+        self.waitlists.pause_pops(paused);
         if !paused {
             return;
         }

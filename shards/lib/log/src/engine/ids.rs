@@ -63,7 +63,7 @@ impl<T: Copy> Log<T> {
                     return at_if_within(offset, cached.segment.stamp_us, since_us);
                 }
                 Some(_) => {}
-                None if self.is_absent(op, &segment_at(offset)) => {}
+                None if self.is_absent(op, &segment_at(offset)) || partition.is_withheld(offset) => {}
                 None => return Lookup::Need(segment_at(offset)),
             }
         }

@@ -6,8 +6,9 @@
 
 use super::{Log, batch::AppendPlan, operations::OpKey, table::PartitionSlot};
 use crate::{
+    kafka::transactions::Visibility,
     record::Records,
-    store::{JobId, Load},
+    store::{ChangedPartition, JobId, Load},
 };
 
 /// The appends of a partition that are being built or in commit.
@@ -16,9 +17,9 @@ pub(super) struct InflightAppends {
     count: u32,
     /// The last one that was sent, while it is in commit and may be followed. `None` once one before it was skipped.
     last: Option<InflightAppend>,
-    /// The highest end of the log that was reported meanwhile, with its timestamp. Either one of these appends or
-    /// another broker has caused it.
-    deferred_end: Option<(u64, i64)>,
+    /// The highest end of the log that was reported meanwhile. Either one of these appends or another broker has caused
+    /// it.
+    deferred_end: Option<Box<ChangedPartition>>,
     /// An operation that waits for the partition. While it does, no append follows the one in commit.
     reserved_by: Option<OpKey>,
 }
@@ -31,6 +32,7 @@ pub(super) struct InflightAppend {
     /// The offset after its last record.
     pub(super) next: u64,
     pub(super) ahead_us: i64,
+    pub(super) visibility: Visibility,
 }
 
 impl InflightAppends {
@@ -69,12 +71,14 @@ impl InflightAppends {
     }
 
     /// Keeps a reported end of the log until it can be compared with what these appends have written.
-    pub(super) fn defer_log_end(&mut self, next: u64, stamp_us: i64) {
-        self.deferred_end = self.deferred_end.max(Some((next, stamp_us)));
+    pub(super) fn defer_log_end(&mut self, end: &ChangedPartition) {
+        if self.deferred_end.as_ref().is_none_or(|known| (known.next, known.stamp_us) < (end.next, end.stamp_us)) {
+            self.deferred_end = Some(Box::new(end.clone()));
+        }
     }
 
     /// Takes the reported end of the log, once no append is in progress.
-    fn take_deferred_end(&mut self) -> Option<(u64, i64)> {
+    fn take_deferred_end(&mut self) -> Option<Box<ChangedPartition>> {
         self.deferred_end.take_if(|_| self.count == 0)
     }
 }
@@ -104,10 +108,11 @@ impl<T: Copy> Log<T> {
 
     /// Processes the end of a partition's log as the store reports it. If another broker has written, the groups check
     /// the partition again. Returns whether that was news.
-    pub(super) fn observe_log_end(&mut self, key: PartitionSlot, next: u64, stamp_us: i64) -> bool {
+    pub(super) fn observe_log_end(&mut self, key: PartitionSlot, end: &ChangedPartition) -> bool {
+        let &ChangedPartition { next, stamp_us, visibility, .. } = end;
         let partition = &mut self.cache[key];
         if partition.inflight.any() {
-            partition.inflight.defer_log_end(next, stamp_us);
+            partition.inflight.defer_log_end(end);
             return false;
         }
         if next <= partition.next {
@@ -127,16 +132,17 @@ impl<T: Copy> Log<T> {
         }
         partition.stale = true;
         partition.known_by = self.jobs.last();
-        self.cache.advance(key, next, stamp_us);
+        self.cache.advance(key, next, stamp_us, visibility);
         self.confirm_for_kafka(key);
+        self.note_stable_offset(key);
         self.evaluate_groups(key);
         true
     }
 
     /// Ends an append. After the last one, processes the log end that was reported meanwhile.
     pub(super) fn append_is_over(&mut self, key: PartitionSlot) {
-        if let Some((next, stamp_us)) = self.cache[key].inflight.take_deferred_end() {
-            self.observe_log_end(key, next, stamp_us);
+        if let Some(end) = self.cache[key].inflight.take_deferred_end() {
+            self.observe_log_end(key, &end);
         }
     }
 

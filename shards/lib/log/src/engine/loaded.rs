@@ -73,6 +73,9 @@ impl<T: Copy> Log<T> {
                 }
             }
             (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
+            (&Load::Aborted { partition, from }, Loaded::Aborted { ranges, log_start }) => {
+                self.aborted_read(partition, from, &ranges, log_start);
+            }
             (Load::KafkaMembers(group), Loaded::KafkaMembers(any)) => {
                 self.note_members(group.clone(), any, self.jobs.current())
             }
@@ -183,6 +186,7 @@ impl<T: Copy> Log<T> {
             }
         }
         self.confirm_for_kafka(key);
+        self.note_stable_offset(key);
         self.evaluate_groups(key);
         key
     }

@@ -91,7 +91,7 @@ impl PopOp {
 
 impl<T: Copy> Log<T> {
     pub(super) fn step_pop(&mut self, key: OpKey, pop: &mut PopOp) -> StepResult {
-        if self.pops_paused {
+        if self.waitlists.are_pops_paused() {
             return StepResult::Answer(Answer::Popped(Popped { paused: true, ..pop.empty() }));
         }
         let now_us = self.now_us();
@@ -202,8 +202,7 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Pending;
         }
         let row = &self.cache[partition];
-        let queue = &self.cache[row.queue];
-        let (id, log_start, end) = (row.id, row.log_start, row.next);
+        let (id, log_start, end) = (row.id, row.log_start, row.readable_end());
         let (position, next) = match self.groups[group].cursor_state(partition) {
             CursorState::Unread => {
                 let name = Arc::clone(&self.groups[group].name);
@@ -227,10 +226,18 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Nothing;
         }
         let conflates = self.groups[group].row.as_ref().is_some_and(|row| row.conflation);
+        let row = &mut self.cache[partition];
+        let first = row.past_gaps(next);
+        let from = if conflates { row.find_newest().filter(|&newest| newest >= first).unwrap_or(end) } else { first };
+        // A long way through aborted records is stored step by step, so that it outlasts this pop and the cache.
+        if from >= end || first > next && !budget.wait_for_more && row.segment(first).is_none() {
+            self.pass_offsets(key, group, partition, position, if from >= end { from } else { first }, 0);
+            return CandidateCheck::Pending;
+        }
+        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
         // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.
         let delayed_s = queue.row.options.delayed_s;
         let stamped_until_us = if delayed_s == 0 { i64::MAX } else { now_us - delayed_s * 1_000_000 };
-        let from = if conflates { end - 1 } else { next };
         if let Some(hole) = row.segment(from).filter(|cached| cached.segment.hole().is_some()) {
             self.pass_hole(key, group, partition, position, &Arc::clone(&hole.segment));
             return CandidateCheck::Pending;
@@ -262,7 +269,7 @@ impl<T: Copy> Log<T> {
         }
         let end = last.to;
         let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
-        CandidateCheck::Claim(Claim { group, partition, position, next, end, slices, messages, bytes })
+        CandidateCheck::Claim(Claim { group, partition, position, next: first, end, slices, messages, bytes })
     }
 
     pub(super) fn metadata_bytes_max(&self) -> usize {

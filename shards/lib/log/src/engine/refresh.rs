@@ -162,7 +162,7 @@ impl<T: Copy> Log<T> {
             self.retention.append_reported(changed.queue, changed.partition, self.mono_us);
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
             match self.cache.partition_by_id(changed.partition) {
-                Some(key) => found |= self.observe_log_end(key, changed.next, changed.stamp_us),
+                Some(key) => found |= self.observe_log_end(key, &changed),
                 None if self.cache[queue].complete || self.is_topic(queue) => {
                     self.read_new_partition(queue, changed.partition);
                     found = true;

@@ -1,4 +1,4 @@
-//! Takes consecutive messages of a partition from the cache, for a pop or a fetch.
+//! Takes the next messages of a partition from the cache, for a pop or a fetch. Only gaps lie between them.
 
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ impl<T: Copy> Log<T> {
     ) -> Option<(Vec<Slice>, usize)> {
         let row = &self.cache[partition];
         let (mut offset, mut left, mut bytes) = (range.from, range.messages, 0);
-        let mut slices = Vec::new();
-        while offset < row.next && left > 0 && (bytes < range.bytes || slices.is_empty()) {
+        let (end, mut hidden_bytes, mut slices) = (row.readable_end(), 0, Vec::new());
+        while offset < end && left > 0 && (bytes < range.bytes || slices.is_empty()) {
             let Some(cached) = row.segment(offset) else {
                 let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
                 if self.is_absent(key, &load) || !range.wait_for_more && !slices.is_empty() {
@@ -42,11 +42,20 @@ impl<T: Copy> Log<T> {
                 return None;
             };
             let segment = &cached.segment;
+            if let Some(gap_bytes) = segment.hidden_bytes() {
+                // An ack may have to read all that lies between the messages again, so that has a limit too.
+                hidden_bytes += if slices.is_empty() { 0 } else { gap_bytes };
+                if hidden_bytes > self.config.answer_bytes_max {
+                    break;
+                }
+                offset = segment.next();
+                continue;
+            }
             if segment.stamp_us > range.stamped_until_us {
                 break;
             }
             if segment.hole().is_some() {
-                // The slices are consecutive, so they end at a hole or begin behind it.
+                // A hole gets a dead letter, so the slices end at it or begin behind it.
                 if !slices.is_empty() {
                     break;
                 }

@@ -164,7 +164,7 @@ impl<T: Copy> Log<T> {
             (Start::All, _) => row.log_start,
             // The group waited before the partition existed, so every message in it is new.
             (Start::New, _) if pop.awaited_creation => row.log_start,
-            (Start::New, _) => row.next,
+            (Start::New, _) => row.stable(),
             (Start::From(stamp_us), _) => {
                 self.need(key, Load::OffsetAt { partition: row.id, stamp_us });
                 return false;
@@ -174,7 +174,8 @@ impl<T: Copy> Log<T> {
             self.ops.stall(key);
             return false;
         }
-        let skipped = if pop.request.start.is_none() { next.saturating_sub(row.log_start) } else { 0 };
+        let older = next.min(row.readable_end()).saturating_sub(row.log_start);
+        let skipped = if pop.request.start.is_none() { older } else { 0 };
         let after = Position {
             version: self.new_version(),
             next,
@@ -202,7 +203,7 @@ impl<T: Copy> Log<T> {
             let skipped = partitions.map(|partition| {
                 let row = &self.cache[partition];
                 let start = group.start(row).unwrap_or_else(|| row.cached_offset_at(from_us));
-                start.saturating_sub(row.log_start)
+                start.min(row.readable_end()).saturating_sub(row.log_start)
             });
             let skipped = skipped.sum();
             pop.skipped += skipped;

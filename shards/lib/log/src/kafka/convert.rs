@@ -1,8 +1,9 @@
 //! Converts segments for readers of the other protocol: batches into records, and records into batches.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use super::{
+    aborted::range_with,
     batch::{BatchRecord, BatchWriter, RecordBatch},
     compression::{Codec, DecodeError},
     envelope::{self, EnvelopeReader},
@@ -29,6 +30,10 @@ const QUICK_BYTES: usize = 16 * 1024;
 pub struct Conversion {
     /// The first offset that is needed.
     pub(crate) from: u64,
+    /// No batch from this offset on is converted.
+    pub(crate) until: u64,
+    /// The offsets of the batches that become gaps, in order.
+    pub(crate) hidden: Vec<Range<u64>>,
     /// The segments, in order. The first one holds `from`.
     pub(crate) sources: Vec<Arc<Segment>>,
 }
@@ -43,14 +48,25 @@ impl Conversion {
     }
 
     /// Converts at least the message at the first offset. Each batch becomes a segment, and each segment a batch.
+    /// Hidden batches that follow each other become one gap.
     #[must_use]
     pub fn run(&self) -> Vec<Segment> {
         let converted = self.sources.iter().flat_map(|source| {
             let rendered = (source.format() == Format::Records).then(|| render(source));
-            rendered.into_iter().chain(source.batches_from(self.from).map(|batch| decode(batch, source.stamp_us)))
+            let batches = source.batches_from(self.from).take_while(|batch| batch.base() < self.until);
+            rendered.into_iter().chain(batches.map(|batch| match range_with(&self.hidden, batch.base()) {
+                Some(_) => Segment::of_gap(batch, source.stamp_us),
+                None => decode(batch, source.stamp_us),
+            }))
         });
-        let (mut segments, mut bytes) = (Vec::new(), 0);
+        let (mut segments, mut bytes) = (Vec::<Segment>::new(), 0);
         for segment in converted {
+            if let Some(last) = segments.last_mut()
+                && let Some(joined) = last.joined_with(&segment)
+            {
+                *last = joined;
+                continue;
+            }
             bytes += segment.memory_bytes();
             // A hole takes no memory, but finding it may have taken long.
             let is_last = bytes >= OUTPUT_BYTES || segment.hole().is_some();

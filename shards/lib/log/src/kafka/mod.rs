@@ -3,12 +3,14 @@
 //! The log stores a producer's batches as they came, and returns the same bytes to Kafka's consumers. Messages are only
 //! [converted](convert) when they are read over another protocol than the one that they came by.
 
+pub(crate) mod aborted;
 pub mod batch;
 pub mod compression;
 pub mod convert;
 pub mod envelope;
 pub mod epochs;
 pub mod groups;
+pub(crate) mod participation;
 pub mod producers;
 pub mod request;
 pub mod scan;

@@ -1,6 +1,7 @@
 //! Finds records by their timestamps. The store finds the segment, and this module the record in it.
 //!
-//! A Kafka record has its producer's time. Any other message has the time at which it was stored.
+//! A Kafka record has its producer's time. Any other message has the time at which it was stored. The markers of
+//! transactions are never found. Aborted records are, as in Apache Kafka: a consumer that starts there passes them.
 
 use super::batch::RecordBatch;
 use crate::{
@@ -67,16 +68,17 @@ impl TimedSegment {
         let start = base.max(self.log_start);
         let Some(time_max_ms) = self.time_max_ms else { return Ok(Some((start, stamp_us / 1000))) };
         let segment = Packer::default().unpack(&self.row)?;
+        let batches = || segment.batches_from(start).filter(|batch| !batch.is_control());
         let from_ms = match target {
             TimeTarget::From(from_ms) => from_ms,
             TimeTarget::Latest if self.is_partial() => {
-                segment.batches_from(start).map(|batch| latest_ms(batch, start)).max().unwrap_or(time_max_ms)
+                batches().map(|batch| latest_ms(batch, start)).max().unwrap_or(time_max_ms)
             }
             TimeTarget::Latest => time_max_ms,
         };
-        match segment.batches_from(start).find(|&batch| latest_ms(batch, start) >= from_ms) {
+        match batches().find(|&batch| latest_ms(batch, start) >= from_ms) {
             Some(batch) => Ok(Some(first_from(batch, start, from_ms))),
-            None if self.is_partial() => Ok(None),
+            None if self.is_partial() || batches().next().is_none() => Ok(None),
             None => Err(SegmentError::Damaged { base, what: "its timestamps differ from its row" }),
         }
     }

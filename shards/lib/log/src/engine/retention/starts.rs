@@ -86,7 +86,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Drops the cached messages below a start.
-    fn set_start(&mut self, key: PartitionSlot, log_start: u64) {
+    pub(in crate::engine) fn set_start(&mut self, key: PartitionSlot, log_start: u64) {
         let partition = &self.cache[key];
         if log_start > partition.log_start && partition.forgotten_by < self.jobs.current() {
             if !self.cache_start(key, log_start) {
