@@ -31,7 +31,9 @@ VERSIONS = {
         ("DeleteGroups", 0, 2), ("OffsetDelete", 0, 0), ("CreatePartitions", 0, 3), ("AlterConfigs", 0, 2),
         ("IncrementalAlterConfigs", 0, 1), ("DescribeAcls", 1, 3), ("CreateAcls", 1, 3), ("DeleteAcls", 1, 3),
         ("DescribeLogDirs", 1, 4), ("OffsetForLeaderEpoch", 2, 4), ("ElectLeaders", 0, 2),
-        ("ListPartitionReassignments", 0, 0), ("DeleteRecords", 0, 2),
+        ("ListPartitionReassignments", 0, 0), ("DeleteRecords", 0, 2), ("AddPartitionsToTxn", 0, 3),
+        ("AddOffsetsToTxn", 0, 4), ("EndTxn", 0, 5), ("TxnOffsetCommit", 0, 5), ("DescribeProducers", 0, 0),
+        ("DescribeTransactions", 0, 0), ("ListTransactions", 0, 1),
     ]
 }
 
@@ -47,6 +49,7 @@ class Code:
     REQUEST_TIMED_OUT = 7
     MESSAGE_TOO_LARGE = 10
     OFFSET_METADATA_TOO_LARGE = 12
+    COORDINATOR_LOAD_IN_PROGRESS = 14
     COORDINATOR_NOT_AVAILABLE = 15
     NOT_COORDINATOR = 16
     INVALID_TOPIC = 17
@@ -72,8 +75,13 @@ class Code:
     INVALID_REQUEST = 42
     OUT_OF_ORDER_SEQUENCE_NUMBER = 45
     INVALID_PRODUCER_EPOCH = 47
+    INVALID_TXN_STATE = 48
+    INVALID_PRODUCER_ID_MAPPING = 49
+    INVALID_TRANSACTION_TIMEOUT = 50
+    CONCURRENT_TRANSACTIONS = 51
     TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
     SECURITY_DISABLED = 54
+    OPERATION_NOT_ATTEMPTED = 55
     SASL_AUTHENTICATION_FAILED = 58
     NON_EMPTY_GROUP = 68
     GROUP_ID_NOT_FOUND = 69
@@ -86,8 +94,12 @@ class Code:
     ELECTION_NOT_NEEDED = 84
     GROUP_SUBSCRIBED_TO_TOPIC = 86
     INVALID_RECORD = 87
+    UNSTABLE_OFFSET_COMMIT = 88
+    PRODUCER_FENCED = 90
     UNKNOWN_TOPIC_ID = 100
+    TRANSACTIONAL_ID_NOT_FOUND = 105
     FETCH_SESSION_TOPIC_ID_ERROR = 106
+    TRANSACTION_ABORTABLE = 120
 
 
 def request(api, version=None, **fields):

@@ -140,7 +140,10 @@ def test_no_partition_needs_an_election(wire):
         assert answer.replica_election_results[0].partition_result[0].error_code == Code.ELECTION_NOT_NEEDED
 
 
-def test_transactions_and_share_groups_are_refused_for_good(node, wire, group):
+def test_transactions_that_are_off_and_share_groups_are_refused_for_good(start_node):
+    node = start_node(QUEEN_STORE_FEATURES="none")
+    wire = node.connect()
+    group = Group(wire)
     with pytest.raises(KafkaException, match="TRANSACTIONAL_ID_AUTHORIZATION_FAILED"):
         Producer({"bootstrap.servers": node.address, "transactional.id": "a"}).init_transactions(TIMEOUT_S)
     producer_id = wire.ask(request("InitProducerId", transactional_id="a"))

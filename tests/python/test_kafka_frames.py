@@ -182,10 +182,23 @@ def mutate(data, chance):
     return bytes(data)
 
 
-def valid_requests(topic_id):
+def valid_requests(topic_id, producer_id):
     """An encoded request for each version of each API. None of them creates or deletes a topic."""
     new_topics = [new_topic(configs={"retention.ms": "1"})]
     records = batch(b"a", producer=7, sequence=0)
+    producer = {"transactional_id": "fuzzed", "producer_id": producer_id}
+    added = {**producer, "topics": [{"name": TOPIC, "partitions": [1]}]}
+    samples = {
+        **SAMPLE_FIELDS,
+        "InitProducerId": {"transactional_id": "other", "transaction_timeout_ms": 1000},
+        "AddPartitionsToTxn": {f"v3_and_below_{name}": value for name, value in added.items()},
+        "AddOffsetsToTxn": {**producer, "group_id": "empty"},
+        "TxnOffsetCommit": {**producer, **SAMPLE_FIELDS["OffsetCommit"]},
+        "EndTxn": {**producer, "committed": True},
+        "DescribeProducers": {"topics": [{"name": TOPIC, "partition_indexes": [0]}]},
+        "DescribeTransactions": {"transactional_ids": ["fuzzed"]},
+        "ListTransactions": {"state_filters": ["Ongoing"], "producer_id_filters": [producer_id]},
+    }
     builders = {
         "Produce": lambda n: produce_request({0: records}, topic_id if n >= 13 else TOPIC, n),
         "Fetch": lambda n: fetch_request({0: 0, 1: 0}, topic_id if n >= 13 else TOPIC, n, min_bytes=0),
@@ -196,7 +209,7 @@ def valid_requests(topic_id):
         "DescribeConfigs": lambda n: configs_request(keys=["retention.ms"], version=n),
     }
     return [
-        encode(builders[api](n) if api in builders else request(api, n, **SAMPLE_FIELDS.get(api, {})))
+        encode(builders[api](n) if api in builders else request(api, n, **samples.get(api, {})))
         for api in VERSIONS for n in VERSIONS[api]
     ]
 
@@ -225,7 +238,8 @@ def send_fuzzed_frames(node, corpus, count, seed):
 @pytest.mark.parametrize("count", [5000, pytest.param(1_000_000, marks=pytest.mark.full)])
 def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
     node, senders = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS="1"), 8
-    corpus = valid_requests(ok(node.connect().create(width=3)).topic_id)
+    init = request("InitProducerId", transactional_id="fuzzed", transaction_timeout_ms=60_000)
+    corpus = valid_requests(ok(node.connect().create(width=3)).topic_id, ok(node.connect().ask(init)).producer_id)
     with ThreadPoolExecutor(senders) as pool:
         list(pool.map(lambda seed: send_fuzzed_frames(node, corpus, count // senders, seed), range(senders)))
     check_unharmed(node)

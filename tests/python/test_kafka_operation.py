@@ -61,7 +61,7 @@ def test_c36_a_cluster_needs_postgresql_and_a_ttl_of_three_heartbeats(boot_error
 
 
 def test_settings_that_do_not_act_yet_end_the_boot(boot_error):
-    assert "QUEEN_KAFKA_TXN_MAX_OPEN" in boot_error(QUEEN_KAFKA_TXN_MAX_OPEN="1")
+    assert "QUEEN_KAFKA_TXN_MAX_BYTES" in boot_error(QUEEN_KAFKA_TXN_MAX_BYTES="1")
 
 
 def test_a_second_broker_cannot_share_the_port(node, boot_error):
