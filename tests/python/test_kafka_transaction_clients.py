@@ -47,7 +47,7 @@ def test_a_client_commits_and_aborts_records_with_their_offsets(brokers, name):
     producer.commit_transaction(TIMEOUT_S)
 
     def check_copy(ends, committed, written, next_offset):
-        Client(name, brokers.first).copy(source, group, output, WIDTH, ends)
+        Client(name, brokers, bootstrap=brokers.first.address).copy(source, group, output, WIDTH, ends)
         # Apache Kafka writes its markers after it has answered.
         eventually(f"the offset {next_offset}", lambda: Group(brokers.connect(), group).offsets() == {0: next_offset})
         eventually(f"the records {committed}", lambda: read_all(brokers, output) == [list(committed)] * WIDTH)
