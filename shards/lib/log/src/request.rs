@@ -13,7 +13,7 @@ use crate::{
             BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicPartition,
             TopicRequest, TopicUpdate,
         },
-        transactions::{TransactionAnswer, TransactionRequest},
+        transactions::{self, TransactionAnswer},
     },
     options::{OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
@@ -51,7 +51,7 @@ pub enum Request {
     /// Read or write Kafka's groups.
     KafkaGroups(GroupJob),
     /// Read or write Kafka's transactions.
-    KafkaTransaction(Box<TransactionRequest>),
+    KafkaTransaction(Box<transactions::TransactionRequest>),
     /// Create a queue, unless it exists.
     CreateTopic {
         /// The tenant.
@@ -241,7 +241,7 @@ pub enum Conflation {
     Conflict,
 }
 
-/// Consecutive messages of one partition that a pop claimed.
+/// Messages of one partition that a pop claimed. Only markers and aborted records lie between them.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The queue's name.
@@ -450,7 +450,7 @@ pub struct Fetched {
     pub number: u64,
     /// The messages.
     pub slices: Vec<Slice>,
-    /// The offset that the next message will get.
+    /// Where the messages end that readers get: the offset of the next message, unless Kafka's transactions are in the way.
     pub high_watermark: u64,
     /// The oldest offset that is kept.
     pub log_start: u64,

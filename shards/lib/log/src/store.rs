@@ -215,7 +215,12 @@ pub enum Loaded {
     /// Tails, newest first.
     Tails(Vec<Vec<u8>>),
     /// Aborted transactions.
-    Aborted(Vec<AbortedRange>),
+    Aborted {
+        /// The transactions.
+        ranges: Vec<AbortedRange>,
+        /// The partition's log start, read with them or afterwards; 0 if it is gone. Those below it may be missing.
+        log_start: u64,
+    },
     /// An offset.
     Offset(u64),
     /// The keys that exist, in the order of the request. Expired ones do not.
@@ -328,6 +333,8 @@ pub struct Append {
     pub visibility: Option<Visibility>,
     /// The transactions that its markers abort. They are stored if the segment is.
     pub aborted: Vec<AbortedRange>,
+    /// Whether it has nothing but markers. A store whose disk is full still takes a batch of such segments.
+    pub has_only_markers: bool,
 }
 
 /// A cursor to write. The store skips it if the version is not the expected one, or if the append that it needs was

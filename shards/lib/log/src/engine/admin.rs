@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{Log, News, StepResult, group::CursorState, jobs::Job, kind::Kind, operations::OpKey};
 use crate::{
+    kafka::transactions::TransactionOutcome,
     request::{Answer, ExtendRequest, Extended},
     store::{Admin, AdminOutcome, Work},
 };
@@ -73,6 +74,7 @@ impl<T: Copy> Log<T> {
             }
             AdminOutcome::Group(step) => self.group_step_done(key, step),
             AdminOutcome::KafkaGroups(outcome) => self.group_job_done(key, outcome),
+            AdminOutcome::KafkaTransactions(TransactionOutcome::Page(page)) => self.transactions_listed(key, page),
             AdminOutcome::Traced => {
                 if let Some(Kind::Admin(Admin::Trace(new))) = self.ops.get(key).map(|op| &op.kind) {
                     let id = new.id;
@@ -85,6 +87,7 @@ impl<T: Copy> Log<T> {
             | AdminOutcome::Reclaimed { .. }
             | AdminOutcome::Pruned { .. }
             | AdminOutcome::EpochsBegun(_)
+            | AdminOutcome::KafkaTransactions(_)
             | AdminOutcome::QueueModeNoted => {
                 panic!("a client's operation was answered with an outcome of the log's own work")
             }

@@ -10,10 +10,12 @@ use super::{
     inflight::InflightAppend,
     jobs::Job,
     operations::OpKey,
+    segment_transactions::SegmentTransactions,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
     id::{LeaseId, PartitionId},
+    kafka::producers::Producers,
     request::{Acked, Run},
     row::DeadLetter,
     segment::Format,
@@ -52,6 +54,7 @@ pub(super) struct AppendPlan {
     /// Positions of the records whose id has this hash.
     pub(super) ids: HashMap<u64, Vec<u32>>,
     pub(super) parts: Vec<PartPlan>,
+    pub(super) transactions: SegmentTransactions,
 }
 
 /// One part of a push in a segment.
@@ -145,6 +148,11 @@ impl AppendPlan {
     /// The offset after its last message.
     pub(super) fn next(&self) -> u64 {
         self.base + self.len()
+    }
+
+    /// The number of those that are not markers.
+    pub(super) fn messages(&self) -> u64 {
+        self.len() - self.transactions.markers
     }
 
     /// Whether it is too large for another push to join.
@@ -250,10 +258,11 @@ impl<T: Copy> Log<T> {
     }
 
     /// A finished segment, as the store takes it.
-    pub(super) fn segment_to_append(&mut self, append: &AppendPlan) -> Append {
+    pub(super) fn segment_to_append(&mut self, append: &mut AppendPlan) -> Append {
         let now_s = self.now_s();
         let queue = self.cache.queue_of(append.partition).row.id;
         let partition = &mut self.cache[append.partition];
+        append.seal_visibility(partition.producers.known().and_then(Producers::first_open), partition.log_start);
         Append {
             partition: append.id,
             queue,
@@ -267,12 +276,15 @@ impl<T: Copy> Log<T> {
             data: self.packer.pack(append.format, &append.bytes),
             tail: partition.producers.seal(now_s),
             time_max_ms: append.time_max_ms,
+            visibility: append.visibility(),
+            aborted: append.transactions.aborted.clone(),
+            has_only_markers: append.messages() == 0,
         }
     }
 
     /// Commits a batch, behind the commit that it follows, if any.
     fn send(&mut self, mut plan: Plan, behind: Option<JobId>) {
-        let appends = plan.appends.iter().map(|append| self.segment_to_append(append)).collect();
+        let appends = plan.appends.iter_mut().map(|append| self.segment_to_append(append)).collect();
         let appended = &plan.appends;
         let place = |id| appended.binary_search_by_key(&id, |append| append.id).ok();
         let mut dead = Vec::new();
@@ -284,8 +296,8 @@ impl<T: Copy> Log<T> {
         let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(Batch { behind, appends, cursors, dead }));
         self.commits.started(job, behind, self.mono_us);
         for append in &self.jobs.plan_of(job).appends {
-            let next = append.next();
-            let sent = InflightAppend { job, mark: append.mark, next, ahead_us: append.ahead_us };
+            let (next, visibility) = (append.next(), append.transactions.visibility);
+            let sent = InflightAppend { job, mark: append.mark, next, ahead_us: append.ahead_us, visibility };
             self.cache[append.partition].inflight.sent(sent);
         }
     }

@@ -14,15 +14,15 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    fn commit_bundles(&mut self, plans: Vec<BundlePlan>) {
+    fn commit_bundles(&mut self, mut plans: Vec<BundlePlan>) {
         self.bundles.commit_started();
-        let bundles = plans.iter().map(|plan| self.bundle(plan)).collect();
+        let bundles = plans.iter_mut().map(|plan| self.bundle(plan)).collect();
         self.start(Job::Bundles(plans), Work::Bundles(bundles));
     }
 
-    fn bundle(&mut self, plan: &BundlePlan) -> Bundle {
+    fn bundle(&mut self, plan: &mut BundlePlan) -> Bundle {
         let mut bundle = Bundle::default();
-        bundle.appends.extend(plan.appends.iter().map(|append| self.segment_to_append(append)));
+        bundle.appends.extend(plan.appends.iter_mut().map(|append| self.segment_to_append(append)));
         for member in &plan.members {
             for cursor in &member.cursors {
                 bundle.dead.extend(cursor.dead.clone().map(|letter| (bundle.cursors.len(), letter)));

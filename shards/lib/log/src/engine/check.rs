@@ -7,9 +7,10 @@ use super::{
     bundles::Member,
     group::Scan,
     jobs::Job,
+    kafka_transactions::TransactionsJob,
     kind::{AckState, Kind, PartState},
     operations::{Op, OpKey, Wait},
-    produce::BatchState,
+    produce::{BatchState, ProduceOp, Sender},
     transaction::Stage,
 };
 
@@ -35,6 +36,8 @@ impl<T: Copy> Log<T> {
         self.check_appends(&writes);
         self.check_groups(&writes);
         self.check_locks(&writes);
+        self.check_isolation();
+        self.check_kafka_transactions(&jobs);
         self.ops.check(self.refresh.waiters(), |wait| self.will_end(wait, &jobs));
         self.check_ops(&jobs, &writes);
     }
@@ -117,6 +120,21 @@ impl<T: Copy> Log<T> {
         self.locks.check(transactions.chain(writes.members.iter().map(|member| &member.locks[..])));
     }
 
+    /// Each finisher has its operation, and the stable offset of a partition is where its producers say.
+    fn check_kafka_transactions(&self, jobs: &[&Job]) {
+        let marking = self.ops.iter().filter_map(|(_, op)| match &op.kind {
+            Kind::Produce(ProduceOp { sender: Sender::Finisher(markers), .. }) => Some(&markers.id),
+            _ => None,
+        });
+        self.kafka_transactions.check(jobs, &marking.collect::<Vec<_>>());
+        for (_, partition) in self.cache.partitions().filter(|(_, it)| !it.stale && !it.inflight.any()) {
+            if let Some(producers) = partition.producers.known() {
+                let stable = producers.first_open().unwrap_or(partition.next);
+                assert_eq!(partition.stable(), stable, "readers stop at the oldest open transaction");
+            }
+        }
+    }
+
     /// Whether something is under way that ends a wait.
     fn will_end(&self, wait: &Wait, jobs: &[&Job]) -> bool {
         match wait {
@@ -132,10 +150,11 @@ impl<T: Copy> Log<T> {
             Wait::Append(partition) => self.cache.get(*partition).is_some_and(|row| row.inflight.any()),
             Wait::Cursor(group, partition) => self.groups.get(*group).is_some_and(|group| group.is_busy(*partition)),
             Wait::Lock(lock) => self.locks.is_held(lock),
+            Wait::TransactionalId(id) => self.kafka_transactions.will_wake(id),
             Wait::Own(key) => {
                 self.key_reads.is_waiting(*key)
                     || jobs.iter().any(|job| match job {
-                        Job::Own(op, _) => op == key,
+                        Job::Own(op, _) | Job::KafkaTransactions(TransactionsJob::Topic(op, _)) => op == key,
                         Job::Keys(reads) => reads.iter().any(|(op, _)| op == key),
                         _ => false,
                     })

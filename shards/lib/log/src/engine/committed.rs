@@ -53,14 +53,17 @@ impl<T: Copy> Log<T> {
             partition.stamp_us = stamp_us;
             partition.mark = Some(append.mark);
             partition.known_by = self.jobs.last();
+            self.visibility_appended(key, append.visibility(), &append.transactions.aborted);
+            self.note_append(key, append.base);
         }
+        let partition = &mut self.cache[key];
         // If the store's clock had been set back, the timestamp is earlier than planned.
         let earlier_us = (append.planned_us - stamp_us).max(0);
         partition.ahead_us = partition.ahead_us.max(append.ahead_us + earlier_us);
         let (number, log_start) = (partition.number, partition.log_start);
         self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
         self.counters.appends += 1;
-        self.counters.messages_in += append.len();
+        self.counters.messages_in += append.messages();
         if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
         }
@@ -169,12 +172,16 @@ impl<T: Copy> Log<T> {
         let retry = matches!(failure, StoreFailure::Refused(_)) && self.commits.bisect(&plan, self.mono_us);
         let failure = (!retry).then_some(failure);
         let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
+        let has_messages = plan.appends.iter().any(|append| append.messages() > 0);
         for append in plan.appends {
             // Writes of other brokers were ignored during the append, so the partition's row may be out of date.
             self.append_failed(append);
         }
         for op in ops {
-            self.fail_or_retry(op, failure);
+            // A store whose disk is full takes markers in a batch without messages.
+            let is_finisher =
+                matches!(self.ops.get(op).map(|op| &op.kind), Some(Kind::Produce(it)) if it.has_markers());
+            self.fail_or_retry(op, failure.filter(|_| !(is_finisher && has_messages)));
         }
         for pop in &plan.pops {
             if let Some(op) = self.ops.get_mut(pop.op) {

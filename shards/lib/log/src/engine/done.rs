@@ -80,6 +80,7 @@ impl<T: Copy> Log<T> {
             (Job::Refresh, Ok(Done::Loaded(loaded))) => self.refresh_done(loaded),
             (Job::Refresh, Err(_)) => self.refresh_failed(),
             (Job::Retention(job), outcome) => self.retention_done(job, outcome),
+            (Job::KafkaTransactions(job), outcome) => self.transactions_job_done(job, outcome),
             (_, Ok(done)) => panic!("unexpected outcome from the store: {done:?}"),
         }
     }
@@ -102,6 +103,7 @@ impl<T: Copy> Log<T> {
         if self.retention.is_round_due(self.mono_us) {
             self.end_retention_round();
         }
+        self.kafka_transactions.clock_failed(self.mono_us);
         while let Some(key) = self.ops.pop_ready() {
             self.fail(key, failure);
         }

@@ -9,6 +9,7 @@ use hashbrown::HashMap;
 use super::{
     batch::Plan,
     bundles::BundlePlan,
+    kafka_transactions::TransactionsJob,
     operations::{OpKey, Wait},
     retention::RetentionJob,
 };
@@ -41,6 +42,7 @@ pub(super) enum Job {
     Clock,
     Refresh,
     Retention(RetentionJob),
+    KafkaTransactions(TransactionsJob),
 }
 
 /// A job in flight.

@@ -8,6 +8,7 @@ use super::{
     ack::AckTarget,
     changes::ChangeOp,
     first_read::FirstRead,
+    kafka_transactions::Task,
     positions::GroupsOp,
     produce::ProduceOp,
     table::GroupSlot,
@@ -36,6 +37,7 @@ pub(super) enum Kind {
     Topic(TopicOp),
     CreateTopic(CreateTopicOp),
     CreatePartitions(TenantId, Vec<TopicPartition>),
+    KafkaTransaction(Box<Task>),
     /// The job is in flight.
     Admin(Admin),
     Extend(ExtendRequest),

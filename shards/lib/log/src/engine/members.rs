@@ -89,6 +89,9 @@ impl<T: Copy> Log<T> {
                 self.group_changed(changed);
             }
         }
+        if matches!(&outcome, GroupOutcome::Unstable(staged) if !staged.is_empty()) {
+            self.kafka_transactions.expect_unfinished();
+        }
         match (self.ops.get_mut(key).map(|op| &mut op.kind), outcome) {
             (Some(Kind::Groups(view)), GroupOutcome::Groups(groups)) => {
                 view.set_kafka_groups(groups);

@@ -49,6 +49,7 @@ mod ids;
 mod inflight;
 mod isolation;
 mod jobs;
+mod kafka_transactions;
 mod key_reads;
 mod keys;
 mod kind;
@@ -70,6 +71,7 @@ mod reports;
 mod resolve;
 mod retention;
 mod scan;
+mod segment_transactions;
 mod settle;
 mod shrink;
 mod slices;
@@ -90,6 +92,7 @@ use self::{
     commits::Commits,
     group::Group,
     jobs::{Job, Jobs},
+    kafka_transactions::{KafkaTransactions, Task},
     key_reads::KeyReads,
     kind::{AckOp, FetchOp, Kind, PartState, PopOp, PushOp, RequeueOp},
     locks::Locks,
@@ -133,6 +136,8 @@ pub struct LogConfig {
     pub commits_max: usize,
     /// Maximum number of concurrent operations, including those that wait for messages. Further ones are refused.
     pub ops_max: usize,
+    /// Maximum number of a tenant's unfinished Kafka transactions. Those that other brokers begin count a second later.
+    pub transactions_open_max: usize,
     /// Timeout of operations that do not wait for messages, in microseconds. After it they are answered with a failure.
     pub timeout_us: u64,
     /// The shortest and the longest interval, in microseconds, between two requests for other brokers' changes while an
@@ -160,13 +165,13 @@ pub struct Log<T> {
     mono_us: u64,
     clock: StoreClock,
     random: u64,
-    pops_paused: bool,
 
     // What is known of the store's rows.
     cache: Cache,
     groups: Table<GroupSlot, Group>,
     topics: Topics,
     kafka_members: KafkaMembers,
+    kafka_transactions: KafkaTransactions,
 
     // The operations, and what they wait for.
     ops: Operations<T>,
@@ -213,6 +218,12 @@ pub struct Counters {
     pub dead: u64,
     /// Messages that retention has removed, or clients have deleted.
     pub retained: u64,
+    /// Kafka transactions that this broker has decided to commit.
+    pub transactions_committed: u64,
+    /// Those that it has decided to abort, for whatever reason.
+    pub transactions_aborted: u64,
+    /// Those of them whose time was over.
+    pub transactions_timed_out: u64,
 }
 
 /// Current memory use and load.
@@ -252,11 +263,11 @@ impl<T: Copy> Log<T> {
             mono_us: 0,
             clock: StoreClock::default(),
             random: config.seed | 1,
-            pops_paused: false,
             cache: Cache::default(),
             groups: Table::default(),
             topics: Topics::default(),
             kafka_members: KafkaMembers::default(),
+            kafka_transactions: KafkaTransactions::default(),
             ops: Operations::new(),
             timers: Timers::default(),
             waitlists: Waitlists::default(),
@@ -313,6 +324,7 @@ impl<T: Copy> Log<T> {
             }
             Request::CreatePartitions(tenant, partitions) => (Kind::CreatePartitions(tenant, partitions), due_us),
             Request::KafkaGroups(job) => (Kind::Admin(Admin::KafkaGroups(Arc::new(job))), due_us),
+            Request::KafkaTransaction(request) => (Kind::KafkaTransaction(Box::new(Task::Request(*request))), due_us),
             Request::Extend(request) => (Kind::Extend(request), due_us),
             Request::Configure { tenant, queue, patch } => {
                 let id = self.new_id();
@@ -332,17 +344,29 @@ impl<T: Copy> Log<T> {
                 (Kind::Admin(Admin::Trace(Arc::new(new))), due_us)
             }
         };
-        let key = self.ops.insert(token, kind, due_us, self.jobs.last());
+        let key = self.ops.insert(Some(token), kind, due_us, self.jobs.last());
         if self.ops.len() > self.config.ops_max {
             self.finish(key, Answer::Failed(Failure::Overloaded));
         } else {
-            if let Kind::Produce(produce) = &mut self.ops[key].kind {
-                (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
-            }
-            self.timers.set(due_us, key);
-            self.ops.make_ready(key);
+            self.launch(key);
         }
         key
+    }
+
+    /// Starts an operation of the log's own, which has no client.
+    fn spawn(&mut self, kind: Kind) {
+        let key = self.ops.insert(None, kind, self.mono_us + self.config.timeout_us, self.jobs.last());
+        self.launch(key);
+    }
+
+    /// Queues a new operation for its first step.
+    fn launch(&mut self, key: OpKey) {
+        let op = &mut self.ops[key];
+        if let Kind::Produce(produce) = &mut op.kind {
+            (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
+        }
+        self.timers.set(op.due_us, key);
+        self.ops.make_ready(key);
     }
 
     /// Cancels an operation whose client is gone. A pop or a fetch that waits for messages is answered without any. A
@@ -370,7 +394,7 @@ impl<T: Copy> Log<T> {
         }
         if !self.clock.is_known() {
             // No lease can be judged before the store's time is known.
-            let is_wanted = self.ops.has_ready() || self.retention.is_round_due(mono_us);
+            let is_wanted = self.ops.has_ready() || self.own_work_due_us().is_some_and(|due_us| due_us <= mono_us);
             if is_wanted && self.clock.begin_request() {
                 // Read the horizon first, so that all rows are read after it.
                 self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX }));
@@ -398,6 +422,7 @@ impl<T: Copy> Log<T> {
         self.emit_commit();
         self.emit_bundles();
         self.emit_key_reads();
+        self.emit_kafka_transactions();
         self.emit_losses();
         self.start_refresh();
         self.start_retention();
@@ -419,8 +444,8 @@ impl<T: Copy> Log<T> {
     pub fn next_time_us(&self) -> Option<u64> {
         if !self.clock.is_known() {
             // Until the store's time is known, only timers fire, and only one request for the time is in flight.
-            let retention = self.retention.round_due_us().filter(|_| !self.clock.is_requested());
-            return [self.timers.next_us(), retention, self.waitlists.store_retry_due_us()].into_iter().flatten().min();
+            let own_work = self.own_work_due_us().filter(|_| !self.clock.is_requested());
+            return [self.timers.next_us(), own_work, self.waitlists.store_retry_due_us()].into_iter().flatten().min();
         }
         let group = self.timers.next_group_us().map(|at_us| self.clock.mono_of(at_us, self.mono_us));
         let due = [
@@ -429,10 +454,16 @@ impl<T: Copy> Log<T> {
             self.refresh.due_us(),
             self.retention.due_us(),
             self.losses.due_us(),
+            self.kafka_transactions.due_us(),
             self.commits.next_due_us(self.mono_us),
             self.waitlists.store_retry_due_us(),
         ];
         due.into_iter().flatten().min()
+    }
+
+    /// When the log first needs the store's time, if no request comes.
+    fn own_work_due_us(&self) -> Option<u64> {
+        self.retention.round_due_us().into_iter().chain(self.kafka_transactions.census_due_us()).min()
     }
 
     /// Returns the counters.
@@ -475,6 +506,7 @@ impl<T: Copy> Log<T> {
             Kind::Topic(topic) => self.step_topic(key, topic),
             Kind::CreateTopic(create) => self.step_create_topic(key, create),
             Kind::CreatePartitions(tenant, partitions) => self.step_create_partitions(key, *tenant, partitions),
+            Kind::KafkaTransaction(task) => self.step_kafka_transaction(key, task),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
             Kind::Extend(extend) => self.step_extend(key, *extend),
             Kind::Read(read) => self.start_read(key, read.take()),
@@ -494,7 +526,7 @@ impl<T: Copy> Log<T> {
         self.timers.clear(due_us, key);
         match kind {
             Kind::Pop(pop) => self.wake_next(&pop.groups),
-            Kind::Produce(produce) => self.leave_lines(key, &produce),
+            Kind::Produce(produce) => self.produce_ended(key, &produce),
             Kind::Topic(topic) => self.end_watch(key, &topic),
             Kind::Transaction(tx) => self.unlock(tx.locks),
             _ => {}
@@ -519,6 +551,11 @@ impl<T: Copy> Log<T> {
 
     fn start(&mut self, job: Job, work: Work) -> JobId {
         self.jobs.start(job, work, self.mono_us)
+    }
+
+    /// Whether other brokers may write to the store.
+    fn is_store_shared(&self) -> bool {
+        self.config.refresh_intervals_us.is_some()
     }
 
     fn now_us(&self) -> i64 {

@@ -9,12 +9,14 @@ use slab::Slab;
 
 use super::{
     ids::Probe,
+    kafka_transactions::Task,
     kind::Kind,
     locks::Lock,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
     id::{PartitionId, QueueId},
+    kafka::transactions::TransactionalId,
     request::Answer,
     segment::Format,
     store::{JobId, Load},
@@ -31,7 +33,8 @@ pub struct OpKey {
 #[derive(Debug)]
 pub(super) struct Op<T> {
     serial: u64,
-    token: T,
+    /// Whom to answer. `None` if it is the log's own.
+    token: Option<T>,
     pub(super) kind: Kind,
     /// Number of things that it still waits for.
     waits: u32,
@@ -70,6 +73,8 @@ pub(super) enum Wait {
     /// Something that only this operation reads.
     Own(OpKey),
     Cursor(GroupSlot, PartitionSlot),
+    /// A read or a write of its row, or its finisher.
+    TransactionalId(TransactionalId),
 }
 
 impl OpKey {
@@ -89,6 +94,8 @@ impl<T> Op<T> {
 /// The operations in progress. The lists may have keys of operations that have ended; those are skipped.
 pub(super) struct Operations<T> {
     ops: Slab<Op<T>>,
+    /// How many of them have no client.
+    own: usize,
     last_serial: u64,
     /// Operations that can continue.
     ready: VecDeque<OpKey>,
@@ -102,6 +109,7 @@ impl<T> Operations<T> {
     pub(super) fn new() -> Self {
         Self {
             ops: Slab::new(),
+            own: 0,
             last_serial: 0,
             ready: VecDeque::new(),
             stalled: Vec::new(),
@@ -111,7 +119,8 @@ impl<T> Operations<T> {
     }
 
     /// Adds an operation. It is not queued yet.
-    pub(super) fn insert(&mut self, token: T, kind: Kind, due_us: u64, last_job_before: JobId) -> OpKey {
+    pub(super) fn insert(&mut self, token: Option<T>, kind: Kind, due_us: u64, last_job_before: JobId) -> OpKey {
+        self.own += usize::from(token.is_none());
         self.last_serial += 1;
         let serial = self.last_serial;
         let slot = self.ops.insert(Op {
@@ -135,7 +144,10 @@ impl<T> Operations<T> {
     pub(super) fn answer(&mut self, key: OpKey, answer: Answer) -> Option<(Kind, u64)> {
         self.get(key)?;
         let op = self.ops.remove(key.slot);
-        self.answers.push((op.token, answer));
+        match op.token {
+            Some(token) => self.answers.push((token, answer)),
+            None => self.own -= 1,
+        }
         Some((op.kind, op.due_us))
     }
 
@@ -143,8 +155,19 @@ impl<T> Operations<T> {
         mem::take(&mut self.answers)
     }
 
+    /// The number of clients' operations.
     pub(super) fn len(&self) -> usize {
-        self.ops.len()
+        self.ops.len() - self.own
+    }
+
+    /// The number of the log's own.
+    pub(super) fn own(&self) -> usize {
+        self.own
+    }
+
+    /// What an operation for Kafka's transactions has left to do, unless it has ended.
+    pub(super) fn task(&mut self, key: OpKey) -> Option<&mut Task> {
+        if let Kind::KafkaTransaction(task) = &mut self.get_mut(key)?.kind { Some(task) } else { None }
     }
 
     /// An operation, unless it has ended.
@@ -281,6 +304,7 @@ impl<T> std::ops::IndexMut<OpKey> for Operations<T> {
 impl<T> Operations<T> {
     /// Checks that each wait will end, and that operations agree with the lists that they are in.
     pub(super) fn check(&self, suspended: impl Iterator<Item = OpKey>, will_end: impl Fn(&Wait) -> bool) {
+        assert_eq!(self.own, self.ops.iter().filter(|(_, op)| op.token.is_none()).count(), "the log's own operations");
         // By slot: in how many lists of waiters an operation is, and how often in the queue.
         let mut listed = vec![(0, 0); self.ops.capacity()];
         let is_live = |key: &OpKey| self.get(*key).is_some();

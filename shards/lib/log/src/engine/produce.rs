@@ -3,15 +3,16 @@
 //! The batches for a partition stand in line, in the order of their arrival, and only the first may be planned. A batch
 //! that the store has skipped gets its place back. So no batch overtakes another, whatever that one waits for.
 //!
+//! Only markers go before all others, because a batch in line may be waiting for the end of their transaction.
+//!
 //! A partition's producers are updated when a batch is planned. If its segment is not written, they are read again.
 
 use std::collections::BTreeMap;
 
-use queen_ids::TenantId;
-
 use super::{
     Log, StepResult,
     batch::{MessagePlan, PartPlan},
+    kafka_transactions::{Admissions, Markers},
     operations::{OpKey, Wait},
     producer_state::ProducerState,
     resolve::Resolution,
@@ -20,6 +21,7 @@ use super::{
 use crate::{
     id::PartitionId,
     kafka::{
+        participation::{Marker, Transaction},
         producers::{Entry, Producers, Verdict},
         request::{BatchOffsets, PartitionError, PartitionKey, ProducePart, ProduceRequest},
     },
@@ -33,6 +35,25 @@ use crate::{
 pub(super) struct ProduceOp {
     pub(super) request: ProduceRequest,
     pub(super) parts: Vec<BatchState>,
+    pub(super) sender: Sender,
+}
+
+/// Who the batches of an operation are from.
+#[derive(Debug)]
+pub(super) enum Sender {
+    /// A client that has named no transaction.
+    Plain,
+    Transactional(Box<Admissions>),
+    /// The log itself: they are markers.
+    Finisher(Box<Markers>),
+}
+
+/// What a batch is to its producer's transactions.
+#[derive(Clone, Copy)]
+enum Role {
+    Outside,
+    Inside(Transaction),
+    End(Marker),
 }
 
 /// The state of one batch.
@@ -45,7 +66,33 @@ pub(super) enum BatchState {
 
 impl ProduceOp {
     pub(super) fn new(request: ProduceRequest) -> Self {
-        Self { parts: vec![BatchState::InLine; request.parts.len()], request }
+        let sender = Admissions::of(&request).map_or(Sender::Plain, |it| Sender::Transactional(Box::new(it)));
+        Self::of(request, sender)
+    }
+
+    pub(super) fn of(request: ProduceRequest, sender: Sender) -> Self {
+        Self { parts: vec![BatchState::InLine; request.parts.len()], request, sender }
+    }
+
+    pub(super) fn has_markers(&self) -> bool {
+        matches!(self.sender, Sender::Finisher(_))
+    }
+
+    /// The role of a batch, or what becomes of it if it has none: it waits for its admission, or is refused.
+    fn role(&self, index: usize) -> Result<Role, BatchState> {
+        match (&self.sender, self.request.parts[index].batch().is_transactional()) {
+            (Sender::Finisher(markers), _) => Ok(Role::End(markers.marker)),
+            (_, false) => Ok(Role::Outside),
+            (Sender::Transactional(admissions), _) => {
+                admissions.of_part(index).map(Role::Inside).ok_or(BatchState::InLine)
+            }
+            (Sender::Plain, _) => Err(BatchState::Done(Err(PartitionError::UnknownTransaction))),
+        }
+    }
+
+    /// The place of a batch in its line.
+    fn place(&self, op: OpKey, part: usize) -> Place {
+        (self.request.parts[part].to.key, !self.has_markers(), op.serial(), part)
     }
 
     /// The answer as things stand. Batches without a result count as failed.
@@ -68,34 +115,70 @@ impl ProduceOp {
     }
 }
 
-/// The batches that wait to be planned: by partition, serial number of their operation, and place in its request.
+/// A batch's partition, whether it is a client's, the serial number of its operation, and its place in the request.
+type Place = (PartitionKey, bool, u64, usize);
+
+/// The batches that wait to be planned.
 #[derive(Debug, Default)]
-pub(super) struct Lines(BTreeMap<(PartitionKey, u64, usize), OpKey>);
+pub(super) struct Lines(BTreeMap<Place, OpKey>);
 
 impl Lines {
     pub(super) fn join(&mut self, op: OpKey, produce: &mut ProduceOp, part: usize) {
         produce.parts[part] = BatchState::InLine;
-        self.0.insert((produce.request.parts[part].to.key, op.serial(), part), op);
+        self.0.insert(produce.place(op, part), op);
     }
 
     fn first(&self, partition: PartitionKey) -> Option<(OpKey, usize)> {
-        let (&(of, _, part), &op) = self.0.range((partition, 0, 0)..).next()?;
+        let (&(of, .., part), &op) = self.0.range((partition, false, 0, 0)..).next()?;
         (of == partition).then_some((op, part))
+    }
+}
+
+/// What becomes of a batch in a partition.
+enum Judgement {
+    Append,
+    /// It is stored already: at this offset, or, if it is a marker, somewhere.
+    Stored(u64),
+    /// The transaction that it was admitted to is over.
+    Late,
+    Refuse(PartitionError),
+}
+
+fn judge(producers: Option<&Producers>, part: &ProducePart, role: Role) -> Judgement {
+    let batch = part.batch();
+    let Some(producer) = batch.producer() else { return Judgement::Append };
+    let is_over = |serial| producers.is_some_and(|known| known.is_over(producer.id, serial));
+    let verdict = || producers.map_or(Verdict::UnknownProducer, |known| known.check(producer, batch.count()));
+    if let Role::End(marker) = role {
+        return if is_over(marker.serial) { Judgement::Stored(0) } else { Judgement::Append };
+    }
+    match (verdict(), role) {
+        (Verdict::Duplicate(base), _) => Judgement::Stored(base),
+        (Verdict::OldEpoch, _) => Judgement::Refuse(PartitionError::OldEpoch),
+        (_, Role::Inside(transaction)) if is_over(transaction.serial) => Judgement::Late,
+        (Verdict::OutOfOrder, _) => Judgement::Refuse(PartitionError::OutOfOrder),
+        (Verdict::UnknownProducer, _) if part.has_predecessor => Judgement::Refuse(PartitionError::OutOfOrder),
+        (_, Role::Outside) if producers.is_some_and(|known| known.is_in_transaction(producer.id)) => {
+            Judgement::Refuse(PartitionError::NotInTransaction)
+        }
+        (Verdict::Next | Verdict::UnknownProducer, _) => Judgement::Append,
     }
 }
 
 impl<T: Copy> Log<T> {
     pub(super) fn step_produce(&mut self, key: OpKey, produce: &mut ProduceOp) -> StepResult {
-        for (index, (part, state)) in produce.request.parts.iter().zip(&mut produce.parts).enumerate() {
-            if *state != BatchState::InLine || self.lines.first(part.to.key) != Some((key, index)) {
+        self.admit(key, produce);
+        for index in 0..produce.parts.len() {
+            let partition = produce.request.parts[index].to.key;
+            if produce.parts[index] != BatchState::InLine || self.lines.first(partition) != Some((key, index)) {
                 continue;
             }
             if !self.can_plan_writes() {
                 return StepResult::Stalled;
             }
-            *state = self.step_batch(key, produce.request.tenant, index, part);
-            if *state != BatchState::InLine {
-                self.leave_line(part.to.key, key, index);
+            produce.parts[index] = self.step_batch(key, produce, index);
+            if produce.parts[index] != BatchState::InLine {
+                self.leave_line(produce.place(key, index));
             }
         }
         let is_done = produce.parts.iter().all(|state| matches!(state, BatchState::Done(_)));
@@ -103,30 +186,37 @@ impl<T: Copy> Log<T> {
     }
 
     /// Plans or answers the first batch in a line, unless it has to wait.
-    fn step_batch(&mut self, key: OpKey, tenant: TenantId, index: usize, part: &ProducePart) -> BatchState {
-        let partition = match self.make_partition(key, tenant, &part.to) {
-            Resolution::Found(partition) => partition,
-            Resolution::Pending => return BatchState::InLine,
-            Resolution::Absent => return BatchState::Done(Err(PartitionError::UnknownTopic)),
+    fn step_batch(&mut self, key: OpKey, produce: &mut ProduceOp, index: usize) -> BatchState {
+        let (part, role) = match produce.role(index) {
+            Ok(role) => (&produce.request.parts[index], role),
+            Err(state) => return state,
+        };
+        let partition = match (self.make_partition(key, produce.request.tenant, &part.to), &produce.sender) {
+            (Resolution::Found(partition), _) => partition,
+            (Resolution::Pending, _) => return BatchState::InLine,
+            (_, Sender::Finisher(markers)) if !self.is_gone(key, markers, &part.to) => return BatchState::InLine,
+            (Resolution::Absent, _) => return BatchState::Done(Err(PartitionError::UnknownTopic)),
         };
         if self.wait_for_segment(key, partition, Format::Batches) || self.read_log_end(key, partition) {
             return BatchState::InLine;
         }
-        let (row, batch) = (&self.cache[partition], part.batch());
-        let verdict = match (batch.producer(), &row.producers) {
-            (None, _) => Verdict::Next,
-            (Some(producer), ProducerState::Known(producers)) => producers.check(producer, batch.count()),
-            (Some(_), _) => Verdict::UnknownProducer,
-        };
-        let result = match verdict {
-            Verdict::UnknownProducer if part.has_predecessor => Err(PartitionError::OutOfOrder),
-            Verdict::Next | Verdict::UnknownProducer => {
-                self.plan_batch(key, index, partition, part);
+        let row = &self.cache[partition];
+        let result = match judge(row.producers.known(), part, role) {
+            Judgement::Append => {
+                self.plan_batch(key, index, partition, part, role);
                 return BatchState::Committing;
             }
-            Verdict::Duplicate(base) => Ok(BatchOffsets { base, log_start: row.log_start, is_duplicate: true }),
-            Verdict::OutOfOrder => Err(PartitionError::OutOfOrder),
-            Verdict::OldEpoch => Err(PartitionError::OldEpoch),
+            Judgement::Stored(base) => Ok(BatchOffsets { base, log_start: row.log_start, is_duplicate: true }),
+            Judgement::Refuse(error) => Err(error),
+            Judgement::Late => {
+                if let Sender::Transactional(admissions) = &mut produce.sender
+                    && admissions.revoke(index)
+                {
+                    self.ops.make_ready(key);
+                    return BatchState::InLine;
+                }
+                Err(PartitionError::NotInTransaction)
+            }
         };
         // No write will prove this verdict. It only counts if it rests on what is stored, by this broker or any other.
         if row.inflight.any() {
@@ -137,39 +227,61 @@ impl<T: Copy> Log<T> {
         if !self.is_confirmed(key, partition) {
             return BatchState::InLine;
         }
-        self.counters.duplicates += if result.is_ok() { batch.offsets() } else { 0 };
+        self.counters.duplicates += if result.is_ok() && !produce.has_markers() { part.batch().offsets() } else { 0 };
         BatchState::Done(result)
     }
 
     /// Adds a batch to the segment that is being built for its partition.
-    fn plan_batch(&mut self, op: OpKey, index: usize, key: PartitionSlot, part: &ProducePart) {
+    fn plan_batch(&mut self, op: OpKey, index: usize, key: PartitionSlot, part: &ProducePart, role: Role) {
         let (batch, now_us, time_s) = (part.batch(), self.now_us(), self.now_s());
+        if let Role::Inside(Transaction { serial, .. }) | Role::End(Marker { serial, .. }) = role
+            && let Some(producer_id) = batch.producer_id()
+        {
+            // Its records must not share the fate of a later transaction.
+            self.abort_abandoned(key, producer_id, |open| open.serial < serial);
+        }
         self.begin_append(key, Format::Batches);
         self.commits.extend_append(key, |append| {
-            let base = append.next();
+            let (base, producers) = (append.next(), &mut self.cache[key].producers);
+            append.planned_us = now_us;
+            append.parts.push(PartPlan { op, part: index, messages: vec![MessagePlan::New { offset: base }] });
+            let transaction = match role {
+                Role::End(marker) => return append.add_marker(&part.bytes, marker, producers.for_append(), time_s),
+                Role::Inside(transaction) => Some(transaction),
+                Role::Outside => None,
+            };
             append.bytes.extend_from_slice(&part.bytes);
             append.batched += batch.offsets();
             append.time_max_ms = append.time_max_ms.max(Some(batch.time_max_ms()));
-            append.planned_us = now_us;
-            append.parts.push(PartPlan { op, part: index, messages: vec![MessagePlan::New { offset: base }] });
+            match transaction {
+                Some(_) => append.transactions.any = true,
+                None => append.transactions.visibility.data_end = append.next(),
+            }
             if let Some(producer) = batch.producer() {
-                self.cache[key].producers.append(Entry { producer, count: batch.count(), base, time_s });
+                producers.for_append().append(Entry { producer, count: batch.count(), base, time_s }, transaction);
             }
         });
     }
 
-    fn leave_line(&mut self, partition: PartitionKey, op: OpKey, part: usize) {
-        if self.lines.0.remove(&(partition, op.serial(), part)).is_some()
-            && let Some((next, _)) = self.lines.first(partition)
+    fn leave_line(&mut self, place: Place) {
+        if self.lines.0.remove(&place).is_some()
+            && let Some((next, _)) = self.lines.first(place.0)
         {
             self.ops.make_ready(next);
         }
     }
 
+    /// Refuses a batch, wherever it stands in line.
+    pub(super) fn refuse_batch(&mut self, op: OpKey, produce: &mut ProduceOp, index: usize, error: PartitionError) {
+        produce.parts[index] = BatchState::Done(Err(error));
+        self.leave_line(produce.place(op, index));
+    }
+
     /// Takes the batches of an operation that has ended out of their lines.
-    pub(super) fn leave_lines(&mut self, op: OpKey, produce: &ProduceOp) {
-        for (index, part) in produce.request.parts.iter().enumerate() {
-            self.leave_line(part.to.key, op, index);
+    pub(super) fn produce_ended(&mut self, op: OpKey, produce: &ProduceOp) {
+        (0..produce.parts.len()).for_each(|index| self.leave_line(produce.place(op, index)));
+        if let Sender::Finisher(markers) = &produce.sender {
+            self.markers_ended(&markers.id, &produce.parts);
         }
     }
 
@@ -201,8 +313,8 @@ impl Lines {
     /// Checks that exactly those batches of an operation stand in line that wait to be planned. Returns their number.
     pub(super) fn check(&self, op: OpKey, produce: &ProduceOp) -> usize {
         let mut in_line = 0;
-        for (index, (part, state)) in produce.request.parts.iter().zip(&produce.parts).enumerate() {
-            let is_in_line = self.0.contains_key(&(part.to.key, op.serial(), index));
+        for (index, state) in produce.parts.iter().enumerate() {
+            let is_in_line = self.0.contains_key(&produce.place(op, index));
             assert_eq!(is_in_line, *state == BatchState::InLine, "a batch stands in line until it is planned");
             in_line += usize::from(is_in_line);
         }

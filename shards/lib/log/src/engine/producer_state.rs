@@ -1,9 +1,6 @@
 //! What a cached partition knows of its producers.
 
-use crate::{
-    kafka::producers::{Entry, Producers},
-    row::PartitionRow,
-};
+use crate::{kafka::producers::Producers, row::PartitionRow};
 
 /// A partition's idempotent producers, after the appends in progress. Not valid once the row has to be read again.
 #[derive(Debug)]
@@ -20,13 +17,18 @@ impl ProducerState {
         if row.has_tail { Self::Unread } else { Self::None }
     }
 
-    /// Adds a batch of the segment that is being built.
-    pub(super) fn append(&mut self, entry: Entry) {
+    /// The producers, if there are any and they are read.
+    pub(super) fn known(&self) -> Option<&Producers> {
+        if let Self::Known(producers) = self { Some(producers) } else { None }
+    }
+
+    /// The producers, to add a batch or a marker of the segment that is being built.
+    pub(super) fn for_append(&mut self) -> &mut Producers {
         if let Self::None = self {
             *self = Self::Known(Box::default());
         }
         let Self::Known(producers) = self else { unreachable!("they are read before an append") };
-        producers.append(entry);
+        producers
     }
 
     /// Ends the segment that is being built, and returns its tail.

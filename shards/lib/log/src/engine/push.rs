@@ -12,6 +12,7 @@ use super::{
     kind::{PartState, PushOp},
     operations::{OpKey, Wait},
     resolve::Resolution,
+    segment_transactions::SegmentTransactions,
     table::PartitionSlot,
 };
 use crate::{
@@ -230,6 +231,7 @@ impl AppendPlan {
             hashes: Vec::new(),
             ids: hashbrown::HashMap::new(),
             parts: Vec::new(),
+            transactions: SegmentTransactions::after(follows.map_or(partition.visibility(), |sent| sent.visibility)),
         }
     }
 

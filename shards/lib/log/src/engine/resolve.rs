@@ -66,7 +66,7 @@ impl<T: Copy> Log<T> {
     /// operation waits until it does.
     pub(super) fn is_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
         let row = &self.cache[partition];
-        if self.config.refresh_intervals_us.is_none() || row.confirmed_by > self.ops[key].last_job_before {
+        if !self.is_store_shared() || row.confirmed_by > self.ops[key].last_job_before {
             return true;
         }
         if row.inflight.any() {
@@ -82,7 +82,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn is_cursor_confirmed(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
         let cursor = self.groups[group].cursors.get(&partition);
         let confirmed_by = cursor.map_or(0, |cursor| cursor.confirmed_by);
-        if self.config.refresh_intervals_us.is_none() || confirmed_by > self.ops[key].last_job_before {
+        if !self.is_store_shared() || confirmed_by > self.ops[key].last_job_before {
             return true;
         }
         let (partition, group) = (self.cache[partition].id, Arc::clone(&self.groups[group].name));

@@ -21,9 +21,19 @@ pub(super) struct Waitlists {
     store_retry_due_us: u64,
     /// Fetches that wait for messages, by partition.
     fetches: HashMap<PartitionSlot, Vec<OpKey>>,
+    /// Whether pops are answered without messages, instead of waiting.
+    are_pops_paused: bool,
 }
 
 impl Waitlists {
+    pub(super) fn pause_pops(&mut self, paused: bool) {
+        self.are_pops_paused = paused;
+    }
+
+    pub(super) fn are_pops_paused(&self) -> bool {
+        self.are_pops_paused
+    }
+
     pub(super) fn await_creation(&mut self, pop: OpKey) {
         if !self.for_creation.contains(&pop) {
             self.for_creation.push(pop);

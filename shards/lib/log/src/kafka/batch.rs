@@ -12,6 +12,7 @@
 use super::{
     compression::{Codec, DecodeError},
     scan::{RecordOutline, Scanner},
+    transactions::{Decision, ProducerEpoch},
 };
 use crate::record::{Producer, Reader, put_zigzag};
 
@@ -42,6 +43,9 @@ const CODEC: u16 = 0b111;
 const APPEND_TIME: u16 = 1 << 3;
 const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
+
+/// Each field is -1.
+const NO_PRODUCER: Producer = Producer { id: u64::MAX, epoch: u16::MAX, sequence: u32::MAX };
 
 /// A batch that is as long as its header says. Nothing else has been checked.
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +126,19 @@ impl<'a> RecordBatch<'a> {
         self.attributes() & TRANSACTIONAL != 0
     }
 
+    /// The id of its idempotent producer, or of the one whose transaction it ends.
+    #[must_use]
+    pub fn producer_id(self) -> Option<u64> {
+        u64::try_from(i64::from_be_bytes(self.field(PRODUCER_AT))).ok()
+    }
+
+    /// How its transaction has ended, if it is a marker.
+    #[must_use]
+    pub fn decision(self) -> Option<Decision> {
+        let record = self.is_control().then(|| Reader(&self.0[HEADER_BYTES..]).batch_record(0, 0))??;
+        [Decision::Commit, Decision::Abort].into_iter().find(|&decision| record.key == Some(&marker_key(decision)))
+    }
+
     /// What its header says is its latest timestamp. Some producers leave that to the broker, and send [`NO_TIME`].
     #[must_use]
     pub fn declared_time_max_ms(self) -> i64 {
@@ -150,7 +167,7 @@ impl<'a> RecordBatch<'a> {
     #[must_use]
     pub fn producer(self) -> Option<Producer> {
         Some(Producer {
-            id: u64::try_from(i64::from_be_bytes(self.field(PRODUCER_AT))).ok()?,
+            id: self.producer_id()?,
             epoch: u16::from_be_bytes(self.field(EPOCH_AT)),
             sequence: u32::from_be_bytes(self.field(SEQUENCE_AT)),
         })
@@ -205,6 +222,23 @@ impl<'a> RecordBatch<'a> {
         }
         if reader.0.is_empty() && u64::from(count) == self.offsets() { Ok(()) } else { Err(DecodeError::Count) }
     }
+}
+
+/// The batch that ends a producer's transaction in a partition. It takes one offset.
+#[must_use]
+pub fn marker(producer: ProducerEpoch, decision: Decision, time_ms: i64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = BatchWriter::new(&mut bytes);
+    // The value is its version and the coordinator's epoch, both 0.
+    let (key, value) = (marker_key(decision), [0; 6]);
+    writer.push(&BatchRecord { time_ms, key: Some(&key), value: Some(&value), ..BatchRecord::default() });
+    writer.finish_as(TRANSACTIONAL | CONTROL, Producer { id: producer.id, epoch: producer.epoch, ..NO_PRODUCER });
+    bytes
+}
+
+/// The key of a marker's record: its version and its type.
+fn marker_key(decision: Decision) -> [u8; 4] {
+    [0, 0, 0, u8::from(decision == Decision::Commit)]
 }
 
 /// Sets the base offset of the batch at the start of `batch`, and its leader epoch.
@@ -319,11 +353,20 @@ impl<'a> BatchWriter<'a> {
 
     /// Writes the header. The batch must have a record.
     pub fn finish(self, producer: Option<Producer>) {
+        self.finish_as(0, producer.unwrap_or(NO_PRODUCER));
+    }
+
+    /// The same for a batch that is part of a transaction.
+    pub fn finish_transactional(self, producer: Producer) {
+        self.finish_as(TRANSACTIONAL, producer);
+    }
+
+    fn finish_as(self, attributes: u16, producer: Producer) {
         let batch = &mut self.out[self.start..];
         let length = (batch.len() - LEADER_EPOCH_AT) as u32;
-        let producer = producer.unwrap_or(Producer { id: u64::MAX, epoch: u16::MAX, sequence: u32::MAX });
         set(batch, LENGTH_AT, &length.to_be_bytes());
         set(batch, MAGIC_AT, &[MAGIC]);
+        set(batch, ATTRIBUTES_AT, &attributes.to_be_bytes());
         set(batch, LAST_DELTA_AT, &(self.count - 1).to_be_bytes());
         set(batch, BASE_TIME_AT, &self.base_time_ms.to_be_bytes());
         set(batch, TIME_MAX_AT, &self.time_max_ms.to_be_bytes());
@@ -359,6 +402,20 @@ mod tests {
         assert!(batch.is_intact());
         assert_eq!((batch.base(), batch.offsets(), batch.time_max_ms(), batch.producer()), (7, 2, 9, None));
         assert_eq!(batch.for_each_record(|delta, record| assert_eq!(record, records[delta as usize])), Ok(()));
+    }
+
+    #[test]
+    fn a_marker_is_a_control_batch_with_one_record() {
+        for (decision, kind) in [(Decision::Abort, 0), (Decision::Commit, 1)] {
+            let bytes = marker(ProducerEpoch { id: 7, epoch: 3 }, decision, 9);
+            let batch = RecordBatch::first(&bytes).unwrap();
+            assert!(batch.is_intact() && batch.is_control() && batch.is_transactional());
+            assert_eq!(batch.producer(), Some(Producer { id: 7, epoch: 3, sequence: u32::MAX }));
+            assert_eq!((batch.offsets(), batch.time_max_ms(), batch.decision()), (1, 9, Some(decision)));
+            assert_eq!(bytes[HEADER_BYTES..], [32, 0, 0, 0, 8, 0, 0, 0, kind, 12, 0, 0, 0, 0, 0, 0, 0]);
+        }
+        let plain = written(&[BatchRecord { key: Some(&[0; 4]), ..BatchRecord::default() }]);
+        assert_eq!(RecordBatch::first(&plain).unwrap().decision(), None);
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub const TRANSACTION_PARTITIONS_MAX: usize = 10_000;
 /// The maximum number of consumer groups whose offsets one transaction commits.
 pub const TRANSACTION_GROUPS_MAX: usize = 100;
 
+/// The epoch that no producer gets. It is kept for the markers that fence the one below it.
+pub const FENCING_EPOCH: u16 = i16::MAX.cast_unsigned();
+
 /// The number of a transaction among those of its id, from 1.
 pub type Serial = u64;
 
@@ -125,6 +128,32 @@ impl TransactionRow {
             (self.state, self.previous, self.has_timed_out) = (TransactionState::Open, None, false);
         }
     }
+
+    /// Aborts the open transaction because its time is over. The epoch rises, so that its producer can never commit.
+    pub fn time_out(&mut self) {
+        debug_assert_eq!(self.state, TransactionState::Open, "only an open transaction times out");
+        (self.previous, self.has_timed_out) = (Some(self.producer), true);
+        self.producer.epoch = (self.producer.epoch + 1).min(FENCING_EPOCH);
+        (self.state, self.marker) = (TransactionState::Ending(Decision::Abort), self.producer);
+    }
+
+    /// Notes that the markers and offsets of the decided transaction are stored.
+    pub fn finish(&mut self) {
+        if let TransactionState::Ending(decision) = self.state {
+            self.state = TransactionState::Ended(decision);
+            self.partitions.clear();
+            self.groups.clear();
+        }
+    }
+}
+
+/// The unfinished transactions of all brokers, for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OpenTransactions {
+    /// How many there are.
+    pub count: u64,
+    /// How long ago the oldest began, or 0.
+    pub oldest_age_us: u64,
 }
 
 /// The transaction that the batches of a produce request belong to.

@@ -1,0 +1,389 @@
+//! The idempotent producers of a partition: which batch each has to send next, where its last five are, and
+//! which [transaction](super::participation) it has open.
+//!
+//! This state is stored with the segments, in their tails. A store only writes a segment if the log ends where the
+//! segment begins. So the state against which a batch was checked is still the newest when it is written, whichever
+//! broker wrote before.
+//!
+//! ```text
+//! tail    := ''  |  version:u8 (1) kind:u8 entry*  |  version:u8 (2) kind:u8 count (producer participation)* entry*
+//! kind    := 0: the entries are the segment's batches  |  1: a snapshot, the entries are all that is known
+//! entry   := producer epoch first_sequence count base_offset time_s        (varints)
+//! ```
+//!
+//! An empty tail is a snapshot without producers, so a partition without Kafka pays nothing. Version 2 is only written
+//! where there is something to say about transactions. A participation is as it is behind the segment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+};
+
+use hashbrown::HashMap;
+
+use super::{
+    participation::{LastMarker, Marker, OpenTransaction, Participation, Transaction},
+    transactions::{ActiveProducer, Decision, ProducerEpoch, Serial},
+};
+use crate::record::{Producer, Reader, put_varint};
+
+const PLAIN: u8 = 1;
+const TRANSACTIONAL: u8 = 2;
+const CHANGES: u8 = 0;
+const SNAPSHOT: u8 = 1;
+
+/// One of this many consecutive tails is a snapshot.
+pub const TAILS_MAX: usize = 256;
+
+/// A snapshot of at most this size is written with every segment.
+const SMALL_SNAPSHOT_BYTES: usize = 512;
+
+/// Clients have at most this many batches in flight for a partition.
+const WINDOW_BATCHES: usize = 5;
+
+/// A producer that has been idle for this long is forgotten, as with Kafka's `producer.id.expiration.ms`.
+const EXPIRY_S: u64 = 24 * 3600;
+
+/// The maximum number of producers in a snapshot, beside those with an open transaction or a recent marker. Those that
+/// have been idle for longest are forgotten.
+const PRODUCERS_MAX: usize = 4096;
+
+/// A marker is recent for this long, which is far longer than a batch of its transaction can be on its way to the store.
+const RECENT_MARKER_S: u64 = 300;
+
+/// The maximum number of producers with a recent marker in a snapshot.
+const RECENT_MARKERS_MAX: usize = 16_384;
+
+/// Sequence numbers wrap around to 0 after this one.
+pub const SEQUENCE_MAX: u32 = i32::MAX as u32;
+
+/// Whether a tail says everything about the producers, so that the tails before it are not needed.
+#[must_use]
+pub fn is_snapshot(tail: &[u8]) -> bool {
+    tail.get(1) != Some(&CHANGES)
+}
+
+/// What a batch is to its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The one that its producer has to send next.
+    Next,
+    /// Its producer is not known.
+    UnknownProducer,
+    /// A repetition of the batch at this offset.
+    Duplicate(u64),
+    /// It leaves a gap, or repeats a batch that is older than the window.
+    OutOfOrder,
+    /// The producer has a newer epoch.
+    OldEpoch,
+}
+
+/// A batch in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) producer: Producer,
+    pub(crate) count: u32,
+    pub(crate) base: u64,
+    /// When it was appended, in seconds since 1970 by the store's clock.
+    pub(crate) time_s: u64,
+}
+
+impl Entry {
+    fn write(&self, out: &mut Vec<u8>) {
+        let Producer { id, epoch, sequence } = self.producer;
+        for field in [id, epoch.into(), sequence.into(), self.count.into(), self.base, self.time_s] {
+            put_varint(out, field);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let (producer, count) = (reader.producer()?, u32::try_from(reader.varint()?).ok()?);
+        Some(Self { producer, count, base: reader.varint()?, time_s: reader.varint()? })
+    }
+}
+
+/// What is known of a producer: a batch or a marker at least.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Known {
+    /// Its last batches, oldest first. All have its latest epoch.
+    window: VecDeque<Entry>,
+    participation: Option<Box<Participation>>,
+}
+
+impl Known {
+    fn marker(&self) -> Option<LastMarker> {
+        self.participation.as_ref()?.marker
+    }
+
+    fn open(&self) -> Option<OpenTransaction> {
+        self.participation.as_ref()?.open
+    }
+
+    fn epoch(&self) -> u16 {
+        let of_batch = self.window.back().map(|last| last.producer.epoch);
+        of_batch.or_else(|| Some(self.marker()?.epoch)).unwrap_or_default()
+    }
+
+    /// The offset and the time of its last batch or marker.
+    fn last_write(&self) -> (u64, u64) {
+        let batch = self.window.back().map(|last| (last.base, last.time_s));
+        batch.max(self.marker().map(|marker| (marker.offset, marker.time_s))).unwrap_or_default()
+    }
+
+    /// The sequence number of its next record. It goes on after a marker, and is 0 in a new epoch.
+    fn next_sequence(&self) -> Option<u32> {
+        self.window.back().map(|last| last.producer.sequence.wrapping_add(last.count) & SEQUENCE_MAX)
+    }
+}
+
+/// The producers of a partition.
+#[derive(Debug, Default)]
+pub(crate) struct Producers {
+    known: BTreeMap<u64, Known>,
+    /// The producers with an open transaction, by its first offset.
+    open: BTreeMap<u64, u64>,
+    /// The encoded entries that are in no tail yet, and the producers whose participation is in none.
+    changes: Vec<u8>,
+    changed: BTreeSet<u64>,
+    /// Size of the last snapshot.
+    snapshot_bytes: usize,
+    /// Number and size of the tails since then.
+    tails_since: usize,
+    bytes_since: usize,
+}
+
+impl Producers {
+    /// Restores the state from the tails back to a snapshot, newest first.
+    pub(crate) fn restore(tails: &[Vec<u8>]) -> Self {
+        let mut producers = Self::default();
+        for tail in tails.iter().rev() {
+            if let [version @ (PLAIN | TRANSACTIONAL), _, rest @ ..] = &tail[..] {
+                let mut reader = Reader(rest);
+                let count = if *version == PLAIN { 0 } else { reader.varint().unwrap_or_default() };
+                let participations: Vec<_> =
+                    (0..count).map_while(|_| Some((reader.varint()?, Participation::read(&mut reader)?))).collect();
+                while let Some(entry) = Entry::read(&mut reader) {
+                    producers.insert(entry);
+                }
+                for (id, participation) in participations {
+                    producers.set_participation(id, participation);
+                }
+            }
+            producers.count_tail(tail);
+        }
+        producers
+    }
+
+    /// Checks a batch of `count` records.
+    pub(crate) fn check(&self, producer: Producer, count: u32) -> Verdict {
+        let Some(known) = self.known.get(&producer.id) else { return Verdict::UnknownProducer };
+        if let Some(original) = known.window.iter().find(|entry| (entry.producer, entry.count) == (producer, count)) {
+            return Verdict::Duplicate(original.base);
+        }
+        let expected = match producer.epoch.cmp(&known.epoch()) {
+            std::cmp::Ordering::Less => return Verdict::OldEpoch,
+            std::cmp::Ordering::Equal => known.next_sequence().unwrap_or(0),
+            std::cmp::Ordering::Greater => 0,
+        };
+        if producer.sequence == expected { Verdict::Next } else { Verdict::OutOfOrder }
+    }
+
+    fn participation(&self, id: u64) -> Participation {
+        self.known.get(&id).and_then(|known| known.participation.as_deref().copied()).unwrap_or_default()
+    }
+
+    /// Whether a producer has an open transaction.
+    pub(crate) fn is_in_transaction(&self, id: u64) -> bool {
+        !self.open.is_empty() && self.participation(id).open.is_some()
+    }
+
+    /// Whether a producer's transaction takes neither batches nor a marker any more.
+    pub(crate) fn is_over(&self, id: u64, serial: Serial) -> bool {
+        self.participation(id).is_over(serial)
+    }
+
+    /// Where the oldest open transaction begins.
+    pub(crate) fn first_open(&self) -> Option<u64> {
+        self.open.keys().next().copied()
+    }
+
+    /// The producer whose open transaction begins at an offset.
+    pub(crate) fn opened_at(&self, first: u64) -> Option<u64> {
+        self.open.get(&first).copied()
+    }
+
+    /// The marker that aborts a producer's open transaction, if it has one and nobody else will end that.
+    pub(crate) fn abort_if(&self, id: u64, is_abandoned: impl FnOnce(Transaction) -> bool) -> Option<Marker> {
+        let known = self.known.get(&id)?;
+        let transaction = known.open()?.transaction;
+        let producer = ProducerEpoch { id, epoch: known.epoch() };
+        is_abandoned(transaction).then_some(Marker { producer, serial: transaction.serial, decision: Decision::Abort })
+    }
+
+    /// All of them, by id.
+    pub(crate) fn list(&self) -> Vec<ActiveProducer> {
+        let listed = self.known.iter().map(|(&id, known)| ActiveProducer {
+            producer: ProducerEpoch { id, epoch: known.epoch() },
+            last_sequence: known.next_sequence().map(|next| next.wrapping_sub(1) & SEQUENCE_MAX),
+            time_s: known.last_write().1,
+            open_from: known.open().map(|open| open.first),
+        });
+        listed.collect()
+    }
+
+    /// Adds a batch of the segment that is being built.
+    pub(crate) fn append(&mut self, entry: Entry, transaction: Option<Transaction>) {
+        entry.write(&mut self.changes);
+        self.insert(entry);
+        let Some(transaction) = transaction else { return };
+        let (id, before) = (entry.producer.id, self.participation(entry.producer.id));
+        let open = Some(OpenTransaction { transaction, first: before.open.map_or(entry.base, |open| open.first) });
+        if open != before.open {
+            self.set_participation(id, Participation { open, ..before });
+            self.changed.insert(id);
+        }
+    }
+
+    /// Adds a marker of the segment that is being built. Returns the offsets between which the records are that it ends.
+    pub(crate) fn end(&mut self, marker: Marker, offset: u64, time_s: u64) -> Option<Range<u64>> {
+        let Marker { producer: ProducerEpoch { id, epoch }, serial, .. } = marker;
+        let known = self.known.entry(id).or_default();
+        let last = known.window.back();
+        let records = known.open().zip(last).map(|(open, last)| open.first..last.base + u64::from(last.count));
+        let marker = LastMarker { serial, epoch: epoch.max(known.epoch()), offset, time_s };
+        self.set_participation(id, Participation { marker: Some(marker), open: None });
+        self.changed.insert(id);
+        records
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        let window = &mut self.known.entry(entry.producer.id).or_default().window;
+        window.retain(|older| older.producer.epoch == entry.producer.epoch);
+        if window.len() == WINDOW_BATCHES {
+            window.pop_front();
+        }
+        window.push_back(entry);
+    }
+
+    fn set_participation(&mut self, id: u64, participation: Participation) {
+        let known = self.known.entry(id).or_default();
+        if let Some(before) = known.open() {
+            self.open.remove(&before.first);
+        }
+        self.open.extend(participation.open.map(|open| (open.first, id)));
+        known.window.retain(|entry| participation.marker.is_none_or(|marker| entry.producer.epoch >= marker.epoch));
+        **known.participation.get_or_insert_default() = participation;
+    }
+
+    /// Ends the segment that is being built, and returns its tail.
+    pub(crate) fn seal(&mut self, now_s: u64) -> Vec<u8> {
+        let is_snapshot_due = self.snapshot_bytes <= SMALL_SNAPSHOT_BYTES
+            || self.tails_since + 1 >= TAILS_MAX
+            || self.bytes_since + self.changes.len() >= 2 * self.snapshot_bytes;
+        let tail = if is_snapshot_due {
+            self.snapshot(now_s)
+        } else {
+            let mut tail = self.begin_tail(CHANGES, &self.changed.iter().copied());
+            tail.extend_from_slice(&self.changes);
+            tail
+        };
+        self.changes.clear();
+        self.changed.clear();
+        self.count_tail(&tail);
+        tail
+    }
+
+    /// A tail up to its entries, with the participations of these producers.
+    fn begin_tail(&self, kind: u8, ids: &(impl Iterator<Item = u64> + Clone)) -> Vec<u8> {
+        let count = ids.clone().count();
+        if count == 0 {
+            return vec![PLAIN, kind];
+        }
+        let mut tail = vec![TRANSACTIONAL, kind];
+        put_varint(&mut tail, count as u64);
+        for id in ids.clone() {
+            put_varint(&mut tail, id);
+            self.participation(id).write(&mut tail);
+        }
+        tail
+    }
+
+    /// Producers are only forgotten here, so that every broker knows the same ones. One with an open transaction never is.
+    fn snapshot(&mut self, now_s: u64) -> Vec<u8> {
+        let is_recent = |known: &Known| known.marker().is_some_and(|marker| marker.time_s + RECENT_MARKER_S > now_s);
+        self.known.retain(|_, known| known.open().is_some() || known.last_write().1 + EXPIRY_S > now_s);
+        self.keep_newest(PRODUCERS_MAX, |known| known.open().is_none() && !is_recent(known));
+        self.keep_newest(RECENT_MARKERS_MAX, |known| known.open().is_none() && is_recent(known));
+        if self.known.is_empty() {
+            return Vec::new();
+        }
+        let participants = self.known.iter().filter(|(_, known)| known.participation.is_some()).map(|(&id, _)| id);
+        let mut tail = self.begin_tail(SNAPSHOT, &participants);
+        self.known.values().flat_map(|known| &known.window).for_each(|entry| entry.write(&mut tail));
+        tail
+    }
+
+    /// Of some of the producers, forgets all but those that have written last.
+    fn keep_newest(&mut self, count: usize, is_meant: impl Fn(&Known) -> bool) {
+        if self.known.len() <= count {
+            return;
+        }
+        let meant = self.known.values().filter(|known| is_meant(known));
+        let mut offsets: Vec<_> = meant.map(|known| known.last_write().0).collect();
+        if let Some(excess @ 1..) = offsets.len().checked_sub(count) {
+            let oldest_kept = *offsets.select_nth_unstable(excess).1;
+            self.known.retain(|_, known| !is_meant(known) || known.last_write().0 >= oldest_kept);
+        }
+    }
+
+    fn count_tail(&mut self, tail: &[u8]) {
+        if is_snapshot(tail) {
+            (self.snapshot_bytes, self.tails_since, self.bytes_since) = (tail.len(), 0, 0);
+        } else {
+            self.tails_since += 1;
+            self.bytes_since += tail.len();
+        }
+    }
+}
+
+/// The oldest batch that a connection has sent to each partition and that is not settled yet. The caller chooses a
+/// number for each partition.
+///
+/// A partition accepts any sequence number from a producer that it does not know. If the first batch of a producer fails
+/// and the second were accepted, the first could never be stored. Only the connection knows that there was a first.
+///
+/// That holds only for a failure after which the batch comes again. Behind one that is refused for good, the producer
+/// may go on at any sequence number, as with Apache Kafka.
+#[derive(Debug, Default)]
+pub struct Pipeline(HashMap<u64, Producer>);
+
+impl Pipeline {
+    /// The maximum number of partitions that are remembered.
+    const PARTITIONS_MAX: usize = 100_000;
+
+    fn has_predecessor(&self, partition: u64, producer: Producer) -> bool {
+        self.0.get(&partition).is_some_and(|oldest| {
+            let ahead = producer.sequence.wrapping_sub(oldest.sequence) & SEQUENCE_MAX;
+            (oldest.id, oldest.epoch) == (producer.id, producer.epoch) && (1..SEQUENCE_MAX / 2).contains(&ahead)
+        })
+    }
+
+    /// Notes a batch that has arrived. Returns whether an earlier one of its producer has to be stored first.
+    pub fn arrived(&mut self, partition: u64, producer: Producer) -> bool {
+        let has_predecessor = self.has_predecessor(partition, producer);
+        if !has_predecessor && self.0.len() < Self::PARTITIONS_MAX {
+            self.0.insert(partition, producer);
+        }
+        has_predecessor
+    }
+
+    /// Notes that a batch will not come again: it is stored, or refused for good.
+    pub fn settled(&mut self, partition: u64, producer: Producer) {
+        if self.0.get(&partition) == Some(&producer) {
+            self.0.remove(&partition);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
