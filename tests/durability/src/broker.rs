@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use queen_testing::free_port;
+use queen_testing::{Process, eventually, free_port};
 
 use crate::{RunError, process::command};
 
@@ -49,6 +49,31 @@ impl Broker {
         Ok(())
     }
 
+    /// Stops the broker, starts `program` in its place, and returns what that has logged when it fails. Then the broker
+    /// starts again.
+    pub fn fail_to_replace(&mut self, program: &Path) -> Result<String, RunError> {
+        self.check_running();
+        self.running.sigterm();
+        let mut command = command(&canonical(program)?, None);
+        command.envs(self.settings.iter().cloned()).env("QUEEN_DATA_DIR", &self.directory);
+        let mut process =
+            Process::start(command.env("QUEEN_BIND_ADDR", "127.0.0.1"), &self.directory.join("refused.log"));
+        let has_failed = eventually("the other program to end or to listen", || match process.exited() {
+            Some(status) => Some(!status.success()),
+            None => process.output().contains("listening on").then_some(false),
+        });
+        if !has_failed {
+            return Err(RunError(format!("{} has started: {}", program.display(), process.output())));
+        }
+        self.running.start_again();
+        Ok(process.output())
+    }
+
+    /// Adds a setting for the next [replacement](Self::replace).
+    pub fn set(&mut self, name: &str, value: &str) {
+        self.settings.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Everything it has logged since its first start.
     pub fn output(&self) -> String {
         self.running.log()
@@ -63,9 +88,12 @@ impl Broker {
 
 /// Starts a broker and waits until it is healthy.
 fn start(program: &Path, directory: &Path, settings: &[(String, String)]) -> Result<queen_testing::Broker, RunError> {
-    let program = fs::canonicalize(program).map_err(|error| RunError(format!("{}: {error}", program.display())))?;
     let settings = settings.iter().map(|(name, value)| (name, value));
-    let broker = queen_testing::Broker::start(command(&program, None), directory, settings);
+    let broker = queen_testing::Broker::start(command(&canonical(program)?, None), directory, settings);
     broker.wait_until_healthy();
     Ok(broker)
+}
+
+fn canonical(program: &Path) -> Result<PathBuf, RunError> {
+    fs::canonicalize(program).map_err(|error| RunError(format!("{}: {error}", program.display())))
 }

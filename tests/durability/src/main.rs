@@ -6,6 +6,7 @@
 //! | `arguments` | the command line |
 //! | `faults` | the faults and their times, which follow from a seed |
 //! | `upgrade` | rolling upgrades to another build, and back |
+//! | `features`, `kafka` | the last step of an upgrade, and a producer with transactions |
 //! | `standby`, `pair` | switchovers and failovers of PostgreSQL |
 //! | `load`, `produce`, `consume`, `transact` | the clients, and what they record |
 //! | `ephemeral` | load on ephemeral queues, and its checks |
@@ -28,9 +29,11 @@ mod ephemeral;
 #[cfg(test)]
 mod fake;
 mod faults;
+mod features;
 mod history;
 mod http;
 mod judge;
+mod kafka;
 mod load;
 mod pair;
 mod postgres;

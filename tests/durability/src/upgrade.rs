@@ -1,5 +1,5 @@
 //! A rolling upgrade to another build and back. Both versions share a store and a mesh meanwhile, and clients must not
-//! notice.
+//! notice. A last upgrade ends with the [features](crate::features) of the store.
 
 use std::{
     net::SocketAddr,
@@ -16,6 +16,7 @@ use crate::{
     cluster::{self, BROKERS, wait_for_members},
     ephemeral::Ephemeral,
     faults::{Context, require_enough_messages},
+    features::{LastUpgrade, check_no_way_back},
     history::{Ack, AckItem, AckOutcome},
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
@@ -40,7 +41,7 @@ const NEXT_AFTER_MS: RangeInclusive<u64> = 0..=4_000;
 /// How long both versions run side by side once in each direction.
 const MIXED: Duration = Duration::from_secs(15);
 
-/// Upgrades and downgrades all brokers `rounds` times and checks what the clients saw.
+/// Upgrades and downgrades all brokers `rounds` times, upgrades them for good, and checks what the clients saw.
 pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, RunError> {
     let newer = &context.common.broker;
     let mut random = context.random();
@@ -50,30 +51,14 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     let load = Load::start(&addresses, context.seed, LOAD)?;
     // A single broker loses its ephemeral messages when it stops.
     let ephemeral = if brokers.len() > 1 { Some(Ephemeral::start(&addresses, context.seed)?) } else { None };
-    // The periods in which a broker of the older version was being replaced, and those in which each one ran.
-    let mut older_stops = Vec::new();
-    let mut older_runs: Vec<(SocketAddr, Range<u64>)> = addresses.iter().map(|&broker| (broker, 0..u64::MAX)).collect();
+    let mut older_brokers = OlderBrokers::all(&addresses);
     for round in 1..=rounds {
         for (program, version) in [(newer.as_path(), "newer"), (older, "older")] {
             let mixed = random.within(1..=BROKERS as u64 - 1) as usize;
             for (replaced, broker) in shuffled(brokers.len(), &mut random).into_iter().enumerate() {
                 let next_after = Duration::from_millis(random.within(NEXT_AFTER_MS));
                 context.wait(if replaced == mixed { MIXED } else { next_after })?;
-                let since_ns = load.now_ns();
-                brokers[broker].replace(program)?;
-                let address = addresses[broker];
-                if program == newer {
-                    older_stops.push(since_ns..load.now_ns());
-                    let run = older_runs.iter_mut().rfind(|(broker, _)| *broker == address);
-                    run.expect("each began with the older version").1.end = load.now_ns();
-                } else {
-                    older_runs.push((address, since_ns..u64::MAX));
-                }
-                wait_for_members(&addresses).map_err(|RunError(error)| {
-                    let running = older_runs.iter().filter(|(_, run)| run.end == u64::MAX);
-                    let older: Vec<_> = running.map(|(address, _)| address).collect();
-                    RunError(format!("of {addresses:?}, {older:?} run the older version, and {error}"))
-                })?;
+                older_brokers.replace(&mut brokers[broker], program, program == newer, &load)?;
             }
             println!(
                 "round {round} of {rounds}: all brokers run the {version} version, {} pushes answered",
@@ -81,8 +66,18 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
             );
         }
     }
+    let mut last = LastUpgrade::default();
+    for broker in shuffled(brokers.len(), &mut random) {
+        context.wait(Duration::from_millis(random.within(NEXT_AFTER_MS)))?;
+        last.prepare(&mut brokers[broker]);
+        older_brokers.replace(&mut brokers[broker], newer, true, &load)?;
+        last.check_refusals(&addresses)?;
+    }
+    last.enable_and_transact()?;
+    println!("transactions were refused until the last upgrade and the PUT, and then worked at every broker");
     let ephemeral = ephemeral.map(Ephemeral::finish).transpose()?;
     let mut history = load.finish()?;
+    let OlderBrokers { stops: older_stops, runs: older_runs, .. } = older_brokers;
     // A broker that is stopping answers every request it has processed, so pops without a response excuse no missing
     // message. The exception is the older version: it may end a wait with an empty response while it takes messages for
     // it.
@@ -107,7 +102,43 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
         verdict.figures.extend(ephemeral.figures);
     }
     verdict.violations.extend(brokers.iter().flat_map(reported_losses));
+    check_no_way_back(&mut brokers[0], older)?;
+    println!("the older version refuses the store now");
     Ok(require_enough_messages(verdict))
+}
+
+/// When brokers of the older version ran.
+struct OlderBrokers<'a> {
+    addresses: &'a [SocketAddr],
+    /// The periods in which one was being replaced.
+    stops: Vec<Range<u64>>,
+    /// Those in which each one ran.
+    runs: Vec<(SocketAddr, Range<u64>)>,
+}
+
+impl<'a> OlderBrokers<'a> {
+    /// All these brokers begin with the older version.
+    fn all(addresses: &'a [SocketAddr]) -> Self {
+        Self { addresses, stops: Vec::new(), runs: addresses.iter().map(|&broker| (broker, 0..u64::MAX)).collect() }
+    }
+
+    /// Upgrades or downgrades a broker, and waits until all see each other.
+    fn replace(&mut self, broker: &mut Broker, program: &Path, is_upgrade: bool, load: &Load) -> Result<(), RunError> {
+        let (address, since_ns) = (broker.address(), load.now_ns());
+        broker.replace(program)?;
+        if is_upgrade {
+            self.stops.push(since_ns..load.now_ns());
+            let run = self.runs.iter_mut().rfind(|(broker, _)| *broker == address);
+            run.expect("each began with the older version").1.end = load.now_ns();
+        } else {
+            self.runs.push((address, since_ns..u64::MAX));
+        }
+        wait_for_members(self.addresses).map_err(|RunError(error)| {
+            let running = self.runs.iter().filter(|(_, run)| run.end == u64::MAX);
+            let older: Vec<_> = running.map(|(address, _)| address).collect();
+            RunError(format!("of {:?}, {older:?} run the older version, and {error}", self.addresses))
+        })
+    }
 }
 
 /// Starts a cluster on PostgreSQL, or a single broker on SQLite.

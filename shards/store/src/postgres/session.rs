@@ -241,7 +241,7 @@ impl Session {
                     *rows = Some(outcome?);
                 }
             }
-            if rows.iter().all(Option::is_some) { Poll::Ready(Ok(())) } else { Poll::Pending }
+            if rows.iter().all(Option::is_some) { Poll::Ready(Ok::<_, QueryError>(())) } else { Poll::Pending }
         })
         .await?;
         Ok(rows.map(|rows| rows.expect("all queries are ready")))

@@ -1,0 +1,101 @@
+//! The end of an upgrade: Kafka's transactions are refused until the last older broker has gone and an operator has turned
+//! their feature on. From then on they work at every broker, and there is no way back.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+};
+
+use queen_testing::{Response, free_port};
+use serde_json::{Value, json};
+
+use crate::{
+    RunError,
+    broker::Broker,
+    http::Connection,
+    kafka::{KafkaError, Producer},
+};
+
+const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
+
+/// Follows the last upgrade of a run.
+#[derive(Default)]
+pub struct LastUpgrade {
+    /// The upgraded brokers: the address for HTTP, and that for Kafka's clients.
+    upgraded: Vec<(SocketAddr, SocketAddr)>,
+}
+
+impl LastUpgrade {
+    /// Gives a broker a Kafka listener from its next start on.
+    pub fn prepare(&mut self, broker: &mut Broker) {
+        let kafka = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        broker.set("QUEEN_KAFKA", "true");
+        broker.set("QUEEN_KAFKA_ADDR", &kafka.to_string());
+        broker.set("QUEEN_KAFKA_ADVERTISED_ADDR", &kafka.to_string());
+        self.upgraded.push((broker.address(), kafka));
+    }
+
+    /// Checks that the feature cannot be turned on while one of `brokers` is older, and that transactions are refused.
+    pub fn check_refusals(&self, brokers: &[SocketAddr]) -> Result<(), RunError> {
+        let mut older = brokers.iter().filter(|broker| self.upgraded.iter().all(|(http, _)| http != *broker));
+        if let Some(&older) = older.next() {
+            // It opens its connections when it needs them.
+            request(older, "POST", "/api/v1/configure", &json!({"queue": "connected"}))?;
+            for &(http, _) in &self.upgraded {
+                let answer = enable(http)?;
+                let names_it = answer.status == 409 && answer.text().contains("server processes");
+                require(names_it, || format!("beside an older broker, {http} answers the PUT with {answer:?}"))?;
+            }
+        }
+        for &(_, kafka) in &self.upgraded {
+            let error = Producer::init(kafka, "early").err();
+            let is_refused =
+                matches!(error, Some(KafkaError::Refused { code: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, .. }));
+            require(is_refused, || format!("while the feature is off, a producer at {kafka} gets {error:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// Turns the feature on at one broker, and runs transactions at each, the others first.
+    pub fn enable_and_transact(&self) -> Result<(), RunError> {
+        let answer = enable(self.upgraded[0].0)?;
+        require(answer.status == 200, || format!("after the last upgrade, the PUT gets {answer:?}"))?;
+        for (number, &(http, kafka)) in self.upgraded.iter().enumerate().rev() {
+            let topic = format!("transactions-{number}");
+            let failed = |error| RunError(format!("with the feature on, at {kafka}: {error}"));
+            let mut producer = Producer::init(kafka, &topic).map_err(failed)?;
+            request(http, "POST", "/api/v1/configure", &json!({"queue": topic}))?;
+            producer.transact(&topic, r#""aborted""#, false).map_err(failed)?;
+            producer.transact(&topic, r#""committed""#, true).map_err(failed)?;
+            let pop =
+                format!("/api/v1/pop/queue/{topic}?group=g&subscriptionMode=all&batch=10&wait=true&timeout=10000");
+            let popped = request(self.upgraded[0].0, "GET", &pop, &Value::Null)?;
+            let messages = if popped.status == 200 { popped.json()["messages"].take() } else { Value::Null };
+            let data: Vec<_> = messages.as_array().into_iter().flatten().map(|message| &message["data"]).collect();
+            require(data == ["committed"], || format!("of an abort and a commit at {kafka}, a pop gets {popped:?}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the older program refuses the store of a broker, which then starts again.
+pub fn check_no_way_back(broker: &mut Broker, older: &Path) -> Result<(), RunError> {
+    let log = broker.fail_to_replace(older)?;
+    require(log.contains("version") && log.contains("newer broker"), || {
+        format!("the older broker gives no reason: {log}")
+    })
+}
+
+fn enable(broker: SocketAddr) -> Result<Response, RunError> {
+    request(broker, "PUT", "/api/v1/system/features", &json!({"enable": ["kafka-transactions"]}))
+}
+
+fn request(broker: SocketAddr, method: &str, path: &str, body: &Value) -> Result<Response, RunError> {
+    let body = (!body.is_null()).then(|| body.to_string());
+    let answer = Connection::new([broker]).request(method, path, body.as_deref());
+    answer.map_err(|error| RunError(format!("{method} {path} at {broker}: {error}")))
+}
+
+fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), RunError> {
+    if holds { Ok(()) } else { Err(RunError(otherwise())) }
+}
