@@ -47,6 +47,8 @@ impl<T: Copy> Log<T> {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }
         pop.first_read = FirstRead::Done;
+        // Each append to an open transaction at another broker wakes it in vain. That must not cost it its full batch.
+        self.ops[key].rounds = 0;
         self.park(key, pop, one)
     }
 
