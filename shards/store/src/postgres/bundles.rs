@@ -110,7 +110,13 @@ const OPEN: Sql = Sql {
 macro_rules! append_segments {
     ($($visibility:literal: $($type:expr),+)?) => {
         Sql {
-            text: concat!("WITH ", clock!(), " ", insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?), "1"),
+            text: concat!(
+                "WITH ",
+                clock!(),
+                " ",
+                insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+                "1"
+            ),
             types: &[
                 Type::UUID,
                 Type::INT8,

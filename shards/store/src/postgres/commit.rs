@@ -207,8 +207,8 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the appends, if
-/// any has one. Returns no row if the lane's row is not as expected.
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the
+/// appends, if any has one. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
     ($($visibility:literal: $($type:expr),+)?) => {
         Sql {

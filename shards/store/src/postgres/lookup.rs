@@ -130,9 +130,9 @@ macro_rules! segment_at {
     };
 }
 
-/// The offset at which a reader begins who wants the messages of a partition from a time on, or null if no segment is older.
-/// It is never inside a transaction that was open then. Timestamps rise with offsets, and most readers ask for a recent
-/// time, so this searches from the end. With a `$condition` that is false, it reads nothing.
+/// The offset at which a reader begins who wants the messages of a partition from a time on, or null if no segment is
+/// older. It is never inside a transaction that was open then. Timestamps rise with offsets, and most readers ask for a
+/// recent time, so this searches from the end. With a `$condition` that is false, it reads nothing.
 macro_rules! offset_at_time {
     ($partition:literal, $time:literal $(, if $condition:literal)?) => {
         concat!(

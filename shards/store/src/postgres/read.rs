@@ -3,8 +3,7 @@
 //! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
-//! lie below the log's start. Messages are counted up to the
-//! [readable end](Visibility::readable_end).
+//! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end).
 
 use queen_ids::TenantId;
 use queen_log::{

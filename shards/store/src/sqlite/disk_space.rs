@@ -43,8 +43,8 @@ const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// dead letters. Jobs that free space may use as many again, which the others must leave to them.
 const SPARE_PAGES: u64 = 256;
 
-/// The same for the end of a Kafka transaction. Until then its messages can be neither consumed nor removed, so it gets more
-/// than positions do.
+/// The same for the end of a Kafka transaction. Until then its messages can be neither consumed nor removed, so it gets
+/// more than positions do.
 const ENDING_PAGES: u64 = SPARE_PAGES + SPARE_PAGES / 2;
 
 /// With fewer free pages than this, pushes fail or will soon fail.

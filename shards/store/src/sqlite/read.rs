@@ -3,8 +3,8 @@
 //! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
-//! lie below the log's start. Messages are counted up to the
-//! [readable end](Visibility::readable_end). A start by time is never inside a transaction that was open then.
+//! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end). A start by time
+//! is never inside a transaction that was open then.
 
 use std::sync::Arc;
 

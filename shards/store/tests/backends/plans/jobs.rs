@@ -140,6 +140,11 @@ impl Subject<'_> {
         self.partitions[0].queue
     }
 
+    /// The size of a job that passes all segments, of which each partition has six in the end.
+    fn all_segments(&self) -> u64 {
+        2 * self.width
+    }
+
     /// Returns the ids of the dead letters that it writes.
     async fn batches(&self) -> Vec<Uuid> {
         let commit = async |batch| self.meter.work(self.width, Work::Commit(batch)).await;
@@ -408,7 +413,7 @@ impl Subject<'_> {
         partitions.sort_unstable();
         let starts = partitions.iter().map(|&id| (id, 2)).collect();
         self.limit_size(&self.name, 20).await;
-        self.meter.admin(self.width, Admin::Trim(Trim { queue: self.queue(), partitions, limit: 40 })).await;
+        self.meter.admin(self.all_segments(), Admin::Trim(Trim { queue: self.queue(), partitions, limit: 40 })).await;
         let queue = QueueName { id: self.queue(), tenant: TENANT, name: Arc::clone(&self.name) };
         self.meter.admin(self.width, Admin::DeleteRecords(Arc::new(RecordDeletion { queue, starts }))).await;
     }
@@ -435,14 +440,14 @@ impl Subject<'_> {
         let (meter, rig) = (self.meter, self.meter.rig);
         let step = Retain { queue: self.queue(), after: 0, age_us: Some(0), consumed_age_us: Some(0), limit: 1000 };
         meter.admin(self.width, Admin::Retain(step)).await;
-        meter.admin(self.width, Admin::Reclaim { limit: 1000 }).await;
+        meter.admin(self.all_segments(), Admin::Reclaim { limit: 1000 }).await;
         rig.sql(
             "UPDATE @partition SET removable_us = 0 WHERE removable_us > 0;
             UPDATE @trace SET created_us = 0 WHERE number IN (SELECT number FROM @trace ORDER BY number LIMIT 100);
             UPDATE @key_value SET expires_us = 0 WHERE key LIKE 'm-%';
             INSERT INTO @dropped_partition SELECT gen_random_uuid(), 0 FROM generate_series(1, 50)",
         );
-        meter.admin(self.width, Admin::Reclaim { limit: 1000 }).await;
+        meter.admin(self.all_segments(), Admin::Reclaim { limit: 1000 }).await;
         meter.admin(1, Admin::Reclaim { limit: 1000 }).await;
         meter.admin(self.width, Admin::Prune { limit: self.width as u32 }).await;
         // An index also has the dead versions of the partitions' rows, one for each change above.
