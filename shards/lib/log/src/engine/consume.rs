@@ -11,6 +11,7 @@ use queen_ids::TenantId;
 use super::{Log, StepResult, operations::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
 use crate::{
     kafka::{
+        aborted::Stretch,
         batch,
         epochs::LeaderEpochs,
         request::{ConsumeEntry, ConsumeRequest, ConsumerState, PartitionBatches, PartitionError, Watermarks},
@@ -25,7 +26,7 @@ use crate::{
 /// One request has at most this many partitions read or converted at a time.
 const LOADS_MAX: u32 = 16;
 
-/// One request leaves out at most this many batches, and one more for each entry. That takes less than a millisecond.
+/// One request leaves out at most this many batches, and one more for each entry.
 const SKIPS_MAX: usize = 10_000;
 
 /// What a request may still take, and what it has taken.
@@ -143,23 +144,19 @@ impl<T: Copy> Log<T> {
                 break;
             };
             let (segment, used) = (&cached.segment, cached.key());
-            let mut max_bytes = room;
-            if let Some(filter) = filter.filter(|_| segment.has_transactions()) {
-                let mut batches =
-                    segment.batches_from(offset).take_while(|batch| batch.base() < filter.until).peekable();
-                if batches.peek().is_some_and(|&first| filter.hides(first)) {
-                    let hidden = batches.take_while(|&batch| filter.hides(batch)).take(budget.skips.max(1));
-                    let (before, last) = hidden.enumerate().last().expect("the first is hidden");
-                    budget.skips = budget.skips.saturating_sub(before + 1);
-                    (offset, skipped_in) = (last.base() + last.offsets(), Some(Arc::clone(segment)));
+            let filter = filter.filter(|_| segment.has_transactions());
+            let max_bytes = match filter.map(|filter| filter.stretch_at(segment, offset, budget.skips.max(1))) {
+                None => room,
+                Some(Stretch::Visible { bytes }) => room.min(bytes),
+                Some(Stretch::Hidden { batches, next }) => {
+                    (offset, skipped_in) = (next, Some(Arc::clone(segment)));
+                    budget.skips = budget.skips.saturating_sub(batches);
                     if budget.skips == 0 {
                         break;
                     }
                     continue;
                 }
-                max_bytes =
-                    room.min(batches.take_while(|&batch| !filter.hides(batch)).map(|batch| batch.bytes().len()).sum());
-            }
+            };
             let Some((slice, next)) = segment.slice(offset, max_bytes, !budget.has_first) else { break };
             self.cache.touch(partition, used);
             budget.note_delivery(partition, offset..next, entry.consumer);

@@ -91,10 +91,31 @@ pub(crate) struct BatchFilter<'a> {
     pub(crate) aborted: Option<&'a AbortedWindow>,
 }
 
+/// Consecutive batches of a segment that a filter treats alike.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stretch {
+    /// It lets them pass. They have this size.
+    Visible { bytes: usize },
+    /// It hides them. `next` is the offset after them.
+    Hidden { batches: usize, next: u64 },
+}
+
 impl BatchFilter<'_> {
     /// Whether a batch is a marker, or aborted.
     pub(crate) fn hides(self, batch: RecordBatch<'_>) -> bool {
         batch.is_control() || self.aborted.is_some_and(|window| window.is_aborted(batch))
+    }
+
+    /// The stretch that begins with the batch that contains `offset`. A hidden one has at most `hidden_max` batches.
+    pub(crate) fn stretch_at(self, segment: &Segment, offset: u64, hidden_max: usize) -> Stretch {
+        let batches = || segment.batches_from(offset).take_while(|batch| batch.base() < self.until);
+        match batches().take_while(|&batch| self.hides(batch)).take(hidden_max).enumerate().last() {
+            Some((before, last)) => Stretch::Hidden { batches: before + 1, next: last.base() + last.offsets() },
+            None => {
+                let visible = batches().take_while(|&batch| !self.hides(batch));
+                Stretch::Visible { bytes: visible.map(|batch| batch.bytes().len()).sum() }
+            }
+        }
     }
 
     /// The offsets of the batches that it hides in a segment, from the one that contains `from` on.
