@@ -158,10 +158,20 @@ fn judge(producers: Option<&Producers>, part: &ProducePart, role: Role) -> Judge
         (_, Role::Inside(transaction)) if is_over(transaction.serial) => Judgement::Late,
         (Verdict::OutOfOrder, _) => Judgement::Refuse(PartitionError::OutOfOrder),
         (Verdict::UnknownProducer, _) if part.has_predecessor => Judgement::Refuse(PartitionError::OutOfOrder),
-        (_, Role::Outside) if producers.is_some_and(|known| known.is_in_transaction(producer.id)) => {
+        (_, Role::Outside) if producers.is_some_and(|known| known.open_serial(producer.id).is_some()) => {
             Judgement::Refuse(PartitionError::NotInTransaction)
         }
         (Verdict::Next | Verdict::UnknownProducer, _) => Judgement::Append,
+    }
+}
+
+/// Whether the producers lack a batch or a marker that another broker has probably written.
+fn seems_stale(producers: Option<&Producers>, part: &ProducePart, role: Role) -> bool {
+    let open = || producers?.open_serial(part.batch().producer_id()?);
+    match role {
+        Role::Outside => false,
+        Role::Inside(transaction) => open().is_some_and(|serial| serial != transaction.serial),
+        Role::End(marker) => open() != Some(marker.serial),
     }
 }
 
@@ -203,6 +213,10 @@ impl<T: Copy> Log<T> {
         let row = &self.cache[partition];
         let result = match judge(row.producers.known(), part, role) {
             Judgement::Append => {
+                // A read costs less than a commit that is skipped.
+                if seems_stale(row.producers.known(), part, role) && !self.is_confirmed(key, partition) {
+                    return BatchState::InLine;
+                }
                 self.plan_batch(key, index, partition, part, role);
                 return BatchState::Committing;
             }

@@ -192,9 +192,10 @@ impl Producers {
         self.known.get(&id).and_then(|known| known.participation.as_deref().copied()).unwrap_or_default()
     }
 
-    /// Whether a producer has an open transaction.
-    pub(crate) fn is_in_transaction(&self, id: u64) -> bool {
-        !self.open.is_empty() && self.participation(id).open.is_some()
+    /// A producer's open transaction.
+    pub(crate) fn open_serial(&self, id: u64) -> Option<Serial> {
+        self.first_open()?;
+        Some(self.participation(id).open?.transaction.serial)
     }
 
     /// Whether a producer's transaction takes neither batches nor a marker any more.

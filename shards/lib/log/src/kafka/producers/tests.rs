@@ -80,7 +80,7 @@ fn a_marker_ends_the_records_of_its_transaction_and_keeps_later_ones_out() {
     assert_eq!((producers.first_open(), producers.list()[0].last_sequence), (Some(10), Some(3)));
     assert_eq!(producers.end(marker(7, 2, 4), 20, 0), Some(10..16));
     assert_eq!([4, 5].map(|serial| producers.is_over(7, serial)), [true, false]);
-    assert_eq!((producers.first_open(), producers.is_in_transaction(7)), (Some(12), false));
+    assert_eq!((producers.first_open(), producers.open_serial(7)), (Some(12), None));
     assert_eq!(producers.end(marker(9, 1, 1), 21, 0), None);
     assert!(producers.is_over(9, 1));
 }
