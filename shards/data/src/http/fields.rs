@@ -344,7 +344,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "retentionBytes",
                 Kind::Integer(0),
-                "The stored bytes beyond which a partition loses its oldest messages, consumed or not. 0, the default, is no limit.",
+                "A size limit in bytes for each partition. Above it the oldest messages are deleted, even unread ones. The default is 0, for no limit.",
             ),
             field(
                 "deadLetterQueue",
