@@ -230,6 +230,26 @@ pub fn produce_compressed(broker: &Limited, bytes: usize) -> Vec<wire::ErrorCode
     })
 }
 
+/// Gives groups more offsets than a response has room for, and returns a request for all offsets of all of them.
+fn fetch_of_all_offsets(address: std::net::SocketAddr, frame_bytes: usize) -> Vec<u8> {
+    use wire::{offset_commit as commit, offset_fetch as fetch};
+    let (metadata, offsets) = (noise(4000), PARTITIONS.min(frame_bytes / 4100));
+    let count = DATA_LIMIT as usize / 16 / (offsets * metadata.len()) + 2;
+    let groups: Vec<_> = (0..count).map(|number| format!("full{number}")).collect();
+    let partition = |partition_index| commit::RequestPartition {
+        partition_index,
+        committed_metadata: Some(&metadata),
+        ..Default::default()
+    };
+    for group_id in &groups {
+        let topics =
+            vec![commit::RequestTopic { name: TOPIC, partitions: (0..offsets as i32).map(partition).collect() }];
+        call(address, &encode(&commit::Request { group_id, topics, ..Default::default() })).expect("a response");
+    }
+    let groups = groups.iter().map(|group_id| fetch::RequestGroup { group_id, ..Default::default() }).collect();
+    encode(&fetch::Request { groups, ..Default::default() })
+}
+
 /// Sends the largest requests of a kind in every shape that `wants`, and returns how many shapes these were.
 pub fn try_largest(broker: &Limited, api: Api, wants: &dyn Fn(&str) -> bool) -> usize {
     let (address, frame_bytes) = (kafka_address(broker), broker.setting("QUEEN_KAFKA_MAX_REQUEST_BYTES"));
@@ -274,6 +294,9 @@ pub fn try_largest(broker: &Limited, api: Api, wants: &dyn Fn(&str) -> bool) -> 
     attempt("long inner", None, &|| Shape { inner: frame_bytes / 4100, text: &noise(4000), ..one }.frame(api));
     if matches!(api, Api::Produce | Api::JoinGroup | Api::SyncGroup | Api::SaslAuthenticate) {
         attempt("long bytes", None, &|| Shape { bytes: noise(frame_bytes - 1000).as_bytes(), ..one }.frame(api));
+    }
+    if api == Api::OffsetFetch {
+        attempt("all topics", None, &|| fetch_of_all_offsets(address, frame_bytes));
     }
     if api == Api::Produce {
         attempt("batches", None, &|| {

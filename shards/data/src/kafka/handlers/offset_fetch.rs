@@ -18,11 +18,14 @@ use queen_wire::kafka::{
     offset_fetch::{Request, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Hangup, Host, for_each, remove_repeats};
-use crate::kafka::{
-    groups::{UNAVAILABLE, refusal_code},
-    storage::Storage,
-    topics::{Freshness, TopicCopy},
+use super::{Call, Hangup, Host, UNCHARGED_BYTES, for_each, remove_repeats};
+use crate::{
+    kafka::{
+        groups::{UNAVAILABLE, refusal_code},
+        storage::Storage,
+        topics::{Freshness, TopicCopy},
+    },
+    net::budget::{Charge, UnsentBudget},
 };
 
 /// The first version with an error for the whole group, and the first that asks about several groups.
@@ -70,9 +73,35 @@ impl Room {
     }
 }
 
+/// The memory of the groups that are asked for all their offsets. It is only known once they are read, so it is charged to
+/// the node's budget group by group. That never waits, because other requests may be waiting for what it holds.
+#[derive(Default)]
+struct UnnamedMemory {
+    bytes: usize,
+    charge: Option<Charge>,
+}
+
+impl UnnamedMemory {
+    /// Adds a group, if the budget has room for it.
+    fn try_add(&mut self, budget: &UnsentBudget, group_bytes: usize) -> bool {
+        let bytes = self.bytes + group_bytes;
+        if bytes > UNCHARGED_BYTES {
+            // Only a single charge may be larger than the budget.
+            let had_charge = self.charge.take().is_some();
+            self.charge = budget.charge(bytes);
+            if self.charge.is_none() {
+                self.charge = had_charge.then(|| budget.charge_anyway(self.bytes));
+                return false;
+            }
+        }
+        self.bytes = bytes;
+        true
+    }
+}
+
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Result<Response<'a>, Hangup> {
     remove_repeats(&mut request.groups, |group| group.group_id);
-    let mut room = Room::whole(call);
+    let (mut room, mut unnamed) = (Room::whole(call), UnnamedMemory::default());
     let wanted = request.groups.iter().map(|group| &group.topics).chain([&request.topics]);
     let named: usize = wanted.map(|topics| count_partitions(topics.as_deref())).sum();
     if call.version < GROUP_ERROR_VERSION && named > room.offsets() {
@@ -82,12 +111,12 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     let _memory = call.reserve_bytes(named.min(room.offsets()) * OFFSET_MEMORY_BYTES).await?;
     if call.version < BATCHED_VERSION {
         let ResponseGroup { topics, error_code, .. } =
-            serve_group(call, request.group_id, request.topics, &mut room).await;
+            serve_group(call, request.group_id, request.topics, &mut room, &mut unnamed).await;
         return Ok(Response { topics, error_code, ..Response::default() });
     }
     let mut groups = Vec::new();
     for group in request.groups {
-        groups.push(serve_group(call, group.group_id, group.topics, &mut room).await);
+        groups.push(serve_group(call, group.group_id, group.topics, &mut room, &mut unnamed).await);
     }
     Ok(Response { groups, ..Response::default() })
 }
@@ -101,8 +130,9 @@ async fn serve_group<'a>(
     group: &'a str,
     wanted: Option<Vec<RequestTopic<'a>>>,
     room: &mut Room,
+    unnamed: &mut UnnamedMemory,
 ) -> ResponseGroup<'a> {
-    let (topics, error_code) = match answer(call, group, wanted.as_deref(), room).await {
+    let (topics, error_code) = match answer(call, group, wanted.as_deref(), room, unnamed).await {
         Ok(topics) => (topics, ErrorCode::NONE),
         Err(code) if call.version >= GROUP_ERROR_VERSION => (Vec::new(), code),
         Err(code) => (named_topics(wanted.as_deref().unwrap_or_default(), Stored::new(), code).collect(), code),
@@ -116,6 +146,7 @@ async fn answer<'a>(
     group: &str,
     wanted: Option<&[RequestTopic<'a>]>,
     room: &mut Room,
+    unnamed: &mut UnnamedMemory,
 ) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
     let group = call.group(group)?;
     if count_partitions(wanted) < room.offsets() {
@@ -125,6 +156,10 @@ async fn answer<'a>(
             None => fit(all_topics(stored), *room),
         };
         if let Some((topics, left)) = fitted {
+            if wanted.is_none() && !unnamed.try_add(call.kafka.host.unsent(), room.memory_bytes - left.memory_bytes) {
+                *room = Room::default();
+                return Err(UNAVAILABLE);
+            }
             *room = left;
             return Ok(topics);
         }
@@ -221,4 +256,23 @@ async fn find_all(
         copies.extend(found.map_err(refusal_code)?.map(|copy| (copy.get().row.queue.id, Rc::clone(&copy))));
     }
     Ok(copies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_offsets_of_all_topics_are_charged_while_the_budget_has_room() {
+        const GROUP_BYTES: usize = 2 * UNCHARGED_BYTES;
+        let budget = UnsentBudget::new(3 * GROUP_BYTES as u64);
+        let (mut one, mut other) = (UnnamedMemory::default(), UnnamedMemory::default());
+        assert!(one.try_add(&budget, GROUP_BYTES) && other.try_add(&budget, GROUP_BYTES));
+        assert!(!one.try_add(&budget, 2 * GROUP_BYTES));
+        assert_eq!(budget.used(), 2 * GROUP_BYTES as u64);
+        drop(other);
+        assert!(one.try_add(&budget, 9 * GROUP_BYTES), "a response that is alone may be larger than the budget");
+        drop(one);
+        assert_eq!(budget.used(), 0);
+    }
 }
