@@ -17,7 +17,7 @@ use super::{Host, Storage, client::Client, connection::RESERVED_BYTES, handlers:
 const PAUSE_MAX_MS: u64 = 30_000;
 
 /// How often a wait looks whether it is still needed. An operator may have lifted the limit.
-pub(super) const CHECK_MS: u64 = 250;
+const CHECK_MS: u64 = 250;
 
 /// What a connection has to pay.
 #[derive(Default)]
@@ -28,9 +28,15 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// No request of the connection starts before this time.
-    pub(super) fn paused_until_ms(&self) -> Millis {
-        self.paused_until_ms.get()
+    /// Whether no request of the connection may start now.
+    pub(super) fn is_paused(&self, now_ms: Millis) -> bool {
+        now_ms < self.paused_until_ms.get()
+    }
+
+    /// When a throttled connection has to look again: at the end of its pause, or at the next check if that comes first.
+    pub(super) fn wake_ms(&self, now_ms: Millis) -> Millis {
+        let check_ms = now_ms + CHECK_MS;
+        if self.is_paused(now_ms) { self.paused_until_ms.get().min(check_ms) } else { check_ms }
     }
 }
 
@@ -60,7 +66,7 @@ impl<'c, H: Host> Booking<'c, H> {
         let (debt, now_ms) = (client.kafka.storage().charge(tenant, usage), client.kafka.host.now_ms());
         let wait_ms = if client.throttle.is_in_step.get() { 0 } else { debt.before_ms };
         // The requests of a client that has closed its connection start at once, so its pause may not be over.
-        let turn_ms = client.throttle.paused_until_ms().max(now_ms + wait_ms);
+        let turn_ms = client.throttle.paused_until_ms.get().max(now_ms + wait_ms);
         Self { client, tenant, usage: Some(usage), now_ms, turn_ms, paid_ms: now_ms + debt.after_ms }
     }
 
@@ -75,7 +81,7 @@ impl<'c, H: Host> Booking<'c, H> {
                 break;
             }
             client.throttle.paused_until_ms.set(self.turn_ms);
-            Box::pin(rt::sleep_until(kafka.host.instant(self.turn_ms.min(self.now_ms + CHECK_MS)))).await;
+            Box::pin(rt::sleep_until(kafka.host.instant(client.throttle.wake_ms(self.now_ms)))).await;
             if expects_answer && client.is_leaving.get() && !kafka.host.is_stopping() {
                 return Err(Hangup::Routine("it has left while it was throttled"));
             }

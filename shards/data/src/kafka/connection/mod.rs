@@ -170,7 +170,7 @@ impl<'c, H: Host> Connection<'c, H> {
     }
 
     fn is_throttled(&self, now_ms: Millis) -> bool {
-        now_ms < self.client.throttle.paused_until_ms()
+        self.client.throttle.is_paused(now_ms)
             || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client)
     }
 
@@ -188,8 +188,7 @@ impl<'c, H: Host> Connection<'c, H> {
         if self.is_throttled(now_ms) && self.input.can_rest() {
             // Its backlog stays in the socket, where it takes no memory from other tenants.
             self.active_ms = Some(now_ms);
-            let (until_ms, check_ms) = (client.throttle.paused_until_ms(), now_ms + throttle::CHECK_MS);
-            self.pause_until(if now_ms < until_ms { until_ms.min(check_ms) } else { check_ms });
+            self.pause_until(client.throttle.wake_ms(now_ms));
             return Ok(false);
         }
         let room_bytes = match self.input.reserve() {
@@ -255,9 +254,8 @@ impl<'c, H: Host> Connection<'c, H> {
     fn start_request(&mut self, now_ms: Millis) {
         let Some(frame) = self.input.frames.front() else { return };
         let is_produce = frame.starts_with(&Api::Produce.key().to_be_bytes());
-        let paused_until_ms = self.client.throttle.paused_until_ms();
-        if now_ms < paused_until_ms && !self.client.is_leaving.get() {
-            self.pause_until(paused_until_ms);
+        if self.client.throttle.is_paused(now_ms) && !self.client.is_leaving.get() {
+            self.pause_until(self.client.throttle.wake_ms(now_ms));
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
             let start = RequestStart::now(&frame).filter(|_| !self.client.sasl.borrow().expects_bare_message());
