@@ -44,6 +44,9 @@ const VACANT_MS: u64 = 10_000;
 /// When the groups have used up their memory, one may still take this much for its assignments or to be loaded.
 const USUAL_BYTES: usize = 64 * 1024;
 
+/// How often the members of a group are in memory while they are written: here, in the snapshot, and twice in the store.
+const SNAPSHOT_COPIES: usize = 4;
+
 /// The requests for a coordinator.
 #[derive(Default)]
 pub(super) struct Mailbox {
@@ -339,7 +342,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             fence: self.fence.filter(|_| needs_fence),
             presence,
             renews_presence,
-            snapshot: writes_snapshot.then(|| self.group.snapshot()),
+            snapshot: writes_snapshot.then(|| self.snapshot()),
             offsets: mem::take(&mut self.offsets),
         };
         let written = self.unless_fenced(self.kafka.storage().write_group(&self.credential, write).await)?;
@@ -351,6 +354,17 @@ impl<'k, H: Host> Coordinator<'k, H> {
             self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
         }
         Ok(())
+    }
+
+    /// The group's snapshot, or nothing if the memory limit leaves no room to write it.
+    fn snapshot(&self) -> Vec<u8> {
+        let bytes = self.group.memory_bytes() * SNAPSHOT_COPIES;
+        if self.kafka.config.within_limit(bytes) < bytes {
+            let reason = "they are too large for the memory limit, and have to join again if the broker restarts";
+            self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
+            return Vec::new();
+        }
+        self.group.snapshot()
     }
 
     fn unless_fenced<T>(&self, result: Result<Result<T, Fenced>, Refusal>) -> Result<T, ErrorCode> {

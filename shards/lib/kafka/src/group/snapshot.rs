@@ -35,10 +35,11 @@ impl<T: Copy> Group<T> {
 
     /// The group's snapshot, or nothing if no member could come back. It is smaller than [`Self::memory_bytes`].
     pub fn snapshot(&self) -> Vec<u8> {
-        let (members, mut out) = (Vec::from_iter(self.members.iter().filter(|member| member.can_return())), Vec::new());
+        let members = Vec::from_iter(self.members.iter().filter(|member| member.can_return()));
         if members.is_empty() {
-            return out;
+            return Vec::new();
         }
+        let mut out = Vec::with_capacity(self.memory_bytes());
         out.put_slice(&[FORMAT, u8::from(self.state() == GroupState::Stable)]);
         out.put_i32(self.generation);
         for text in [&*self.protocol_type, &*self.protocol_name, &*self.leader] {
