@@ -12,7 +12,7 @@ from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, token
 from kafka_batches import batch
 from kafka_node import SASL
-from kafka_wire import LATEST, TOPIC, encode, frame, ok, produce_request, produced
+from kafka_wire import LATEST, TOPIC, encode, frame, metadata_request, ok, produce_request, produced
 
 TOKEN = token(role="admin", tenant_id=TENANTS[0])
 # Records a second. Twice as many may come at once.
@@ -178,6 +178,31 @@ def test_waiting_requests_are_stored_when_the_broker_stops(node):
     ok(produced(waiting.receive())[0])
     node.restart()
     assert node.connect(TOKEN).values()[1:] == [b"a", b"a"]
+
+
+def send_backlog_and_leave(node, values, *between):
+    """Sends more without acks than the broker reads at once, with other requests early in the backlog."""
+    wire, backlog = node.connect(TOKEN), requests(values, 10, acks=0)
+    ahead = BURST // 10 + 20
+    wire.send(*backlog[:ahead], *between, *backlog[ahead : ahead + 10], *between, *backlog[ahead + 10 :])
+    wire.socket.close()
+
+
+def test_the_backlog_of_a_client_without_acks_is_stored_although_its_answers_cannot_be_sent(node):
+    # They have to fit into the broker's socket: the first answer makes the client's kernel drop what it has not sent.
+    values = [b"x"] * 2 * BURST
+    send_backlog_and_leave(node, values, metadata_request([TOPIC]))
+    eventually("all records", lambda: end(node) == len(values))
+
+
+def test_the_backlog_of_a_client_without_acks_is_stored_when_the_broker_stops(node):
+    limit(node, {"maxMsgsPerSec": 50})
+    values = numbers(2 * BURST)
+    send_backlog_and_leave(node, values)
+    eventually("a pause", lambda: end(node) > 100)
+    assert node.stop() == 0
+    node.restart()
+    assert node.connect(TOKEN).values() == values
 
 
 def test_the_backlog_of_throttled_clients_stays_in_their_sockets(node):

@@ -25,9 +25,15 @@ pub(super) struct Throttle {
     paused_until_ms: Cell<Millis>,
     /// Whether it has produced, and its last pause covers all that its tenant owed then.
     is_in_step: Cell<bool>,
+    has_delayed_unacked: Cell<bool>,
 }
 
 impl Throttle {
+    /// Whether a request with `acks=0` has been delayed. Then records that the client takes for sent may wait in the socket.
+    pub(super) fn has_delayed_unacked(&self) -> bool {
+        self.has_delayed_unacked.get()
+    }
+
     /// Whether no request of the connection may start now.
     pub(super) fn is_paused(&self, now_ms: Millis) -> bool {
         now_ms < self.paused_until_ms.get()
@@ -76,6 +82,9 @@ impl<'c, H: Host> Booking<'c, H> {
     /// The client expects an answer, and has left. It will send the batches again, so they must not be stored.
     pub(super) async fn wait_for_turn(&mut self, frame_bytes: usize, expects_answer: bool) -> Result<(), Hangup> {
         let (client, kafka) = (self.client, self.client.kafka);
+        if !expects_answer && self.now_ms < self.paid_ms {
+            client.throttle.has_delayed_unacked.set(true);
+        }
         while self.now_ms < self.turn_ms {
             if kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short() {
                 break;

@@ -56,6 +56,9 @@ const MEMORY_CHECK_MS: u64 = 5;
 /// How long a client has to read its last response. Some lose it if the connection closes at once.
 const LINGER: Duration = Duration::from_millis(100);
 
+/// How long a stopping broker goes on reading from a producer with `acks=0` that it has delayed.
+const BACKLOG_MS: u64 = 2000;
+
 /// Rounds of reading, handling and writing before other tasks get their turn.
 const ROUNDS_PER_TURN: usize = 8;
 
@@ -76,6 +79,8 @@ struct Connection<'c, H: Host> {
     active_ms: Option<Millis>,
     /// When the incomplete frame began.
     partial_since_ms: Millis,
+    /// When it stops reading, once the broker stops.
+    last_read_ms: Option<Millis>,
     /// The timer for timeouts, and a precise one for the end of a pause.
     timeout: Rc<Slot>,
     pause: Deadline,
@@ -97,6 +102,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
         opened_ms: kafka.host.now_ms(),
         active_ms: None,
         partial_since_ms: 0,
+        last_read_ms: None,
         timeout,
         pause: Deadline::new(),
         has_final_response: false,
@@ -118,7 +124,10 @@ impl<'c, H: Host> Connection<'c, H> {
         let host = self.client.kafka.host();
         let now_ms = host.now_ms();
         if host.is_stopping() {
-            self.client.is_leaving.set(true);
+            let backlog_ms = if self.client.throttle.has_delayed_unacked() { BACKLOG_MS } else { 0 };
+            if *self.last_read_ms.get_or_insert(now_ms + backlog_ms) <= now_ms {
+                self.client.is_leaving.set(true);
+            }
         }
         for _ in 0..ROUNDS_PER_TURN {
             self.pause.set(None);
@@ -134,7 +143,8 @@ impl<'c, H: Host> Connection<'c, H> {
             if due_ms <= now_ms {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            self.timeout.arm(due_ms, cx);
+            let last_read_ms = self.last_read_ms.filter(|&last_ms| now_ms < last_ms);
+            self.timeout.arm(due_ms.min(last_read_ms.unwrap_or(due_ms)), cx);
             if self.pause.poll(cx).is_pending() {
                 return Poll::Pending;
             }
@@ -170,8 +180,9 @@ impl<'c, H: Host> Connection<'c, H> {
     }
 
     fn is_throttled(&self, now_ms: Millis) -> bool {
-        self.client.throttle.is_paused(now_ms)
-            || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client)
+        let has_to_wait = self.client.throttle.is_paused(now_ms)
+            || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client);
+        has_to_wait && self.last_read_ms.is_none()
     }
 
     /// Reads once, if there is room. Returns whether anything has happened.
@@ -254,7 +265,7 @@ impl<'c, H: Host> Connection<'c, H> {
     fn start_request(&mut self, now_ms: Millis) {
         let Some(frame) = self.input.frames.front() else { return };
         let is_produce = frame.starts_with(&Api::Produce.key().to_be_bytes());
-        if self.client.throttle.is_paused(now_ms) && !self.client.is_leaving.get() {
+        if self.client.throttle.is_paused(now_ms) && !self.client.is_leaving.get() && self.last_read_ms.is_none() {
             self.pause_until(self.client.throttle.wake_ms(now_ms));
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
@@ -302,11 +313,17 @@ impl<'c, H: Host> Connection<'c, H> {
 
     /// Writes once. Returns whether the socket has taken anything.
     fn write(&mut self, cx: &mut Context<'_>, now_ms: Millis) -> io::Result<bool> {
-        let has_written = !self.output.is_empty() && self.output.poll_write(cx, &mut self.stream)?.is_ready();
-        if has_written {
-            self.active_ms = Some(now_ms);
+        if self.output.is_empty() {
+            return Ok(false);
         }
-        Ok(has_written)
+        match self.output.poll_write(cx, &mut self.stream) {
+            Poll::Pending => return Ok(false),
+            // The client has gone, but the rest of its records may still be read.
+            Poll::Ready(Err(_)) if self.client.throttle.has_delayed_unacked() => self.output = Output::default(),
+            Poll::Ready(written) => written?,
+        }
+        self.active_ms = Some(now_ms);
+        Ok(true)
     }
 
     /// Waits a moment for the client to close too. Closing with unread input would reset the connection, and the kernel
