@@ -82,7 +82,7 @@ class Node(Broker):
         return self.call("POST", "push", {"items": items})[0]["offset"]
 
     def pop(self, query="autoAck=true", group="readers"):
-        popped = self.call("GET", f"pop/queue/{TOPIC}?group={group}&subscriptionMode=all&{query}")
+        popped = self.call("GET", f"pop/queue/{TOPIC}?consumerGroup={group}&subscriptionMode=all&{query}")
         return popped["messages"] if popped else []
 
     def metric(self, name):

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	. "clients/cli"
@@ -47,12 +48,16 @@ func read(topic string, partitions, count int32) {
 		offsets[partition] = kgo.NewOffset().AtStart()
 	}
 	client := connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: offsets}))
-	for _, record := range poll(client, count) {
-		fmt.Printf("%d %d %s %s", record.Partition, record.Offset, record.Key, record.Value)
-		for _, header := range record.Headers {
-			fmt.Printf(" %s=%s", header.Key, header.Value)
+	// Each record is printed when it comes, because a test may wait for it before it writes the next.
+	for count > 0 {
+		for _, record := range poll(client, 1) {
+			fmt.Printf("%d %d %s %s", record.Partition, record.Offset, record.Key, record.Value)
+			for _, header := range record.Headers {
+				fmt.Printf(" %s=%s", header.Key, header.Value)
+			}
+			fmt.Println()
+			count--
 		}
-		fmt.Println()
 	}
 }
 
@@ -68,7 +73,10 @@ func consume(topic, group string, count int32) {
 func poll(client *kgo.Client, count int32) (records []*kgo.Record) {
 	for len(records) < int(count) {
 		fetches := client.PollFetches(ctx)
-		Check(fetches.Err())
+		// With this error the client tells that it has gone back to where the broker has lost records. It goes on.
+		if loss := (*kgo.ErrDataLoss)(nil); !errors.As(fetches.Err(), &loss) {
+			Check(fetches.Err())
+		}
 		records = append(records, fetches.Records()...)
 	}
 	return records
