@@ -129,16 +129,16 @@ pub(crate) trait Storage: 'static {
         options: QueueOptions,
     ) -> Result<Option<QueueId>, Refusal>;
 
-    /// Changes the options of this very queue, unless it has been deleted.
+    /// Changes the options of this very queue. Returns `false` if it has been deleted, or the patch does not fit.
     async fn configure_topic(
         &self,
         credential: &Credential,
         queue: QueueRow,
         patch: OptionsPatch,
-    ) -> Result<(), Refusal>;
+    ) -> Result<bool, Refusal>;
 
-    /// Deletes a queue with its records and offsets.
-    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;
+    /// Deletes a queue with its records and offsets. Returns whether there was one.
+    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<bool, Refusal>;
 
     /// Moves the starts of a topic's partitions. Returns the starts of those that exist, in order.
     async fn delete_records(

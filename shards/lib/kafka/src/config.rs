@@ -310,7 +310,7 @@ pub fn with_retention_ms(options: QueueOptions, retention_ms: Option<u64>) -> Qu
     patch.apply(&options, "", "").0
 }
 
-/// The patch for a change of a queue's configs. It names only what changes, so that concurrent changes add up.
+/// The patch for a change of a queue's configs. It is only right for these options, because retention depends on several.
 ///
 /// # Errors
 /// The error of `change`.

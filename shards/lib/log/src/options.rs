@@ -103,6 +103,8 @@ pub enum Indexing {
 /// Changes of [`TopicOptions`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicPatch {
+    /// The options that the whole patch was computed from, if it is only right for those.
+    pub based_on: Option<Box<QueueOptions>>,
     /// The number of partitions, if it is higher than before.
     pub partitions: Option<u32>,
     /// The number of partitions, unless the queue has one.
@@ -272,6 +274,17 @@ pub struct OptionsPatch {
 }
 
 impl OptionsPatch {
+    /// Whether it may be applied to these options: what Kafka's clients can change is still as it [was](TopicPatch::based_on).
+    #[must_use]
+    pub fn fits(&self, options: &QueueOptions) -> bool {
+        let retention =
+            |of: &QueueOptions| (of.retention_enabled, of.retention_s, of.completed_retention_s, of.retention_bytes);
+        self.topic.based_on.as_deref().is_none_or(|before| {
+            (before.topic.partitions, &before.topic.configs) == (options.topic.partitions, &options.topic.configs)
+                && retention(before) == retention(options)
+        })
+    }
+
     /// Applies the changes. Returns the new options, namespace and task.
     #[must_use]
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {

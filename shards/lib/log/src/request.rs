@@ -58,7 +58,8 @@ pub enum Request {
         /// Its options.
         options: Box<QueueOptions>,
     },
-    /// Change the options of this very queue. If it has been deleted, the answer is [`Answer::Topic`] without one.
+    /// Change the options of this very queue. If it has been deleted or the patch does not [fit](OptionsPatch::fits), the
+    /// answer is [`Answer::Topic`] without one.
     ConfigureTopic(Box<QueueRow>, Box<OptionsPatch>),
     /// Create a queue or change its options.
     Configure {

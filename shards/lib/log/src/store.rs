@@ -431,7 +431,8 @@ pub enum Admin {
     Configure {
         /// Its id, if it is created.
         id: QueueId,
-        /// Whether it has to exist already, with that id. If it does not, the outcome is [`AdminOutcome::QueueGone`].
+        /// Whether it has to exist already, with that id. If it does not, the outcome is [`AdminOutcome::Outdated`], as
+        /// for a patch that does not [fit](OptionsPatch::fits).
         must_exist: bool,
         /// The tenant.
         tenant: TenantId,
@@ -491,8 +492,8 @@ pub enum Admin {
 pub enum AdminOutcome {
     /// The queue as it is now, and its groups.
     Configured(QueueRow, Vec<GroupRow>),
-    /// The queue to configure has been deleted.
-    QueueGone,
+    /// Nothing is changed, because the queue to configure has been deleted or changed meanwhile.
+    Outdated,
     /// The id of the deleted queue, or `None` if it did not exist.
     Deleted(Option<QueueId>),
     /// The cursors with extended leases, as they are now.

@@ -133,7 +133,7 @@ async fn configure(
     loop {
         let rows = session.query(&REVISION, &[&Id::from(tenant), &name]).await?;
         if must_exist && rows.first().map(|row| values::id(row, 0)).transpose()? != Some(id) {
-            return Ok(AdminOutcome::QueueGone);
+            return Ok(AdminOutcome::Outdated);
         }
         let changed = match rows.first() {
             None => {
@@ -143,6 +143,9 @@ async fn configure(
             }
             Some(row) => {
                 let (old, revision): (_, i64) = (values::queue(row, 0)?, get(row, 7)?);
+                if !patch.fits(&old.options) {
+                    return Ok(AdminOutcome::Outdated);
+                }
                 let (options, namespace, task) = patch.clone().apply(&old.options, &old.namespace, &old.task);
                 let (retains, options) = (options_text::retains(&options), options_text::write(&options));
                 let parameters: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =

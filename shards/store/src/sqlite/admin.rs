@@ -4,6 +4,7 @@ use queen_ids::TenantId;
 use queen_log::{
     id::{LeaseId, QueueId},
     options::{OptionsPatch, QueueOptions},
+    row::QueueRow,
     store::{Admin, AdminOutcome},
 };
 use rusqlite::{Connection, Error, OptionalExtension, Result, params};
@@ -19,8 +20,9 @@ use crate::{options_text, random};
 pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
     match admin {
         Admin::Configure { id, must_exist, tenant, name, patch } => {
-            if *must_exist && columns::queue_named(connection, *tenant, name)?.is_none_or(|queue| queue.id != *id) {
-                return Ok(AdminOutcome::QueueGone);
+            let is_meant = |queue: QueueRow| queue.id == *id && patch.fits(&queue.options);
+            if *must_exist && !columns::queue_named(connection, *tenant, name)?.is_some_and(is_meant) {
+                return Ok(AdminOutcome::Outdated);
             }
             configure(connection, *id, *tenant, name, patch, now_us)
         }

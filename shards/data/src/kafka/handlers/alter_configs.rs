@@ -3,12 +3,10 @@
 use queen_kafka::{
     KafkaError,
     config::{self, Configs},
-    topic::TopicRef,
 };
 use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_configs as incremental};
 
 use super::{Call, Host, describe_configs::TOPIC, for_each, remove_repeats};
-use crate::kafka::topics::Freshness;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
     let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
@@ -48,7 +46,7 @@ async fn alter(
     (resource_type, name): (i8, &str),
     has_repeats: bool,
     validate_only: bool,
-    change: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
+    change: impl Fn(&mut Configs) -> Result<(), KafkaError>,
 ) -> Result<(), KafkaError> {
     call.authorize()?;
     if has_repeats {
@@ -63,11 +61,9 @@ async fn alter(
             "Only topics can be altered; the broker's settings are environment variables",
         ));
     }
-    let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
-    let patch = config::patch(&topic.get().row.queue.options, |configs| {
-        config::change_with_default_retention(configs, call.kafka.config.default_retention_ms, change)
-    })?;
-    if validate_only { Ok(()) } else { call.configure(&topic, patch).await }
+    let default_ms = call.kafka.config.default_retention_ms;
+    let change = |configs: &mut Configs| config::change_with_default_retention(configs, default_ms, &change);
+    call.configure(name, validate_only, |topic| config::patch(&topic.get().row.queue.options, change)).await
 }
 
 fn describe((resource_type, name): (i8, &str), altered: Result<(), KafkaError>) -> whole::ResponseResource<'_> {

@@ -1,21 +1,21 @@
 //! CreatePartitions: raises the width of topics. The new partitions get their rows with their first records.
 
-use queen_kafka::{KafkaError, assignment, topic::TopicRef};
-use queen_log::options::{Indexing, TopicPatch};
+use queen_kafka::{KafkaError, assignment};
+use queen_log::options::{Indexing, OptionsPatch, TopicPatch};
 use queen_wire::kafka::{
     ErrorCode,
     create_partitions::{Request, RequestTopic, Response, ResponseTopic},
 };
 
 use super::{Call, Host, check_change, create_topics::check_width, for_each, remove_repeats};
-use crate::kafka::topics::Freshness;
+use crate::kafka::topics::TopicCopy;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
     let results = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let grown = async {
             check_change(call, place, repeated.contains(topic.name))?;
-            grow(call, topic, request.validate_only).await
+            call.configure(topic.name, request.validate_only, |copy| grow(call, topic, copy)).await
         };
         let error = grown.await.err().unwrap_or_default();
         ResponseTopic { name: topic.name.into(), error_code: error.code, error_message: error.message }
@@ -23,9 +23,8 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     Response { throttle_time_ms: 0, results: results.await }
 }
 
-async fn grow(call: Call<'_, impl Host>, topic: &RequestTopic<'_>, validate_only: bool) -> Result<(), KafkaError> {
+fn grow(call: Call<'_, impl Host>, topic: &RequestTopic<'_>, copy: &TopicCopy) -> Result<OptionsPatch, KafkaError> {
     let RequestTopic { name, count, .. } = *topic;
-    let copy = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
     let (width, indexing) = (copy.get().width().cast_signed(), copy.get().row.indexing());
     let invalid = |message: &str| Err(KafkaError::new(ErrorCode::INVALID_PARTITIONS, message));
     if count == width {
@@ -42,5 +41,5 @@ async fn grow(call: Call<'_, impl Host>, topic: &RequestTopic<'_>, validate_only
     let patch = TopicPatch { partitions: Some(check_width(count)?), ..TopicPatch::default() };
     let assignments = topic.assignments.as_deref().unwrap_or_default();
     assignment::check_added(assignments, (count - width) as usize, &call.kafka.view().cluster)?;
-    if validate_only { Ok(()) } else { call.configure(&copy, patch.into()).await }
+    Ok(patch.into())
 }

@@ -39,7 +39,7 @@ async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow,
     let found = call.kafka.topics.row(&call.credential(), topic).await;
     let row = found.map_err(|refusal| call.refused(refusal))?.ok_or_else(|| topic.unknown())?;
     let deleted = call.storage().delete_topic(&call.credential(), row.name.clone()).await;
-    deleted.map_err(|refusal| call.refused(refusal))?;
+    let has_deleted = deleted.map_err(|refusal| call.refused(refusal))?;
     call.kafka.topics.forget(&row);
-    Ok(row)
+    if has_deleted { Ok(row) } else { Err(topic.unknown().into()) }
 }

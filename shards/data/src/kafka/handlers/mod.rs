@@ -56,6 +56,9 @@ use crate::{audit::AUDIT_TARGET, net::budget::Charge};
 /// The maximum number of topics or groups that one request creates or deletes.
 const CHANGES_MAX: usize = 10_000;
 
+/// How often a change of a topic is planned, if others keep coming first.
+const CONFIGURE_ATTEMPTS_MAX: usize = 100;
+
 const GROUP_CHARS_MAX: usize = 255;
 
 /// Responses up to this size do not count towards the node's budget for unsent ones.
@@ -279,14 +282,29 @@ impl<'c, H: Host> Call<'c, H> {
         if has_all { Ok(copy) } else { self.topic(topic, Freshness::Confirmed).await }
     }
 
-    /// Changes the options of a topic. The client's next request sees the change.
-    async fn configure(self, topic: &TopicCopy, patch: OptionsPatch) -> Result<(), KafkaError> {
-        let queue = topic.get().row.queue.clone();
-        let name = queue.name.clone();
-        let configured = self.storage().configure_topic(&self.credential(), queue, patch).await;
-        configured.map_err(|refusal| self.refused(refusal))?;
-        self.audit(&name, ErrorCode::NONE);
-        self.topic(&TopicRef::Name(name), Freshness::Confirmed).await.map(drop)
+    /// Changes the options of a topic by the patch that `plan` makes for it. If another request changes them first, it
+    /// plans again. The client's next request sees the change.
+    async fn configure(
+        self,
+        name: &str,
+        validate_only: bool,
+        plan: impl Fn(&TopicCopy) -> Result<OptionsPatch, KafkaError>,
+    ) -> Result<(), KafkaError> {
+        let topic = TopicRef::Name(name.into());
+        for _ in 0..CONFIGURE_ATTEMPTS_MAX {
+            let copy = self.topic(&topic, Freshness::Confirmed).await?;
+            let (mut patch, queue) = (plan(&copy)?, copy.get().row.queue.clone());
+            if validate_only {
+                return Ok(());
+            }
+            patch.topic.based_on = Some(Box::new(queue.options.clone()));
+            let configured = self.storage().configure_topic(&self.credential(), queue, patch).await;
+            if configured.map_err(|refusal| self.refused(refusal))? {
+                self.audit(name, ErrorCode::NONE);
+                return self.topic(&topic, Freshness::Confirmed).await.map(drop);
+            }
+        }
+        Err(KafkaError::new(ErrorCode::REQUEST_TIMED_OUT, "Other requests keep changing this topic; try again"))
     }
 
     /// The group with this name, if the client may make this kind of request.

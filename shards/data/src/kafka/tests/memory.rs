@@ -241,23 +241,22 @@ impl Storage for Memory {
         credential: &Credential,
         queue: QueueRow,
         patch: OptionsPatch,
-    ) -> Result<(), Refusal> {
+    ) -> Result<bool, Refusal> {
         let mut state = self.begin("configure_topic", credential)?;
         let version = state.next_version();
-        if let Some(topic) = state.topics.values_mut().find(|topic| topic.row.id == queue.id) {
-            topic.row.options = patch.apply(&topic.row.options, "", "").0;
-            (topic.version, topic.metadata_version) = (version, version);
-        }
-        Ok(())
+        let topic = state.topics.values_mut().find(|topic| topic.row.id == queue.id && patch.fits(&topic.row.options));
+        let Some(topic) = topic else { return Ok(false) };
+        topic.row.options = patch.apply(&topic.row.options, "", "").0;
+        (topic.version, topic.metadata_version) = (version, version);
+        Ok(true)
     }
 
-    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
+    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<bool, Refusal> {
         let mut state = self.begin("delete_topic", credential)?;
         state.next_version();
-        if let Some(topic) = state.topics.remove(&(credential.tenant, name)) {
-            state.groups.values_mut().for_each(|group| group.offsets.retain(|offsets| offsets.queue != topic.row.id));
-        }
-        Ok(())
+        let Some(topic) = state.topics.remove(&(credential.tenant, name)) else { return Ok(false) };
+        state.groups.values_mut().for_each(|group| group.offsets.retain(|offsets| offsets.queue != topic.row.id));
+        Ok(true)
     }
 
     async fn delete_records(

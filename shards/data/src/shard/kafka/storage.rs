@@ -114,12 +114,14 @@ impl Storage for StoreRole {
         }
     }
 
-    async fn configure_topic(&self, _: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<(), Refusal> {
-        self.ask(Request::ConfigureTopic(queue.into(), patch.into())).await.map(drop)
+    async fn configure_topic(&self, _: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<bool, Refusal> {
+        let answer = self.ask(Request::ConfigureTopic(queue.into(), patch.into())).await?;
+        Ok(matches!(answer, Answer::Configured(_)))
     }
 
-    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
-        self.ask(Request::Delete { tenant: credential.tenant, queue: name }).await.map(drop)
+    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<bool, Refusal> {
+        let answer = self.ask(Request::Delete { tenant: credential.tenant, queue: name }).await?;
+        Ok(matches!(answer, Answer::Deleted(true)))
     }
 
     async fn delete_records(&self, _: &Credential, deletion: RecordDeletion) -> Result<Vec<StartChange>, Refusal> {

@@ -36,7 +36,7 @@ impl<T: Copy> Log<T> {
                 self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
                 self.finish(key, Answer::Configured(row));
             }
-            AdminOutcome::QueueGone => self.finish(key, Answer::Topic(None)),
+            AdminOutcome::Outdated => self.finish(key, Answer::Topic(None)),
             AdminOutcome::Deleted(id) => {
                 if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {
                     let news = News::Deleted { tenant: *tenant, queue: Arc::clone(name) };

@@ -307,7 +307,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Topic(op), due_us)
             }
             Request::CreateTopic { tenant, name, options } => {
-                (Kind::CreateTopic(CreateTopicOp { tenant, name, options, id: None }), due_us)
+                (Kind::CreateTopic(CreateTopicOp { tenant, name, options, ids: Vec::new() }), due_us)
             }
             Request::CreatePartitions(tenant, partitions) => (Kind::CreatePartitions(tenant, partitions), due_us),
             Request::KafkaGroups(job) => (Kind::Admin(Admin::KafkaGroups(Arc::new(job))), due_us),

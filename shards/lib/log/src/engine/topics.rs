@@ -119,16 +119,17 @@ pub(super) struct CreateTopicOp {
     pub(super) tenant: TenantId,
     pub(super) name: Arc<str>,
     pub(super) options: Box<QueueOptions>,
-    /// The id that the queue has if this request has created it. `None` until it has tried.
-    pub(super) id: Option<QueueId>,
+    /// The ids with which it has tried to create the queue. It tries again if the queue has left the cache meanwhile.
+    pub(super) ids: Vec<QueueId>,
 }
 
 impl<T: Copy> Log<T> {
     pub(super) fn step_create_topic(&mut self, key: OpKey, op: &mut CreateTopicOp) -> StepResult {
-        if let (Some(id), Some(queue)) = (op.id, self.cache.queue(op.tenant, &op.name)) {
-            return StepResult::Answer(Answer::TopicCreated((self.cache[queue].row.id == id).then_some(id)));
+        if let Some(queue) = self.cache.queue(op.tenant, &op.name).filter(|_| !op.ids.is_empty()) {
+            let id = self.cache[queue].row.id;
+            return StepResult::Answer(Answer::TopicCreated(op.ids.contains(&id).then_some(id)));
         }
-        op.id = self.create_queue(key, op.tenant, &op.name, (*op.options).clone());
+        op.ids.extend(self.create_queue(key, op.tenant, &op.name, (*op.options).clone()));
         StepResult::Pending
     }
 

@@ -565,7 +565,7 @@ impl Store {
 
     fn admin(&mut self, admin: &Admin, now_us: i64) -> AdminOutcome {
         match admin {
-            Admin::Configure { id, must_exist: true, .. } if !self.queues.contains_key(id) => AdminOutcome::QueueGone,
+            Admin::Configure { id, must_exist: true, .. } if !self.queues.contains_key(id) => AdminOutcome::Outdated,
             Admin::Configure { id, tenant, name, patch, .. } => {
                 let before = self.queue(*tenant, name).cloned();
                 let id = before.as_ref().map_or(*id, |row| row.id);

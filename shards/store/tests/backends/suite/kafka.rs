@@ -84,8 +84,8 @@ pub async fn configuring_a_topic_neither_brings_it_back_nor_changes_its_successo
     let configure = Admin::Configure { id, must_exist: true, tenant: TENANT, name: "q".into(), patch: Box::default() };
     assert!(matches!(rig.admin(configure.clone()).await, AdminOutcome::Configured(..)));
     rig.admin(Admin::Delete { tenant: TENANT, name: "q".into() }).await;
-    assert_eq!(rig.admin(configure.clone()).await, AdminOutcome::QueueGone);
+    assert_eq!(rig.admin(configure.clone()).await, AdminOutcome::Outdated);
     assert_eq!(rig.count("SELECT count(*) FROM @queue"), 0);
     rig.partition("q").await;
-    assert_eq!(rig.admin(configure).await, AdminOutcome::QueueGone);
+    assert_eq!(rig.admin(configure).await, AdminOutcome::Outdated);
 }
