@@ -7,10 +7,7 @@
 //! only written if what it has read is still there. Locks come in this order: groups, the transaction's row, cursors,
 //! registrations. A group's staged offsets change only under the lock on its row, unless their queue is gone.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use queen_ids::TenantId;
@@ -351,7 +348,7 @@ async fn plan_ends(
     let mut columns = Columns::default();
     columns.add_transactional_ids(ends.iter().map(|(id, ..)| id));
     columns.add(ends, |(_, serial, _)| serial.cast_signed());
-    let mut groups: BTreeMap<(TenantId, Arc<str>), (Vec<OffsetWrite>, BTreeSet<StagedKey>)> = BTreeMap::new();
+    let mut groups: BTreeMap<_, (Vec<_>, BTreeSet<_>)> = BTreeMap::new();
     for row in &session.query(&OF_TRANSACTIONS, &columns.after(&[])).await? {
         let ((id, _, decision), (queue, index, number)) = (&ends[count(row, 8)? as usize], staged_key(row)?);
         let (offsets, staged) = groups.entry((id.tenant, text(row, 7)?)).or_default();

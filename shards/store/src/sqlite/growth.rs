@@ -11,15 +11,18 @@ use queen_log::{
     browse::MessageList,
     groups::{GroupAction, GroupChange, GroupStep, SeekTarget},
     id::Uuid,
-    kafka::groups::{GroupId, GroupJob},
+    kafka::{
+        groups::{GroupId, GroupJob},
+        transactions::{Decision, TransactionJob, TransactionalId},
+    },
     key::KeyRange,
     letter::{LetterPlace, LetterSelection},
     read::Read,
-    store::Admin,
+    store::{Admin, Load},
 };
 use rusqlite::{Connection, Result};
 
-use super::{Sqlite, admin, keys, read, usage};
+use super::{Sqlite, admin, keys, load, read, reclaim, usage};
 
 const TENANT: TenantId = TenantId([1; 16]);
 
@@ -125,4 +128,45 @@ fn a_job_for_a_group_or_a_late_page_reads_no_rows_before_it() {
         meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
     }
     meter.assert_cheap(&"usage", |connection| usage::load(connection, Some(TenantId(*b"0000000000004000")), 10));
+}
+
+/// The partition of `small` gets as many segments, each with an aborted transaction.
+const TRANSACTIONS: &str = "
+    INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+        SELECT CAST('0000000000000001' AS BLOB), n - 1, n, n, 0, x'', x'' FROM other;
+    INSERT INTO segment_visibility SELECT partition_id, base, next, 0, next FROM segment;
+    INSERT INTO aborted_range SELECT partition_id, base, base, 1, next FROM segment;
+    UPDATE partition SET log_start = 5 WHERE name = '1';
+    INSERT INTO kafka_transaction
+        SELECT tenant, n, NULL, 1, n, 0, NULL, NULL, 0, n, 0, 1, 'committed', 1, n, n, '[]', '[]' FROM other;
+    INSERT INTO kafka_staged_offset SELECT n, tenant, n, id, 0, n, 1, NULL, 0, -1, '' FROM other";
+
+#[test]
+fn a_job_reads_no_other_transactions_and_no_older_segments() {
+    let meter = Meter::new();
+    meter.connection.execute_batch(TRANSACTIONS).unwrap();
+    let (tenant, queue, partition) = (TENANT, Arc::<str>::from("small"), Uuid(*b"0000000000000001"));
+    let id = TransactionalId { tenant, name: "999".into() };
+    let jobs = [
+        TransactionJob::Read(vec![id.clone()]),
+        TransactionJob::EndOffsets(vec![(id, 1, Decision::Commit)]),
+        TransactionJob::Unfinished,
+        TransactionJob::List(tenant, Some("99".into())),
+    ];
+    let action = GroupAction::Seek { partition: None, to: SeekTarget::End };
+    let change = GroupChange { tenant, group: "g".into(), queue: Some(Arc::clone(&queue)), action };
+    let others = [
+        Admin::KafkaGroups(Arc::new(GroupJob::Unstable(GroupId { tenant, name: "99".into() }))),
+        Admin::Group(GroupStep { change, after: None, limit: 1 }),
+        Admin::Prune { limit: 10 },
+    ];
+    for job in jobs.map(|job| Admin::KafkaTransactions(Arc::new(job))).into_iter().chain(others) {
+        meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
+    }
+    for job in [Load::Aborted { partition, from: 4990 }, Load::OffsetAt { partition, stamp_us: 4990 }] {
+        meter.assert_cheap(&job, |connection| load::load(connection, &job, 0, 0));
+    }
+    let depth = Read::Depth { tenant, queue, group: Some("g".into()) };
+    meter.assert_cheap(&depth, |connection| read::read(connection, &depth, 0, 0));
+    meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
 }

@@ -6,7 +6,7 @@ use queen_ids::TenantId;
 use queen_log::{
     groups::{GroupAction, GroupChange, GroupStep},
     kafka::{
-        groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
+        groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetRow, OffsetWrite, Presence},
         request::PartitionKey,
         transactions::{
             Decision::{self, Abort, Commit},
@@ -215,7 +215,7 @@ pub async fn committed(rig: &Rig) -> (String, Option<CommittedOffset>) {
         panic!("none")
     };
     let Some(queue) = queues.first() else { return Default::default() };
-    (queue.ranges.to_string(), queue.cursors.first().and_then(|row| row.committed()))
+    (queue.ranges.to_string(), queue.cursors.first().and_then(OffsetRow::committed))
 }
 
 pub async fn open(rig: &Rig, names: &[&str]) {
