@@ -49,13 +49,14 @@ pub struct Broker {
 #[derive(Clone, Copy)]
 pub struct Setup {
     pub brokers: usize,
+    pub cache_bytes_min: usize,
     pub has_retention: bool,
     pub transactions_open_max: usize,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { brokers: 2, has_retention: false, transactions_open_max: 100 }
+        Self { brokers: 2, cache_bytes_min: 500, has_retention: false, transactions_open_max: 100 }
     }
 }
 
@@ -106,7 +107,7 @@ impl Cluster {
     fn new_broker(&mut self) -> Broker {
         let mut log = Log::new(LogConfig {
             // Small, so that segments are often not cached.
-            cache_bytes: 500 + self.random.below(20_000),
+            cache_bytes: self.setup.cache_bytes_min + self.random.below(20_000),
             commits_max: 1 + self.random.below(4),
             ops_max: 10_000,
             timeout_us: 10 * SECOND_US,

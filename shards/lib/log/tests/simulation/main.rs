@@ -13,6 +13,7 @@ mod directed;
 mod epochs;
 mod exactly_once;
 mod expiries;
+mod finisher;
 mod kafka;
 mod letters;
 mod retention;

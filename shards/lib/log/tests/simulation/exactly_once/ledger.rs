@@ -173,7 +173,8 @@ impl Ledger {
     fn decide(&mut self, number: TransactionNumber, decision: Decision) {
         let transaction = &mut self.transactions[number];
         assert!(decision == Decision::Abort || transaction.may_commit, "nobody has asked to commit {transaction:?}");
-        assert_eq!(*transaction.decision.get_or_insert(decision), decision, "it ends one way: {transaction:?}");
+        let first = *transaction.decision.get_or_insert(decision);
+        assert_eq!(first, decision, "it ends one way: {transaction:?}");
     }
 
     fn check_whole(&self, transaction: &Transaction) {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use queen_kafka::transaction::{Accepted, Exchange, Next, Refusal, TransactionCall};
 use queen_log::{
     kafka::{
-        groups::{GroupId, GroupJob, GroupOutcome, OffsetWrite, StagedOffsets},
+        groups::{GroupId, GroupJob, GroupOutcome, OffsetWrite},
         request::{BatchOffsets, PartitionError, ProducePart, ProduceRequest},
-        transactions::{ProduceTransaction, TransactionAnswer, TransactionalId},
+        transactions::{ProduceTransaction, StagedOffsets, TransactionAnswer, TransactionalId},
     },
     request::{Answer, Request},
 };

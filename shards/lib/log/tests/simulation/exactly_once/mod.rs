@@ -64,6 +64,8 @@ impl World {
         let setup = Setup {
             // One broker trusts its cache, as it does on SQLite.
             brokers: if seed.is_multiple_of(4) { 1 } else { 2 },
+            // An ack needs all of its run in the cache.
+            cache_bytes_min: 4000,
             has_retention: seed.is_multiple_of(3),
             transactions_open_max: if seed.is_multiple_of(7) { 2 } else { 100 },
         };
@@ -173,7 +175,8 @@ impl World {
             }
             self.move_work(0);
         }
-        panic!("the broker never stops asking the store");
+        let work = Vec::from_iter(self.scene.cluster.brokers[0].jobs.iter().map(|job| &job.work));
+        panic!("the broker never stops asking the store: {work:?}");
     }
 
     /// Lets time pass, in which the broker gets its turns when it asks for them.

@@ -65,7 +65,7 @@ impl Producers {
         let id = &self.ids[random.below(self.ids.len())];
         let at = self.processes.iter().position(|process| process.id == *id && random.chance(80));
         match (random.below(100), at) {
-            (0..5, _) | (_, None) if at.is_some() || self.processes.iter().all(|process| process.id != *id) => {
+            (roll, _) if roll < 5 || self.processes.iter().all(|process| process.id != *id) => {
                 self.processes.push(Process::start(&mut scene.cluster, id.clone()));
             }
             (5..8, Some(at)) => self.processes[at].pause_until(scene.cluster.now_us + random.below(2 * TIMEOUT_MAX_US)),

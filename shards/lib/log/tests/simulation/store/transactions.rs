@@ -7,10 +7,10 @@ use queen_log::{
     groups::ChangedGroup,
     id::PartitionId,
     kafka::{
-        groups::{GroupId, GroupJob, GroupOutcome, OffsetWrite, StagedOffsets},
+        groups::{GroupId, GroupJob, GroupOutcome, OffsetWrite},
         transactions::{
-            AbortedRange, Decision, ID_EXPIRY_US, ListedTransaction, PAGE_ROWS, RowWrite, Serial, TransactionJob,
-            TransactionOutcome, TransactionRow, TransactionState, TransactionalId,
+            AbortedRange, Decision, ID_EXPIRY_US, ListedTransaction, PAGE_ROWS, RowWrite, Serial, StagedOffsets,
+            TransactionJob, TransactionOutcome, TransactionRow, TransactionState, TransactionalId,
         },
     },
     store::ABORTED_PER_PAGE,
