@@ -44,7 +44,7 @@ impl LastUpgrade {
             for &(http, _) in &self.upgraded {
                 let answer = enable(http)?;
                 let names_it = answer.status == 409 && answer.text().contains("server processes");
-                require(names_it, || format!("beside an older broker, {http} answers the PUT with {answer:?}"))?;
+                require(names_it, || format!("beside an older broker, {http} answers the PUT with {}", answer.text()))?;
             }
         }
         for &(_, kafka) in &self.upgraded {
@@ -59,7 +59,7 @@ impl LastUpgrade {
     /// Turns the feature on at one broker, and runs transactions at each, the others first.
     pub fn enable_and_transact(&self) -> Result<(), RunError> {
         let answer = enable(self.upgraded[0].0)?;
-        require(answer.status == 200, || format!("after the last upgrade, the PUT gets {answer:?}"))?;
+        require(answer.status == 200, || format!("after the last upgrade, the PUT gets {}", answer.text()))?;
         for (number, &(http, kafka)) in self.upgraded.iter().enumerate().rev() {
             let topic = format!("transactions-{number}");
             let failed = |error| RunError(format!("with the feature on, at {kafka}: {error}"));
@@ -67,12 +67,15 @@ impl LastUpgrade {
             request(http, "POST", "/api/v1/configure", &json!({"queue": topic}))?;
             producer.transact(&topic, r#""aborted""#, false).map_err(failed)?;
             producer.transact(&topic, r#""committed""#, true).map_err(failed)?;
-            let pop =
-                format!("/api/v1/pop/queue/{topic}?group=g&subscriptionMode=all&batch=10&wait=true&timeout=10000");
+            let pop = format!(
+                "/api/v1/pop/queue/{topic}?group=g&subscriptionMode=all&batch=10&wait=true&timeout=10000&kafka=plain"
+            );
             let popped = request(self.upgraded[0].0, "GET", &pop, &Value::Null)?;
             let messages = if popped.status == 200 { popped.json()["messages"].take() } else { Value::Null };
             let data: Vec<_> = messages.as_array().into_iter().flatten().map(|message| &message["data"]).collect();
-            require(data == ["committed"], || format!("of an abort and a commit at {kafka}, a pop gets {popped:?}"))?;
+            require(data == ["committed"], || {
+                format!("of an abort and a commit at {kafka}, a pop gets {}", popped.text())
+            })?;
         }
         Ok(())
     }

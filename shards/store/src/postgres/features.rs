@@ -3,8 +3,8 @@
 //! A connection says how many features its broker knows, see [`settings::announce_features`](super::settings). Any
 //! other that has a broker's name in `pg_stat_activity` is an older broker's. Every role may read that name.
 //!
-//! But the releases from before features have no connection for up to a minute after their start, and behind a pooler
-//! other clients overwrite the name. So triggers note their signs of life in `queen.older_broker`. The same triggers stop
+//! But the first release has no connection for up to a minute after its start, and behind a pooler
+//! other clients overwrite the name. So triggers note signs of life in `queen.older_broker`. The same triggers stop
 //! one that was missed, or that comes back: see `schema_3_13.sql`.
 
 use std::time::{Duration, Instant};

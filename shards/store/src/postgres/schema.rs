@@ -54,6 +54,9 @@ const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '300ms'";
 /// after a second, and holds up no commit meanwhile.
 const VACUUM_PACE: &str = "SET LOCAL lock_timeout = '2s';
     ALTER TABLE queen.segment SET (autovacuum_vacuum_cost_limit = 4000, toast.autovacuum_vacuum_cost_limit = 4000)";
+/// The tables that busy brokers lock together, in the order in which most of their statements do.
+const BUSY_TABLES: [&str; 6] =
+    ["queen.lane", "queen.kafka_group", "queen.segment", "queen.partition", "queen.cursor", "queen.queue"];
 /// How often a migration is tried before the schema counts as unusable.
 const TRIES_MAX: u32 = 5;
 /// The pause between two attempts.
@@ -196,6 +199,17 @@ async fn migrate(session: &Session, of_new: Features) -> Result<(), QueryError> 
     migrated
 }
 
+/// `queen.state`, and the [`BUSY_TABLES`] that exist and that the missing migrations change. If each step took its own lock,
+/// it would wait for commits that wait for an earlier step, and under load no attempt would succeed.
+fn tables_to_lock(version: SchemaVersion) -> Vec<&'static str> {
+    let steps = version.missing(MIGRATIONS).map(|(Migration::Breaking(sql) | Migration::Additive(sql), _)| sql);
+    let words: Vec<_> = steps.flat_map(str::split_whitespace).collect();
+    let has = |phrase: &[&str]| words.windows(phrase.len()).any(|found| found == phrase);
+    let is_changed =
+        |table: &&str| (has(&["ALTER", "TABLE", table]) || has(&["ON", table])) && !has(&["CREATE", "TABLE", table]);
+    ["queen.state"].into_iter().chain(BUSY_TABLES.into_iter().filter(is_changed)).collect()
+}
+
 async fn migrate_locked(session: &Session, of_new: Features) -> Result<(), QueryError> {
     session.batch(LOCK).await?;
     // An administrator may have created it. Even then, `IF NOT EXISTS` would need the privilege to create a schema, and
@@ -210,7 +224,7 @@ async fn migrate_locked(session: &Session, of_new: Features) -> Result<(), Query
     }
     session.batch(LOCK_TIMEOUT).await?;
     if exists {
-        session.batch("LOCK TABLE queen.state").await?;
+        session.batch(&format!("LOCK TABLE {}", tables_to_lock(version).join(", "))).await?;
     }
     for (migration, reached) in version.missing(MIGRATIONS) {
         let (sql, noted) = match migration {
@@ -225,4 +239,18 @@ async fn migrate_locked(session: &Session, of_new: Features) -> Result<(), Query
         session.batch(VACUUM_PACE).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migration_first_locks_the_existing_tables_that_it_changes_in_the_order_of_commits() {
+        let locked =
+            |additions| tables_to_lock(SchemaVersion { version: 3, additions }).join(" ").replace("queen.", "");
+        assert_eq!(locked(0), "state lane segment partition cursor queue");
+        assert_eq!(locked(7), "state lane kafka_group segment partition cursor queue");
+        assert_eq!(locked(VERSION.additions), "state");
+    }
 }
