@@ -41,6 +41,7 @@ class Brokers:
     def reconnect(self) -> None:
         self._by_port = {server.port: server.connect() for server in self.servers}
         self.wires: list[Wire] = list(self._by_port.values())
+        self._coordinators: dict[tuple[str, int], Wire] = {}
         if self._password:
             for wire in self.wires:
                 ok(wire.log_in(self._password))
@@ -53,8 +54,9 @@ class Brokers:
             assert answer.coordinators[0].error_code in (0, *RETRIED), answer
             return self._by_port.get(answer.coordinators[0].port)
 
-        wire: Wire = eventually("a coordinator", find)
-        return wire
+        if (key, key_type) not in self._coordinators:
+            self._coordinators[key, key_type] = eventually("a coordinator", find)
+        return self._coordinators[key, key_type]
 
     def new_group(self) -> Group:
         name = new_name()

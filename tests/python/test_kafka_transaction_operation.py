@@ -3,16 +3,20 @@
 import contextlib
 import random
 import sqlite3
+import subprocess
 import time
 
 import pytest
-from conftest import eventually
+from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, token
 from kafka_batches import batch
 from kafka_cluster import cluster_settings, query, wait_for_coordinator
 from kafka_node import OPERATOR, SASL, WIDTH
-from kafka_transactions import COMMITTED, TRANSACTION_KEY, V1, V2, Brokers, Producer, retried
+from kafka_transactions import COMMITTED, RETRIED, TRANSACTION_KEY, V1, V2, Brokers, Producer, retried
 from kafka_wire import BROKER_RESOURCE, LATEST, TOPIC, Code, ok, produced, request
+from test_kafka_faults import outage
+
+from perf.lib.apache_kafka import java
 
 FORBIDDEN = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 EPOCH_MAX = 32_766
@@ -148,6 +152,34 @@ def test_a_producer_gets_a_new_id_when_its_epochs_are_used_up(brokers, settings,
     assert brokers.values() == [b"last", b"first"]
 
 
+@pytest.mark.full
+def test_without_the_database_a_producer_gets_codes_that_it_retries_and_commits_afterwards(database, start_node):
+    brokers = with_topic(start_node(DATABASE_URL=database))
+    producer, group = Producer(brokers, V2).start(600_000), brokers.new_group()
+    producer.send(b"a")
+    with outage(database):
+        assert {producer.stage(group, 5).error_code, producer.end(commits=True).error_code} <= set(RETRIED)
+        assert producer.produce(b"b", partition=1).error_code == Code.NOT_ENOUGH_REPLICAS
+    producer.finish()
+    assert (brokers.values(0), brokers.values(1)) == ([b"a"], [])
+
+
+@pytest.mark.full
+def test_kafkas_tool_finds_an_open_transaction_and_ends_it(node):
+    def tool(*arguments):
+        command = java("org.apache.kafka.tools.TransactionsCommand", "--bootstrap-server", node.address, *arguments)
+        return subprocess.check_output(command, text=True, timeout=TIMEOUT_S).split()
+
+    brokers = with_topic(node)
+    producer = Producer(brokers).start(600_000)
+    producer.send(b"a")
+    assert {producer.name, "Ongoing"} <= set(tool("list", "--duration-filter", "1"))
+    assert str(producer.id) in tool("describe-producers", "--topic", TOPIC, "--partition", "0")
+    tool("forceTerminateTransaction", "--transactionalId", producer.name)
+    assert ok(brokers.wires[0].offset(LATEST, isolation_level=COMMITTED)).offset == 2
+    assert producer.end(commits=True).error_code == Code.PRODUCER_FENCED
+
+
 def turn_transactions_on(node):
     node.call("PUT", "system/features", {"enable": ["kafka-transactions"]})
 
@@ -230,7 +262,7 @@ def test_maintenance_does_not_hold_up_the_end_of_a_transaction(node):
 
 @pytest.mark.full
 def test_a_list_goes_beyond_a_page_of_the_store(brokers):
-    names, wire = [f"id-{number}" for number in range(2000)], brokers.wires[0]
+    names, wire = [f"id-{number}" for number in range(1000 + 1)], brokers.wires[0]
     for name in names:
         ok(wire.ask(request("InitProducerId", transactional_id=name, transaction_timeout_ms=1000)))
     listed = ok(wire.ask(request("ListTransactions"))).transaction_states

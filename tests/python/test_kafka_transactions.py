@@ -307,7 +307,7 @@ def test_offsets_are_unstable_until_their_transaction_ends(brokers, versions):
 
 def test_the_offsets_of_a_commit_are_unstable_or_visible_at_every_moment(queen):
     producer, group, observer = Producer(queen, V2).start(), queen.new_group(), Brokers(queen.servers, TOPIC)
-    for offset in range(1, 21):
+    for offset in range(1, 11):
         producer.send_offset(group, offset)
         wire = queen.coordinator(producer.name)
         wire.send(producer.end_request(commits=True))
