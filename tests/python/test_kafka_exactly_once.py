@@ -198,6 +198,7 @@ def test_flink_counts_right_over_restarts_from_checkpoints(brokers, application,
         flow.run_until("its checkpoint", lambda: int(stalled[1]) in checkpoints())
         application.kill()
         brokers.kill_next()
+        assert read_all(brokers, output) != read_all(brokers, output, "read_uncommitted")
         resume()
         for _ in turns(30):
             for kill in brokers.kill_next, resume:

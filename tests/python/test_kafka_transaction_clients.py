@@ -18,10 +18,15 @@ CLIENTS = [
     "kafka-clients", "kafka-clients-3.6", "confluent-kafka", "franz-go", "sarama", "sarama-1.45", "kafkajs", "aiokafka",
     "kafka-python",
 ]
+# A transaction stays open while five JVMs start, one after the other.
+TRANSACTION_TIMEOUT_MS = 600_000
 
 
 def start_producer(brokers, transactional_id):
-    producer = Producer({"bootstrap.servers": brokers.address, "transactional.id": transactional_id})
+    producer = Producer({
+        "bootstrap.servers": brokers.address, "transactional.id": transactional_id,
+        "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS,
+    })
     producer.init_transactions(TIMEOUT_S)
     return producer
 
@@ -79,10 +84,11 @@ def test_the_tool_shows_an_open_transaction_and_ends_it(brokers):
     [described] = run_tool(brokers, f"describe --transactional-id {name}")
     expected = {
         "CoordinatorId": listed["Coordinator"], "ProducerId": listed["ProducerId"], "ProducerEpoch": "0",
-        "TransactionState": "Ongoing", "TransactionTimeoutMs": "60000", "TopicPartitions": f"{topic}-0",
+        "TransactionState": "Ongoing", "TransactionTimeoutMs": str(TRANSACTION_TIMEOUT_MS),
+        "TopicPartitions": f"{topic}-0",
     }
     assert described.items() >= expected.items()
-    assert 0 <= int(described["TransactionDurationMs"]) < 60_000
+    assert 0 <= int(described["TransactionDurationMs"]) < TRANSACTION_TIMEOUT_MS
     [writer] = run_tool(brokers, f"describe-producers --topic {topic} --partition 0")
     expected = {
         "ProducerId": listed["ProducerId"], "ProducerEpoch": "0", "LastSequence": "2",
