@@ -71,8 +71,9 @@ impl AppendPlan {
 }
 
 impl<T: Copy> Log<T> {
-    /// Appends a marker that aborts a producer's open transaction, if nobody else will end that. The partition's producers
-    /// must be read. Nothing waits for the marker: if the store skips it, the transaction may have been ended after all.
+    /// Appends a marker that aborts a producer's open transaction, if nobody else will end that. The partition's
+    /// producers must be read. Nothing waits for the marker: if the store skips it, the transaction may have been ended
+    /// after all.
     pub(super) fn abort_abandoned(
         &mut self,
         key: PartitionSlot,

@@ -3,13 +3,13 @@
 //! Each transactional id has one [row](TransactionRow), and every change of it is guarded by its version. So no broker
 //! holds anything that another one lacks, and two that both take themselves for the coordinator do no harm.
 //!
-//! A transaction ends in two steps. The write that makes its state [`Ending`](TransactionState::Ending) is the decision.
-//! Then the finisher appends a marker to each of its partitions, applies or drops its offsets, and makes the state
-//! [`Ended`](TransactionState::Ended). Any broker may repeat any of these steps.
+//! A transaction ends in two steps. The write that makes its state [`Ending`](TransactionState::Ending) is the
+//! decision. Then the finisher appends a marker to each of its partitions, applies or drops its offsets, and makes the
+//! state [`Ended`](TransactionState::Ended). Any broker may repeat any of these steps.
 //!
-//! The transactions of an id are numbered by a [`Serial`]. A partition remembers the serial of each producer's last marker,
-//! and takes neither a batch nor a marker for that transaction or an earlier one. So a late batch cannot leave a
-//! transaction open, and a late finisher cannot end the next one.
+//! The transactions of an id are numbered by a [`Serial`]. A partition remembers the serial of each producer's last
+//! marker, and takes neither a batch nor a marker for that transaction or an earlier one. So a late batch cannot leave
+//! a transaction open, and a late finisher cannot end the next one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -109,8 +109,8 @@ pub struct TransactionRow {
 }
 
 impl TransactionRow {
-    /// When a broker has to act unless the row changes: at the timeout of an open transaction, and at once for a decided
-    /// one. `None` if none is unfinished.
+    /// When a broker has to act unless the row changes: at the timeout of an open transaction, and at once for a
+    /// decided one. `None` if none is unfinished.
     #[must_use]
     pub fn due_us(&self) -> Option<i64> {
         match self.state {
@@ -243,7 +243,8 @@ pub enum TransactionJob {
     Read(Vec<TransactionalId>),
     /// Writes rows, sorted by id and none twice, in one commit: [`TransactionOutcome::Written`].
     Write(Vec<RowWrite>),
-    /// Turns the staged offsets of decided transactions into cursors, or drops them: [`TransactionOutcome::OffsetsEnded`].
+    /// Turns the staged offsets of decided transactions into cursors, or drops them:
+    /// [`TransactionOutcome::OffsetsEnded`].
     EndOffsets(Vec<(TransactionalId, Serial, Decision)>),
     /// Looks for unfinished transactions of all tenants: [`TransactionOutcome::Unfinished`].
     Unfinished,
@@ -275,8 +276,8 @@ pub enum TransactionOutcome {
     Page(Vec<ListedTransaction>),
 }
 
-/// Offsets that wait for the end of a transaction. A store takes them only while that is open, and holds off its decision
-/// until they are stored.
+/// Offsets that wait for the end of a transaction. A store takes them only while that is open, and holds off its
+/// decision until they are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StagedOffsets {
     /// The group.
@@ -294,8 +295,8 @@ pub struct StagedOffsets {
 /// The partitions in which a group has staged offsets, by queue and index.
 pub type UnstableOffsets = BTreeSet<(QueueId, u32)>;
 
-/// Which offsets of a partition a reader of committed records gets. Each segment has these as they are behind it, unless
-/// they say nothing: no transaction is open, its last record counts, and no aborted one is kept.
+/// Which offsets of a partition a reader of committed records gets. Each segment has these as they are behind it,
+/// unless they say nothing: no transaction is open, its last record counts, and no aborted one is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visibility {
     /// The last stable offset: where the oldest open transaction begins, or else the high watermark.

@@ -1,5 +1,5 @@
-//! What Kafka's transactions cost, and how they end where the usual way is barred. The store works in rounds: in each, it
-//! does all the work that the brokers have asked for.
+//! What Kafka's transactions cost, and how they end where the usual way is barred. The store works in rounds: in each,
+//! it does all the work that the brokers have asked for.
 
 use std::collections::HashMap;
 

@@ -144,7 +144,8 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Has the partitions of these batches written to the row. Returns `false` if there are none, or that cannot be done now.
+    /// Has the partitions of these batches written to the row. Returns `false` if there are none, or that cannot be
+    /// done now.
     fn start_adding<'a>(&mut self, id: &TransactionalId, parts: impl Iterator<Item = &'a ProducePart>) -> bool {
         let (rows, mut parts) = (&mut self.kafka_transactions.rows, parts.peekable());
         if parts.peek().is_none() {

@@ -1,7 +1,8 @@
 //! Counts the unfinished transactions of all brokers, and ends those that nobody else will.
 //!
-//! The store is asked at the start. After that it is asked each second while there is a sign of an unfinished transaction:
-//! a row, a partition that is held up, or a staged offset. Otherwise it is asked rarely, and only if it has other brokers.
+//! The store is asked at the start. After that it is asked each second while there is a sign of an unfinished
+//! transaction: a row, a partition that is held up, or a staged offset. Otherwise it is asked rarely, and only if it
+//! has other brokers.
 //!
 //! A store that loses writes can leave a transaction open in a partition that no row knows of. The sweep aborts it.
 
@@ -221,8 +222,8 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// The partitions that have been held up since before the oldest unfinished transaction began. Most often, the cache
-    /// has only missed the marker of another broker.
+    /// The partitions that have been held up since before the oldest unfinished transaction began. Most often, the
+    /// cache has only missed the marker of another broker.
     fn find_suspects(&mut self, finished_before_us: i64) -> Vec<Suspect> {
         let held = &mut self.kafka_transactions.census.held;
         held.retain(|id, _| self.cache.partition_by_id(*id).is_some());
@@ -253,8 +254,8 @@ impl<T: Copy> Log<T> {
 
     /// Reads a suspect again, and aborts its transaction if that is still open.
     ///
-    /// If the row has ever had the transaction, all its markers were stored before the census. So either the store skips
-    /// this one, because the cached log end is out of date, or nobody else will end the transaction.
+    /// If the row has ever had the transaction, all its markers were stored before the census. So either the store
+    /// skips this one, because the cached log end is out of date, or nobody else will end the transaction.
     pub(super) fn sweep(&mut self, key: OpKey, suspect: &Suspect) -> StepResult {
         let Some(slot) = self.cache.partition_by_id(suspect.partition) else { return done() };
         if !self.is_confirmed(key, slot) {

@@ -58,7 +58,8 @@ impl Finishers {
 }
 
 impl<T: Copy> Log<T> {
-    /// Makes an operation wait if the cached row has a transaction that is decided and not finished. Returns whether it has.
+    /// Makes an operation wait if the cached row has a transaction that is decided and not finished. Returns whether it
+    /// has.
     pub(super) fn await_finisher(&mut self, key: OpKey, id: &TransactionalId) -> bool {
         let waits = self.start_finisher(id);
         if waits {
@@ -67,7 +68,8 @@ impl<T: Copy> Log<T> {
         waits
     }
 
-    /// Starts to finish the transaction of a cached row, unless a finisher runs for its id. Returns whether it needs one.
+    /// Starts to finish the transaction of a cached row, unless a finisher runs for its id. Returns whether it needs
+    /// one.
     pub(super) fn start_finisher(&mut self, id: &TransactionalId) -> bool {
         let time_ms = self.now_us() / 1000;
         let (rows, finishers) = (&self.kafka_transactions.rows, &mut self.kafka_transactions.finishers);
@@ -93,7 +95,8 @@ impl<T: Copy> Log<T> {
     }
 
     /// Whether a partition that was not found is certainly gone, and needs no marker. If that is not known yet, the
-    /// operation waits. The cache may have an older topic of that name, or lack a partition that another broker has made.
+    /// operation waits. The cache may have an older topic of that name, or lack a partition that another broker has
+    /// made.
     pub(in crate::engine) fn is_gone(&mut self, key: OpKey, markers: &Markers, of: &TopicPartition) -> bool {
         let tenant = markers.id.tenant;
         let is_cached = self.cache.queue(tenant, &of.name).is_some_and(|it| self.cache[it].row.id == of.key.topic);

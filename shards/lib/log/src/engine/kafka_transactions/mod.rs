@@ -33,6 +33,7 @@ use super::{
 use crate::{
     id::QueueId,
     kafka::{
+        producers::Producers,
         request::TopicPartition,
         transactions::{
             ListedTransaction, RowWrite, TransactionAnswer, TransactionJob, TransactionOutcome, TransactionRequest,
@@ -223,7 +224,7 @@ impl<T: Copy> Log<T> {
         };
         let producers = match self.resolve_index(key, queue, of.key.index, false) {
             Resolution::Found(slot) if !self.is_confirmed(key, slot) || self.read_log_end(key, slot) => return None,
-            Resolution::Found(slot) => self.cache[slot].producers.known().map(|known| known.list()).unwrap_or_default(),
+            Resolution::Found(slot) => self.cache[slot].producers.known().map(Producers::list).unwrap_or_default(),
             Resolution::Pending => return None,
             Resolution::Absent => Vec::new(),
         };

@@ -1,10 +1,10 @@
 //! The cached rows of transactional ids, and their reads and writes. An id has one of those at a time.
 //!
-//! A cached row may be out of date. That does no harm to a write, which the store checks, nor to the admission of a batch,
-//! which the partition checks. Answers and refusals rest on a row that is [fresh](Log::is_row_fresh).
+//! A cached row may be out of date. That does no harm to a write, which the store checks, nor to the admission of a
+//! batch, which the partition checks. Answers and refusals rest on a row that is [fresh](Log::is_row_fresh).
 //!
-//! A transaction that was finished here is `Ended` in the cache at once, under the version of its decision. The store is
-//! told a little later, unless the producer's next transaction has replaced the row by then. That saves a commit.
+//! A transaction that was finished here is `Ended` in the cache at once, under the version of its decision. The store
+//! is told a little later, unless the producer's next transaction has replaced the row by then. That saves a commit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -150,8 +150,8 @@ impl<T: Copy> Log<T> {
         known.is_some_and(|known| !self.is_store_shared() || known.job > self.ops[key].last_job_before)
     }
 
-    /// Makes an operation wait until a row is fresh and not being written; before a write, not being read either. Returns
-    /// whether it has to.
+    /// Makes an operation wait until a row is fresh and not being written; before a write, not being read either.
+    /// Returns whether it has to.
     pub(super) fn await_row(&mut self, key: OpKey, id: &TransactionalId, access: Access) -> bool {
         let is_fresh = self.is_row_fresh(key, id);
         let rows = &mut self.kafka_transactions.rows;

@@ -48,7 +48,8 @@ const EXPIRY_S: u64 = 24 * 3600;
 /// have been idle for longest are forgotten.
 const PRODUCERS_MAX: usize = 4096;
 
-/// A marker is recent for this long, which is far longer than a batch of its transaction can be on its way to the store.
+/// A marker is recent for this long, which is far longer than a batch of its transaction can be on its way to the
+/// store.
 const RECENT_MARKER_S: u64 = 300;
 
 /// The maximum number of producers with a recent marker in a snapshot.
@@ -245,7 +246,8 @@ impl Producers {
         }
     }
 
-    /// Adds a marker of the segment that is being built. Returns the offsets between which the records are that it ends.
+    /// Adds a marker of the segment that is being built. Returns the offsets between which the records are that it
+    /// ends.
     pub(crate) fn end(&mut self, marker: Marker, offset: u64, time_s: u64) -> Option<Range<u64>> {
         let Marker { producer: ProducerEpoch { id, epoch }, serial, .. } = marker;
         let known = self.known.entry(id).or_default();
@@ -309,7 +311,8 @@ impl Producers {
         tail
     }
 
-    /// Producers are only forgotten here, so that every broker knows the same ones. One with an open transaction never is.
+    /// Producers are only forgotten here, so that every broker knows the same ones. One with an open transaction never
+    /// is.
     fn snapshot(&mut self, now_s: u64) -> Vec<u8> {
         let is_recent = |known: &Known| known.marker().is_some_and(|marker| marker.time_s + RECENT_MARKER_S > now_s);
         self.known.retain(|_, known| known.open().is_some() || known.last_write().1 + EXPIRY_S > now_s);
@@ -350,8 +353,9 @@ impl Producers {
 /// The oldest batch that a connection has sent to each partition and that is not settled yet. The caller chooses a
 /// number for each partition.
 ///
-/// A partition accepts any sequence number from a producer that it does not know. If the first batch of a producer fails
-/// and the second were accepted, the first could never be stored. Only the connection knows that there was a first.
+/// A partition accepts any sequence number from a producer that it does not know. If the first batch of a producer
+/// fails and the second were accepted, the first could never be stored. Only the connection knows that there was a
+/// first.
 ///
 /// That holds only for a failure after which the batch comes again. Behind one that is refused for good, the producer
 /// may go on at any sequence number, as with Apache Kafka.
