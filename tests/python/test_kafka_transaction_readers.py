@@ -25,6 +25,11 @@ from rembus_link import ACK, OK, PUBLICATION, Link
 READ_COMMITTED = 1
 MARKER = "marker"
 
+# For what the log decides by itself, whichever store it has.
+postgres_only_in_full = pytest.mark.parametrize(
+    "brokers", ["sqlite", pytest.param("postgres", marks=pytest.mark.full)], indirect=True
+)
+
 
 def text_of(payload):
     return base64.b64decode(payload["v"]).decode()
@@ -242,6 +247,7 @@ def test_a_batch_is_filled_from_many_transactions_and_its_ack_leaves_nothing_pen
     assert (topic.progress(), topic.pop(), topic.dead_letters()) == ((0, 0, 12), [], [])
 
 
+@postgres_only_in_full
 def test_an_ack_passes_the_marker_before_an_open_transaction(topic):
     topic.commit("a")
     topic.begin("open")
@@ -251,6 +257,7 @@ def test_an_ack_passes_the_marker_before_an_open_transaction(topic):
     assert topic.progress() == (0, 0, 1)
 
 
+@postgres_only_in_full
 def test_failures_count_against_messages_and_never_against_what_lies_between_them(topic):
     topic.configure(retryLimit=1, deliveryLimit=2)
     topic.abort("x")
@@ -269,6 +276,7 @@ def test_failures_count_against_messages_and_never_against_what_lies_between_the
     assert (sorted(topic.dead_letters()), topic.progress()) == (["a", "b"], (0, 0, 3))
 
 
+@postgres_only_in_full
 def test_a_conflating_group_gets_the_newest_record_that_is_committed_and_stable(topic):
     topic.commit("old", "new")
     topic.abort("x")
@@ -283,6 +291,7 @@ def test_a_conflating_group_gets_the_newest_record_that_is_committed_and_stable(
     assert texts(topic.pop("conflation=true")) == ["behind"]
 
 
+@postgres_only_in_full
 def test_a_delayed_record_behind_aborted_ones_comes_when_it_is_due(topic):
     topic.abort("x")
     topic.configure(delayedProcessing=1)
@@ -306,6 +315,7 @@ def test_a_group_that_starts_during_a_transaction_gets_all_of_it(topic):
     assert texts(topic.pop()) == ["first", "second"]
 
 
+@postgres_only_in_full
 def test_a_seek_into_aborted_records_goes_on_behind_them(topic):
     topic.abort("x", "y", "z")
     topic.commit("a")
@@ -313,6 +323,7 @@ def test_a_seek_into_aborted_records_goes_on_behind_them(topic):
     assert (texts(topic.pop()), topic.progress()) == (["a"], (0, 0, 1))
 
 
+@postgres_only_in_full
 def test_a_consumer_reaches_a_stable_offset_that_follows_aborted_records(topic):
     topic.commit("a")
     aborted = topic.begin("x", "y")
@@ -394,3 +405,17 @@ def test_readers_get_through_an_aborted_transaction_that_is_larger_than_the_cach
         answers.append(topic.consume(answers[-1][-1][0] + 1))
     assert len(answers) > 1, "one answer does not read all of it"
     assert [value for answer in answers for _, value in answer if value != MARKER] == ["a", "b"]
+
+
+@pytest.mark.full
+def test_a_broker_with_a_small_cache_takes_the_ack_of_a_batch_around_many_aborted_records(database, start_node):
+    node = start_node(DATABASE_URL=database)
+    topic = Topic(Brokers(node, node))
+    topic.commit("a")
+    topic.abort(*(os.urandom(100_000) for _ in range(25)))
+    topic.commit("b")
+    assert topic.fetched(1) == ["b"]
+    messages = topic.pop("")
+    assert texts(messages) == ["a", "b"]
+    small = start_node(DATABASE_URL=database, QUEEN_LOG_CACHE_BYTES=str(1 << 20))
+    assert topic.ack(messages[-1], node=small)["leaseReleased"]
