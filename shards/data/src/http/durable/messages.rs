@@ -223,6 +223,7 @@ mod tests {
             mark: None,
             ahead_us: 0,
             has_tail: false,
+            visibility: None,
             epochs: Default::default(),
         };
         let mut record = Vec::new();
