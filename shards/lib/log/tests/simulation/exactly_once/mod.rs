@@ -57,6 +57,8 @@ struct World {
     producers: Producers,
     readers: Readers,
     has_retention: bool,
+    /// The broker whose work stands still, and for how many more steps.
+    stalled: Option<(usize, u64)>,
 }
 
 impl World {
@@ -72,7 +74,7 @@ impl World {
         let mut cluster = Cluster::new(seed, setup);
         let producers = Producers::new(&mut cluster);
         let scene = Scene { cluster, ledger: Ledger::default(), events: Events::default() };
-        Self { scene, producers, readers: Readers::default(), has_retention: setup.has_retention }
+        Self { scene, producers, readers: Readers::default(), has_retention: setup.has_retention, stalled: None }
     }
 
     fn step(&mut self) {
@@ -91,8 +93,11 @@ impl World {
             390..430 => scene.cluster.now_us += scene.cluster.random.below(50_000),
             430 => scene.cluster.now_us += scene.cluster.random.pick(&[1, 1, 2, 11]) * SECOND_US,
             431 => self.crash(at),
+            432..440 if self.stalled.is_none() && scene.cluster.brokers.len() > 1 => self.stall(at),
+            _ if self.stalled.is_some_and(|(stalled, _)| stalled == at) => self.move_work(1 - at),
             _ => self.move_work(at),
         }
+        self.stalled = self.stalled.and_then(|(at, steps)| Some((at, steps.checked_sub(1)?)));
         self.turn();
     }
 
@@ -112,6 +117,13 @@ impl World {
                 }
             }
         }
+    }
+
+    /// A broker hangs in the middle of its work, and its producers go on at the other one. So its batches and markers reach
+    /// the store after their transaction has ended, or after the next one has begun.
+    fn stall(&mut self, at: usize) {
+        self.stalled = Some((at, self.scene.cluster.random.within(50..=400)));
+        self.producers.leave(at, 1 - at);
     }
 
     fn crash(&mut self, at: usize) {

@@ -71,7 +71,7 @@ impl Producers {
             (5..8, Some(at)) => self.processes[at].pause_until(scene.cluster.now_us + random.below(2 * TIMEOUT_MAX_US)),
             (8..11, Some(at)) => drop(self.processes.swap_remove(at)),
             (11..60, Some(at)) => {
-                self.reconnect(scene, at);
+                self.reconnect(at, scene.cluster.any_broker());
                 if scene.cluster.random.chance(30) {
                     self.processes[at].leave_commit_to_heir(&mut scene.cluster);
                 }
@@ -87,17 +87,22 @@ impl Producers {
     }
 
     /// A process gives up its connection. The broker goes on with what it has sent.
-    fn reconnect(&mut self, scene: &mut Scene, at: usize) {
-        if let Some(token) = self.processes[at].reconnect(scene.cluster.any_broker()) {
+    fn reconnect(&mut self, at: usize, broker: usize) {
+        if let Some(token) = self.processes[at].reconnect(broker) {
             self.listener.drop_if_unread(token);
         }
     }
 
     pub fn reconnect_from(&mut self, scene: &mut Scene, crashed: usize) {
         self.listener.crash(crashed);
+        self.leave(crashed, scene.cluster.any_broker());
+    }
+
+    /// The processes at one broker connect to another.
+    pub fn leave(&mut self, from: usize, to: usize) {
         for at in 0..self.processes.len() {
-            if self.processes[at].broker == crashed {
-                self.reconnect(scene, at);
+            if self.processes[at].broker == from {
+                self.reconnect(at, to);
             }
         }
     }
