@@ -296,3 +296,23 @@ def test_tenants_have_transactional_ids_of_their_own(start_node):
     assert Producer(other, V2, producer.name).start().epoch == 0
     producer.finish()
     assert (one.values(), other.values()) == ([b"a"], [])
+
+
+def test_a_transaction_uses_the_topic_that_another_broker_has_just_made_anew(database, start_node):
+    """The two have no mesh, and the coordinator hardly ever looks for changes by itself."""
+    brokers = with_topic(start_node(DATABASE_URL=database, POP_WAIT_MAX_INTERVAL_MS="3600000"))
+    other, group = start_node(DATABASE_URL=database).connect(), brokers.new_group()
+    group.enter()
+    producer = Producer(brokers).start()
+
+    def replace_topic():
+        ok(other.delete())
+        ok(other.create(width=WIDTH))
+
+    for _ in range(3):
+        replace_topic()
+        producer.send(b"new")
+        replace_topic()
+        producer.send_offset(group, 0)
+        producer.finish()
+        assert ok(brokers.stable_offset(group)).committed_offset == 0

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use queen_kafka::{
-    topic::{Topic, TopicRef},
+    topic::Topic,
     transaction::{TransactionCall, producer_of},
 };
 use queen_log::kafka::{
@@ -16,7 +16,6 @@ use queen_wire::kafka::{
 };
 
 use super::{Call, Host};
-use crate::kafka::topics::Freshness;
 
 /// The partitions of a request that exist, each with the name of its topic.
 #[derive(Default)]
@@ -37,9 +36,8 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let id = call.own_transactional_id(request.v3_and_below_transactional_id).await;
     let (mut partitions, mut topics) = (Partitions::default(), Vec::new());
     for RequestTopic { name, partitions: indexes } in request.v3_and_below_topics {
-        let (topic, index_max) = (TopicRef::Name(name.into()), indexes.iter().copied().max());
         let copy = match &id {
-            Ok(_) => call.topic_with(&topic, index_max, Freshness::Cached).await.map_err(|error| error.code),
+            Ok(_) => call.topic_in_transaction(name).await,
             Err(code) => Err(*code),
         };
         let results = indexes.into_iter().map(|partition_index| {

@@ -67,7 +67,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 }
 
 /// The topic of offsets up to this partition, which a client commits in this generation.
-pub(super) async fn find_topic(
+async fn find_topic(
     call: Call<'_, impl Host>,
     name: &str,
     index_max: Option<i32>,

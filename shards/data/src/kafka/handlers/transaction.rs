@@ -2,12 +2,13 @@
 //!
 //! The coordinator of an id holds no state, so it is no task either. Each request works on the id's row by itself.
 
-use std::time::Duration;
+use std::{rc::Rc, time::Duration};
 
 use queen_contracts::Feature;
 use queen_kafka::{
     KafkaError,
     cluster::KafkaNode,
+    topic::TopicRef,
     transaction::{self, Accepted, Exchange, Next, TransactionCall, check_id},
 };
 use queen_log::kafka::transactions::TransactionalId;
@@ -15,7 +16,11 @@ use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 
 use super::{Call, Host};
-use crate::kafka::{groups::UNAVAILABLE, storage::Storage};
+use crate::kafka::{
+    groups::UNAVAILABLE,
+    storage::Storage,
+    topics::{Freshness, TopicCopy},
+};
 
 /// How long a request may take before its client is told to try again. A transaction that is decided ends all the same.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,6 +69,12 @@ impl<H: Host> Call<'_, H> {
     pub(super) async fn own_transactional_id(self, name: &str) -> Result<TransactionalId, ErrorCode> {
         let id = self.transactional_id(name).await?;
         self.check_transaction_coordinator(name).map(|()| id)
+    }
+
+    /// A topic that a transaction is to use. A cached copy may be of one that another broker has deleted and made anew, and
+    /// the transaction would then commit without its offsets.
+    pub(super) async fn topic_in_transaction(self, name: &str) -> Result<Rc<TopicCopy>, ErrorCode> {
+        self.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await.map_err(|error| error.code)
     }
 
     /// Applies a producer's call to the row of its id.

@@ -10,20 +10,15 @@ use queen_wire::kafka::{
     txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{
-    Call, Host,
-    membership::member,
-    offset_commit::{Commit, find_topic},
-};
+use super::{Call, Host, membership::member, offset_commit::Commit};
 use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let transaction = find_transaction(call, &request).await;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for RequestTopic { name, partitions } in &request.topics {
-        let index_max = partitions.iter().map(|partition| partition.partition_index).max();
         let copy = match &transaction {
-            Ok(_) => find_topic(call, name, index_max, request.generation_id).await,
+            Ok(_) => call.topic_in_transaction(name).await,
             Err(code) => Err(*code),
         };
         let partitions = partitions.iter().map(|partition| {
