@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import os
+import re
 import shutil
 import socket
 import sqlite3
@@ -108,7 +109,8 @@ def test_on_postgresql_a_feature_waits_for_older_brokers_and_then_stops_them(sta
     with session(database, "queen load") as process:
         status, answer = put(nodes[0])
         assert status == 409 and "older_broker" in answer
-        assert f"at 127.0.0.1 with the role queen (server processes {process})" in answer
+        # A connection that one of these brokers is just opening may be named too.
+        assert re.search(rf"at 127\.0\.0\.1 with the role queen \(server processes [\d, ]*\b{process}\b", answer), answer
     assert not is_on(nodes[1])
     with session(database, "queen's backup"), concurrent.futures.ThreadPoolExecutor() as pool:
         assert [status for status, _ in pool.map(put, nodes[:2])] == [200, 200]
