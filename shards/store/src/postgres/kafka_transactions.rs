@@ -4,7 +4,7 @@
 //! which is opened when it is first needed, and a read or a write takes one round trip.
 //!
 //! Clients are answered from what a read shows. With a synchronous standby, it therefore waits until the
-//! [standby](super::standby) has the rows, unless their versions are known to be there.
+//! [standby] has the rows, unless their versions are known to be there.
 
 use std::{cell::Cell, collections::HashSet, mem, rc::Rc, sync::Arc};
 
