@@ -76,7 +76,9 @@ impl<T: Copy> Log<T> {
             Resolution::Pending => return None,
             Resolution::Absent => return unknown(),
         };
-        if self.reread_partition(key, partition) {
+        // Another broker may have written up to there.
+        let is_ahead = entry.offset > self.cache[partition].next;
+        if self.reread_partition(key, partition) || is_ahead && !self.is_confirmed(key, partition) {
             return None;
         }
         let row = &self.cache[partition];
