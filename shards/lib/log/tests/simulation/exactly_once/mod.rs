@@ -66,8 +66,8 @@ impl World {
         let setup = Setup {
             // One broker trusts its cache, as it does on SQLite.
             brokers: if seed.is_multiple_of(4) { 1 } else { 2 },
-            // An ack needs all of its run in the cache.
-            cache_bytes_min: 4000,
+            // An ack needs all of its run in the cache, with the gaps between its messages.
+            cache_bytes_min: 8000,
             has_retention: seed.is_multiple_of(3),
             transactions_open_max: if seed.is_multiple_of(7) { 2 } else { 100 },
         };
