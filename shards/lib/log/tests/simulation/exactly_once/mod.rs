@@ -221,7 +221,8 @@ impl World {
         self.scene.ledger.check_end(&self.scene.cluster);
         self.readers.rewind(&self.scene);
         while self.readers.read_on(&mut self.scene) {
-            self.settle();
+            // If retention removes leased messages, their lease holds up the partition until it expires.
+            self.wait(2 * SECOND_US);
         }
         self.readers.check_end(&mut self.scene);
         self.scene.events
