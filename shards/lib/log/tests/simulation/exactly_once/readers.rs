@@ -211,8 +211,12 @@ impl Readers {
         }
     }
 
-    /// The workers wait at the only broker, so that it knows the queue's partitions.
+    /// Readers ask the only broker, so that it knows the queue's partitions. A pop that finds messages would not tell it
+    /// what the others have written.
     pub fn wait_for_messages(&mut self, scene: &mut Scene, for_us: u64) {
+        for index in 0..PARTITIONS {
+            self.read(scene, 0, Way::Fetch, index, self.positions[Way::Fetch as usize][index], for_us / 1000);
+        }
         self.pop(scene, 0, WORKERS, for_us / 1000);
     }
 
