@@ -100,6 +100,10 @@ impl<T: Copy> Log<T> {
         if self.cache[key].forgotten_by >= self.jobs.current() {
             return true;
         }
+        if rows.is_empty() && self.cache[key].known_by >= self.jobs.current() {
+            // The log was empty when it was read, but has grown since. The next read tells where it starts.
+            return true;
+        }
         let log_start = rows.first().map_or(self.cache[key].next, |first| first.base);
         if log_start > from {
             // Retention has removed the requested messages meanwhile.
