@@ -1,0 +1,30 @@
+//! The settings of the facade. They are computed once at boot, and all executors share them.
+
+use std::sync::Arc;
+
+use super::queen::QueenConfig;
+use crate::kafka::KafkaConfig;
+
+/// The settings of the facade.
+#[derive(Debug)]
+pub struct FacadeConfig {
+    /// Those of its listener.
+    pub kafka: Arc<KafkaConfig>,
+    /// Where Queen is, and the token of the process.
+    pub queen: Arc<QueenConfig>,
+    /// What open transactions may hold.
+    pub staging: StagingLimits,
+}
+
+/// What open transactions may hold in memory.
+#[derive(Clone, Copy, Debug)]
+pub struct StagingLimits {
+    /// The bytes of the records of one (`QUEEN_KAFKA_TXN_MAX_BYTES`).
+    pub transaction_bytes: u64,
+    /// The records of one (`QUEEN_KAFKA_TXN_MAX_RECORDS`).
+    pub transaction_records: u64,
+    /// The bytes of all in the process (`QUEEN_KAFKA_TXN_MAX_STAGED_BYTES`).
+    pub process_bytes: u64,
+    /// How many the process holds (`QUEEN_KAFKA_TXN_MAX_OPEN`).
+    pub open: u64,
+}

@@ -1,0 +1,63 @@
+//! The facade `queen-kafka`: the Kafka listener in a process of its own, in front of a Queen's public HTTP routes.
+//!
+//! It runs the connections, handlers and groups of [`kafka`](crate::kafka) on pinned executors, which `run` starts and
+//! `host` lends to the listener. A [`Backend`] is the listener's storage on one of them. It keeps nothing on disk.
+//!
+//! | part | does |
+//! |---|---|
+//! | `queen` | calls Queen, each time with the token of the connection that the call serves |
+//! | `access` | asks Queen whether a token is valid, and whose it is |
+//! | `topics`, `produce`, `fetch` | map topics to queues, and records to messages |
+//! | `keys`, `groups`, `registry` | keep offsets, groups and the cluster's nodes in Queen's keys |
+//! | `transactions` | holds the records of open transactions, and commits each in one call |
+//! | `shards` | hands work to the executor that owns its state |
+
+mod access;
+mod config;
+mod fetch;
+mod groups;
+mod host;
+mod keys;
+mod produce;
+mod queen;
+mod registry;
+mod run;
+mod shards;
+mod storage;
+mod topics;
+mod transactions;
+
+use std::{rc::Rc, sync::Arc};
+
+pub use self::config::FacadeConfig;
+use self::{
+    access::Access, groups::Groups, produce::Producers, queen::Queen, shards::Shards, topics::Topics,
+    transactions::Transactions,
+};
+
+/// What one executor knows of Queen, and what it is doing there. Each part has private state.
+struct Backend {
+    config: Arc<FacadeConfig>,
+    shards: Shards,
+    queen: Queen,
+    access: Access,
+    topics: Topics,
+    producers: Producers,
+    groups: Groups,
+    transactions: Transactions,
+}
+
+impl Backend {
+    fn new(config: Arc<FacadeConfig>, shards: Shards) -> Rc<Self> {
+        Rc::new(Self {
+            queen: Queen::new(Arc::clone(&config.queen)),
+            access: Access::default(),
+            topics: Topics::default(),
+            producers: Producers::default(),
+            groups: Groups::default(),
+            transactions: Transactions::default(),
+            config,
+            shards,
+        })
+    }
+}
