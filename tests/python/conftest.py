@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 from queen import Queen
 
-pytest_plugins = ["kafka_wire", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
+pytest_plugins = ["kafka_wire", "kafka_facade", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
 pytest_plugins += ["kafka_group_servers", "kafka_applications"]
 
 TIMEOUT_S = 60
@@ -36,7 +36,7 @@ PORTS = range(20_000 + WORKER, 32_000, WORKERS)
 class Broker:
     """A running broker."""
 
-    def __init__(self, data_dir, scheme="http", settings=None, program=None, arguments=()):
+    def __init__(self, data_dir, scheme="http", settings=None, program=None, arguments=(), log=None):
         cores = sorted(os.sched_getaffinity(0))[:2]
         environment = {
             "NO_COLOR": "1",
@@ -47,7 +47,7 @@ class Broker:
             **(settings or {}),
         }
         self._base = f"{scheme}://" + ("127.0.0.1" if scheme == "http" else "localhost")
-        self.log = []
+        self.log = [] if log is None else log
         self._listening = threading.Event()
         self.url = None
         self._process = subprocess.Popen(

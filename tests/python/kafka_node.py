@@ -3,18 +3,17 @@
 import contextlib
 import json
 import os
-import re
 import signal
 import sqlite3
 import ssl
 import subprocess
 import urllib.request
 import uuid
-from pathlib import Path
 
 import pytest
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from credentials import SECRET, certify, token
+from kafka_facade import Facade, address_settings, frozen, is_listening, peak_memory_mib
 from kafka_wire import LATEST, TOPIC, Wire, ok
 
 from perf.lib.apache_kafka import ApacheKafka
@@ -24,6 +23,8 @@ WIDTH = 3
 MEMORY_MAX_MIB = 256
 SASL = {"QUEEN_KAFKA_SASL": "plain", "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true"}
 OPERATOR = token(role="admin")
+# A broker and a facade both read these.
+SHARED_SETTINGS = ("LOG_LEVEL", "RUST_LOG", "QUEEN_LOG_JSON", "QUEEN_DATA_CPUS")
 
 
 def listener_settings(port):
@@ -106,16 +107,124 @@ class Node(Broker):
             return database.execute("SELECT sum(length(data)) FROM segment").fetchone()[0]
 
     def peak_memory_mib(self):
-        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self._process.pid}/status").read_text())[1]) // 1024
+        return peak_memory_mib(self._process.pid)
+
+
+class HttpNode(Node):
+    """A broker without a Kafka port. It keeps its HTTP port and its log when it restarts, as facades need it to."""
+
+    def __init__(self, data_dir, program=None, **settings):
+        self.log = []
+        self._data_dir = data_dir
+        self._settings = {"PORT": str(free_ports(1)[0]), **settings}
+        self._start_broker(program)
+
+    def restart(self):
+        self.kill()
+        self._start_broker()
+
+    def frozen(self):
+        return frozen(self._process.pid)
+
+    def _start_broker(self, program=None):
+        Broker.__init__(self, self._data_dir, settings=self._settings, program=program, log=self.log)
+
+
+class FacadeNode(Node):
+    """A `broker` and a `facade` in front of it, which stop, freeze and restart together, and share one log."""
+
+    def __init__(self, data_dir, ca=None, program=None, **settings):
+        own = {name: settings.pop(name) for name in list(settings) if name.startswith(("QUEEN_KAFKA_", "QUEEN_TOKEN"))}
+        shared = {name: settings[name] for name in SHARED_SETTINGS if name in settings}
+        self.broker = HttpNode(data_dir, program, **settings)
+        self.url, self.log, self.ca, self._data_dir = self.broker.url, self.broker.log, ca, data_dir
+        try:
+            self.facade = Facade(self.url, ca, log=self.log, **own, **shared)
+        except BaseException:
+            self.broker.kill()
+            raise
+        self.port, self.address = self.facade.port, self.facade.address
+
+    def restart(self):
+        self.facade.kill()
+        self.broker.restart()
+        self.facade.restart()
+
+    def stop(self):
+        statuses = self.facade.stop(), self.broker.stop()
+        return statuses[0] or statuses[1]
+
+    def kill(self):
+        self.facade.kill()
+        self.broker.kill()
+
+    @contextlib.contextmanager
+    def frozen(self):
+        with self.facade.frozen(), self.broker.frozen():
+            yield
+
+    def peak_memory_mib(self):
+        return self.facade.peak_memory_mib()
+
+
+class ChildNode(HttpNode):
+    """A broker that runs the facade as its child. With `QUEEN_URL=""` the broker tells the child where it listens.
+
+    With `wait=False` the child may not listen yet.
+    """
+
+    def __init__(self, data_dir, ca=None, program=None, wait=True, **settings):
+        self.port, http_port = free_ports(2)
+        self.address, self.ca, self._waits = f"127.0.0.1:{self.port}", ca, wait
+        assert "PORT" not in settings or "QUEEN_URL" in settings, "the child has to reach this broker"
+        defaults = {
+            "QUEEN_KAFKA_EMBEDDED": "true", "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **address_settings(self.port),
+            "PORT": str(http_port), "QUEEN_URL": f"http://127.0.0.1:{http_port}",
+        }
+        super().__init__(data_dir, program, **defaults | settings)
+
+    def child_pid(self):
+        return eventually("a child", lambda: self.get("/status")["kafka"].get("pid"))
+
+    def kill(self):
+        was_running = self._process.poll() is None
+        super().kill()
+        if was_running:
+            eventually("the child to end with its broker", lambda: not is_listening(self.port))
+
+    @contextlib.contextmanager
+    def frozen(self):
+        with frozen(self.child_pid()), super().frozen():
+            yield
+
+    def peak_memory_mib(self):
+        return peak_memory_mib(self.child_pid())
+
+    def _start_broker(self, program=None):
+        super()._start_broker(program)
+        try:
+            eventually("the child's port", lambda: not self._waits or is_listening(self.port))
+        except AssertionError:
+            self.kill()
+            raise AssertionError("the child does not listen:\n" + "".join(self.log)) from None
+
+
+NODES = {"shards": Node, "facade": FacadeNode, "child": ChildNode, "http": HttpNode}
 
 
 @pytest.fixture
-def start_node(tmp_path):
+def mode():
+    """How `start_node` serves Kafka by default. kafka_modes.py varies it."""
+    return "shards"
+
+
+@pytest.fixture
+def start_node(tmp_path, mode):
     """Starts nodes that are killed after the test. A panic in one of them fails the test."""
     nodes = []
 
-    def start(**options):
-        nodes.append(Node(tmp_path / f"node-{len(nodes)}", **options))
+    def start(mode=mode, **options):
+        nodes.append(NODES[mode](tmp_path / f"node-{len(nodes)}", **options))
         return nodes[-1]
 
     yield start
