@@ -1,12 +1,13 @@
 //! Boots the process from its environment, and turns its end into an exit code.
 //!
 //! The order is settings, log, machine, data directory, signals. So each step can report what it needs in the best way
-//! that is available. Called by `main`; `serve` gets a [`Ready`].
+//! that is available. `serve` gets a [`Ready`]. The boot of the facade shares the steps that both programs have.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     env,
     ffi::OsString,
+    fmt,
     io::{self, Write as _},
     panic::{self, PanicHookInfo},
     process::ExitCode,
@@ -14,7 +15,7 @@ use std::{
     thread,
 };
 
-use queen_data::{Tls, TlsError, TlsPort};
+use queen_data::{QueenConfigError, Tls, TlsError, TlsPort};
 use queen_fabric::{
     memory,
     placement::{Available, PlacementError, Roles},
@@ -28,7 +29,8 @@ use crate::{
     identity::{self, IdentityError},
     log,
     memory::fit_to_process,
-    settings::{self, KafkaFlag, SettingError, Settings},
+    serve,
+    settings::{self, KafkaFlag, Program, Settings},
     signals::{self, Stop},
 };
 
@@ -87,6 +89,9 @@ pub enum BootError {
     /// The certificate or its key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The facade cannot call Queen as its settings say.
+    #[error(transparent)]
+    Queen(#[from] QueenConfigError),
     /// The file of the audit log cannot be written to.
     #[error("QUEEN_AUDIT_LOG={path:?} cannot be written to: {source}")]
     Audit {
@@ -105,54 +110,40 @@ impl BootError {
     #[must_use]
     pub fn exit(&self) -> Exit {
         match self {
-            Self::DataDir(_) | Self::Identity(_) | Self::Tls(_) | Self::Audit { .. } => Exit::Configuration,
+            Self::DataDir(_) | Self::Identity(_) | Self::Tls(_) | Self::Queen(_) | Self::Audit { .. } => {
+                Exit::Configuration
+            }
             Self::Check(_) | Self::Signals(_) => Exit::Failure,
         }
     }
 }
 
-/// Runs what the command line asks for. To serve, it boots and then calls `serve`.
-pub fn run(serve: impl FnOnce(Ready) -> Exit) -> Exit {
-    match cli::parse(env::args_os().skip(1)) {
-        Ok(cli::Command::Serve { kafka }) => boot_and_serve(kafka.as_ref(), serve),
-        Ok(cli::Command::CheckConfig { kafka }) => match read_settings(kafka.as_ref()) {
-            Ok(mut settings) => {
-                if let Some(warning) = fit_to_process(&mut settings).warning() {
-                    print_error(&format!("warning: {warning}"));
-                }
-                for warning in env_file_warnings().iter().chain(&settings.kafka.overridden) {
-                    print_error(&format!("warning: {warning}"));
-                }
-                match check_machine(&settings) {
-                    Exit::Clean => print(&settings::effective(&settings)),
-                    wrong => wrong,
-                }
-            }
-            Err(exit) => exit,
-        },
-        Ok(cli::Command::Help) => print(&cli::help()),
-        Ok(cli::Command::HelpMarkdown) => print(&settings::markdown()),
-        Ok(cli::Command::Version) => print(&cli::version()),
-        Err(wrong) => {
-            print_error(&wrong.to_string());
-            Exit::Configuration
+/// Runs what the command line asks of the broker.
+pub fn run(arguments: Vec<OsString>) -> Exit {
+    let outcome = match cli::parse(arguments.into_iter()) {
+        Ok(cli::Command::Serve { kafka }) => {
+            memory::disable_huge_pages();
+            read_settings(kafka.as_ref()).map(|settings| with_log(settings, prepare, serve::run))
         }
-    }
+        Ok(cli::Command::CheckConfig { kafka }) => read_settings(kafka.as_ref()).map(check_config),
+        Ok(cli::Command::Help) => Ok(print(&cli::help())),
+        Ok(cli::Command::HelpMarkdown) => Ok(print(&settings::markdown(Program::Broker))),
+        Ok(cli::Command::Version) => Ok(print(&cli::version(Program::Broker))),
+        Err(wrong) => Ok(refuse(Program::Broker, [wrong])),
+    };
+    outcome.unwrap_or_else(|exit| exit)
 }
 
-fn boot_and_serve(kafka: Option<&KafkaFlag>, serve: impl FnOnce(Ready) -> Exit) -> Exit {
-    memory::disable_huge_pages();
-    let settings = match read_settings(kafka) {
-        Ok(settings) => settings,
-        Err(exit) => return exit,
-    };
+/// Starts the log, prepares the process and serves.
+pub fn with_log<R>(settings: Settings, prepare: fn(Settings) -> Result<R, BootError>, serve: fn(R) -> Exit) -> Exit {
+    let program = settings.program;
     let audit = log::start(&settings.log)
         .map_err(|source| BootError::Audit { path: settings.log.audit_file.clone().unwrap_or_default(), source });
-    panic::set_hook(Box::new(exit_at_panic));
+    panic::set_hook(Box::new(move |info| exit_at_panic(program, info)));
     let exit = match audit.and_then(|()| prepare(settings)) {
         Ok(ready) => serve(ready),
         Err(error) => {
-            tracing::error!("{error}");
+            log_fatal(program, &error);
             error.exit()
         }
     };
@@ -160,16 +151,47 @@ fn boot_and_serve(kafka: Option<&KafkaFlag>, serve: impl FnOnce(Ready) -> Exit) 
     exit
 }
 
-/// Reads the settings from the environment. Errors go to stderr as plain text, because how to log is a setting itself.
+/// Says why the process ends, even if the log's filter lets no error through.
+pub fn log_fatal(program: Program, error: &dyn fmt::Display) {
+    if tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!("{error}");
+    } else {
+        print_error(program, &error.to_string());
+    }
+}
+
+/// The value of an environment variable.
+pub fn variable(name: &str) -> Option<String> {
+    env::var_os(name).map(|value| value.to_string_lossy().into_owned())
+}
+
 fn read_settings(kafka: Option<&KafkaFlag>) -> Result<Settings, Exit> {
-    let lookup = |name: &str| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
-    let settings = kafka.map_or_else(|| Settings::from_env(lookup), |flag| flag.settings(lookup));
-    settings.map_err(|errors: Vec<SettingError>| {
-        for error in errors {
-            print_error(&error.to_string());
-        }
-        Exit::Configuration
-    })
+    let settings = kafka.map_or_else(|| Settings::from_env(variable), |flag| flag.settings(variable));
+    settings.map_err(|errors| refuse(Program::Broker, errors))
+}
+
+/// Reports what is wrong with the configuration. It goes to stderr as plain text, because how to log is a setting itself.
+pub fn refuse(program: Program, faults: impl IntoIterator<Item = impl fmt::Display>) -> Exit {
+    for fault in faults {
+        print_error(program, &fault.to_string());
+    }
+    Exit::Configuration
+}
+
+fn check_config(mut settings: Settings) -> Exit {
+    print_warnings(&mut settings);
+    match check_machine(&settings) {
+        Exit::Clean => print(&settings::effective(&settings)),
+        wrong => wrong,
+    }
+}
+
+/// Fits the budgets to the process, and prints the warnings that a boot would log.
+pub fn print_warnings(settings: &mut Settings) {
+    let budgets = fit_to_process(settings).warning();
+    for warning in budgets.iter().chain(&env_file_warnings()).chain(&settings.kafka.overridden) {
+        print_error(settings.program, &format!("warning: {warning}"));
+    }
 }
 
 fn env_file_warnings() -> Vec<String> {
@@ -177,21 +199,27 @@ fn env_file_warnings() -> Vec<String> {
     settings::env_file_warnings(env::vars_os().map(|(name, value)| (text(name), text(value))))
 }
 
-fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
+/// Fits the budgets to the process, and logs them with its version and its settings.
+pub fn log_start(settings: &mut Settings) {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         commit = option_env!("QUEEN_COMMIT"),
         pid = std::process::id(),
-        "queen starts"
+        "{} starts",
+        settings.program
     );
-    let budgets = fit_to_process(&mut settings);
+    let budgets = fit_to_process(settings);
     tracing::info!("{budgets}");
     if let Some(warning) = budgets.warning() {
         tracing::warn!("{warning}");
     }
-    for (name, value) in settings::non_default(&settings) {
+    for (name, value) in settings::non_default(settings) {
         tracing::info!("setting {name}={value}");
     }
+}
+
+/// Warns of variables that look like a mistake.
+pub fn log_odd_variables() {
     let names = env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
     for unknown in settings::unknown_names(names) {
         let name = unknown.name;
@@ -200,7 +228,15 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
             None => tracing::warn!("unknown setting {name}; --help lists all settings"),
         }
     }
-    for warning in env_file_warnings().iter().chain(&settings.kafka.overridden) {
+    for warning in env_file_warnings() {
+        tracing::warn!("{warning}");
+    }
+}
+
+fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
+    log_start(&mut settings);
+    log_odd_variables();
+    for warning in &settings.kafka.overridden {
         tracing::warn!("{warning}");
     }
     for warning in &settings.kafka.warnings {
@@ -241,8 +277,7 @@ fn check_machine(settings: &Settings) -> Exit {
     let key = auth::verifier(&settings.jwt).err().map(|error| error.to_string());
     let cores = placement(settings).err().map(|error| error.to_string());
     let faults: Vec<_> = tls.into_iter().chain(key).chain(cores).collect();
-    faults.iter().for_each(|fault| print_error(fault));
-    if faults.is_empty() { Exit::Clean } else { Exit::Configuration }
+    if faults.is_empty() { Exit::Clean } else { refuse(Program::Broker, faults) }
 }
 
 /// Checks that the roles can be placed on the available cores.
@@ -256,7 +291,7 @@ fn placement(settings: &Settings) -> Result<(), PlacementError> {
 /// Reloads the certificate at SIGHUP. Settings are only read at boot.
 ///
 /// It runs on a thread of its own, because reading a file may take for ever, and the next signal may be one to stop.
-fn reload_on_thread(certificates: Vec<Arc<Tls>>) {
+pub fn reload_on_thread(certificates: Vec<Arc<Tls>>) {
     let started = thread::Builder::new().name("queen-reload".into()).spawn(move || reload(&certificates));
     if let Err(error) = started {
         tracing::error!("SIGHUP: reload failed: cannot start a thread: {error}");
@@ -279,20 +314,20 @@ fn reload(certificates: &[Arc<Tls>]) {
 
 /// A panic in any thread ends the process. Otherwise the queues of a dead shard would not be served, and the other
 /// shards would wait for answers that never come.
-fn exit_at_panic(info: &PanicHookInfo<'_>) {
+fn exit_at_panic(program: Program, info: &PanicHookInfo<'_>) {
     log::finish();
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");
-    print_error(&format!("{info} (thread {name}); this is a bug, and the process ends"));
+    print_error(program, &format!("{info} (thread {name}); this is a bug, and the process ends"));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        print_error(&backtrace.to_string());
+        print_error(program, &backtrace.to_string());
     }
     signal_hook::low_level::exit(1);
 }
 
 /// Writes to stdout. A reader that has gone away is no failure.
-fn print(text: &str) -> Exit {
+pub fn print(text: &str) -> Exit {
     match io::stdout().lock().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Exit::Failure,
         _ => Exit::Clean,
@@ -300,6 +335,6 @@ fn print(text: &str) -> Exit {
 }
 
 /// Writes a line to stderr, bypassing the log. If that fails, there is no way left to report it.
-fn print_error(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "queen: {text}");
+pub fn print_error(program: Program, text: &str) {
+    let _ = writeln!(io::stderr().lock(), "{program}: {text}");
 }

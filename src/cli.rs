@@ -1,19 +1,22 @@
 //! The command line: a few flags, since every setting is an environment variable.
 //!
 //! clap reads it. The texts are our own, because scripts rely on them, and clap's would repeat a secret that was given by
-//! mistake. Called by `boot`, once.
+//! mistake. Called at boot, once.
 
-use std::ffi::{OsStr, OsString};
+use std::{
+    ffi::{OsStr, OsString},
+    path::Path,
+};
 
 use clap::{Arg, ArgAction, ArgMatches, error::ErrorKind, value_parser};
 use queen_wire::pem::HIDDEN;
 
-use crate::settings::{self, BadKafkaFlag, KafkaFlag};
+use crate::settings::{self, BadKafkaFlag, KafkaFlag, Program};
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Run the broker.
+    /// Serve.
     Serve {
         /// `--kafka`
         kafka: Option<KafkaFlag>,
@@ -52,6 +55,14 @@ fn shown(argument: &OsStr) -> String {
         Some((name, value)) if value.parse::<u16>().is_err() => format!("{name}={HIDDEN}"),
         _ => argument,
     }
+}
+
+/// Which program a command line asks for, and the arguments for that.
+pub fn program(mut line: impl Iterator<Item = OsString>) -> (Program, Vec<OsString>) {
+    let is_link = line.next().is_some_and(|path| Path::new(&path).ends_with(Program::Facade.to_string()));
+    let mut arguments = line.peekable();
+    let is_facade = arguments.next_if(|first| first == "kafka").is_some() || is_link;
+    (if is_facade { Program::Facade } else { Program::Broker }, arguments.collect())
 }
 
 fn grammar() -> clap::Command {
@@ -97,11 +108,22 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Command, Usage
     })
 }
 
+/// The same for the facade, which has no `--kafka`.
+///
+/// # Errors
+/// The first argument that is unknown.
+pub fn parse_for_facade(arguments: Vec<OsString>) -> Result<Command, UsageError> {
+    match arguments.iter().find(|argument| argument.to_string_lossy().starts_with("--kafka")) {
+        Some(flag) => Err(UsageError::Unknown(flag.clone())),
+        None => parse(arguments.into_iter()),
+    }
+}
+
 /// What `--version` prints.
 #[must_use]
-pub fn version() -> String {
+pub fn version(program: Program) -> String {
     let commit = option_env!("QUEEN_COMMIT").map(|commit| format!(" ({commit})")).unwrap_or_default();
-    format!("queen {}{commit}\n", env!("CARGO_PKG_VERSION"))
+    format!("{program} {}{commit}\n", env!("CARGO_PKG_VERSION"))
 }
 
 /// What `--help` prints.
@@ -112,7 +134,9 @@ pub fn help() -> String {
 queen {version}: a message broker, one pinned executor per core
 
 Usage: queen [--kafka HOST:PORT] [--check-config | --help | --version]
+       queen kafka [--check-config | --help | --version]
 
+  kafka            run the facade queen-kafka instead of the broker
   --kafka HOST:PORT
                    serve Kafka's clients too, which reach this broker at HOST:PORT. The port is open
                    on loopback only if HOST is loopback, such as localhost. New topics get 8
@@ -130,7 +154,36 @@ which must not be empty.
 
 {settings}",
         version = env!("CARGO_PKG_VERSION"),
-        settings = settings::help(),
+        settings = settings::help(Program::Broker),
+    )
+}
+
+/// What `--help` prints for the facade.
+#[must_use]
+pub fn facade_help() -> String {
+    format!(
+        "\
+queen-kafka {version}: serves Kafka's clients in front of a Queen, which it calls over HTTP
+
+Usage: queen-kafka [--check-config | --help | --version]
+
+  --check-config   print the effective settings and exit 0, or what is wrong and exit 2
+  --help-markdown  print the settings below as a table in Markdown
+  --help, --version
+
+Without an argument, the facade serves until SIGTERM or SIGINT. A second signal ends it at once.
+It needs QUEEN_KAFKA_ADVERTISED_ADDR, and QUEEN_URL unless Queen is on localhost:6632:
+
+  QUEEN_KAFKA_ADVERTISED_ADDR=localhost:9092 queen-kafka
+
+Exit codes: 0 after a clean stop, 2 for a wrong configuration (also a port or a node id that
+another process uses), 1 for anything else.
+
+Settings are environment variables. A blank one counts as unset.
+
+{settings}",
+        version = env!("CARGO_PKG_VERSION"),
+        settings = settings::help(Program::Facade),
     )
 }
 
@@ -177,6 +230,20 @@ mod tests {
     fn of_several_flags_that_print_a_text_the_first_decides() {
         assert_eq!(parsed(&["--version", "--help", "--version"]), Ok(Command::Version));
         assert_eq!(parsed(&["--check-config", "--check-config", "-h", "-V"]), Ok(Command::Help));
+    }
+
+    #[test]
+    fn the_facade_is_called_by_a_word_or_by_the_name_of_a_link() {
+        for (line, expected, rest) in [
+            (&["/bin/queen", "kafka", "-h"][..], Program::Facade, 1),
+            (&["/bin/queen-kafka", "-h"], Program::Facade, 1),
+            (&["/queen-kafka/queen"], Program::Broker, 0),
+            (&["queen", "--kafka", "kafka"], Program::Broker, 2),
+            (&[], Program::Broker, 0),
+        ] {
+            let (found, arguments) = program(line.iter().map(OsString::from));
+            assert_eq!((found, arguments.len()), (expected, rest), "{line:?}");
+        }
     }
 
     #[test]

@@ -13,14 +13,14 @@ use std::sync::Mutex;
 use queen_data::AUDIT_TARGET;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt};
 
 use crate::audit::AuditFile;
-use crate::settings::{self, LogLevel};
+use crate::settings::{self, log_targets};
 
 /// The maximum number of lines that wait for stderr. At about 200 bytes each, they take a few megabytes at most.
 const QUEUED_LINES_MAX: usize = 16_384;
@@ -101,11 +101,7 @@ pub fn start(settings: &settings::Log) -> io::Result<()> {
     let file = settings.audit_file.as_deref().map(|path| AuditFile::open(path.as_ref())).transpose();
     let (file, outcome) = file.map_or_else(|error| (None, Err(error)), |file| (file, Ok(())));
     let mut threads = Writer { guards: Vec::new(), dropped: Vec::new() };
-    let filter = settings.filter.clone().unwrap_or_else(|| match settings.level {
-        level @ (LogLevel::Debug | LogLevel::Trace) => format!("{level},{LIBRARY_FILTERS}"),
-        level => level.to_string(),
-    });
-    let filter: Targets = filter.parse().expect("settings are checked when they are read");
+    let filter = filter(settings);
     let lines = fmt::layer().with_ansi(false).with_writer(threads.thread("queen-log", io::stderr()));
     let lines = if settings.json { lines.json().flatten_event(true).boxed() } else { lines.boxed() };
     let audit = file.map(|file| {
@@ -116,6 +112,18 @@ pub fn start(settings: &settings::Log) -> io::Result<()> {
         *writer() = Some(threads);
     }
     outcome
+}
+
+/// What is logged: what `RUST_LOG` says, or else `LOG_LEVEL`.
+fn filter(settings: &settings::Log) -> Targets {
+    let targets = |text: &str| log_targets(text).expect("settings are checked when they are read");
+    match (&settings.filter, targets(&settings.level)) {
+        (Some(filter), _) => targets(filter),
+        (None, level) if level.default_level() > Some(LevelFilter::INFO) => {
+            targets(&format!("{LIBRARY_FILTERS},{}", settings.level))
+        }
+        (None, level) => level,
+    }
 }
 
 /// Lines dropped so far because stderr was slower than the log.

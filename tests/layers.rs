@@ -18,7 +18,11 @@ const DATA: &str = "shards/data/src";
 
 /// Crates and their modules, from the lowest layer to the highest. Modules of one layer may use each other.
 const CRATES: &[(&str, &[&[&str]])] = &[
-    (DATA, &[&["audit", "net"], &["kafka"], &["shard"], &["peers"], &["rembus"], &["http"], &["pump", "run"]]),
+    // The facade lies below the shard, so that it cannot use it.
+    (
+        DATA,
+        &[&["audit", "net"], &["kafka"], &["facade"], &["shard"], &["peers"], &["rembus"], &["http"], &["pump", "run"]],
+    ),
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
 ];
 
@@ -255,6 +259,24 @@ fn kafkas_code_reaches_storage_through_its_interface_alone() {
     });
     assert!(checked > 0, "Kafka's code has moved");
     assert!(found.is_empty(), "add a method to `Storage` or `Host` instead:\n{}", found.join("\n"));
+}
+
+#[test]
+fn the_facade_reaches_no_store_and_nothing_of_the_broker_uses_it() {
+    let (layers, mut found) = (layers_of(DATA), Vec::new());
+    for_each_module(DATA, |file, module, source| {
+        for (line, path) in layers.paths(module, source) {
+            let names = |banned: &str| banned.split("::").eq(path.iter().take(banned.split("::").count()));
+            let banned: &[&str] = match module[0] {
+                "facade" => &["queen_contracts::store", "queen_ephemeral", "queen_log::engine", "queen_log::store"],
+                _ => &["crate::facade"],
+            };
+            found.extend(
+                banned.iter().filter(|banned| names(banned)).map(|name| format!("{file}:{line}: uses `{name}`")),
+            );
+        }
+    });
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]

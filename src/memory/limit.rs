@@ -4,6 +4,12 @@ use std::{fmt, fs, path::Path};
 
 use rustix::process::{Resource, getrlimit};
 
+use crate::settings::Settings;
+
+/// A broker and its child are in the same control group. The child counts on one of this many parts of its limit, and
+/// the broker on the others.
+const GROUP_PARTS: u64 = 3;
+
 /// Version 1 of control groups writes "no limit" as a number near 2^63.
 const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
 
@@ -19,10 +25,17 @@ pub struct Limit {
 impl Limit {
     /// The tightest limit of this process, if it has one. A control group that cannot be read counts as no limit.
     #[must_use]
-    pub fn of_this_process() -> Option<Self> {
+    pub fn of_this_process(settings: &Settings) -> Option<Self> {
         let data = getrlimit(Resource::Data).current.map(|bytes| Self { bytes, source: "RLIMIT_DATA" });
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let group = of_groups(&groups, Path::new("/sys/fs/cgroup")).map(|bytes| Self { bytes, source: "the cgroup" });
+        let group = of_groups(&groups, Path::new("/sys/fs/cgroup")).map(|bytes| {
+            let (child_bytes, source) = (bytes / GROUP_PARTS, "its part of the cgroup");
+            match (settings.facade.is_child, settings.kafka.embedded) {
+                (true, _) => Self { bytes: child_bytes, source },
+                (false, true) => Self { bytes: bytes - child_bytes, source },
+                (false, false) => Self { bytes, source: "the cgroup" },
+            }
+        });
         data.into_iter().chain(group).min_by_key(|limit| limit.bytes)
     }
 }

@@ -10,7 +10,7 @@ use std::{env, fmt};
 use queen_fabric::placement::Available;
 
 pub use self::limit::Limit;
-use crate::settings::Settings;
+use crate::settings::{Program, Settings};
 
 const MIB: u64 = 1 << 20;
 
@@ -33,7 +33,7 @@ const LARGEST_ANSWERS: u64 = 16;
 #[derive(Debug)]
 pub struct Budgets {
     limit: Option<Limit>,
-    sizes: [(&'static str, u64); 5],
+    sizes: Vec<(&'static str, u64)>,
     is_shrunk: bool,
     /// The memory that the process needs if all of them are full.
     needed_bytes: u64,
@@ -41,7 +41,7 @@ pub struct Budgets {
 
 /// Shrinks the defaults in `settings`, which were read from the environment, to fit this process.
 pub fn fit_to_process(settings: &mut Settings) -> Budgets {
-    let limit = Limit::of_this_process();
+    let limit = Limit::of_this_process(settings);
     if let Some(limit) = limit {
         queen_kafka::validate::fit_memory_limit(limit.bytes);
     }
@@ -50,7 +50,8 @@ pub fn fit_to_process(settings: &mut Settings) -> Budgets {
         Some(data) => data.len() + 2,
         None => Available::of_this_thread().map_or(1, |available| available.parallelism()),
     };
-    let is_set = |name: &str| env::var(name).is_ok_and(|value| !value.trim().is_empty());
+    let program = settings.program;
+    let is_set = |name: &str| program.reads(name) && env::var(name).is_ok_and(|value| !value.trim().is_empty());
     fit(settings, is_set, limit, cores)
 }
 
@@ -63,19 +64,30 @@ fn fit(settings: &mut Settings, is_set: impl Fn(&str) -> bool, limit: Option<Lim
         };
         (SMALLEST_SCALE..=FULL_SCALE).rev().find(fits).unwrap_or(SMALLEST_SCALE)
     };
-    let scale = largest_scale(settings, &is_set).max(largest_scale(&Settings::default(), &|_| false) / SQUEEZE_MAX);
+    let defaults = Settings { program: settings.program, ..Settings::default() };
+    let scale = largest_scale(settings, &is_set).max(largest_scale(&defaults, &|_| false) / SQUEEZE_MAX);
     *settings = scaled(settings, &is_set, scale);
     Budgets {
         limit,
-        sizes: budgets(settings).map(|(name, bytes, _)| (name, bytes)),
+        sizes: budgets(settings).into_iter().map(|(name, bytes, _)| (name, bytes)).collect(),
         is_shrunk: scale < FULL_SCALE,
         needed_bytes: outside_bytes + cost_bytes(settings),
     }
 }
 
 /// Each budget: its name, its size, and the memory that it takes when it is full, in percent of its size.
-fn budgets(settings: &Settings) -> [(&'static str, u64, u64); 5] {
-    [
+fn budgets(settings: &Settings) -> Vec<(&'static str, u64, u64)> {
+    if settings.program == Program::Facade {
+        return vec![
+            // Records are decompressed, and then written as JSON, with their bytes in base64.
+            ("QUEEN_KAFKA_MAX_BUFFERED_BYTES", settings.kafka.max_buffered_bytes, 500),
+            // A response is made from an answer of Queen, which is larger.
+            ("QUEEN_HTTP_MAX_UNSENT_BYTES", settings.http.max_unsent_bytes, 250),
+            // A commit copies what is staged into its call.
+            ("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", settings.facade.staged_bytes, 300),
+        ];
+    }
+    vec![
         // With the allocator's rounding, and with the index of transaction ids.
         ("QUEEN_EPHEMERAL_MAX_BYTES", settings.ephemeral.max_bytes, 125),
         ("QUEEN_LOG_CACHE_BYTES", settings.storage.cache_bytes, 125),
@@ -95,7 +107,7 @@ fn cost_bytes(settings: &Settings) -> u64 {
 /// The settings with every default at `scale`, as far as those that are set allow it.
 fn scaled(settings: &Settings, is_set: &dyn Fn(&str) -> bool, scale: u64) -> Settings {
     let mut settings = settings.clone();
-    let Settings { http, ephemeral, storage, kafka, .. } = &mut settings;
+    let Settings { http, ephemeral, storage, kafka, facade, program, .. } = &mut settings;
     let set = |name, bytes: u64| if is_set(name) { bytes } else { 0 };
     let shrink = |name, bytes: &mut u64, floor_bytes: u64| {
         if !is_set(name) {
@@ -115,6 +127,9 @@ fn scaled(settings: &Settings, is_set: &dyn Fn(&str) -> bool, scale: u64) -> Set
     shrink("QUEEN_HTTP_MAX_BUFFERED_BYTES", &mut http.max_buffered_bytes, body.max(beside_kafka));
     shrink("QUEEN_HTTP_MAX_UNSENT_BYTES", &mut http.max_unsent_bytes, answer);
     shrink("QUEEN_KAFKA_MAX_BUFFERED_BYTES", &mut kafka.max_buffered_bytes, 0);
+    if *program == Program::Facade {
+        shrink("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", &mut facade.staged_bytes, facade.transaction_bytes);
+    }
     if scale < FULL_SCALE {
         let cap = |name, bytes: &mut u64, max_bytes: u64| {
             if !is_set(name) {
@@ -140,7 +155,7 @@ impl Budgets {
         let needed_mib = self.needed_bytes.div_ceil(MIB);
         Some(format!(
             "memory: the budgets do not fit: when they are full the broker needs some {needed_mib} MiB, but {limit}; raise that limit, or lower those that are set among {}",
-            self.sizes.map(|(name, _)| name).join(", ")
+            self.sizes.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
         ))
     }
 }
@@ -184,7 +199,7 @@ mod tests {
     #[test]
     fn defaults_shrink_together_and_the_largest_request_with_them() {
         let (settings, budgets) = fitted(Some(500_000_000), &[]);
-        assert_eq!(budgets.sizes.map(|(_, bytes)| bytes / MIB), [50, 50, 50, 50, 25]);
+        assert_eq!(budgets.sizes.iter().map(|(_, bytes)| bytes / MIB).collect::<Vec<_>>(), [50, 50, 50, 50, 25]);
         assert_eq!((settings.http.max_body_bytes, settings.kafka.max_request_bytes), (16 * MIB, 16 * MIB));
         assert_eq!(settings.http.max_answer_bytes, 3 * MIB);
         assert!(budgets.to_string().contains("shrunk because RLIMIT_DATA allows 476 MiB"), "{budgets}");

@@ -28,6 +28,8 @@ pub(super) enum ServeError {
     Rembus(#[from] rembus::RembusError),
     #[error("QUEEN_KAFKA_NODE_ID: the live broker at {0} has the same id; give each broker its own")]
     KafkaNodeId(String),
+    #[error("QUEEN_KAFKA_NODE_ID: the live facade at {0} has the same id; give each facade its own")]
+    FacadeTwin(String),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -73,6 +75,7 @@ impl ServeError {
             | Self::OtherPort { .. }
             | Self::Cluster(_)
             | Self::KafkaNodeId(_)
+            | Self::FacadeTwin(_)
             | Self::Rembus(_) => Exit::Configuration,
             // The limit of open files is too low for the configured number of connections: the setting is wrong.
             Self::Check(CheckError::OpenFiles { .. }) => Exit::Configuration,

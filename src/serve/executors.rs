@@ -211,7 +211,7 @@ impl ListenCountdown {
 }
 
 /// Stops the other executors when one ends, whatever the reason: a node serves completely or not at all.
-struct StopOnDrop(Stop);
+pub(super) struct StopOnDrop(pub(super) Stop);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {

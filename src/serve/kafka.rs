@@ -11,9 +11,31 @@ use crate::{
     settings::{Settings, kafka::mechanism_names},
 };
 
+/// The listener on the broker's shards.
 pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tls>>) -> Arc<KafkaConfig> {
+    let store = if matches!(settings.storage.config(), DatabaseConfig::Postgres(_)) { "postgres" } else { "sqlite" };
+    let config = listener(settings, listen, tls, store);
+    log(settings, &config, "in-process", !config.sasl.is_empty(), "kafka: serving clients");
+    if config.cluster.is_none() && super::mesh::alone(settings).is_none() {
+        tracing::warn!(
+            "QUEEN_KAFKA_NODE_ID is not set although this broker has peers: a Kafka group would form on each of them"
+        );
+    }
+    if settings.kafka.forwards_sni_host {
+        tracing::warn!("QUEEN_KAFKA_FORWARD_SNI_HOST has no effect: the listener makes no HTTP requests");
+    }
+    Arc::new(config)
+}
+
+/// A listener in front of the kind of storage that `store` names.
+pub(super) fn listener(
+    settings: &Settings,
+    listen: SocketAddr,
+    tls: Option<Arc<Tls>>,
+    store: &'static str,
+) -> KafkaConfig {
     let kafka = &settings.kafka;
-    let config = KafkaConfig {
+    KafkaConfig {
         listen,
         node: KafkaNode {
             id: kafka.node_id.unwrap_or(0) as i32,
@@ -28,21 +50,26 @@ pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tl
         },
         offsets_retention: kafka.offsets_retention_minutes.map(Duration::from_mins),
         transaction_timeout_max_ms: kafka.transaction_timeout_max_ms as u32,
-        store: if matches!(settings.storage.config(), DatabaseConfig::Postgres(_)) { "postgres" } else { "sqlite" },
+        store,
         default_partitions: kafka.default_width,
         auto_creates_topics: kafka.auto_creates_topics,
         default_retention_ms: kafka.default_retention_ms,
         max_connections: kafka.max_connections,
         max_buffered_bytes: kafka.max_buffered_bytes,
         max_request_bytes: kafka.max_request_bytes,
-        memory_limit_bytes: Limit::of_this_process().map(|limit| limit.bytes),
+        memory_limit_bytes: Limit::of_this_process(settings).map(|limit| limit.bytes),
         sasl: kafka.sasl.clone(),
         tls,
-    };
+    }
+}
+
+/// Logs the one line that an operator compares with the settings of clients.
+pub(super) fn log(settings: &Settings, config: &KafkaConfig, queen_url: &str, authenticated: bool, event: &str) {
+    let kafka = &settings.kafka;
     tracing::info!(
-        queen_url = %"in-process",
-        authenticated = !config.sasl.is_empty(),
-        %listen,
+        %queen_url,
+        authenticated,
+        listen = %config.listen,
         advertised = %config.node.address,
         default_partitions = config.default_partitions.of_new(),
         group_join_delay_ms = kafka.join_delay_ms,
@@ -51,18 +78,9 @@ pub(super) fn config(settings: &Settings, listen: SocketAddr, tls: Option<Arc<Tl
         forward_sni_host = kafka.forwards_sni_host,
         node_id = config.node.id,
         cluster = %config.cluster_id,
-        "kafka: serving clients"
+        "{event}"
     );
     if !config.sasl.is_empty() && config.tls.is_none() {
         tracing::warn!("QUEEN_KAFKA_SASL is set without QUEEN_KAFKA_TLS_CERT: tokens cross the network unencrypted");
     }
-    if config.cluster.is_none() && super::mesh::alone(settings).is_none() {
-        tracing::warn!(
-            "QUEEN_KAFKA_NODE_ID is not set although this broker has peers: a Kafka group would form on each of them"
-        );
-    }
-    if kafka.forwards_sni_host {
-        tracing::warn!("QUEEN_KAFKA_FORWARD_SNI_HOST has no effect: the listener makes no HTTP requests");
-    }
-    Arc::new(config)
 }

@@ -7,6 +7,7 @@ mod config;
 mod drain;
 mod error;
 mod executors;
+pub mod facade;
 mod kafka;
 mod mesh;
 mod port;
@@ -42,10 +43,10 @@ use self::{
 };
 use crate::{
     auth::{self, Authentication},
-    boot::{Exit, Ready},
+    boot::{self, Exit, Ready},
     checks,
     jwks::Fetcher,
-    settings::Settings,
+    settings::{Program, Settings},
     signals::Stop,
 };
 
@@ -56,13 +57,18 @@ const SPIN_DEFAULT_US: u64 = 50;
 
 /// Serves until the stop flag is set and the requests in flight are finished.
 pub fn run(ready: Ready) -> Exit {
-    match serve(ready) {
+    finish(Program::Broker, serve(ready))
+}
+
+/// Logs how serving has ended.
+fn finish(program: Program, outcome: Result<(), ServeError>) -> Exit {
+    match outcome {
         Ok(()) => {
             tracing::info!("stopped");
             Exit::Clean
         }
         Err(error) => {
-            tracing::error!("{error}");
+            boot::log_fatal(program, &error);
             error.exit()
         }
     }
@@ -87,7 +93,6 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         .is_none()
         .then(|| reserve(mesh_address).map_err(|source| ServeError::MeshPort { address: mesh_address, source }))
         .transpose()?;
-    let spin_us = cores.spin_us.unwrap_or(if available.parallelism() < SPIN_FROM_CPUS { 0 } else { SPIN_DEFAULT_US });
 
     let boot_epoch = boot_epoch();
     let mut rembus = rembus::config(&settings)?;
@@ -154,11 +159,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         node: Arc::clone(&node),
         stop,
         leave_notice,
-        options: ExecutorOptions {
-            spin: Duration::from_micros(spin_us),
-            counts_iowait: cores.counts_iowait,
-            ..ExecutorOptions::default()
-        },
+        options: executor_options(&settings, &available),
         listening,
     };
 
@@ -187,6 +188,17 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     // The ports stay reserved until the last listener is gone.
     drop((reserved, mesh_reserved, rembus_reserved, kafka_reserved));
     node.kafka_duplicate().map_or(outcome, |address| Err(ServeError::KafkaNodeId(address.to_string())))
+}
+
+/// How the executors wait, whatever their cores.
+fn executor_options(settings: &Settings, available: &Available) -> ExecutorOptions {
+    // A child runs on the cores of its broker.
+    let shares_cores = available.parallelism() < SPIN_FROM_CPUS || settings.facade.is_child;
+    ExecutorOptions {
+        spin: Duration::from_micros(settings.cores.spin_us.unwrap_or(if shares_cores { 0 } else { SPIN_DEFAULT_US })),
+        counts_iowait: settings.cores.counts_iowait,
+        ..ExecutorOptions::default()
+    }
 }
 
 /// What shards need to verify tokens, and the fetcher of the keys, which runs until it is dropped.

@@ -4,7 +4,7 @@
 //! ends of Windows. Such a value is still taken as it is: a secret may really have quotes, and data may lie in a
 //! directory with such a name by now.
 
-use super::table::TABLE;
+use super::{facade::CLIENT_VARIABLES, table::TABLE};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -30,7 +30,8 @@ pub fn env_file_warnings(variables: impl Iterator<Item = (String, String)>) -> V
     let is_setting = |name: &str| TABLE.iter().any(|row| row.name == name || row.aliases.contains(&name));
     let warning = |(name, value): (String, String)| {
         if is_setting(&name) {
-            return oddity(&value).map(|oddity| format!("{name}: the value {oddity}; it is used as it is"));
+            let value = if CLIENT_VARIABLES.contains(&&*name) { value.trim() } else { &value };
+            return oddity(value).map(|oddity| format!("{name}: the value {oddity}; it is used as it is"));
         }
         let bare = name.trim_start_matches(BYTE_ORDER_MARK).trim().trim_start_matches("export ").trim();
         let cause = match name.starts_with(BYTE_ORDER_MARK) {

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use queen_kafka::{cluster::Address, sasl::Mechanism, topic::DefaultWidth};
 
-use super::{Contradiction, SettingError, Settings, half_a_certificate};
+use super::{Contradiction, Program, SettingError, Settings, half_a_certificate};
 
 /// How the names of these settings begin, except for `QUEEN_KAFKA` itself.
 pub(super) const PREFIX: &str = "QUEEN_KAFKA_";
@@ -12,7 +12,7 @@ pub(super) const PREFIX: &str = "QUEEN_KAFKA_";
 /// How Kafka's clients are served.
 #[derive(Clone, Debug, Default)]
 pub struct Kafka {
-    /// `QUEEN_KAFKA`
+    /// Whether this process has the listener: by `QUEEN_KAFKA`, or as the facade.
     pub enabled: bool,
     /// `QUEEN_KAFKA_ADDR`
     pub listen: Option<SocketAddr>,
@@ -78,10 +78,10 @@ impl Kafka {
     }
 }
 
-/// Settings of features that this broker does not have, each with the reason. Ignoring them would hide that.
-pub(super) const UNSUPPORTED: &[(&str, &str)] = {
-    const TRANSACTIONS: &str = "a transaction is not staged in memory, so its size has no limit";
-    const CHILD: &str = "the Kafka listener runs inside the broker, not as a child process";
+/// Settings that need a facade, each with the reason. If a broker without one ignored them, it would hide that.
+const NEED_FACADE: &[(&str, &str)] = {
+    const TRANSACTIONS: &str = "only queen-kafka stages a transaction in memory, so here its size has no limit";
+    const CHILD: &str = "without QUEEN_KAFKA_EMBEDDED=true there is no child process";
     &[
         ("QUEEN_KAFKA_TXN_MAX_BYTES", TRANSACTIONS),
         ("QUEEN_KAFKA_TXN_MAX_RECORDS", TRANSACTIONS),
@@ -97,11 +97,17 @@ pub fn mechanism_names(mechanisms: &[Mechanism]) -> Option<String> {
     (!names.is_empty()).then(|| names.join(","))
 }
 
-/// An error for each unsupported setting that is set.
-pub(super) fn unsupported(lookup: impl Fn(&str) -> Option<String>) -> impl Iterator<Item = SettingError> {
-    UNSUPPORTED.iter().filter_map(move |&(name, reason)| {
+/// Whether a broker refuses this setting unless it starts a facade.
+pub(super) fn needs_facade(name: &str) -> bool {
+    NEED_FACADE.iter().any(|(setting, _)| *setting == name)
+}
+
+/// An error for each setting that is set although it needs a facade.
+pub(super) fn without_facade(lookup: impl Fn(&str) -> Option<String>) -> Vec<Contradiction> {
+    let errors = NEED_FACADE.iter().filter_map(|&(name, reason)| {
         Some(SettingError { name, value: lookup(name)?, expected: format!("unset: {reason}") })
-    })
+    });
+    errors.map(|error| Contradiction { error, others: vec!["QUEEN_KAFKA_EMBEDDED"] }).collect()
 }
 
 pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
@@ -114,8 +120,8 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         let error = SettingError { name, value: value.to_owned(), expected: expected.to_owned() };
         found.push(Contradiction { error, others: vec![other] });
     };
-    if kafka.embedded {
-        let expected = "false: with QUEEN_KAFKA=true the broker serves Kafka's clients itself, without a child process";
+    if kafka.embedded && kafka.enabled {
+        let expected = "false where QUEEN_KAFKA is true: the broker and its child cannot both listen on Kafka's port";
         refuse("QUEEN_KAFKA_EMBEDDED", "true", expected, "QUEEN_KAFKA");
     }
     if kafka.session_min_ms > kafka.session_max_ms {
@@ -143,7 +149,9 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             refuse("QUEEN_KAFKA_CLUSTER", name, "unset, or QUEEN_KAFKA_NODE_ID set too", "QUEEN_KAFKA_NODE_ID");
         }
     }
-    if let (Some(id), None, None) = (kafka.node_id, &settings.storage.url, &settings.storage.host) {
+    if let (Some(id), None, None) = (kafka.node_id, &settings.storage.url, &settings.storage.host)
+        && !settings.has_facade()
+    {
         refuse(
             "QUEEN_KAFKA_NODE_ID",
             &id.to_string(),
@@ -151,20 +159,25 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             "DATABASE_URL",
         );
     }
-    if !kafka.enabled {
+    if !kafka.enabled && !kafka.embedded {
         return found;
     }
     if kafka.advertised.is_none() {
-        let expected = "set to the host and port at which clients reach this broker, such as localhost:9092: they dial it \
-                        after their first request. QUEEN_KAFKA_ADDR is another thing, the address to bind. \
-                        --kafka HOST:PORT sets both";
-        refuse("QUEEN_KAFKA_ADVERTISED_ADDR", "", expected, "QUEEN_KAFKA");
+        let is_on_shards = settings.program == Program::Broker && !kafka.embedded;
+        let expected = format!(
+            "set to the host and port at which clients reach this broker, such as localhost:9092: they dial it after \
+             their first request. QUEEN_KAFKA_ADDR is another thing, the address to bind{}",
+            if is_on_shards { ". --kafka HOST:PORT sets both" } else { "" }
+        );
+        refuse("QUEEN_KAFKA_ADVERTISED_ADDR", "", &expected, "QUEEN_KAFKA");
     }
     if kafka.forwards_sni_host && kafka.tls_certificate.is_none() {
         let expected = "false, or QUEEN_KAFKA_TLS_CERT set: only TLS has a server name";
         refuse("QUEEN_KAFKA_FORWARD_SNI_HOST", "true", expected, "QUEEN_KAFKA_TLS_CERT");
     }
     match (mechanism_names(&kafka.sasl), settings.jwt.enabled) {
+        // A facade leaves tokens to the Queen that it calls.
+        _ if settings.has_facade() => {}
         (None, true) => refuse(
             "QUEEN_KAFKA_SASL",
             "",

@@ -79,7 +79,7 @@ impl KafkaFlag {
 }
 
 /// What is wrong with a value that is no address.
-fn fault(text: &str) -> &'static str {
+pub(super) fn fault(text: &str) -> &'static str {
     let is_wildcard = |host: &str| host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     match text.rsplit_once(':') {
         _ if text.contains("://") => "leave out the protocol",

@@ -3,7 +3,7 @@
 //! A [`Kind`] knows the field that it sets, so a row of the table is all that a setting needs.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
     path::PathBuf,
 };
 
@@ -15,13 +15,14 @@ use queen_mesh::{PEERS_MAX, parse_peers};
 use queen_runtime::DriverChoice;
 use queen_store::SslMode;
 use queen_wire::pem::shown_path;
-use tracing_subscriber::filter::Targets;
 use ureq::http::Uri;
 
 use super::{
-    LogLevel, Settings,
+    Program, Settings, facade,
     jwt::{self, PublicKeySource},
     kafka::mechanism_names,
+    kafka_flag,
+    log_filter::{is_mistyped_level, log_targets},
     mesh,
     redact::{redacted, redacted_url},
     rembus::POLICIES,
@@ -63,6 +64,8 @@ pub(super) enum Kind {
     Address(Field<IpAddr>),
     /// An address to bind, with a port.
     AddressAndPort(Field<Option<SocketAddr>>),
+    /// The same, but the address may be given by a name, which is resolved.
+    HostAndPort(Field<Option<SocketAddr>>),
     /// A host and a port that clients dial.
     Advertised(Field<Option<Address>>),
     /// A list of SASL mechanisms.
@@ -81,8 +84,8 @@ pub(super) enum Kind {
     Cpus(Field<Option<CpuList>>),
     /// A driver of the runtime.
     Driver(Field<DriverChoice>),
-    /// A log level by its name.
-    Level(Field<LogLevel>),
+    /// A log level by its name, or a filter.
+    Level(Field<String>),
     /// A filter in the syntax of `tracing-subscriber`.
     Filter(Field<Option<String>>),
     /// The path of a PEM file. It is shown only if it cannot be the content instead.
@@ -106,6 +109,10 @@ pub(super) enum Kind {
     Policy(Field<CallPolicy>),
     /// A URL to fetch something from.
     WebUrl(Field<Option<Uri>>),
+    /// The URL of a Queen.
+    QueenUrl(Field<Option<String>>),
+    /// A bearer token, which is never shown.
+    Token(Field<Option<Secret>>),
     /// A public key in PEM, or the file that holds it.
     PublicKey(Field<Option<PublicKeySource>>),
     /// The name of a claim.
@@ -126,6 +133,9 @@ impl Kind {
             Self::Boolean(_) | Self::OptionalBoolean(_) => "one of true, false, 1, 0, yes, no, on, off".into(),
             Self::Address(_) => "an IPv4 or IPv6 address such as 0.0.0.0 or ::".into(),
             Self::AddressAndPort(_) => "an address with a port, such as 0.0.0.0:8338 or [::]:8338".into(),
+            Self::HostAndPort(_) => {
+                "an address or a name of this machine with a port, such as 0.0.0.0:9092 or [::]:9092".into()
+            }
             Self::Advertised(_) => {
                 "a host and a port that clients can dial, such as queen-1:9092 or [::1]:9092, and not a wildcard".into()
             }
@@ -139,7 +149,7 @@ impl Kind {
             Self::Cpu(_) => format!("the number of a core, from 0 to {}", CpuList::CPU_MAX),
             Self::Cpus(_) => "a list of cores such as 0-3,6".into(),
             Self::Driver(_) => DriverChoice::EXPECTED.into(),
-            Self::Level(_) => "one of error, warn, info, debug, trace".into(),
+            Self::Level(_) => "one of error, warn, info, debug, trace, or a log filter such as info,queen_data=debug".into(),
             Self::Filter(_) => "a log filter such as info,queen_data=debug".into(),
             Self::PemFile(_) => "the path of a PEM file in UTF-8, and not the file's content".into(),
             Self::Text(_) | Self::Secret(_) => "text in UTF-8".into(),
@@ -154,6 +164,12 @@ impl Kind {
             Self::WebUrl(_) => {
                 "an http or https URL without user and password, such as https://issuer.example/jwks.json".into()
             }
+            Self::QueenUrl(_) => {
+                "an http or https URL without user, password and query, such as http://localhost:6632; a token belongs in \
+                 QUEEN_TOKEN"
+                    .into()
+            }
+            Self::Token(_) => "a token alone, in ASCII without spaces, and without `Bearer` in front".into(),
             Self::PublicKey(_) => {
                 "an RSA public key of 2048 bits or more or a P-256 public key in PEM, or the path of a file that holds one"
                     .into()
@@ -163,9 +179,22 @@ impl Kind {
         }
     }
 
+    /// What is wrong with a text in particular, if more can be said than what is expected.
+    pub(super) fn fault(&self, text: &str) -> Option<&'static str> {
+        let is_wildcard = || text.trim().parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified());
+        match self {
+            Self::Advertised(_) if is_wildcard() => Some("a wildcard belongs in QUEEN_KAFKA_ADDR, the address to bind"),
+            Self::Advertised(_) => Some(kafka_flag::fault(text.trim())),
+            _ => None,
+        }
+    }
+
     /// Whether its value must not be shown.
     pub(super) fn is_secret(&self) -> bool {
-        matches!(self, Self::Secret(_) | Self::PreviousSecret(_) | Self::PostgresUrl(_) | Self::PublicKey(_))
+        matches!(
+            self,
+            Self::Secret(_) | Self::PreviousSecret(_) | Self::PostgresUrl(_) | Self::PublicKey(_) | Self::Token(_)
+        )
     }
 
     /// Whether an empty value is an error. For other kinds it counts as unset.
@@ -178,7 +207,7 @@ impl Kind {
         match self {
             _ if self.is_secret() => Secret::HIDDEN.to_owned(),
             Self::PemFile(_) => redacted(&shown_path(text)),
-            Self::WebUrl(_) => redacted_url(&redacted(text)),
+            Self::WebUrl(_) | Self::QueenUrl(_) => redacted_url(&redacted(text)),
             _ => redacted(text),
         }
     }
@@ -206,6 +235,7 @@ impl Kind {
             Self::AddressAndPort(field) => {
                 *(field.get_mut)(settings) = Some(text.replace("localhost:", "127.0.0.1:").parse().ok()?)
             }
+            Self::HostAndPort(field) => *(field.get_mut)(settings) = Some(host_and_port(text.trim())?),
             Self::Advertised(field) => *(field.get_mut)(settings) = Some(Address::parse(text.trim())?),
             Self::Mechanisms(field) => {
                 *(field.get_mut)(settings) =
@@ -224,10 +254,14 @@ impl Kind {
             }
             Self::Cpus(field) => *(field.get_mut)(settings) = Some(CpuList::parse(text).ok()?),
             Self::Driver(field) => *(field.get_mut)(settings) = DriverChoice::named(text)?,
-            Self::Level(field) => *(field.get_mut)(settings) = level(text)?,
+            Self::Level(field) => {
+                log_targets(utf8(text)?).filter(|_| !is_mistyped_level(text))?;
+                *(field.get_mut)(settings) = text.to_owned();
+            }
             Self::Filter(field) => {
-                // Filters by span, in brackets, are not supported, and would silence everything.
-                utf8(text)?.parse::<Targets>().ok().filter(|_| !text.contains('['))?;
+                // A filter by span alone would silence the broker.
+                let has_only_spans = text.split(',').all(|directive| directive.contains('['));
+                log_targets(utf8(text)?).filter(|_| !has_only_spans || settings.program == Program::Facade)?;
                 *(field.get_mut)(settings) = Some(text.to_owned());
             }
             Self::PemFile(field) => {
@@ -254,6 +288,8 @@ impl Kind {
                 *(field.get_mut)(settings) = POLICIES.iter().find(|(word, _)| *word == text)?.1;
             }
             Self::WebUrl(field) => *(field.get_mut)(settings) = Some(jwt::web_url(text)?),
+            Self::QueenUrl(field) => *(field.get_mut)(settings) = Some(facade::queen_url(text)?),
+            Self::Token(field) => *(field.get_mut)(settings) = Some(facade::is_token(text).then(|| Secret::new(text))?),
             Self::PublicKey(field) => {
                 *(field.get_mut)(settings) = Some(PublicKeySource::parse(utf8(text)?)?);
             }
@@ -278,21 +314,23 @@ impl Kind {
             Self::Boolean(field) => Some((field.get)(settings).to_string()),
             Self::OptionalBoolean(field) => (field.get)(settings).map(|on| on.to_string()),
             Self::Address(field) => Some((field.get)(settings).to_string()),
-            Self::AddressAndPort(field) => (field.get)(settings).map(|address| address.to_string()),
+            Self::AddressAndPort(field) | Self::HostAndPort(field) => {
+                (field.get)(settings).map(|address| address.to_string())
+            }
             Self::Advertised(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::Mechanisms(field) => mechanism_names((field.get)(settings)),
             Self::Directory(field) => Some((field.get)(settings).display().to_string()),
             Self::Cpu(field) => (field.get)(settings).map(|cpu| cpu.to_string()),
             Self::Cpus(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::Driver(field) => Some((field.get)(settings).to_string()),
-            Self::Level(field) => Some((field.get)(settings).to_string()),
             Self::Filter(field)
             | Self::PemFile(field)
             | Self::Text(field)
             | Self::Host(field)
             | Self::Peers(field)
+            | Self::QueenUrl(field)
             | Self::ServerId(field) => (field.get)(settings).clone(),
-            Self::Secret(field) | Self::PreviousSecret(field) | Self::PostgresUrl(field) => {
+            Self::Secret(field) | Self::PreviousSecret(field) | Self::PostgresUrl(field) | Self::Token(field) => {
                 (field.get)(settings).as_ref().map(ToString::to_string)
             }
             Self::Encryption(field) => Some((field.get)(settings).to_string()),
@@ -304,7 +342,7 @@ impl Kind {
             }
             Self::WebUrl(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::PublicKey(field) => (field.get)(settings).as_ref().map(|_| Secret::HIDDEN.to_owned()),
-            Self::Claim(field) => Some((field.get)(settings).clone()),
+            Self::Claim(field) | Self::Level(field) => Some((field.get)(settings).clone()),
             Self::Paths(field) => Some((field.get)(settings).join(",")),
         }
     }
@@ -343,7 +381,12 @@ fn utf8(text: &str) -> Option<&str> {
     (!text.contains(char::REPLACEMENT_CHARACTER)).then_some(text)
 }
 
-fn level(text: &str) -> Option<LogLevel> {
-    let word = text.to_ascii_lowercase();
-    LogLevel::WORDS.iter().find(|(name, _)| *name == word).map(|(_, level)| *level)
+/// An address to bind. Of the addresses of a name it takes the first of IPv4, which more clients try.
+fn host_and_port(text: &str) -> Option<SocketAddr> {
+    if let Ok(address) = text.replace("localhost:", "127.0.0.1:").parse() {
+        return Some(address);
+    }
+    // Resolvers read a name of digits as an address, each in its own way.
+    let name = Address::parse(text).filter(|name| name.host.contains(|c: char| c.is_ascii_alphabetic()))?;
+    (name.host, name.port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
 }

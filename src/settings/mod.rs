@@ -1,15 +1,18 @@
-//! Every setting of the broker: read from the environment, checked together, typed.
+//! Every setting of the broker and the facade: read from the environment, checked together, typed.
 //!
 //! [`table`] is the single list of settings: `--help`, the reference, `--check-config` and the boot log are
 //! generated from it. This file has the typed result, and the checks that involve more than one setting. It is pure:
-//! the environment is passed in as a function, so a test passes a closure. Called by `boot` alone.
+//! the environment is passed in as a function, so a test passes a closure. Called at boot.
 
 mod env_file;
+mod facade;
 pub mod jwt;
 pub mod kafka;
 mod kafka_flag;
 mod kind;
+mod log_filter;
 mod mesh;
+mod program;
 mod redact;
 mod rembus;
 mod render;
@@ -17,13 +20,16 @@ mod storage;
 mod table;
 mod unknown;
 
-use std::{fmt, net::IpAddr, path::PathBuf};
+use std::{net::IpAddr, path::PathBuf};
 
 pub use env_file::env_file_warnings;
+pub use facade::Facade;
 use jwt::Jwt;
 pub use kafka::Kafka;
 pub use kafka_flag::{BadKafkaFlag, KafkaFlag};
+pub use log_filter::log_targets;
 pub use mesh::Mesh;
+pub use program::Program;
 use queen_fabric::placement::CpuList;
 use queen_kafka::topic::DefaultWidth;
 use queen_runtime::DriverChoice;
@@ -31,12 +37,15 @@ use queen_wire::pem::shown_path;
 pub use redact::redacted;
 pub use rembus::Rembus;
 pub use render::{effective, help, markdown, non_default};
-pub use storage::{Storage, SubscriptionMode};
+pub use storage::{Secret, Storage, SubscriptionMode};
+pub use table::secret_names;
 pub use unknown::unknown_names;
 
 /// The effective settings. Every value is within its range, and all of them are consistent.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The program that they are for. What it does not read has its default.
+    pub program: Program,
     /// Where clients connect.
     pub listen: Listen,
     /// Limits of the HTTP edge.
@@ -55,6 +64,8 @@ pub struct Settings {
     pub rembus: Rembus,
     /// How Kafka's clients are served.
     pub kafka: Kafka,
+    /// What only the facade has, and how a broker runs it.
+    pub facade: Facade,
     /// Who may do what.
     pub jwt: Jwt,
     /// What is logged, and how.
@@ -185,48 +196,14 @@ impl Ephemeral {
 /// What is logged, and how.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// `LOG_LEVEL`.
-    pub level: LogLevel,
-    /// `RUST_LOG`: a filter in the syntax of `tracing_subscriber::filter::Targets`, which overrides the level.
+    /// `LOG_LEVEL`: a level, or any other filter that [`log_targets`] reads.
+    pub level: String,
+    /// `RUST_LOG`: a filter, which overrides the level.
     pub filter: Option<String>,
     /// `QUEEN_LOG_JSON`: logs one JSON object per line instead of text.
     pub json: bool,
     /// `QUEEN_AUDIT_LOG`: the file of the audit log.
     pub audit_file: Option<String>,
-}
-
-/// How much is logged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LogLevel {
-    /// Only what failed.
-    Error,
-    /// Also what may fail soon.
-    Warn,
-    /// Also what an operator wants to see once.
-    #[default]
-    Info,
-    /// Also decisions on the way.
-    Debug,
-    /// Also everything else that debug builds log.
-    Trace,
-}
-
-impl LogLevel {
-    /// Every level with its name.
-    const WORDS: [(&'static str, Self); 5] = [
-        ("error", Self::Error),
-        ("warn", Self::Warn),
-        ("info", Self::Info),
-        ("debug", Self::Debug),
-        ("trace", Self::Trace),
-    ];
-}
-
-impl fmt::Display for LogLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = Self::WORDS.iter().find(|(_, level)| level == self);
-        f.write_str(word.expect("every level has a word").0)
-    }
 }
 
 /// A setting that stops the boot: its name, its value, and what is expected.
@@ -248,13 +225,31 @@ impl Settings {
         self.ephemeral.require_grant.unwrap_or(self.http.tenancy_header)
     }
 
-    /// Reads every setting through `lookup`. A setting that is unset or empty gets its default.
+    /// Reads the broker's settings through `lookup`. A setting that is unset or empty gets its default.
     ///
     /// # Errors
     /// Everything that is wrong, in the table's order: values that cannot be parsed or are out of range, and aliases
     /// that contradict each other. After these, valid settings that contradict each other.
     pub fn from_env(lookup: impl Fn(&str) -> Option<String>) -> Result<Settings, Vec<SettingError>> {
+        Self::read(Program::Broker, &lookup)
+    }
+
+    /// Reads the facade's settings. It ignores the broker's variables, which it inherits as a child.
+    ///
+    /// # Errors
+    /// As [`from_env`](Self::from_env).
+    pub fn of_facade(lookup: impl Fn(&str) -> Option<String>) -> Result<Settings, Vec<SettingError>> {
+        Self::read(Program::Facade, &|name| facade::value(name, &lookup))
+    }
+
+    /// Whether this process is a facade, or starts one.
+    fn has_facade(&self) -> bool {
+        self.program == Program::Facade || self.kafka.embedded
+    }
+
+    fn read(program: Program, lookup: &dyn Fn(&str) -> Option<String>) -> Result<Settings, Vec<SettingError>> {
         let mut settings = Settings {
+            program,
             listen: Listen { bind_addr: IpAddr::from([0, 0, 0, 0]), port: 0, tls_certificate: None, tls_key: None },
             http: Http::default(),
             cores: Cores::default(),
@@ -264,31 +259,44 @@ impl Settings {
             mesh: Mesh::default(),
             rembus: Rembus::default(),
             kafka: Kafka::default(),
+            facade: Facade::default(),
             jwt: Jwt::default(),
             log: Log::default(),
         };
-        let lookup =
-            |name: &str| lookup(name).filter(|value| !(name.starts_with("QUEEN_KAFKA") && value.trim().is_empty()));
-        let mut errors = Vec::from_iter(kafka::unsupported(lookup));
+        let lookup = |name: &str| match lookup(name)? {
+            value if facade::CLIENT_VARIABLES.contains(&name) => Some(value.trim().to_owned()),
+            value if value.trim().is_empty() && (name.starts_with("QUEEN_KAFKA") || Program::Facade.reads(name)) => {
+                None
+            }
+            value => Some(value),
+        };
+        let mut errors = Vec::new();
         for row in table::TABLE {
-            if let Err(error) = row.read(lookup, &mut settings) {
+            // Without a facade, these are there for a client. QUEEN_KAFKA_EMBEDDED comes before them in the table.
+            let is_for_client = facade::CLIENT_VARIABLES.contains(&row.name) && !settings.has_facade();
+            if !is_for_client && let Err(error) = row.read(lookup, &mut settings) {
                 errors.push(error);
             }
         }
+        settings.kafka.enabled |= program == Program::Facade;
+        settings.facade.shutdown_grace_ms = settings.facade.shutdown_grace_ms.max(facade::SHUTDOWN_GRACE_MIN_MS);
         if lookup("QUEEN_KAFKA_DEFAULT_PARTITIONS").is_some() {
             settings.kafka.default_width = DefaultWidth::Set(settings.kafka.default_partitions as u32);
         }
+        let mut found = if program == Program::Broker { contradictions(&settings) } else { Vec::new() };
+        found.extend(kafka::contradictions(&settings));
+        found.extend(if settings.has_facade() {
+            facade::contradictions(&settings)
+        } else {
+            kafka::without_facade(lookup)
+        });
         // A setting with an error has no value to compare others with.
-        errors.extend(
-            contradictions(&settings)
-                .into_iter()
-                .chain(kafka::contradictions(&settings))
-                .filter(|found| !found.involves_any(&errors))
-                .map(|found| found.error)
-                .collect::<Vec<_>>(),
-        );
-        if !settings.kafka.enabled {
-            let harmless = errors.extract_if(.., |error| error.name.starts_with(kafka::PREFIX));
+        found.retain(|found| !found.involves_any(&errors));
+        errors.extend(found.into_iter().map(|found| found.error));
+        if !settings.kafka.enabled && !settings.kafka.embedded {
+            // A mistyped QUEEN_KAFKA_EMBEDDED was meant to start something.
+            let harmless = errors
+                .extract_if(.., |error| error.name.starts_with(kafka::PREFIX) && error.name != "QUEEN_KAFKA_EMBEDDED");
             settings.kafka.warnings = harmless.map(|error| error.to_string()).collect();
         }
         if errors.is_empty() { Ok(settings) } else { Err(errors) }
@@ -482,7 +490,7 @@ mod tests {
         assert!(!settings.jwt.enabled && !settings.jwt.has_key());
         assert_eq!(settings.jwt.tenant_claim, "tenant_id");
         assert_eq!(settings.jwt.skip_paths, ["/health", "/metrics/prometheus", "/metrics", "/"]);
-        assert_eq!(settings.log.level, LogLevel::Info);
+        assert_eq!(settings.log.level, "info");
         assert_eq!(settings.log.filter, None);
     }
 

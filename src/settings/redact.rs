@@ -17,7 +17,7 @@ pub fn redacted(text: &str) -> String {
 /// joined.
 fn has_secret_assignment(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    ["password=", "secret=", "_previous=", "_pin=", "_key="].iter().any(|name| text.contains(name))
+    ["password=", "secret=", "_previous=", "_pin=", "_key=", "token="].iter().any(|name| text.contains(name))
 }
 
 /// A URL, valid or not, without what stands before its last `@` and behind its first `?`.

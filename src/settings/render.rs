@@ -2,34 +2,50 @@
 
 use std::fmt::Write as _;
 
-use super::Settings;
-use super::table::{Setting, TABLE, Unset};
+use super::{
+    Program, Settings,
+    kafka::needs_facade,
+    table::{Setting, TABLE, Unset},
+};
+
+/// The settings that a program shows. The broker has those of the facade too, because it passes them on to its child.
+fn rows(program: Program) -> impl Iterator<Item = &'static Setting> {
+    TABLE.iter().filter(move |row| program == Program::Broker || program.reads(row.name))
+}
 
 /// The settings part of `--help`: name, default and unit on one line, the meaning below.
 #[must_use]
-pub fn help() -> String {
+pub fn help(program: Program) -> String {
     let mut text = String::new();
-    for row in TABLE {
+    for row in rows(program) {
         let default = default_with_unit(row);
         let aliases = aliases(row, "");
         let meaning = row.meaning.replace('`', "");
-        writeln!(text, "  {}{aliases} [{default}]\n      {meaning}", row.name).expect("a string takes everything");
+        let readers = match (program, Program::Broker.reads(row.name)) {
+            (Program::Broker, true) if Program::Facade.reads(row.name) => " (queen-kafka too)",
+            (Program::Broker, false) => " (queen-kafka only)",
+            _ => "",
+        };
+        writeln!(text, "  {}{aliases} [{default}]{readers}\n      {meaning}", row.name)
+            .expect("a string takes everything");
     }
     text
 }
 
 /// The table of settings in `docs/reference`.
 #[must_use]
-pub fn markdown() -> String {
-    let mut text = String::from("| variable | default | meaning |\n|---|---|---|\n");
-    for row in TABLE {
+pub fn markdown(program: Program) -> String {
+    let mut text = String::from("| variable | default | meaning | read by |\n|---|---|---|---|\n");
+    for row in rows(program) {
         let default = match row.unset {
             Unset::Value(_) if row.unit.is_empty() => format!("`{}`", row.default_text()),
             Unset::Value(_) => format!("`{}` {}", row.default_text(), row.unit),
             Unset::Derived(words) => words.to_owned(),
         };
         let aliases = aliases(row, "`");
-        writeln!(text, "| `{}`{aliases} | {default} | {} |", row.name, row.meaning).expect("a string takes everything");
+        let readers = Program::readers(row.name);
+        writeln!(text, "| `{}`{aliases} | {default} | {} | {readers} |", row.name, row.meaning)
+            .expect("a string takes everything");
     }
     text
 }
@@ -38,8 +54,11 @@ pub fn markdown() -> String {
 #[must_use]
 pub fn effective(settings: &Settings) -> String {
     let mut text = String::new();
-    for row in TABLE {
+    for row in rows(settings.program) {
         match row.kind.show(settings) {
+            _ if needs_facade(row.name) && !settings.has_facade() => {
+                writeln!(text, "# {}: only with QUEEN_KAFKA_EMBEDDED", row.name)
+            }
             Some(value) if row.kind.is_secret() => writeln!(text, "# {}: set {value}", row.name),
             Some(value) => writeln!(text, "{}={value}", row.name),
             None => writeln!(text, "# {}: {}", row.name, row.default_text()),
@@ -53,8 +72,7 @@ pub fn effective(settings: &Settings) -> String {
 #[must_use]
 pub fn non_default(settings: &Settings) -> Vec<(&'static str, String)> {
     let defaults = Settings::default();
-    TABLE
-        .iter()
+    rows(settings.program)
         .filter_map(|row| {
             let value = row.kind.show(settings)?;
             (row.kind.show(&defaults).as_ref() != Some(&value)).then_some((row.name, value))
@@ -84,7 +102,7 @@ mod tests {
 
     #[test]
     fn help_names_every_setting_with_its_default() {
-        let help = help();
+        let help = help(Program::Broker);
         for row in TABLE {
             assert!(help.contains(row.name) && help.contains(row.default_text()));
         }

@@ -57,8 +57,9 @@ impl Setting {
                 continue;
             }
             if self.kind.fill(settings, &value).is_none() {
-                let oddity = oddity(&value).map(|oddity| format!("; the value {oddity}")).unwrap_or_default();
-                let expected = self.kind.expected() + &oddity;
+                let oddity = oddity(&value).map(|oddity| format!("; the value {oddity}"));
+                let fault = oddity.or_else(|| self.kind.fault(&value).map(|fault| format!("; {fault}")));
+                let expected = self.kind.expected() + &fault.unwrap_or_default();
                 let value = shown(&value);
                 return Err(SettingError { name, value, expected });
             }
@@ -73,6 +74,12 @@ impl Setting {
             Unset::Value(text) | Unset::Derived(text) => text,
         }
     }
+}
+
+/// The variables whose values are never shown.
+pub fn secret_names() -> impl Iterator<Item = &'static str> {
+    let secrets = TABLE.iter().filter(|row| row.kind.is_secret());
+    secrets.flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()))
 }
 
 /// A row whose value is a whole number of `min..=max`.
@@ -755,15 +762,15 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("0.0.0.0:9092"),
         unit: "",
-        meaning: "The address to bind for Kafka's clients.",
-        kind: Kind::AddressAndPort(field!(kafka.listen)),
+        meaning: "The address or the name to bind for Kafka's clients, with the port.",
+        kind: Kind::HostAndPort(field!(kafka.listen)),
     },
     Setting {
         name: "QUEEN_KAFKA_ADVERTISED_ADDR",
         aliases: &[],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "The host and port at which Kafka's clients reach this broker; `QUEEN_KAFKA` needs it.",
+        meaning: "The host and port at which Kafka's clients reach this process. It has no default, and no listener starts without it.",
         kind: Kind::Advertised(field!(kafka.advertised)),
     },
     integer!(
@@ -827,7 +834,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "The SASL mechanisms with which Kafka's clients show their tokens: `plain`, `oauthbearer` or both. It goes with `JWT_ENABLED`.",
+        meaning: "The SASL mechanisms with which Kafka's clients show their tokens: `plain`, `oauthbearer` or both. On the broker it goes with `JWT_ENABLED`; the facade asks Queen about each token.",
         kind: Kind::Mechanisms(field!(kafka.sasl)),
     },
     integer!(
@@ -876,8 +883,8 @@ pub(super) const TABLE: &[Setting] = &[
         "transactions",
         1..=1_000_000,
         kafka.transactions_open_max,
-        "The most Kafka transactions that a tenant has open at a time, over all brokers. A producer that would begin \
-         another has to wait."
+        "The most Kafka transactions that a tenant has open at a time, over all brokers; for a facade, the most in its \
+         process. A producer that would begin another has to wait."
     ),
     integer!(
         "QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS",
@@ -892,7 +899,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "This broker's id among the Kafka brokers on one PostgreSQL. Each needs its own.",
+        meaning: "This broker's id among the Kafka brokers on one PostgreSQL, or this facade's among those in front of one Queen. Each needs its own.",
         kind: Kind::OptionalInteger { min: 1, max: 64, field: field!(kafka.node_id) },
     },
     Setting {
@@ -924,7 +931,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("false"),
         unit: "",
-        meaning: "Accepted together with TLS, without effect: the tenant comes from the token.",
+        meaning: "Whether the name that a client has dialled by TLS is the `Host` of its calls to Queen, for a proxy that routes by it. It needs TLS.",
         kind: Kind::Boolean(field!(kafka.forwards_sni_host)),
     },
     Setting {
@@ -932,9 +939,65 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("false"),
         unit: "",
-        meaning: "Only `false`: there is no child process for Kafka. Use `QUEEN_KAFKA`.",
+        meaning: "Whether the broker runs `queen-kafka` as a child process, and starts it again when it ends. Not together with `QUEEN_KAFKA`.",
         kind: Kind::Boolean(field!(kafka.embedded)),
     },
+    Setting {
+        name: "QUEEN_KAFKA_BIN",
+        aliases: &[],
+        unset: Unset::Derived("`queen-kafka` beside the broker, or else the broker's own program"),
+        unit: "",
+        meaning: "The program that the broker runs as that child.",
+        kind: Kind::Text(field!(facade.bin)),
+    },
+    integer!(
+        "QUEEN_KAFKA_SHUTDOWN_GRACE_MS",
+        "5000",
+        "ms",
+        0..=3_600_000,
+        facade.shutdown_grace_ms,
+        "How long a stopping child has between SIGTERM and SIGKILL. Less than 100 counts as 100."
+    ),
+    Setting {
+        name: "QUEEN_URL",
+        aliases: &[],
+        unset: Unset::Derived("`http://localhost:6632`; for a child, its broker"),
+        unit: "",
+        meaning: "The broker or the proxy that the facade calls, by http or https.",
+        kind: Kind::QueenUrl(field!(facade.url)),
+    },
+    Setting {
+        name: "QUEEN_TOKEN",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "The token of the facade's calls, unless a connection has shown its own by SASL; never shown. A cluster of facades needs it for its registry.",
+        kind: Kind::Token(field!(facade.token)),
+    },
+    integer!(
+        "QUEEN_KAFKA_TXN_MAX_BYTES",
+        "8388608",
+        "bytes",
+        1..=17_592_186_044_416,
+        facade.transaction_bytes,
+        "The records that the facade holds for one transaction until its commit; beyond that, MESSAGE_TOO_LARGE."
+    ),
+    integer!(
+        "QUEEN_KAFKA_TXN_MAX_RECORDS",
+        "50000",
+        "records",
+        1..=1_000_000_000,
+        facade.transaction_records,
+        "The most records of one transaction through the facade; beyond that, MESSAGE_TOO_LARGE."
+    ),
+    integer!(
+        "QUEEN_KAFKA_TXN_MAX_STAGED_BYTES",
+        "134217728",
+        "bytes",
+        1..=17_592_186_044_416,
+        facade.staged_bytes,
+        "The records that the facade holds for all open transactions together. The default shrinks under a memory limit."
+    ),
     Setting {
         name: "JWT_ENABLED",
         aliases: &[],
@@ -1020,7 +1083,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("info"),
         unit: "",
-        meaning: "How much is logged: error, warn, info, debug or trace.",
+        meaning: "How much is logged: error, warn, info, debug or trace, or a filter as in RUST_LOG.",
         kind: Kind::Level(field!(log.level)),
     },
     Setting {
@@ -1036,7 +1099,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("false"),
         unit: "",
-        meaning: "Whether to log one JSON object per line instead of text.",
+        meaning: "Whether to log one JSON object per line instead of text. The facade takes any value but `true` as false.",
         kind: Kind::Boolean(field!(log.json)),
     },
     Setting {

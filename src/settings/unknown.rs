@@ -2,7 +2,7 @@
 
 use queen_data::most_similar;
 
-use super::{kafka::UNSUPPORTED, table::TABLE};
+use super::table::TABLE;
 
 /// A variable that begins with `QUEEN_` or `JWT_` and is not a setting.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,7 +20,6 @@ pub fn unknown_names(names: impl Iterator<Item = String>) -> Vec<UnknownName> {
         .filter(|name| {
             (name.starts_with("QUEEN_") || name.starts_with("JWT_")) && known().all(|setting| setting != name)
         })
-        .filter(|name| UNSUPPORTED.iter().all(|(setting, _)| setting != name))
         .map(|name| {
             let nearest = most_similar(&name, known());
             UnknownName { name, nearest }

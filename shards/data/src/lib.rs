@@ -14,8 +14,10 @@
 //! - `rembus` has the links of Rembus components, which begin as HTTP connections.
 //! - `peers` knows the other nodes of a cluster: it forwards requests to them and hands partitions over.
 //! - `shard` has what a shard owns. Its operations have typed results, not HTTP responses.
+//! - `facade`, beside it, runs the Kafka listener in a process of its own, with a Queen's HTTP routes as its storage. It
+//!   uses nothing of `shard`.
 //! - `kafka` has the connections of Kafka's clients, and the handlers of their requests. It knows neither the shard nor
-//!   the store role: `shard::kafka` implements the two traits through which it reaches them.
+//!   the store role: `shard::kafka` and `facade` implement the two traits through which it reaches them.
 //! - `net` has what a connection of any protocol needs, and `audit` names the audit log.
 //!
 //! # The path of a request
@@ -32,6 +34,7 @@
 //! - `http::durable` asks the store role through `shard::store`, and renders the answer.
 
 mod audit;
+mod facade;
 mod http;
 mod kafka;
 mod net;
@@ -42,6 +45,7 @@ mod run;
 mod shard;
 
 pub use audit::AUDIT_TARGET;
+pub use facade::{Facade, FacadeConfig, FacadeInit, QueenConfig, QueenConfigError, StagingLimits, run_facade};
 pub use http::{
     ignored::most_similar,
     reference::{errors_markdown, routes_markdown},

@@ -14,6 +14,12 @@ pub struct FacadeConfig {
     pub queen: Arc<QueenConfig>,
     /// What open transactions may hold.
     pub staging: StagingLimits,
+    /// Memory for requests, and for what is made from them. The listener's own budget is a part of it.
+    pub max_buffered_bytes: u64,
+    /// Memory for responses that clients have not read yet (`QUEEN_HTTP_MAX_UNSENT_BYTES`).
+    pub max_unsent_bytes: u64,
+    /// How long a stop waits for requests in flight (`QUEEN_SHUTDOWN_GRACE_MS`).
+    pub shutdown_grace_ms: u64,
 }
 
 /// What open transactions may hold in memory.

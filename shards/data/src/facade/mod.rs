@@ -11,6 +11,7 @@
 //! | `keys`, `groups`, `registry` | keep offsets, groups and the cluster's nodes in Queen's keys |
 //! | `transactions` | holds the records of open transactions, and commits each in one call |
 //! | `shards` | hands work to the executor that owns its state |
+//! | `process` | has what the executors share |
 
 mod access;
 mod config;
@@ -18,6 +19,7 @@ mod fetch;
 mod groups;
 mod host;
 mod keys;
+mod process;
 mod produce;
 mod queen;
 mod registry;
@@ -29,10 +31,15 @@ mod transactions;
 
 use std::{rc::Rc, sync::Arc};
 
-pub use self::config::FacadeConfig;
 use self::{
-    access::Access, groups::Groups, produce::Producers, queen::Queen, shards::Shards, topics::Topics,
-    transactions::Transactions,
+    access::Access, groups::Groups, produce::Producers, queen::Queen, registry::Registry, shards::Shards,
+    topics::Topics, transactions::Transactions,
+};
+pub use self::{
+    config::{FacadeConfig, StagingLimits},
+    process::{Facade, FacadeInit},
+    queen::{QueenConfig, QueenConfigError},
+    run::run_facade,
 };
 
 /// What one executor knows of Queen, and what it is doing there. Each part has private state.
@@ -44,6 +51,7 @@ struct Backend {
     topics: Topics,
     producers: Producers,
     groups: Groups,
+    registry: Registry,
     transactions: Transactions,
 }
 
@@ -55,6 +63,7 @@ impl Backend {
             topics: Topics::default(),
             producers: Producers::default(),
             groups: Groups::default(),
+            registry: Registry::default(),
             transactions: Transactions::default(),
             config,
             shards,

@@ -114,6 +114,26 @@ impl Roles {
         mesh: Option<usize>,
         store: Option<usize>,
     ) -> Result<Self, PlacementError> {
+        Self::place(available, data, mesh, store, available.parallelism() >= OWN_EXECUTORS_FROM)
+    }
+
+    /// Makes the plan for a process without mesh and store: no core is kept for them.
+    ///
+    /// # Errors
+    ///
+    /// As [`plan`](Self::plan).
+    pub fn plan_data(available: &Available, data: Option<&CpuList>) -> Result<Self, PlacementError> {
+        Self::place(available, data, None, None, false)
+    }
+
+    /// With `own_executors`, mesh and store get cores of their own even if none are named for them.
+    fn place(
+        available: &Available,
+        data: Option<&CpuList>,
+        mesh: Option<usize>,
+        store: Option<usize>,
+        own_executors: bool,
+    ) -> Result<Self, PlacementError> {
         check(available, Setting::Data, data.into_iter().flat_map(CpuList::iter), data)?;
         check(available, Setting::Mesh, mesh, mesh.as_ref())?;
         check(available, Setting::Store, store, store.as_ref())?;
@@ -128,7 +148,6 @@ impl Roles {
             false => Vec::new(),
         };
 
-        let own_executors = available.parallelism() >= OWN_EXECUTORS_FROM;
         let unnamed_roles = usize::from(mesh.is_none()) + usize::from(store.is_none());
         // Data shards come first: an unnamed role gets a core only if one is left for them.
         let spare = own_executors && free.len() >= unnamed_roles + usize::from(data.is_none());
