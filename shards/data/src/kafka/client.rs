@@ -1,7 +1,7 @@
 //! What a connection remembers of its client from one request to the next.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     future::poll_fn,
     net::SocketAddr,
     pin::pin,
@@ -11,13 +11,13 @@ use std::{
 
 use queen_auth::Roles;
 use queen_ids::TenantId;
-use queen_kafka::session::Sessions;
+use queen_kafka::{KafkaError, session::Sessions};
 
 use super::{
     Host, Kafka,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
-    storage::Credential,
+    storage::{Credential, Storage},
     throttle::Throttle,
 };
 
@@ -31,7 +31,13 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) address: SocketAddr,
     /// Whom it acts for. `None` until it has authenticated.
     pub(super) principal: Cell<Option<Principal>>,
+    /// What storage is shown of it, once it has a principal.
+    credential: RefCell<Credential>,
+    /// The name that it has dialled by TLS. Known from its first request on.
+    server_name: OnceCell<Option<Box<str>>>,
     pub(super) sasl: RefCell<SaslState>,
+    /// Why storage does not let it consume, as of its last request that needs this.
+    pub(super) denial: RefCell<Option<KafkaError>>,
     pub(super) producer: ProducerState,
     pub(super) idle_fetch: Cell<Option<IdleFetch>>,
     pub(super) deliveries: Deliveries,
@@ -54,7 +60,10 @@ impl<'k, H: Host> Client<'k, H> {
         Self {
             kafka,
             address,
-            principal: Cell::new(kafka.authenticator.is_none().then_some(anonymous)),
+            principal: Cell::new(kafka.config.sasl.is_empty().then_some(anonymous)),
+            credential: RefCell::new(Credential::PROCESS),
+            server_name: OnceCell::new(),
+            denial: RefCell::default(),
             sasl: RefCell::default(),
             producer: ProducerState::default(),
             idle_fetch: Cell::new(None),
@@ -65,9 +74,27 @@ impl<'k, H: Host> Client<'k, H> {
         }
     }
 
-    /// What storage is shown of it, when it acts for this tenant.
-    pub(super) fn credential(&self, tenant: TenantId) -> Credential {
-        Credential { tenant, token: self.sasl.borrow().token() }
+    /// Learns the name that it has dialled. Only the first call counts.
+    pub(super) fn has_dialled(&self, server_name: Option<&str>) {
+        self.server_name.get_or_init(|| {
+            if let Some(principal) = self.principal.get() {
+                self.act_as(self.kafka.storage().anonymous(server_name), principal.roles);
+            }
+            server_name.map(Into::into)
+        });
+    }
+
+    pub(super) fn server_name(&self) -> Option<&str> {
+        self.server_name.get()?.as_deref()
+    }
+
+    pub(super) fn act_as(&self, credential: Credential, roles: Roles) {
+        self.principal.set(Some(Principal { tenant: credential.tenant, roles }));
+        self.credential.replace(credential);
+    }
+
+    pub(super) fn credential(&self) -> Credential {
+        self.credential.borrow().clone()
     }
 
     /// Waits for something, unless the client leaves or the node stops first. The connection polls its request after

@@ -35,7 +35,6 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use queen_auth::Authenticator;
 use queen_kafka::registry::View;
 use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
 
@@ -61,7 +60,6 @@ pub(crate) struct Kafka<H> {
     groups: Groups,
     /// Tells the task that keeps this broker registered to leave.
     closing: Notify,
-    authenticator: Option<RefCell<Authenticator>>,
     memory: Rc<RequestMemory>,
     /// The number of partitions in all fetch sessions.
     session_partitions: Cell<usize>,
@@ -94,12 +92,11 @@ impl<H: Host> KafkaPort<H> {
 }
 
 impl<H: Host> Kafka<H> {
-    /// A listener whose port is not open yet. With an `authenticator`, clients need tokens.
-    pub(crate) fn new(host: H, config: Arc<KafkaConfig>, authenticator: Option<Authenticator>) -> Rc<Self> {
+    /// A listener whose port is not open yet.
+    pub(crate) fn new(host: H, config: Arc<KafkaConfig>) -> Rc<Self> {
         let host = Rc::new(host);
         Rc::new(Self {
             topics: Topics::new(Rc::clone(&host), config.default_partitions),
-            authenticator: authenticator.map(RefCell::new),
             memory: RequestMemory::new(
                 config.max_buffered_bytes as usize / host.shards(),
                 Rc::clone(host.requests()),
@@ -201,6 +198,6 @@ impl<H: Host> Kafka<H> {
 }
 
 /// The time in milliseconds since 1970.
-fn unix_ms() -> i64 {
+pub(crate) fn unix_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }

@@ -1,8 +1,9 @@
 //! The interface through which Kafka's handlers, topics and coordinators reach storage. It is their only way there,
 //! which `tests/layers.rs` checks.
 
-use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::HashMap, fmt, net::SocketAddr, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
+use queen_auth::Roles;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_log::{
@@ -25,19 +26,61 @@ use queen_log::{
 };
 
 /// Whom a call acts for. The names in a call are those of its tenant.
-#[derive(Clone)]
+///
+/// Credentials of one tenant see the same topics and groups, but only equal ones are sure to have the same rights.
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Credential {
     pub(crate) tenant: TenantId,
     /// The token that the connection has last authenticated with. `None` if it needs none, or if the broker acts by
     /// itself.
     pub(crate) token: Option<Arc<str>>,
+    /// The name that the client has dialled by TLS, if storage wants to know it.
+    pub(crate) server_name: Option<Arc<str>>,
+}
+
+impl Credential {
+    /// For what the process does by itself and for no tenant, such as keeping its row in the registry.
+    pub(crate) const PROCESS: Self = Self::on_behalf_of(TenantId::DEFAULT);
+
+    /// For what the process does by itself in a tenant. Storage that needs a tenant's own token refuses it.
+    pub(crate) const fn on_behalf_of(tenant: TenantId) -> Self {
+        Self { tenant, token: None, server_name: None }
+    }
 }
 
 impl fmt::Debug for Credential {
     /// Leaves the token out, so that it cannot reach a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credential").field("tenant", &self.tenant).field("has_token", &self.token.is_some()).finish()
+        f.debug_struct("Credential")
+            .field("tenant", &self.tenant)
+            .field("has_token", &self.token.is_some())
+            .field("server_name", &self.server_name)
+            .finish()
     }
+}
+
+/// What a client has shown to authenticate. It has no `Debug`, so that the token cannot reach a log.
+#[derive(Clone, Copy)]
+pub(crate) struct Login<'a> {
+    /// Only a label.
+    pub(crate) user: &'a str,
+    pub(crate) token: &'a str,
+    /// The name that it has dialled by TLS.
+    pub(crate) server_name: Option<&'a str>,
+    pub(crate) address: SocketAddr,
+}
+
+/// A client whose token storage has accepted.
+pub(crate) struct Bearer {
+    pub(crate) credential: Credential,
+    /// What the handlers let it do. Storage may still refuse a call.
+    pub(crate) roles: Roles,
+    /// Its name in the audit log.
+    pub(crate) subject: Option<Box<str>>,
+    /// When the token expires, in seconds since 1970.
+    pub(crate) expires_s: Option<u64>,
+    /// How often its connection asks whether the token [is still valid](Storage::is_still_valid).
+    pub(crate) recheck_ms: u64,
 }
 
 /// Why storage has not served a call. The handler chooses the code, because that depends on the kind of request.
@@ -48,11 +91,31 @@ pub(crate) struct Refusal {
     pub(crate) message: Cow<'static, str>,
 }
 
+impl Refusal {
+    pub(crate) fn new(cause: Cause, message: impl Into<Cow<'static, str>>) -> Self {
+        Self { cause, message: message.into() }
+    }
+
+    /// Whether the write that was refused may have happened, or may still happen.
+    pub(crate) fn may_have_written(&self) -> bool {
+        self.cause == Cause::Unavailable
+    }
+
+    /// How long the client has to pause, if that is all that is wrong.
+    pub(crate) fn throttle_ms(&self) -> Option<u32> {
+        if let Cause::Throttled { pause_ms } = self.cause { Some(pause_ms) } else { None }
+    }
+}
+
 /// The kinds of refusals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// Storage cannot be reached, or has too much to do. A write may have happened all the same.
     Unavailable,
+    /// The same, but the call has not got there, so nothing is written.
+    Unreached,
+    /// The credential is over its rate, and nothing is written. The pause is at most 30 s.
+    Throttled { pause_ms: u32 },
     /// An operator has switched writing or reading off for now. A fetch then finds no records.
     Maintenance,
     /// The credential may not do this, or its tenant stores too much. Trying again does not help.
@@ -68,6 +131,22 @@ pub(crate) struct Debt {
 
 /// A result for each partition of a call, in their order.
 pub(crate) type PerPartition<T> = Vec<Result<T, PartitionError>>;
+
+/// What has become of the batches of an [`append`](Storage::append).
+#[derive(Default)]
+pub(crate) struct Appended {
+    pub(crate) results: PerPartition<BatchOffsets>,
+    /// Why storage has refused some of them, by their places in `results`. They have an error there.
+    pub(crate) refusals: Vec<(usize, Refusal)>,
+    /// How long the producer should pause, because storage was throttled.
+    pub(crate) pause_ms: u32,
+}
+
+impl From<PerPartition<BatchOffsets>> for Appended {
+    fn from(results: PerPartition<BatchOffsets>) -> Self {
+        Self { results, ..Self::default() }
+    }
+}
 
 /// A tenant's queues, sorted by name. Other requests may share the rows. Kafka may not allow some of the names.
 pub(crate) type TopicList = Box<dyn Deref<Target = [TopicRow]>>;
@@ -97,9 +176,61 @@ pub(crate) struct GroupWritten {
 ///
 /// Any future may be dropped before it is ready. A write may then still happen.
 pub(crate) trait Storage: 'static {
+    /// Whether it keeps the snapshot of a group's members. Otherwise they end with their coordinator.
+    const KEEPS_MEMBERS: bool = true;
+
+    /// Whether it decides itself what a credential may do. Then the write of a group has the offsets of only one.
+    const CHECKS_RIGHTS: bool = false;
+
+    /// Whether a partition needs a row for any offset but a bare 0.
+    const OFFSETS_NEED_ROWS: bool = true;
+
+    /// Whether all credentials of a tenant may share the copy of a topic and its watch. Otherwise each has its own,
+    /// because storage may refuse one what it allows another.
+    const SHARES_TOPICS: bool = true;
+
+    /// Whether [`topic`](Self::topic) is as good as [`watermarks`](Self::watermarks).
+    const TOPICS_HAVE_WATERMARKS: bool = true;
+
+    /// The maximum number of topics that one Metadata request creates.
+    const AUTO_CREATIONS_MAX: usize = 10_000;
+
+    /// The maximum number of partitions in a Metadata response with all topics, beside the limit on its size.
+    const LISTED_PARTITIONS_MAX: usize = usize::MAX;
+
+    /// The credential of a client where SASL is off. It has dialled `server_name` by TLS.
+    fn anonymous(&self, _server_name: Option<&str>) -> Credential {
+        Credential::PROCESS
+    }
+
+    /// Verifies a token. Any refusal but [`Cause::Forbidden`] means that this cannot be done now.
+    async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal>;
+
+    /// Whether a connection may go on with the credential that it has authenticated with.
+    async fn is_still_valid(&self, credential: &Credential) -> bool;
+
+    /// Whether a credential may read records and use groups. It is asked only if storage
+    /// [checks rights](Self::CHECKS_RIGHTS), and then for each such request.
+    async fn may_consume(&self, _credential: &Credential) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Learns that a client joins a group.
+    fn note_group(&self, _credential: &Credential, _name: &str) {}
+
     /// A topic, as far as it differs from the version `seen`, or all of it if that is 0. It shows everything that any
     /// broker had done at the time of the call. `None` if there is no such topic.
     async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
+
+    /// The same for a consumer, with watermarks that are sure to be as recent.
+    async fn watermarks(
+        &self,
+        credential: &Credential,
+        name: Arc<str>,
+        seen: u64,
+    ) -> Result<Option<TopicUpdate>, Refusal> {
+        self.topic(credential, name, seen).await
+    }
 
     /// The same, once the topic's options or its number of partitions differ from the version `seen`. It may also
     /// return without a change, and does so within a minute.
@@ -124,6 +255,12 @@ pub(crate) trait Storage: 'static {
 
     /// All queues that existed at the time of the call.
     async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal>;
+
+    /// What [`list_topics`](Self::list_topics) has last returned for this tenant, if storage may be throttled and still
+    /// has that.
+    fn last_topics(&self, _tenant: TenantId) -> Option<TopicList> {
+        None
+    }
 
     /// Creates a topic and returns its id, or `None` if there is a queue with this name.
     async fn create_topic(
@@ -171,12 +308,14 @@ pub(crate) trait Storage: 'static {
     /// are polled. The future is ready when they are durable. Those that are transactional belong to `transaction`.
     ///
     /// A refusal that is known at once is returned at once. Rates are no reason for one: the caller has charged them.
+    /// Storage that is throttled itself holds the batches and tries again, within `timeout`.
     fn append(
         &self,
         credential: &Credential,
         transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
-    ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<Self>, Refusal>;
+        timeout: Duration,
+    ) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<Self>, Refusal>;
 
     /// Reads whole batches, at most `max_bytes` of all entries together, and does not wait for new ones. The very first
     /// batch is returned whatever its size.
@@ -245,6 +384,9 @@ pub(crate) trait Storage: 'static {
         credential: &Credential,
         write: GroupWrite,
     ) -> Result<Result<GroupWritten, Fenced>, Refusal>;
+
+    /// Says that the coordinator that has taken a group over, or has tried to, has ended.
+    fn release_group(&self, _group: &GroupId) {}
 
     /// Deletes a group with its offsets.
     async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;

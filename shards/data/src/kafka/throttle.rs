@@ -19,6 +19,10 @@ const PAUSE_MAX_MS: u64 = 30_000;
 /// How often a wait looks whether it is still needed. An operator may have lifted the limit.
 const CHECK_MS: u64 = 250;
 
+/// The longest pause of a connection whose reads storage has throttled. Storage keeps the rate itself: this only keeps a
+/// client that ignores `throttle_time_ms` from spinning.
+const BRAKE_MS: u64 = 250;
+
 /// What a connection has to pay.
 #[derive(Default)]
 pub(super) struct Throttle {
@@ -26,6 +30,8 @@ pub(super) struct Throttle {
     /// Whether it has produced, and its last pause covers all that its tenant owed then.
     is_in_step: Cell<bool>,
     has_delayed_unacked: Cell<bool>,
+    /// The longest pause that storage has asked for during the current request.
+    pub(super) asked_ms: Cell<u32>,
 }
 
 impl Throttle {
@@ -37,6 +43,13 @@ impl Throttle {
     /// Whether no request of the connection may start now.
     pub(super) fn is_paused(&self, now_ms: Millis) -> bool {
         now_ms < self.paused_until_ms.get()
+    }
+
+    /// Starts a short pause if storage has throttled the current request.
+    pub(super) fn brake(&self, host: &impl Host) {
+        if let asked_ms @ 1.. = u64::from(self.asked_ms.get()) {
+            self.paused_until_ms.update(|until_ms| until_ms.max(host.now_ms() + asked_ms.min(BRAKE_MS)));
+        }
     }
 
     /// When a throttled connection has to look again: at the end of its pause, or at the next check if that comes first.

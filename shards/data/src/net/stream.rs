@@ -51,6 +51,21 @@ impl Stream {
         }
     }
 
+    /// Completes the TLS handshake, if there is one.
+    pub(crate) fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::Plain(_) => Poll::Ready(Ok(())),
+            Self::Tls(tls) => tls.poll_handshake(cx),
+        }
+    }
+
+    /// The name that the client has dialled by TLS, in lower case. It is known once the client has sent something.
+    pub(crate) fn server_name(&self) -> Option<&str> {
+        let Self::Tls(tls) = self else { return None };
+        let Connection::Server(session) = &tls.session else { return None };
+        session.server_name()
+    }
+
     /// Reads what has arrived into `buffer` and returns its length. 0 means that the client sends no more.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
@@ -163,16 +178,33 @@ impl TlsStream {
             }
             // Handshake records have to go out before more is read.
             ready!(self.poll_flush(cx))?;
-            let records = self.session.read_tls(&mut PolledSocket {
-                tcp: &mut self.tcp,
-                cx,
-                checked: &mut self.checked,
-                plain_response: self.plain_response,
-            });
-            match self.process_records(records) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
-                processed => processed?,
+            ready!(self.poll_records(cx))?;
+        }
+    }
+
+    fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            ready!(self.poll_flush(cx))?;
+            if !self.session.is_handshaking() {
+                return Poll::Ready(Ok(()));
             }
+            if ready!(self.poll_records(cx))? == 0 {
+                return Poll::Ready(Err(ErrorKind::UnexpectedEof.into()));
+            }
+        }
+    }
+
+    /// Reads records and processes them. Returns the number of bytes, which is 0 at the end of the stream.
+    fn poll_records(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let records = self.session.read_tls(&mut PolledSocket {
+            tcp: &mut self.tcp,
+            cx,
+            checked: &mut self.checked,
+            plain_response: self.plain_response,
+        });
+        match self.process_records(records) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Poll::Pending,
+            processed => Poll::Ready(processed),
         }
     }
 
@@ -185,7 +217,7 @@ impl TlsStream {
             match self.process_records(records) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 processed => processed?,
-            }
+            };
         }
     }
 
@@ -203,14 +235,14 @@ impl TlsStream {
     }
 
     /// Has the session process the records that it has just read.
-    fn process_records(&mut self, records: io::Result<usize>) -> io::Result<()> {
-        records?;
+    fn process_records(&mut self, records: io::Result<usize>) -> io::Result<usize> {
+        let bytes = records?;
         if let Err(error) = self.session.process_new_packets() {
             // Sends the alert that names the error, as far as the socket takes it.
             let _sent = self.flush_now();
             return Err(io::Error::new(ErrorKind::InvalidData, error));
         }
-        Ok(())
+        Ok(bytes)
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {

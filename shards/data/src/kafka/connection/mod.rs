@@ -270,6 +270,7 @@ impl<'c, H: Host> Connection<'c, H> {
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
             let start = RequestStart::now(&frame).filter(|_| !self.client.sasl.borrow().expects_bare_message());
+            self.client.has_dialled(self.stream.server_name());
             self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes, start));
             self.active_ms = Some(now_ms);
         }

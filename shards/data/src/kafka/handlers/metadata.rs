@@ -1,6 +1,6 @@
 //! Metadata: the brokers, and topics with their partitions. It creates the topics that a client asks for.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use queen_auth::Access;
 use queen_kafka::{
@@ -13,13 +13,13 @@ use queen_kafka::{
 use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_runtime as rt;
 use queen_wire::kafka::{
-    ErrorCode, MetadataTopics, Uuid,
+    Api, ErrorCode, MetadataTopics, Uuid,
     metadata::{Broker, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{CHANGES_MAX, Call, Frame, Hangup, Host, PARTITION_BYTES, create_topics, for_each, remove_repeats};
+use super::{Call, Frame, Hangup, Host, PARTITION_BYTES, create_topics, for_each, remove_repeats};
 use crate::kafka::{
-    storage::{Refusal, TopicList},
+    storage::{Cause, Refusal, Storage, TopicList},
     topics::Freshness,
 };
 
@@ -30,10 +30,17 @@ const TOPICS_BYTES_MAX: usize = 99_900_000;
 /// Other tasks get their turn after this many partitions of a response.
 const PARTITIONS_PER_TURN: usize = 256;
 
-pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Result<Frame, Hangup> {
+/// How long a request for all topics waits for the end of a throttle, if no earlier list is known.
+const THROTTLE_WAIT_MAX_MS: u32 = 2000;
+
+pub(super) async fn serve<H: Host>(call: Call<'_, H>, request: Request<'_>) -> Result<Frame, Hangup> {
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
     let mut found = find_topics(call, named, request.allow_auto_topic_creation).await?;
     let width_of = |row: &TopicRow| width(row, call.kafka.config.default_partitions) as usize;
+    if let Found::All(listed) = &mut found {
+        let mut partitions = Room(H::Storage::LISTED_PARTITIONS_MAX);
+        listed.retain(|row| partitions.take(call, width_of(row)));
+    }
     let sizer = MetadataTopics::sizer(call.version);
     let bytes_of = |row: &TopicRow| sizer(row.queue.name.len(), width_of(row));
     let mut room = Room::new(call, sizer(NAME_BYTES_MAX, PARTITIONS_MAX as usize));
@@ -65,6 +72,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         rack: None,
     });
     let response = Response {
+        throttle_time_ms: call.throttle_time_ms(),
         brokers: brokers.collect(),
         cluster_id: Some(call.kafka.config.cluster_id.as_str().into()),
         controller_id: cluster.controller(),
@@ -99,7 +107,7 @@ fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> Res
     }
 }
 
-/// The bytes that a response has left for topics.
+/// The bytes, or the partitions, that a response has left for topics.
 pub(super) struct Room(usize);
 
 impl Room {
@@ -188,8 +196,23 @@ pub(super) async fn find_topics<'a>(
     if let Some(topics) = named {
         return Ok(Found::Named(named_topics(call, topics, allows_creation).await));
     }
-    // The response has no place for this error, and an empty list would say that all topics were deleted.
-    all_topics(call).await.map(Found::All).map_err(|_| Hangup::Routine("the topics cannot be listed"))
+    match all_topics(call).await {
+        Ok(listed) => Ok(Found::All(listed)),
+        // As in Kafka, a client is not shown what it may not describe.
+        Err(Refusal { cause: Cause::Forbidden, .. }) => Ok(Found::All(Listed::default())),
+        // The response has no place for this error, and an empty list would say that all topics were deleted.
+        Err(_) => Err(Hangup::Routine("the topics cannot be listed")),
+    }
+}
+
+/// What a Metadata request is shown of all topics while its client is throttled, which is never an error.
+async fn list_while_throttled(call: Call<'_, impl Host>, pause_ms: u32) -> Option<TopicList> {
+    let last = call.storage().last_topics(call.tenant);
+    if last.is_some() || pause_ms > THROTTLE_WAIT_MAX_MS {
+        return last;
+    }
+    rt::sleep(Duration::from_millis(pause_ms.into())).await;
+    call.kafka.topics.list(&call.credential()).await.ok()
 }
 
 /// The topics that the client may list.
@@ -197,7 +220,14 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
     if !call.roles.allow(Access::Read) {
         return Ok(Listed::default());
     }
-    let rows = call.kafka.topics.list(&call.credential()).await?;
+    let rows = match call.kafka.topics.list(&call.credential()).await {
+        Err(refusal @ Refusal { cause: Cause::Throttled { pause_ms }, .. }) if call.api == Api::Metadata => {
+            call.note_throttle(&refusal);
+            let Some(rows) = list_while_throttled(call, pause_ms).await else { return Ok(Listed::default()) };
+            rows
+        }
+        rows => rows?,
+    };
     let is_shown: Vec<_> = rows.iter().map(|row| check_name(&row.queue.name).is_ok()).collect();
     let hidden = is_shown.iter().filter(|is_shown| !**is_shown).count();
     if hidden > 0 {
@@ -209,8 +239,8 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
     Ok(Listed { rows: Some(rows), is_shown })
 }
 
-async fn named_topics<'a>(
-    call: Call<'_, impl Host>,
+async fn named_topics<'a, H: Host>(
+    call: Call<'_, H>,
     mut topics: Vec<RequestTopic<'a>>,
     allows_creation: bool,
 ) -> Vec<Result<TopicRow, ResponseTopic<'a>>> {
@@ -219,7 +249,8 @@ async fn named_topics<'a>(
         _ => TopicRef::new("", topic.topic_id),
     };
     remove_repeats(&mut topics, reference);
-    let creations_left = (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(CHANGES_MAX));
+    let creations_left =
+        (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(H::Storage::AUTO_CREATIONS_MAX));
     for_each(topics, async |topic| {
         find_or_create(call, &reference(&topic), creations_left.as_ref()).await.map_err(|error| ResponseTopic {
             error_code: error.code,
@@ -237,6 +268,10 @@ async fn find_or_create(
     creations_left: Option<&Cell<usize>>,
 ) -> Result<TopicRow, KafkaError> {
     let mut found = call.topic(topic, Freshness::Confirmed).await;
+    if call.throttle_time_ms() > 0 && found.as_ref().is_err_and(|error| error.code == ErrorCode::LEADER_NOT_AVAILABLE) {
+        // A throttled client goes on with what is known.
+        found = call.topic(topic, Freshness::Cached).await;
+    }
     if let (Err(error), TopicRef::Name(name)) = (&found, topic)
         && error.code == topic.unknown()
         && !is_internal(name)

@@ -32,6 +32,7 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod produce;
+mod rights;
 mod sasl;
 mod transaction;
 mod txn_offset_commit;
@@ -181,17 +182,28 @@ async fn dispatch<'c>(
         decoded => decoded?,
     };
     let body = memory::Body(body, &replacements);
+    if sasl::is_due_for_recheck(client, api) {
+        Box::pin(sasl::recheck(client)).await?;
+    }
     let Principal { tenant, roles } = sasl::admit(client, api)?;
     let call = Call { kafka: client.kafka, client, tenant, roles, api, version, correlation_id };
     *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
+    client.throttle.asked_ms.set(0);
+    if call.needs_consent() {
+        Box::pin(call.ask_for_consent()).await;
+    }
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
     macro_rules! serve {
         ($handler:path) => {
             call.frame(&Box::pin($handler(call, call.decode(body, memory).await?)).await)
         };
     }
-    Ok(Reply::Now(match api {
+    let response = match api {
         Api::Produce => return produce::serve(call, call.decode(body, memory).await?, &frame).await,
+        Api::Fetch if call.throttle_time_ms() > 0 => call.frame(&queen_wire::kafka::fetch::Response {
+            throttle_time_ms: call.throttle_time_ms(),
+            ..Default::default()
+        }),
         Api::Fetch => Box::pin(fetch::serve(call, call.decode(body, memory).await?)).await,
         Api::JoinGroup => return Ok(membership::serve_join(call, &call.decode(body, memory).await?, client_id)),
         Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
@@ -239,7 +251,11 @@ async fn dispatch<'c>(
         Api::OffsetDelete => serve!(offset_delete::serve),
         Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
         Api::TxnOffsetCommit => serve!(txn_offset_commit::serve),
-    }))
+    };
+    if matches!(api, Api::Fetch | Api::Metadata) {
+        client.throttle.brake(call.kafka.host());
+    }
+    Ok(Reply::Now(response))
 }
 
 impl<'c, H: Host> Call<'c, H> {
@@ -248,7 +264,7 @@ impl<'c, H: Host> Call<'c, H> {
     }
 
     fn credential(self) -> Credential {
-        self.client.credential(self.tenant)
+        self.client.credential()
     }
 
     fn frame<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
@@ -276,6 +292,7 @@ impl<'c, H: Host> Call<'c, H> {
 
     /// Checks whether the client may make this kind of request.
     fn authorize(self) -> Result<(), KafkaError> {
+        self.check_consent()?;
         access::authorize(self.roles, self.api)
             .inspect_err(|error| self.warn("refused a Kafka request", error.message.as_deref().unwrap_or_default()))
     }
@@ -353,6 +370,7 @@ impl<'c, H: Host> Call<'c, H> {
     /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of
     /// request.
     fn refused(self, refusal: Refusal) -> KafkaError {
+        self.note_throttle(&refusal);
         let is_about_transactional_id = matches!(
             self.api,
             Api::FindCoordinator
@@ -375,6 +393,16 @@ impl<'c, H: Host> Call<'c, H> {
             _ => ErrorCode::LEADER_NOT_AVAILABLE,
         };
         KafkaError::new(code, refusal.message)
+    }
+
+    /// Notes the pause that a refusal asks for, if it does.
+    fn note_throttle(self, refusal: &Refusal) {
+        self.client.throttle.asked_ms.update(|asked_ms| asked_ms.max(refusal.throttle_ms().unwrap_or(0)));
+    }
+
+    /// The longest pause that was noted since the connection's last request began.
+    fn throttle_time_ms(self) -> i32 {
+        self.client.throttle.asked_ms.get().cast_signed()
     }
 
     fn warn(self, event: &'static str, reason: impl fmt::Display) {

@@ -1,32 +1,23 @@
-//! SaslHandshake and SaslAuthenticate: a client shows a token, which gives it a tenant and roles.
+//! SaslHandshake and SaslAuthenticate: a client shows a token, for which storage gives it a tenant and roles.
 //!
 //! It may show another one on the same connection before the first expires (KIP-368).
 
-use std::{rc::Rc, sync::Arc, time::Duration};
-
 use bytes::Bytes;
-use queen_auth::{Denial, Identity, Refusal, Roles, TenantClaim};
+use queen_auth::Roles;
 use queen_ids::TenantId;
-use queen_kafka::sasl::{Credentials, Mechanism};
-use queen_runtime as rt;
+use queen_kafka::sasl::Mechanism;
 use queen_wire::kafka::{Api, ErrorCode, error_message, sasl_authenticate, sasl_handshake};
 
 use super::{Call, Frame, Hangup, Host, Reply};
 use crate::kafka::{
     client::{Client, Principal},
     host::Millis,
+    storage::{Bearer, Cause, Login, Storage},
     unix_ms,
 };
 
-/// How often the token of a connection is verified again. Its signing key may have been withdrawn.
-const RECHECK_MS: u64 = 10_000;
-
 /// The shortest session. A token is accepted for a moment after its end, because clocks differ.
 const SESSION_MIN_MS: u64 = 1_000;
-
-/// How long to wait for a signing key that is being fetched, and how often to check.
-const KEY_WAIT: Duration = Duration::from_secs(5);
-const KEY_CHECK: Duration = Duration::from_millis(20);
 
 const FAILED: &str = "Kafka authentication failed";
 
@@ -48,9 +39,10 @@ struct Exchange {
 
 struct Session {
     user: Box<str>,
-    token: Arc<str>,
-    identity: Rc<Identity>,
-    recheck_ms: Millis,
+    subject: Option<Box<str>>,
+    /// When storage was last asked about the token, and how often it is.
+    checked_ms: Millis,
+    recheck_ms: u64,
     ends_ms: Option<Millis>,
 }
 
@@ -67,31 +59,39 @@ impl SaslState {
         self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
 
-    /// The token of its session.
-    pub(in crate::kafka) fn token(&self) -> Option<Arc<str>> {
-        self.session.as_ref().map(|session| Arc::clone(&session.token))
-    }
-
     /// The subject of the client's token.
     pub(super) fn subject(&self) -> Option<&str> {
-        self.session.as_ref()?.identity.subject.as_deref()
+        self.session.as_ref()?.subject.as_deref()
     }
+}
+
+fn is_open_to_all(api: Api) -> bool {
+    matches!(api, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate)
+}
+
+pub(super) fn is_due_for_recheck(client: &Client<'_, impl Host>, api: Api) -> bool {
+    let is_due = |session: &Session| session.checked_ms + session.recheck_ms <= client.kafka.host.now_ms();
+    client.sasl.borrow().session.as_ref().is_some_and(is_due) && !is_open_to_all(api)
+}
+
+/// Asks storage whether the client's token has been revoked.
+pub(super) async fn recheck(client: &Client<'_, impl Host>) -> Result<(), Hangup> {
+    if let Some(session) = &mut client.sasl.borrow_mut().session {
+        session.checked_ms = client.kafka.host.now_ms();
+    }
+    let is_valid = client.kafka.storage().is_still_valid(&client.credential()).await;
+    if is_valid { Ok(()) } else { Err(Hangup::Routine("its token is no longer valid")) }
 }
 
 /// Whom a request acts for, if the client may make it at this point.
 pub(super) fn admit(client: &Client<'_, impl Host>, api: Api) -> Result<Principal, Hangup> {
-    if matches!(api, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) {
+    if is_open_to_all(api) {
         return Ok(Principal { tenant: TenantId::DEFAULT, roles: Roles::NONE });
     }
-    if let Some(session) = &mut client.sasl.borrow_mut().session {
-        let now_ms = client.kafka.host.now_ms();
-        if session.ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms) {
-            return Err(Hangup::Routine("its token has expired"));
-        }
-        if session.recheck_ms <= now_ms {
-            session.recheck_ms = now_ms + RECHECK_MS;
-            verify(client, &session.token).map_err(|_| Hangup::Routine("its token is no longer valid"))?;
-        }
+    if let Some(Session { ends_ms: Some(ends_ms), .. }) = client.sasl.borrow().session
+        && ends_ms <= client.kafka.host.now_ms()
+    {
+        return Err(Hangup::Routine("its token has expired"));
     }
     client.principal.get().ok_or_else(|| {
         Hangup::fault(
@@ -167,66 +167,37 @@ async fn step(client: &Client<'_, impl Host>, message: &[u8]) -> Result<Step, Ha
         Ok(credentials) => credentials,
         Err(reason) => return Ok(Step::Failure(reason.to_owned())),
     };
-    let verified = rt::timeout(KEY_WAIT, async {
-        loop {
-            match verify(client, credentials.token) {
-                Err(Denial::Wait { .. }) => rt::sleep(KEY_CHECK).await,
-                verified => return verified,
-            }
-        }
-    });
-    let reason = match verified.await {
-        Some(Ok(identity)) => match start_session(client, &credentials, identity) {
+    let (user, token) = (&*credentials.user, credentials.token);
+    let login = Login { user, token, server_name: client.server_name(), address: client.address };
+    let reason = match Box::pin(client.kafka.storage().authenticate(login)).await {
+        Ok(bearer) => match start_session(client, user, bearer) {
             Ok(length_ms) => return Ok(Step::Success(length_ms)),
             Err(reason) => reason.to_owned(),
         },
-        Some(Err(Denial::Refused(Refusal::Missing | Refusal::Malformed))) => {
-            "the password must be a token (a JWT)".to_owned()
-        }
-        Some(Err(Denial::Refused(refusal))) => refusal.to_string(),
+        Err(refusal) if refusal.cause == Cause::Forbidden => refusal.message.into_owned(),
         // Clients give up after an error code, but try again if the connection just ends.
-        _ => return Err(Hangup::Routine("the signing keys of tokens are unavailable")),
+        Err(_) => return Err(Hangup::Routine("its token cannot be verified now")),
     };
     let Some(challenge) = exchange.mechanism.refusal_challenge() else { return Ok(Step::Failure(reason)) };
     client.sasl.borrow_mut().exchange = Some(Exchange { refusal: Some(reason), ..exchange });
     Ok(Step::Challenge(challenge))
 }
 
-fn verify(client: &Client<'_, impl Host>, token: &str) -> Result<Rc<Identity>, Denial> {
-    let authenticator = client.kafka.authenticator.as_ref().expect("SASL is only enabled together with tokens");
-    authenticator.borrow_mut().authenticate(Some(token.as_bytes()), unix_ms().cast_unsigned() / 1000)
-}
-
 /// Lets a client act as the bearer of its token. Returns the length of the session, as in [`Step::Success`].
-fn start_session(
-    client: &Client<'_, impl Host>,
-    credentials: &Credentials<'_>,
-    identity: Rc<Identity>,
-) -> Result<u64, &'static str> {
-    let tenant = match identity.tenant {
-        _ if !client.kafka.host.has_tenants() => TenantId::DEFAULT,
-        TenantClaim::Is(tenant) => tenant,
-        TenantClaim::Absent => TenantId::DEFAULT,
-        TenantClaim::Malformed => return Err("the token's tenant claim is not a UUID"),
-    };
+fn start_session(client: &Client<'_, impl Host>, user: &str, bearer: Bearer) -> Result<u64, &'static str> {
+    let Bearer { credential, roles, subject, expires_s, recheck_ms } = bearer;
     let session = &mut client.sasl.borrow_mut().session;
     if let (Some(before), Some(principal)) = (&*session, client.principal.get())
-        && (&*before.user, &before.identity.subject, principal.tenant)
-            != (&*credentials.user, &identity.subject, tenant)
+        && (&*before.user, &before.subject, principal.tenant) != (user, &subject, credential.tenant)
     {
         return Err("a connection cannot change its user or its tenant");
     }
-    client.principal.set(Some(Principal { tenant, roles: identity.roles }));
+    client.act_as(credential, roles);
     let now_ms = client.kafka.host.now_ms();
     // Clients convert the length to nanoseconds, so it must not be huge.
     let left_ms = |expires_s: u64| expires_s.saturating_mul(1000).saturating_sub(unix_ms().cast_unsigned());
-    let length_ms = identity.expires_s.map(|expires_s| left_ms(expires_s).clamp(SESSION_MIN_MS, i32::MAX as u64));
-    *session = Some(Session {
-        user: credentials.user.as_ref().into(),
-        token: credentials.token.into(),
-        identity,
-        recheck_ms: now_ms + RECHECK_MS,
-        ends_ms: length_ms.map(|length_ms| now_ms + length_ms),
-    });
+    let length_ms = expires_s.map(|expires_s| left_ms(expires_s).clamp(SESSION_MIN_MS, i32::MAX as u64));
+    let ends_ms = length_ms.map(|length_ms| now_ms + length_ms);
+    *session = Some(Session { user: user.into(), subject, checked_ms: now_ms, recheck_ms, ends_ms });
     Ok(length_ms.unwrap_or(0))
 }

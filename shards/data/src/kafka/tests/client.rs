@@ -5,7 +5,6 @@ use std::{
     net::TcpStream,
 };
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use queen_ids::TenantId;
 use queen_log::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
 use queen_testing::TIMEOUT;
@@ -13,19 +12,15 @@ use queen_wire::kafka::{
     self as wire, ErrorCode, Records, RequestBody, ResponseBody, create_topics, fetch, join_group, offset_commit,
     offset_fetch, produce, sasl_authenticate, sasl_handshake, sync_group,
 };
-use ring::hmac;
 
-use super::listener::{Listener, SECRET};
+use super::listener::Listener;
 
 /// The topic that all requests name. They use its first partition.
 pub(super) const TOPIC: &str = "orders";
 
 /// A token with the role admin. Those with different `id`s differ.
 pub(super) fn token(tenant: TenantId, id: u32) -> String {
-    let claims = format!(r#"{{"sub":"shop","role":"admin","tenant":"{tenant}","jti":"{id}","exp":99999999999}}"#);
-    let signed = [r#"{"alg":"HS256"}"#, &claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()), signed.as_bytes());
-    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+    format!("{tenant} key-{id}")
 }
 
 pub(super) struct Client {

@@ -13,7 +13,6 @@ use std::{
 };
 
 use futures_channel::oneshot;
-use queen_auth::{Authenticator, Secret, Verifier, VerifierConfig};
 use queen_fabric::{ShardId, budget::Pool};
 use queen_kafka::{
     cluster::{Address, KafkaNode},
@@ -31,9 +30,6 @@ use crate::{
 };
 
 pub(super) const SHARDS: usize = 2;
-
-/// Signs the tokens.
-pub(super) const SECRET: &str = "a secret that is only known to these tests";
 
 const BUDGET_BYTES: u64 = 64 << 20;
 
@@ -129,12 +125,6 @@ struct BareHost {
 fn start_shards(config: &Arc<KafkaConfig>, storage: Memory) -> Rc<Kafka<BareHost>> {
     let (shared, unsent, pool) = (KafkaShared::new(config), UnsentBudget::new(BUDGET_BYTES), Pool::new(BUDGET_BYTES));
     let node = Rc::new(Node { storage, shared, boot: Instant::now(), unsent, shards: OnceCell::new() });
-    let keys = VerifierConfig {
-        secret: Some(Secret::new(SECRET)),
-        tenant_claim: "tenant".to_owned(),
-        ..VerifierConfig::default()
-    };
-    let verifier = Arc::new(Verifier::new(keys).expect("it has a key"));
     let shard = |id| {
         let host = BareHost {
             node: Rc::clone(&node),
@@ -143,8 +133,7 @@ fn start_shards(config: &Arc<KafkaConfig>, storage: Memory) -> Rc<Kafka<BareHost
             timeouts: Timeouts::default(),
             scratch: RefCell::new(vec![0; 4096].into()),
         };
-        let authenticator = (!config.sasl.is_empty()).then(|| Authenticator::new(Arc::clone(&verifier), None));
-        Kafka::new(host, Arc::clone(config), authenticator)
+        Kafka::new(host, Arc::clone(config))
     };
     Rc::clone(&node.shards.get_or_init(|| std::array::from_fn(shard))[0])
 }

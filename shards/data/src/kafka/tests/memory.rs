@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_auth::Roles;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_log::{
@@ -35,7 +36,8 @@ use queen_log::{
 };
 
 use crate::kafka::storage::{
-    Credential, Debt, Fenced, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset, TopicList,
+    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Storage,
+    TimedOffset, TopicList,
 };
 
 /// Clones share their content, also across threads.
@@ -248,6 +250,18 @@ fn batch(bytes: &[u8]) -> RecordBatch<'_> {
 }
 
 impl Storage for Memory {
+    /// A token begins with its tenant.
+    async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal> {
+        let tenant = login.token.split_once(' ').and_then(|(tenant, _)| TenantId::parse(tenant.as_bytes()));
+        let credential =
+            Credential { token: Some(login.token.into()), ..Credential::on_behalf_of(tenant.expect("a token")) };
+        Ok(Bearer { credential, roles: Roles::from_names(["admin"]), subject: None, expires_s: None, recheck_ms: 0 })
+    }
+
+    async fn is_still_valid(&self, _: &Credential) -> bool {
+        true
+    }
+
     async fn topic(&self, credential: &Credential, name: Arc<str>, _: u64) -> Result<Option<TopicUpdate>, Refusal> {
         Ok(self.begin("topic", credential)?.topics.get(&(credential.tenant, name)).map(Topic::update))
     }
@@ -377,7 +391,8 @@ impl Storage for Memory {
         credential: &Credential,
         _: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
-    ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<>, Refusal> {
+        _: Duration,
+    ) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<>, Refusal> {
         let mut state = self.begin("append", credential)?;
         if let Some(refusal) = state.refusals.remove(Self::COMMIT) {
             return Ok(ready(Err(refusal)));
@@ -391,7 +406,7 @@ impl Storage for Memory {
             partition.watermarks.stable = partition.watermarks.high;
             Ok(BatchOffsets { base, log_start: 0, is_duplicate: false })
         });
-        Ok(ready(Ok(results.collect())))
+        Ok(ready(Ok(results.collect::<Vec<_>>().into())))
     }
 
     /// The tests' batches are far below any limit.

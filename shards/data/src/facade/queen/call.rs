@@ -1,0 +1,118 @@
+//! A call to one of Queen's routes, and its answer.
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use hyper::Method;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+
+use super::complaint::Complaint;
+use crate::kafka::storage::{Cause, Refusal};
+
+/// The longest wait of a long poll. Proxies give up 5 s later.
+pub(in crate::facade) const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// What a name cannot have in a path or a query.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// A name as a segment of a path, or as a value in a query.
+pub(in crate::facade) fn escaped(name: &str) -> impl fmt::Display {
+    utf8_percent_encode(name, ESCAPED)
+}
+
+/// A request. Its path begins with `/`, may have a query, and has its names [`escaped`]. A clone shares the body.
+#[derive(Clone)]
+pub(in crate::facade) struct Call {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) body: Bytes,
+    pub(super) wait: Duration,
+    pub(super) is_repeatable: bool,
+}
+
+impl Call {
+    fn new(method: Method, path: String, body: Bytes) -> Self {
+        Self { is_repeatable: method == Method::GET, method, path, body, wait: Duration::ZERO }
+    }
+
+    pub(in crate::facade) fn get(path: impl Into<String>) -> Self {
+        Self::new(Method::GET, path.into(), Bytes::new())
+    }
+
+    pub(in crate::facade) fn delete(path: impl Into<String>) -> Self {
+        Self::new(Method::DELETE, path.into(), Bytes::new())
+    }
+
+    /// A `POST` with a body that is JSON already.
+    pub(in crate::facade) fn post(path: impl Into<String>, json: impl Into<Bytes>) -> Self {
+        Self::new(Method::POST, path.into(), json.into())
+    }
+
+    /// A `POST` with this value as its body.
+    pub(in crate::facade) fn post_json(path: impl Into<String>, body: &impl Serialize) -> Self {
+        Self::post(path, serde_json::to_vec(body).expect("the keys of a body's maps are text"))
+    }
+
+    /// Says that the call does no harm if Queen gets it twice, as a `GET`. It is then sent again if a connection from the
+    /// pool turns out to be closed.
+    pub(in crate::facade) fn repeatable(self) -> Self {
+        Self { is_repeatable: true, ..self }
+    }
+
+    /// Says that the body asks Queen to wait this long, at most [`WAIT_MAX`]. A long poll is repeatable.
+    pub(in crate::facade) fn waiting(self, wait: Duration) -> Self {
+        Self { wait: wait.min(WAIT_MAX), ..self.repeatable() }
+    }
+
+    /// The start of its path, without the names in it.
+    pub(super) fn route(&self) -> &str {
+        let path = self.path.split('?').next().unwrap_or_default();
+        path.match_indices('/').nth(4).map_or(path, |(end, _)| &path[..end])
+    }
+}
+
+/// An answer that is no [`Refusal`]: a success, or a status such as 400, 404, 409 or 413.
+pub(in crate::facade) struct Answer {
+    pub(in crate::facade) status: u16,
+    /// It counts against the budget for answers until its last slice is dropped, so a cache has to copy from it.
+    pub(in crate::facade) body: Bytes,
+    /// The pause that it asks for, if its status is 429.
+    pub(super) pause_ms: u32,
+}
+
+impl Answer {
+    pub(in crate::facade) fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+
+    /// The answer if it is a success, and otherwise [`unexpected`](Self::unexpected).
+    pub(in crate::facade) fn success(self) -> Result<Self, Refusal> {
+        if self.is_success() { Ok(self) } else { Err(self.unexpected()) }
+    }
+
+    /// The refusal for a status that the caller has no use for.
+    pub(in crate::facade) fn unexpected(&self) -> Refusal {
+        Refusal::new(Cause::Unavailable, format!("Queen has answered {}: {}", self.status, self.sentence()))
+    }
+
+    /// Reads the body, whatever the status.
+    pub(in crate::facade) fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Refusal> {
+        // The error's own text may quote a record.
+        serde_json::from_slice(&self.body).map_err(|error| {
+            let (status, column) = (self.status, error.column());
+            let message = format!("Queen's answer ({status}) is not the expected JSON, at column {column}");
+            Refusal::new(Cause::Unavailable, message)
+        })
+    }
+
+    /// The `code` of an error.
+    pub(in crate::facade) fn code(&self) -> Option<String> {
+        Complaint::read(self.status, &self.body).code
+    }
+
+    /// What an error says: short, and without control characters.
+    pub(in crate::facade) fn sentence(&self) -> String {
+        Complaint::read(self.status, &self.body).sentence
+    }
+}

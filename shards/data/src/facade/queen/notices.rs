@@ -1,0 +1,81 @@
+//! What the executors tell the log and each other about Queen. Clients retry without end, so repetitions are left out.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use crossbeam_skiplist::{SkipMap, SkipSet};
+
+/// A warning is logged once within this time, and at most [`WARNINGS_MAX`] different ones are.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNINGS_MAX: usize = 100;
+
+/// The maximum number of tokens that are in doubt.
+const DOUBTS_MAX: usize = 1000;
+
+/// It belongs to the process. A call that succeeds only reads one flag.
+#[derive(Default)]
+pub(super) struct Notices {
+    /// The warnings of the last interval and the features that Queen lacks, each with the ticket of who logs it.
+    warnings: SkipMap<String, (u64, Instant)>,
+    missing: SkipMap<&'static str, u64>,
+    tickets: AtomicU64,
+    /// Whether the last line about Queen says that it is away.
+    is_away: AtomicBool,
+    /// The tokens to which Queen has answered 401 since they were last verified.
+    doubts: SkipSet<Arc<str>>,
+}
+
+impl Notices {
+    fn ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Logs a warning, unless there has been one with this subject lately. Returns whether it has.
+    pub(super) fn warn(&self, subject: &str, detail: &str) -> bool {
+        for old in self.warnings.iter().filter(|entry| entry.value().1.elapsed() >= WARNING_INTERVAL) {
+            old.remove();
+        }
+        let ticket = self.ticket();
+        let is_new = self.warnings.len() < WARNINGS_MAX
+            && self.warnings.get_or_insert(subject.to_owned(), (ticket, Instant::now())).value().0 == ticket;
+        if is_new {
+            tracing::warn!("{subject}: {detail}");
+        }
+        is_new
+    }
+
+    pub(super) fn lacks(&self, feature: &'static str, consequence: &str) {
+        let ticket = self.ticket();
+        if *self.missing.get_or_insert(feature, ticket).value() == ticket {
+            tracing::warn!("this Queen lacks {feature}: {consequence}");
+        }
+    }
+
+    pub(super) fn is_away(&self, reason: &str) {
+        if self.warn("calls to Queen fail, and Kafka's clients are told to try again", reason) {
+            self.is_away.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn has_answered(&self) {
+        if self.is_away.load(Ordering::Relaxed) && self.is_away.swap(false, Ordering::Relaxed) {
+            tracing::info!("Queen answers again");
+        }
+    }
+
+    pub(super) fn doubt(&self, token: &Arc<str>) {
+        if self.doubts.len() >= DOUBTS_MAX {
+            self.doubts.pop_front();
+        }
+        self.doubts.insert(Arc::clone(token));
+    }
+
+    pub(super) fn take_doubt(&self, token: &str) -> bool {
+        self.doubts.remove(token).is_some()
+    }
+}
