@@ -1,6 +1,7 @@
 //! Sends this broker's heartbeats to the registry, and publishes what it learns to all shards. The first shard runs it.
 
 use std::{
+    cell::RefCell,
     pin::pin,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
@@ -12,17 +13,27 @@ use queen_kafka::registry::{Membership, RegistryStatus, Timing, View};
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::{Host, Kafka, Storage};
+use super::{Host, Kafka, Storage, host::Millis, storage::Refusal};
 
 /// How long a stopping broker tries to hand its node id back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the heartbeats have met, for the log.
+struct Contact {
+    /// Until when it is no fault to be without a lease: at the start, and while an older row has to expire.
+    excused_until_ms: Millis,
+    /// Why the last one has failed, if it has.
+    refusal: Option<Refusal>,
+}
 
 impl<H: Host> Kafka<H> {
     /// Keeps this broker in the registry until the port is closed, and then removes it.
     pub(super) async fn stay_registered(self: Rc<Self>, timing: Timing) {
         let mut membership = Membership::new(self.config.node.clone(), rt::random::number().cast_signed(), timing);
         let row = membership.row.clone();
-        let (heartbeats, reports) = (self.send_heartbeats(&mut membership), self.report_lease(timing));
+        let contact = RefCell::new(Contact { excused_until_ms: self.excuse_ends_ms(timing), refusal: None });
+        let heartbeats = self.send_heartbeats(&mut membership, timing, &contact);
+        let reports = self.report_lease(timing, &contact);
         select(pin!(self.closing.wait()), select(pin!(heartbeats), pin!(reports))).await;
         let leave = self.storage().remove_node(&self.config.cluster_id, row);
         if !matches!(rt::timeout(LEAVE_TIMEOUT, leave).await, Some(Ok(()))) {
@@ -32,22 +43,30 @@ impl<H: Host> Kafka<H> {
         }
     }
 
+    fn excuse_ends_ms(&self, timing: Timing) -> Millis {
+        self.host.now_ms() + timing.ttl_ms + timing.heartbeat_ms
+    }
+
     /// Returns only if another broker has this one's id.
-    async fn send_heartbeats(&self, membership: &mut Membership) {
+    async fn send_heartbeats(&self, membership: &mut Membership, timing: Timing, contact: &RefCell<Contact>) {
         let (id, mut was_waiting) = (self.config.node.id, false);
         loop {
             membership.row.fence = membership.row.fence.max(self.shared().fence_seen.load(Ordering::Relaxed));
             let sent_ms = self.host.now_ms();
             let renewed = self.storage().renew_node(&self.config.cluster_id, membership.row.clone()).await;
+            contact.borrow_mut().refusal = renewed.as_ref().err().cloned();
             let rows = renewed.unwrap_or_default();
             match membership.answered(&rows, sent_ms, self.host.now_ms()) {
                 RegistryStatus::Member(view) => self.publish(view),
-                RegistryStatus::Waiting if rows.is_empty() || std::mem::replace(&mut was_waiting, true) => {}
+                RegistryStatus::Waiting if rows.is_empty() => {}
                 RegistryStatus::Waiting => {
-                    tracing::info!("Kafka node id {id} is still registered; waiting for that to expire")
+                    contact.borrow_mut().excused_until_ms = self.excuse_ends_ms(timing);
+                    if !std::mem::replace(&mut was_waiting, true) {
+                        tracing::info!("Kafka node id {id} is still registered; waiting for that to expire");
+                    }
                 }
-                RegistryStatus::Duplicate(address) => {
-                    self.shared().duplicate.get_or_init(|| address);
+                RegistryStatus::Duplicate(duplicate) => {
+                    self.shared().duplicate.get_or_init(|| duplicate);
                     // An orderly stop hands the ephemeral queues over. The exit code tells why it came.
                     let _stopping = kill_process(getpid(), Signal::TERM);
                     return;
@@ -70,15 +89,15 @@ impl<H: Host> Kafka<H> {
     }
 
     /// Logs when the lease is lost and when it is back. A heartbeat that hangs could not say so itself.
-    async fn report_lease(&self, timing: Timing) {
+    async fn report_lease(&self, timing: Timing, contact: &RefCell<Contact>) {
         let mut was_lost = false;
-        // After a crash, the old row has to expire first.
-        let first_due_ms = self.host.now_ms() + timing.ttl_ms + timing.heartbeat_ms;
         loop {
             rt::sleep(Duration::from_millis(timing.heartbeat_ms)).await;
-            let is_lost = self.host.now_ms() >= self.view().lease_ms.end.max(first_due_ms);
+            let Contact { excused_until_ms, refusal } = &*contact.borrow();
+            let is_lost = self.host.now_ms() >= self.view().lease_ms.end.max(*excused_until_ms);
             match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
                 (false, true) => tracing::error!(
+                    reason = refusal.as_ref().map_or("no answer in time", |refusal| &refusal.message),
                     "cannot reach the Kafka registry: group requests get COORDINATOR_NOT_AVAILABLE; produce and fetch do not need it"
                 ),
                 (true, false) => tracing::info!("the Kafka registry is reachable again; consumer groups resume"),

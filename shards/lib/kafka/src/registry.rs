@@ -4,7 +4,7 @@
 //! heartbeat, and the others from the later one at which the row was written. So it gives its groups up before anybody
 //! takes them over. A write that is on its way by then is stopped by the fence.
 
-use std::ops::Range;
+use std::{fmt, ops::Range};
 
 use queen_log::kafka::groups::NodeRow;
 use queen_wire::kafka::ErrorCode;
@@ -73,8 +73,25 @@ pub enum RegistryStatus {
     Member(View),
     /// Another row has its id. That may be left from its own crash, and then expires.
     Waiting,
-    /// A live broker at this address has its id.
-    Duplicate(Address),
+    /// A live broker has its id.
+    Duplicate(Duplicate),
+}
+
+/// Another broker with the same node id, and what proves that it is alive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Duplicate {
+    address: Address,
+    /// The versions in which its row was seen, and within what time.
+    versions: Vec<i64>,
+    watched_ms: u64,
+}
+
+impl fmt::Display for Duplicate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { address, versions, watched_ms } = self;
+        let versions = Vec::from_iter(versions.iter().map(i64::to_string)).join(" to ");
+        write!(f, "{address} (the version of its row in the registry moved from {versions} in {watched_ms} ms)")
+    }
 }
 
 /// The state of a broker's heartbeats.
@@ -85,8 +102,8 @@ pub struct Membership {
     timing: Timing,
     /// The view after the last answer in which it was a member.
     view: Option<View>,
-    /// The fences that the other row with its id has shown.
-    duplicate_fences: Vec<i64>,
+    /// The fences that the other row with its id has shown, each with the time at which it first did.
+    duplicate_fences: Vec<(i64, u64)>,
 }
 
 impl Membership {
@@ -107,10 +124,16 @@ impl Membership {
             |row: &NodeRow| KafkaNode { id: row.id, address: Address { host: row.host.clone(), port: row.port } };
         let Some(own) = rows.iter().find(|row| row.id == self.row.id) else { return RegistryStatus::Waiting };
         if own.incarnation != self.row.incarnation {
-            self.duplicate_fences.push(own.fence);
-            self.duplicate_fences.dedup();
-            let is_alive = self.duplicate_fences.len() > Self::DUPLICATE_FENCES_MAX;
-            return if is_alive { RegistryStatus::Duplicate(node(own).address) } else { RegistryStatus::Waiting };
+            self.duplicate_fences.push((own.fence, now_ms));
+            self.duplicate_fences.dedup_by_key(|(fence, _)| *fence);
+            if self.duplicate_fences.len() <= Self::DUPLICATE_FENCES_MAX {
+                return RegistryStatus::Waiting;
+            }
+            return RegistryStatus::Duplicate(Duplicate {
+                address: node(own).address,
+                versions: self.duplicate_fences.iter().map(|(fence, _)| *fence).collect(),
+                watched_ms: now_ms - self.duplicate_fences[0].1,
+            });
         }
         self.duplicate_fences.clear();
         self.row.fence = own.fence;
@@ -178,6 +201,10 @@ mod tests {
         let mut answer =
             |fence| membership.answered(&[NodeRow { incarnation: 8, fence, ..membership.row.clone() }], 0, 0);
         assert!([1, 2, 2, 2].into_iter().all(|fence| answer(fence) == RegistryStatus::Waiting));
-        assert!(matches!(answer(3), RegistryStatus::Duplicate(_)));
+        let RegistryStatus::Duplicate(duplicate) = answer(3) else { panic!("it has changed twice") };
+        assert_eq!(
+            duplicate.to_string(),
+            "one:9092 (the version of its row in the registry moved from 1 to 2 to 3 in 0 ms)"
+        );
     }
 }

@@ -7,7 +7,8 @@ use queen_log::{
     id::{self, QueueId},
     kafka::{
         epochs::LeaderEpochs,
-        groups::{CommittedOffset, OffsetWrite, QueueOffsets},
+        group_json::TopicOffsets,
+        groups::{CommittedOffset, OffsetWrite, QueueOffsets, Ranges},
         request::{Head, PartitionKey, TopicPartition, TopicRow, TopicUpdate, Watermarks},
     },
     options::{Indexing, TopicOptions},
@@ -131,6 +132,42 @@ pub fn width(row: &TopicRow, default: DefaultWidth) -> u32 {
     }
 }
 
+/// A group's offsets in one topic, as storage has them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoredOffsets {
+    /// By the rows of their partitions.
+    Cursors(QueueOffsets),
+    /// By the indexes of their partitions, which need no rows.
+    Indexed(TopicOffsets),
+}
+
+impl StoredOffsets {
+    /// None, in this topic.
+    #[must_use]
+    pub fn empty(queue: QueueId) -> Self {
+        Self::Cursors(QueueOffsets { queue, ranges: Ranges::default(), cursors: Vec::new() })
+    }
+
+    /// The topic.
+    #[must_use]
+    pub fn queue(&self) -> QueueId {
+        match self {
+            Self::Cursors(offsets) => offsets.queue,
+            Self::Indexed(offsets) => offsets.id,
+        }
+    }
+
+    /// Whether their group may expire. With a retention it may, unless others than this broker's Kafka clients may have
+    /// moved a cursor last.
+    #[must_use]
+    pub fn allow_expiry(&self, has_retention: bool) -> bool {
+        match self {
+            Self::Cursors(stored) => stored.cursors.iter().all(|cursor| has_retention && cursor.committed().is_some()),
+            Self::Indexed(stored) => stored.offsets.iter().all(|offset| has_retention && !offset.has_cursor),
+        }
+    }
+}
+
 /// A data shard's copy of a topic.
 #[derive(Debug)]
 pub struct Topic {
@@ -228,7 +265,16 @@ impl Topic {
 
     /// A group's stored offsets, by the index of their partition.
     #[must_use]
-    pub fn committed(&self, stored: &QueueOffsets) -> BTreeMap<u32, CommittedOffset> {
+    pub fn committed(&self, stored: StoredOffsets) -> BTreeMap<u32, CommittedOffset> {
+        match stored {
+            StoredOffsets::Cursors(stored) => self.index_cursors(&stored),
+            StoredOffsets::Indexed(stored) => {
+                stored.offsets.into_iter().map(|offset| (offset.index, offset.into())).collect()
+            }
+        }
+    }
+
+    fn index_cursors(&self, stored: &QueueOffsets) -> BTreeMap<u32, CommittedOffset> {
         let indexes: HashMap<_, _> = self.heads.values().map(|head| (head.id, head.index)).collect();
         let mut offsets: BTreeMap<_, _> =
             stored.ranges.0.iter().map(|&index| (index, CommittedOffset::bare(0))).collect();

@@ -41,16 +41,11 @@ impl<H: Host> Kafka<H> {
 
     async fn expire(self: &Rc<Self>, group: &GroupId) -> Result<(), ErrorCode> {
         self.check_coordinator(&group.name)?;
-        let (storage, credential) = (self.storage(), Credential { tenant: group.tenant, token: None });
+        let (storage, credential) = (self.storage(), Credential::on_behalf_of(group.tenant));
         let queues = storage.list_topics(&credential).await.map_err(refusal_code)?;
         let queues = queues.iter().map(|row| row.queue.id).collect();
         let offsets = storage.offsets(&credential, group.clone(), Some(queues)).await.map_err(refusal_code)?;
-        let may_have_offsets = self.config.offsets_retention.is_some();
-        if offsets
-            .iter()
-            .flat_map(|queue| &queue.cursors)
-            .all(|cursor| may_have_offsets && cursor.committed().is_some())
-        {
+        if offsets.iter().all(|offsets| offsets.allow_expiry(self.config.offsets_retention.is_some())) {
             self.ask_group(credential, group.clone(), GroupRequest::Delete).await?;
             tracing::info!(group = &*group.name, tenant = %group.tenant, "unused Kafka group expired");
         }

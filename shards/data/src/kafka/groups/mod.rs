@@ -1,10 +1,11 @@
 //! Consumer groups: finds the coordinator of a group, and starts it if necessary.
 //!
 //! A group belongs to one broker by rendezvous hashing, and there to one shard by its slice. Requests from the
-//! connections of other shards cross one lane. The members of a group are stored, so they outlive their coordinator.
+//! connections of other shards cross one lane. If storage keeps the members, they outlive their coordinator.
 
 mod coordinator;
 mod expiry;
+mod mailbox;
 pub(super) mod messages;
 mod preload;
 
@@ -23,7 +24,7 @@ use queen_wire::kafka::ErrorCode;
 
 pub(super) use self::messages::{GroupAnswer, GroupRequest, Stage};
 use self::{
-    coordinator::Mailbox,
+    mailbox::Mailbox,
     messages::{GroupAsk, GroupResult},
 };
 use super::{
@@ -34,6 +35,9 @@ use super::{
 
 /// The code for everything that keeps a coordinator from serving a group now. Clients look for it again and retry.
 pub(super) const UNAVAILABLE: ErrorCode = ErrorCode::COORDINATOR_NOT_AVAILABLE;
+
+/// The code for a credential that storage refuses.
+const FORBIDDEN: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 
 /// The code for offsets whose transaction is no longer open.
 pub(super) const NOT_STAGED: ErrorCode = ErrorCode::INVALID_TXN_STATE;
@@ -155,5 +159,5 @@ impl<H: Host> Kafka<H> {
 
 /// The code for a refusal of storage in a response about a group.
 pub(super) fn refusal_code(refusal: Refusal) -> ErrorCode {
-    if refusal.cause == Cause::Forbidden { ErrorCode::GROUP_AUTHORIZATION_FAILED } else { UNAVAILABLE }
+    if refusal.cause == Cause::Forbidden { FORBIDDEN } else { UNAVAILABLE }
 }

@@ -48,7 +48,7 @@ impl<H: Host> Kafka<H> {
             let mut page = self.storage().unattended_groups(after, or_taken_by.clone()).await?;
             let own = page.iter().filter(|group| self.check_coordinator(&group.name).is_ok());
             let load = stream::iter(own).for_each_concurrent(CONCURRENT_LOADS, |group| async move {
-                let credential = Credential { tenant: group.tenant, token: None };
+                let credential = Credential::on_behalf_of(group.tenant);
                 let _or_next_time = self.ask_group(credential, group.clone(), GroupRequest::Load).await;
             });
             load.await;

@@ -89,22 +89,25 @@ impl Commit {
             leader_epoch: request.committed_leader_epoch,
             metadata: metadata.to_owned(),
         };
-        let needs_row = offset.next != 0 || !offset.metadata.is_empty();
+        let is_bare_zero = offset.next == 0 && offset.metadata.is_empty();
         match topic.offset_write(index, Some(offset)) {
-            write if needs_row && write.partition.is_none() => self.rowless.push((topic.partition(index), write)),
-            write => self.offsets.push(write),
+            write if is_bare_zero || write.partition.is_some() => self.offsets.push(write),
+            write => self.rowless.push((topic.partition(index), write)),
         }
         Ok(())
     }
 
     /// Sends the offsets to the group's coordinator, in what `request` makes of them.
-    pub(super) async fn send(
+    pub(super) async fn send<H: Host>(
         self,
-        call: Call<'_, impl Host>,
+        call: Call<'_, H>,
         group: &str,
         request: impl Fn(Vec<OffsetWrite>) -> GroupRequest,
     ) -> Result<(), ErrorCode> {
-        let Self { mut offsets, rowless } = self;
+        let Self { mut offsets, mut rowless } = self;
+        if !H::Storage::OFFSETS_NEED_ROWS {
+            offsets.extend(rowless.drain(..).map(|(_, write)| write));
+        }
         let commit = |offsets| call.ask_group(group, request(offsets));
         for step in rowless.chunks(ROWS_PER_STEP) {
             // Rows are only created for a client that may commit.

@@ -10,11 +10,11 @@ use std::{
     sync::Arc,
 };
 
-use queen_kafka::topic::TopicRef;
+use queen_kafka::topic::{StoredOffsets, TopicRef};
 use queen_log::{
     id::QueueId,
     kafka::{
-        groups::{CommittedOffset, GroupId, QueueOffsets, Ranges},
+        groups::{CommittedOffset, GroupId},
         transactions::UnstableOffsets,
     },
 };
@@ -49,7 +49,7 @@ const LIMITS: &str = "a response may take 100 MiB, and a sixteenth of a memory l
 #[derive(Default)]
 struct Stored {
     /// By the name of their topic.
-    topics: BTreeMap<Arc<str>, (Rc<TopicCopy>, QueueOffsets)>,
+    topics: BTreeMap<Arc<str>, (Rc<TopicCopy>, StoredOffsets)>,
     /// Empty unless the request requires stable offsets.
     unstable: UnstableOffsets,
 }
@@ -186,7 +186,7 @@ fn named_topics<'a>(
     wanted.iter().filter_map(move |&RequestTopic { name, .. }| {
         let (mut indexes, mut seen) = (indexes.remove(name)?, HashSet::new());
         indexes.retain(|&index: &i32| seen.insert(index));
-        let found = stored.topics.remove(name).map(|(topic, rows)| (rows.queue, topic.get().committed(&rows)));
+        let found = stored.topics.remove(name).map(|(topic, rows)| (rows.queue(), topic.get().committed(rows)));
         let (queue, mut offsets) = found.unwrap_or_default();
         let partitions = indexes.into_iter().map(|index| match index.cast_unsigned() {
             index if stored.unstable.contains(&(queue, index)) => unstable_entry(index),
@@ -198,9 +198,9 @@ fn named_topics<'a>(
 
 fn all_topics<'a>(Stored { topics, unstable }: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
     let topics = topics.into_iter().map(move |(name, (topic, rows))| {
-        let offsets = topic.get().committed(&rows).into_iter();
+        let (queue, offsets) = (rows.queue(), topic.get().committed(rows).into_iter());
         let partitions = offsets.map(|(index, offset)| {
-            let is_unstable = unstable.contains(&(rows.queue, index));
+            let is_unstable = unstable.contains(&(queue, index));
             if is_unstable { unstable_entry(index) } else { entry(index, Some(offset), ErrorCode::NONE) }
         });
         ResponseTopic { name: name.to_string().into(), partitions: partitions.collect() }
@@ -243,13 +243,13 @@ async fn read(
     let queues = wanted.map(|_| named.keys().copied().collect());
     let mut stored = storage.offsets(&credential, group, queues).await.map_err(refusal_code)?;
     // A group's first offsets in a topic may be unstable too.
-    let mut listed: HashSet<_> = stored.iter().map(|offsets| offsets.queue).collect();
+    let mut listed: HashSet<_> = stored.iter().map(StoredOffsets::queue).collect();
     let first = unstable.iter().filter(|(queue, _)| named.contains_key(queue) && listed.insert(*queue));
-    stored.extend(first.map(|&(queue, _)| QueueOffsets { queue, ranges: Ranges::default(), cursors: Vec::new() }));
+    stored.extend(first.map(|&(queue, _)| StoredOffsets::empty(queue)));
     // Read after the cursors, the topics have the partitions of all of them.
-    let mut topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue))).await?;
+    let mut topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue()))).await?;
     let by_name = stored.into_iter().filter_map(|offsets| {
-        let topic = topics.remove(&offsets.queue)?;
+        let topic = topics.remove(&offsets.queue())?;
         let name = Arc::clone(&topic.get().row.queue.name);
         Some((name, (topic, offsets)))
     });

@@ -208,10 +208,21 @@ impl<T: Copy> Group<T> {
         }
     }
 
+    /// When the first session ends, unless it is renewed.
+    pub fn session_ends_ms(&self) -> Option<u64> {
+        self.members.next_expiry().map(|(expires_ms, _)| *expires_ms)
+    }
+
+    /// Gives every member its whole session timeout again, after a time in which heartbeats could not arrive.
+    pub fn renew_sessions(&mut self, now_ms: u64) {
+        for id in Vec::from_iter(self.members.iter().map(|member| member.id.clone())) {
+            self.members.renew(&id, now_ms);
+        }
+    }
+
     /// When to call [`Self::tick`] next. Only a vacant group has no deadline.
     pub fn due_ms(&self) -> Option<u64> {
-        let expires_ms = self.members.next_expiry().map(|(expires_ms, _)| *expires_ms);
-        expires_ms.into_iter().chain(self.phase.due_ms()).min()
+        self.session_ends_ms().into_iter().chain(self.phase.due_ms()).min()
     }
 
     /// The replies that are ready, each with the token of its request.

@@ -1,0 +1,492 @@
+//! The coordinator of one group: a task that drives the group's state machine and writes to the store.
+//!
+//! In each turn it applies the requests that have come, writes once, and only then answers those that depend on the
+//! write. So commits that come together share a transaction, and the members of a new generation find all offsets of the
+//! old one, or see that they wait for a transaction. A coordinator that another broker has fenced can neither commit nor start a generation.
+//!
+//! It begins by loading the members that its predecessor has stored; requests wait in the mailbox meanwhile. If it cannot
+//! store a change of the members, it ends, and the next one goes on from what is stored. Where storage keeps no
+//! members, it has to stay instead: see [`outage`].
+
+mod outage;
+
+use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::atomic::Ordering, time::Duration};
+
+use futures_channel::oneshot::Sender;
+use futures_util::{StreamExt, stream};
+use queen_kafka::group::{Group, GroupState};
+use queen_log::kafka::{
+    groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
+    transactions::StagedOffsets,
+};
+use queen_runtime as rt;
+use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
+
+use self::outage::Health;
+use super::{
+    FORBIDDEN, GroupAnswer, GroupRequest, GroupResult, NOT_STAGED, Stage, UNAVAILABLE,
+    mailbox::{Asked, Mailbox, answer},
+    refusal_code,
+};
+use crate::kafka::{
+    Host, Kafka,
+    host::Millis,
+    storage::{Credential, Fenced, GroupWritten, Refusal, Storage},
+};
+
+/// How many transactions have their offsets staged at the same time.
+const CONCURRENT_STAGES: usize = 32;
+
+/// How often the presence is written if nothing changes.
+const RENEW_MS: u64 = PRESENCE_US as u64 / 1000 / 3;
+
+/// How soon it is written again after a refusal, if storage keeps no members.
+const RETRY_MS: u64 = 2000;
+
+/// How often heartbeats are answered during a write that takes longer than this.
+const SLOW_WRITE: Duration = Duration::from_millis(100);
+
+/// How often a coordinator checks that it still is one while requests wait, and whether their clients are still there.
+const CHECK_MS: u64 = 500;
+
+/// How long the coordinator of a group without members stays. Consumers that choose their partitions commit more often.
+const VACANT_MS: u64 = 10_000;
+
+/// When the groups have used up their memory, one may still take this much for its assignments or to be loaded.
+const USUAL_BYTES: usize = 64 * 1024;
+
+/// How often the members of a group are in memory while they are written: here, in the snapshot, and twice in the store.
+const SNAPSHOT_COPIES: usize = 4;
+
+struct Coordinator<'k, H> {
+    kafka: &'k Kafka<H>,
+    mailbox: &'k Mailbox,
+    /// What it writes with: the credential of the last request that may have changed something.
+    credential: Credential,
+    id: GroupId,
+    group: Group<u64>,
+    /// When the broker took the group over, and the fence that it got then.
+    since_ms: Millis,
+    fence: Option<i64>,
+    /// The joins and syncs that are not answered yet, by their tokens.
+    waiting: HashMap<u64, Sender<GroupResult>>,
+    last_token: u64,
+    /// The offsets for the next write, and the answers that wait for it.
+    offsets: Vec<OffsetWrite>,
+    after_write: Vec<(Sender<GroupResult>, GroupAnswer)>,
+    /// The offsets of transactions that have passed their check in this turn.
+    stages: Vec<(Sender<GroupResult>, Stage)>,
+    /// What the store has, and when it has to be written again.
+    stored: Presence,
+    stored_revision: u64,
+    renew_ms: Millis,
+    /// Whether the store is without the snapshot of that revision. Each renewal then brings it.
+    lacks_snapshot: bool,
+    health: Health,
+    check_ms: Millis,
+    asked_ms: Millis,
+    /// What the shard's totals have of this group.
+    counted_bytes: u64,
+    counted_members: u64,
+}
+
+/// Why a coordinator ends, unless it is for an error.
+#[derive(PartialEq)]
+enum End {
+    /// The group is unused or deleted.
+    Done,
+    /// The group has been with another broker and is back, so it has to be loaded again.
+    Outdated,
+}
+
+/// Coordinates a group until it is unused, deleted or another broker's.
+pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, mut credential: Credential, id: GroupId, mailbox: Rc<Mailbox>) {
+    let code = loop {
+        let mut coordinator = Coordinator::new(&kafka, &mailbox, credential, id.clone());
+        let end = coordinator.serve().await;
+        let code = end.as_ref().err().copied().unwrap_or(UNAVAILABLE);
+        coordinator.count(0, 0);
+        coordinator.waiting.into_values().for_each(|sender| answer(sender, Err(code)));
+        kafka.storage().release_group(&id);
+        credential = match end {
+            Ok(End::Outdated) => coordinator.credential,
+            // Storage has refused one credential. Others may have the right.
+            Err(FORBIDDEN) => {
+                mailbox.refuse(code, |asked| asked.credential == coordinator.credential);
+                let Some(next) = mailbox.first_credential() else { break code };
+                next
+            }
+            _ => break code,
+        };
+    };
+    kafka.coordinator_has_ended(&id);
+    mailbox.refuse(code, |_| true);
+}
+
+impl<'k, H: Host> Coordinator<'k, H> {
+    fn new(kafka: &'k Kafka<H>, mailbox: &'k Mailbox, credential: Credential, id: GroupId) -> Self {
+        Self {
+            kafka,
+            mailbox,
+            credential,
+            id,
+            group: Group::new(kafka.config.groups),
+            since_ms: kafka.host.now_ms(),
+            fence: None,
+            waiting: HashMap::new(),
+            last_token: 0,
+            offsets: Vec::new(),
+            after_write: Vec::new(),
+            stages: Vec::new(),
+            stored: Presence::default(),
+            stored_revision: 0,
+            renew_ms: 0,
+            lacks_snapshot: false,
+            health: Health::Prompt,
+            check_ms: 0,
+            asked_ms: 0,
+            counted_bytes: 0,
+            counted_members: 0,
+        }
+    }
+
+    /// Fences the previous coordinator, and goes on from what it has stored.
+    async fn take_over(&mut self) -> Result<(), ErrorCode> {
+        let (kafka, GroupId { tenant, name }) = (self.kafka, self.id.clone());
+        // The fence is read first. So it is never from a heartbeat that has shown the group to be another broker's.
+        let takeover = Takeover { group: self.id.clone(), fence: kafka.next_fence(), by: kafka.takeover_name() };
+        kafka.check_coordinator(&name)?;
+        let TakenGroup { fence, generation, snapshot } =
+            self.unless_fenced(kafka.storage().take_group(&self.credential, takeover).await)?;
+        if snapshot.len() > USUAL_BYTES && !kafka.has_group_memory(tenant) {
+            kafka.warn(None, "cannot load a Kafka group", "the members of all groups take too much memory");
+            return Err(UNAVAILABLE);
+        }
+        self.group.continue_after(generation);
+        if let Some(group) = Group::restore(kafka.config.groups, &snapshot, kafka.host.now_ms()) {
+            tracing::info!(group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded");
+            self.group = group;
+        } else if !snapshot.is_empty() {
+            tracing::warn!(group = &*name, %tenant, "cannot read the stored members of a Kafka group; they join again");
+            self.lacks_snapshot = true;
+        }
+        (self.fence, self.stored, self.stored_revision) = (fence, self.presence(), self.group.revision());
+        Ok(())
+    }
+
+    async fn serve(&mut self) -> Result<End, ErrorCode> {
+        self.take_over().await?;
+        loop {
+            if !H::Storage::KEEPS_MEMBERS {
+                self.outlast_lost_lease().await?;
+            }
+            self.kafka.check_coordinator(&self.id.name)?;
+            if !self.has_kept_group() {
+                return Ok(End::Outdated);
+            }
+            let now_ms = self.kafka.host.now_ms();
+            while let Some(Asked { credential, request, sender }) =
+                self.mailbox.next_if(|asked| self.may_share_write(&asked.credential))
+            {
+                if request.may_change_group() {
+                    (self.credential, self.asked_ms) = (credential, now_ms);
+                }
+                if matches!(request, GroupRequest::Delete) && self.group.members() == 0 {
+                    answer(sender, self.delete().await);
+                    return Ok(End::Done);
+                }
+                self.apply(request, sender, now_ms);
+            }
+            self.answer_heartbeats();
+            self.cancel_abandoned(now_ms);
+            if !H::Storage::KEEPS_MEMBERS {
+                self.probe_before_expiry(now_ms).await?;
+            }
+            self.group.tick(now_ms);
+            self.count(self.group.memory_bytes(), self.group.members());
+            self.settle(now_ms).await?;
+            if self.group.is_vacant() && now_ms >= self.asked_ms + VACANT_MS {
+                return Ok(End::Done);
+            }
+            self.mailbox.wait(self.due_ms().saturating_sub(self.kafka.host.now_ms())).await;
+        }
+    }
+
+    fn has_kept_group(&self) -> bool {
+        self.kafka.view().has_kept_coordinator(&self.id.name, self.since_ms)
+    }
+
+    /// Whether this broker has the group now, and has had it all the time.
+    fn is_undisputed(&self) -> bool {
+        self.kafka.check_coordinator(&self.id.name).is_ok() && self.has_kept_group()
+    }
+
+    /// Whether a request with this credential may be part of this turn. Where storage checks rights, nobody's offsets are
+    /// stored with another's credential, or refused for it.
+    fn may_share_write(&self, credential: &Credential) -> bool {
+        !H::Storage::CHECKS_RIGHTS
+            || *credential == self.credential
+            || self.after_write.is_empty() && self.stages.is_empty()
+    }
+
+    /// Serves the heartbeats that wait behind other requests, or for a write.
+    fn answer_heartbeats(&mut self) {
+        let heartbeats = self.mailbox.take(|asked| matches!(asked.request, GroupRequest::Heartbeat { .. }));
+        for Asked { request, sender, .. } in heartbeats {
+            self.apply(request, sender, self.kafka.host.now_ms());
+        }
+    }
+
+    fn due_ms(&self) -> Millis {
+        let group_ms = self.group.due_ms().unwrap_or(self.asked_ms + VACANT_MS).min(self.renew_ms);
+        if self.waiting.is_empty() { group_ms } else { group_ms.min(self.check_ms) }
+    }
+
+    fn apply(&mut self, request: GroupRequest, sender: Sender<GroupResult>, now_ms: Millis) {
+        let group = &mut self.group;
+        match request {
+            _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant) => {
+                self.kafka.warn(
+                    None,
+                    "refused a member of a Kafka group",
+                    "the members of all groups take too much memory",
+                );
+                answer(sender, Err(UNAVAILABLE));
+            }
+            GroupRequest::Join(join) => {
+                let token = self.park(sender);
+                self.group.join(token, join, now_ms);
+            }
+            GroupRequest::Sync(sync) => {
+                let token = self.park(sender);
+                self.group.sync(token, sync, now_ms);
+            }
+            GroupRequest::Heartbeat { member, generation } => match group.heartbeat(&member, generation, now_ms) {
+                ErrorCode::NONE => answer(sender, Ok(GroupAnswer::Done)),
+                code => answer(sender, Err(code)),
+            },
+            GroupRequest::Leave(members) => {
+                let codes = members.iter().map(|member| group.leave(member, now_ms)).collect();
+                self.after_write.push((sender, GroupAnswer::Codes(codes)));
+            }
+            GroupRequest::Commit { member, generation, offsets } => {
+                match group.check_commit(&member, generation, now_ms) {
+                    Ok(()) => {
+                        self.offsets.extend(offsets);
+                        self.after_write.push((sender, GroupAnswer::Done));
+                    }
+                    Err(code) => answer(sender, Err(code)),
+                }
+            }
+            GroupRequest::Stage { member, generation, stage } => {
+                match group.check_transactional_commit(&member, generation, now_ms) {
+                    Ok(()) if stage.offsets.is_empty() => answer(sender, Ok(GroupAnswer::Done)),
+                    Ok(()) => self.stages.push((sender, stage)),
+                    Err(code) => answer(sender, Err(code)),
+                }
+            }
+            GroupRequest::DeleteOffsets(topics) if group.members() == 0 || group.protocol_type() == PROTOCOL_TYPE => {
+                let subscribed = group.subscribed_topics();
+                let codes = topics.into_iter().map(|(topic, offsets)| {
+                    if subscribed.as_ref().is_none_or(|subscribed| subscribed.contains(&*topic)) {
+                        return ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC;
+                    }
+                    self.offsets.extend(offsets);
+                    ErrorCode::NONE
+                });
+                self.after_write.push((sender, GroupAnswer::Codes(codes.collect())));
+            }
+            GroupRequest::DeleteOffsets(_) | GroupRequest::Delete => answer(sender, Err(ErrorCode::NON_EMPTY_GROUP)),
+            GroupRequest::Describe => {
+                answer(sender, Ok(GroupAnswer::Description((group.members() > 0).then(|| group.describe()))))
+            }
+            GroupRequest::Load => answer(sender, Ok(GroupAnswer::Done)),
+        }
+    }
+
+    fn park(&mut self, sender: Sender<GroupResult>) -> u64 {
+        self.last_token += 1;
+        self.waiting.insert(self.last_token, sender);
+        self.last_token
+    }
+
+    /// Tells the group of the joins and syncs whose connections have ended.
+    fn cancel_abandoned(&mut self, now_ms: Millis) {
+        if now_ms >= self.check_ms {
+            self.check_ms = now_ms + CHECK_MS;
+            for (&token, _) in self.waiting.iter().filter(|(_, sender)| sender.is_canceled()) {
+                self.group.cancel(token, now_ms);
+            }
+        }
+    }
+
+    /// Writes what has changed, and answers the requests that had to wait for that.
+    async fn settle(&mut self, now_ms: Millis) -> Result<(), ErrorCode> {
+        self.stage_offsets().await?;
+        let has_changed = self.has_changed();
+        let needs_write = has_changed || !self.offsets.is_empty() || now_ms >= self.renew_ms;
+        let written = if needs_write { self.write().await } else { Ok(()) };
+        for (sender, result) in self.after_write.drain(..) {
+            answer(sender, written.map(|()| result));
+        }
+        // A group outlives a refusal, unless its snapshot is out of date by that. Its members only have to commit again.
+        if has_changed && H::Storage::KEEPS_MEMBERS || written == Err(ErrorCode::NOT_COORDINATOR) {
+            written?;
+        }
+        self.send_replies();
+        Ok(())
+    }
+
+    fn send_replies(&mut self) {
+        for (token, reply) in self.group.take_replies() {
+            answer(
+                self.waiting.remove(&token).expect("each token is answered once"),
+                Ok(GroupAnswer::Rebalance(reply)),
+            );
+        }
+    }
+
+    /// Stores the offsets of transactions, and answers their requests. Fails only if another broker has the group.
+    async fn stage_offsets(&mut self) -> Result<(), ErrorCode> {
+        if self.stages.is_empty() {
+            return Ok(());
+        }
+        let (stages, this) = (mem::take(&mut self.stages), &*self);
+        let staging = stream::iter(stages).map(|(sender, Stage { id, serial, offsets })| async move {
+            let fence = this.fence_for(this.group.members() > 0);
+            let offsets = StagedOffsets { group: this.id.clone(), fence, id, serial, offsets };
+            let staged = this.unless_fenced(this.kafka.storage().stage_offsets(&this.credential, offsets).await);
+            answer(sender, staged.and_then(|is_staged| is_staged.then_some(GroupAnswer::Done).ok_or(NOT_STAGED)));
+            staged
+        });
+        let results: Vec<_> = staging.buffer_unordered(CONCURRENT_STAGES).collect().await;
+        let fenced = ErrorCode::NOT_COORDINATOR;
+        if results.contains(&Err(fenced)) { Err(fenced) } else { Ok(()) }
+    }
+
+    /// The fence for a write. Brokers without node ids may share a database, and clients outside a group may commit through
+    /// all of them.
+    fn fence_for(&self, involves_members: bool) -> Option<i64> {
+        self.fence.filter(|_| involves_members || self.kafka.config.cluster.is_some())
+    }
+
+    fn has_changed(&self) -> bool {
+        let (stored, group) = (&self.stored, &self.group);
+        (&*stored.state, stored.members as usize, stored.generation, self.stored_revision)
+            != (group.state().name(), group.members(), group.generation(), group.revision())
+    }
+
+    fn presence(&self) -> Presence {
+        Presence {
+            state: self.group.state().name().into(),
+            members: self.group.members() as u32,
+            generation: self.group.generation(),
+            protocol_type: self.group.protocol_type().into(),
+        }
+    }
+
+    /// Writes the presence, the snapshot if it has changed, and the offsets.
+    async fn write(&mut self) -> Result<(), ErrorCode> {
+        let (now_ms, presence) = (self.kafka.host.now_ms(), self.presence());
+        let renews_presence = self.has_changed() || now_ms >= self.renew_ms;
+        if renews_presence {
+            self.renew_ms = now_ms + RENEW_MS;
+        }
+        let before = mem::replace(&mut self.stored, presence.clone());
+        let Presence { generation, members, .. } = presence;
+        if self.group.state() == GroupState::Stable
+            && (&before.state, before.generation) != (&presence.state, generation)
+        {
+            self.kafka.counters.borrow_mut().rebalances += 1;
+            tracing::info!(group = &*self.id.name, tenant = %self.id.tenant, generation, members, "Kafka group rebalanced");
+        }
+        let is_revised = mem::replace(&mut self.stored_revision, self.group.revision()) != self.group.revision();
+        let writes_snapshot = H::Storage::KEEPS_MEMBERS && (is_revised || renews_presence && self.lacks_snapshot);
+        let write = GroupWrite {
+            group: self.id.clone(),
+            fence: self.fence_for(members > 0 || writes_snapshot),
+            presence,
+            renews_presence,
+            snapshot: writes_snapshot.then(|| self.snapshot()),
+            offsets: mem::take(&mut self.offsets),
+        };
+        let written = self.store(write).await;
+        let written = self.unless_fenced(written)?;
+        if writes_snapshot {
+            self.lacks_snapshot = written.lacks_snapshot;
+        }
+        if written.lacks_snapshot {
+            let reason = "the disk is full; they have to join again if the broker restarts before it has room";
+            self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
+        }
+        Ok(())
+    }
+
+    /// Has storage make a write. If the members are only here, their sessions go on however long that takes.
+    async fn store(&mut self, write: GroupWrite) -> Result<Result<GroupWritten, Fenced>, Refusal> {
+        let (kafka, credential) = (self.kafka, self.credential.clone());
+        let mut writing = pin!(kafka.storage().write_group(&credential, write));
+        if H::Storage::KEEPS_MEMBERS {
+            return writing.await;
+        }
+        let started_ms = kafka.host.now_ms();
+        let written = loop {
+            match rt::timeout(SLOW_WRITE, &mut writing).await {
+                Some(written) => break written,
+                None if self.is_undisputed() => self.answer_heartbeats(),
+                None => {}
+            }
+        };
+        let now_ms = kafka.host.now_ms();
+        self.note_health(Health::of(written.as_ref().err(), now_ms - started_ms));
+        if written.is_err() {
+            self.renew_ms = self.renew_ms.min(now_ms + RETRY_MS);
+        }
+        written
+    }
+
+    /// The group's snapshot, or nothing if the memory limit leaves no room to write it.
+    fn snapshot(&self) -> Vec<u8> {
+        let bytes = self.group.memory_bytes() * SNAPSHOT_COPIES;
+        if self.kafka.config.within_limit(bytes) < bytes {
+            let reason = "they are too large for the memory limit, and have to join again if the broker restarts";
+            self.kafka.warn(None, "cannot store the members of a Kafka group", reason);
+            return Vec::new();
+        }
+        self.group.snapshot()
+    }
+
+    fn unless_fenced<T>(&self, result: Result<Result<T, Fenced>, Refusal>) -> Result<T, ErrorCode> {
+        result.map_err(refusal_code)?.map_err(|Fenced(fence)| {
+            self.kafka.shared().fence_seen.fetch_max(fence, Ordering::Relaxed);
+            ErrorCode::NOT_COORDINATOR
+        })
+    }
+
+    /// Deletes the group with its offsets.
+    async fn delete(&mut self) -> GroupResult {
+        // The write shows that no other broker has the group by now.
+        self.settle(self.renew_ms).await?;
+        let deleted = self.kafka.storage().delete_group(&self.credential, self.id.name.clone()).await;
+        deleted.map(|()| GroupAnswer::Done).map_err(refusal_code)
+    }
+
+    /// Updates the shard's totals.
+    fn count(&mut self, bytes: usize, members: usize) {
+        let (bytes, members) = (bytes as u64, members as u64);
+        self.kafka.count_group_memory(self.id.tenant, mem::replace(&mut self.counted_bytes, bytes), bytes);
+        let (counters, before) =
+            (&mut *self.kafka.counters.borrow_mut(), mem::replace(&mut self.counted_members, members));
+        counters.members = counters.members - before + members;
+        counters.groups = counters.groups - before.min(1) + members.min(1);
+    }
+}
+
+/// Whether a request is refused when the groups have used up their memory. A rebalance of the usual size may still end.
+fn needs_memory(request: &GroupRequest) -> bool {
+    match request {
+        GroupRequest::Join(_) => true,
+        GroupRequest::Sync(sync) => sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > USUAL_BYTES,
+        _ => false,
+    }
+}
