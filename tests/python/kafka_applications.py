@@ -57,7 +57,7 @@ class Brokers:
 
 
 @pytest.fixture(params=["sqlite", "cluster"])
-def brokers(request):
+def brokers(request, mode):
     """A node on SQLite, or three on PostgreSQL. A test that kills none may also ask for "apache"."""
     if request.param == "cluster":
         return Brokers(request.getfixturevalue("cluster"))

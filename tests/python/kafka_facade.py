@@ -72,7 +72,7 @@ class Facade:
         self.address = f"127.0.0.1:{self.port}"
         self.ca = ca
         self.log = [] if log is None else log
-        self._queen_url, self._settings = queen_url, settings
+        self._queen_url, self.settings = queen_url, settings
         self._start(wait)
 
     @property
@@ -120,7 +120,7 @@ class Facade:
         self.kill()
         # With io_uring the port outlives the process for a moment.
         eventually("the facade's port to close", lambda: not is_listening(self.port))
-        self._settings |= settings
+        self.settings |= settings
         self._start(wait)
 
     def frozen(self):
@@ -131,7 +131,7 @@ class Facade:
 
     def _start(self, wait):
         self._process = subprocess.Popen(
-            facade_program(), env=facade_environment(self._queen_url, self.port, self._settings),
+            facade_program(), env=facade_environment(self._queen_url, self.port, self.settings),
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace",
         )
         self._reader = threading.Thread(target=self._read_log, daemon=True)

@@ -143,7 +143,7 @@ class FacadeNode(Node):
         except BaseException:
             self.broker.kill()
             raise
-        self.port, self.address = self.facade.port, self.facade.address
+        self.port, self.address, self._settings = self.facade.port, self.facade.address, self.facade.settings
 
     def restart(self):
         self.facade.kill()
@@ -212,7 +212,7 @@ class ChildNode(HttpNode):
 NODES = {"shards": Node, "facade": FacadeNode, "child": ChildNode, "http": HttpNode}
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def mode():
     """How `start_node` serves Kafka by default. kafka_modes.py varies it."""
     return "shards"
@@ -299,7 +299,7 @@ def apache_kafka():
 
 
 @pytest.fixture(params=["node", pytest.param("apache_kafka", marks=pytest.mark.full)])
-def either_broker(request):
+def either_broker(request, mode):
     return request.getfixturevalue(request.param)
 
 

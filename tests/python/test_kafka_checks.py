@@ -15,7 +15,7 @@ from conftest import TIMEOUT_S, eventually
 from crc32c import crc32c
 from kafka_batches import GZIP, LZ4, SNAPPY, TIME_MS, ZSTD, Record, batch, encode_record
 from kafka_clients import QUICK_START
-from kafka_node import Node
+from kafka_node import NODES
 from kafka_wire import LARGEST_TIME, LATEST, Code, Wire, ok, produce_request, produced
 
 from perf.lib.apache_kafka import ApacheKafka, java
@@ -101,12 +101,12 @@ class Topic:
 
 
 @pytest.fixture(scope="module", params=["queen", pytest.param("apache", marks=pytest.mark.full)])
-def server(request, tmp_path_factory):
+def server(request, tmp_path_factory, mode):
     if request.param == "apache":
         with ApacheKafka() as oracle:
             yield oracle
     else:
-        node = Node(tmp_path_factory.mktemp("node"))
+        node = NODES[mode](tmp_path_factory.mktemp("node"))
         yield node
         node.kill()
         assert not [line for line in node.log if "panicked" in line]

@@ -91,7 +91,7 @@ def test_a_commit_writes_all_partitions_but_those_that_it_refuses(group):
     assert group.offsets() == {0: 1}
 
 
-def test_a_restart_keeps_offsets_with_their_metadata_and_members(store, start_node):
+def test_a_restart_keeps_offsets_with_their_metadata(store, start_node):
     node, metadata = start_node(**store), "\0é\"" * 1024
     group = Group(node.connect())
     ok(group.wire.create(width=2))
@@ -102,6 +102,13 @@ def test_a_restart_keeps_offsets_with_their_metadata_and_members(store, start_no
     assert (group.offsets(), group.wire.group_names()) == ({0: 1, 1: 0}, [GROUP])
     for partition in group.fetch_offsets().topics[0].partitions:
         assert (partition.metadata, partition.committed_leader_epoch) == (metadata, 0)
+
+
+def test_a_restart_keeps_members(store, start_node):
+    node = start_node(**store)
+    group = Group(node.connect()).enter()
+    node.restart()
+    group.wire = node.connect()
     ok(group.heartbeat())
 
 

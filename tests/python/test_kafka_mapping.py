@@ -69,13 +69,13 @@ def test_c16_a_group_goes_on_over_kafka_where_it_stopped_over_http(node, wire):
     assert pop(node) == []
 
 
-@pytest.mark.parametrize("mode, start", [("all", 0), ("new", 1)])
-def test_c16_where_http_has_popped_nothing_the_offset_is_the_start_of_the_group(store, start_node, mode, start):
+@pytest.mark.parametrize("since, start", [("all", 0), ("new", 1)])
+def test_c16_where_http_has_popped_nothing_the_offset_is_the_start_of_the_group(store, start_node, since, start):
     node = start_node(**store)
     group, other = Group(node.connect()), Group(node.connect(), "only-kafka")
     for partition in 0, 1:
         node.push("old", partition=partition)
-    node.call("GET", f"pop/queue/{TOPIC}?group={GROUP}&subscriptionMode={mode}&batch=1&wait=false")
+    node.call("GET", f"pop/queue/{TOPIC}?group={GROUP}&subscriptionMode={since}&batch=1&wait=false")
     for partition in 0, 1, 2:
         node.push("pending", partition=partition)
     assert group.offsets() == {0: start, 1: start, 2: 0}

@@ -86,7 +86,7 @@ def retaining_kafka():
 
 
 @pytest.fixture(params=["node", pytest.param("retaining_kafka", marks=pytest.mark.full)])
-def any_wire(request):
+def any_wire(request, mode):
     """A connection to this broker, or to Apache Kafka."""
     return request.getfixturevalue(request.param).connect()
 

@@ -92,10 +92,14 @@ def transcript(server):
         yield comparable(server, line)
 
 
-def test_the_tools_print_what_they_print_for_apache_kafka(node):
+@pytest.fixture(scope="module")
+def expected():
     # The records are older than its retention, so its clean-up must not start.
     with ApacheKafka({"log.initial.task.delay.ms": 3_600_000}) as oracle:
-        expected = list(transcript(oracle))
+        return list(transcript(oracle))
+
+
+def test_the_tools_print_what_they_print_for_apache_kafka(expected, node):
     differences = [f"{ours}\n{theirs}" for ours, theirs in zip(transcript(node), expected) if ours != theirs]
     assert not differences, "\n\n".join(differences)
 

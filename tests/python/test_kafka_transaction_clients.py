@@ -41,9 +41,10 @@ def begin_with(producer, topic, values):
 
 @with_oracle
 @pytest.mark.parametrize("name", CLIENTS)
-def test_a_client_commits_and_aborts_records_with_their_offsets(brokers, name):
+def test_a_client_commits_and_aborts_records_with_their_offsets(brokers, name, mode):
     source, output, group = brokers.create_topic(1), brokers.create_topic(WIDTH), new_name()
-    # With the markers, a, b and c get the offsets 0, 5 and 6.
+    # With the markers, a, b and c get the offsets 0, 5 and 6. A facade writes neither markers nor aborted records.
+    has_markers = mode == "shards"
     producer = start_producer(brokers, new_name())
     for values, end in ("a", producer.commit_transaction), ("xy", producer.abort_transaction):
         begin_with(producer, source, values)
@@ -56,10 +57,10 @@ def test_a_client_commits_and_aborts_records_with_their_offsets(brokers, name):
         # Apache Kafka writes its markers after it has answered.
         eventually(f"the offset {next_offset}", lambda: Group(brokers.connect(), group).offsets() == {0: next_offset})
         eventually(f"the records {committed}", lambda: read_all(brokers, output) == [list(committed)] * WIDTH)
-        assert read_all(brokers, output, "read_uncommitted") == [list(written)] * WIDTH
+        assert read_all(brokers, output, "read_uncommitted") == [list(written if has_markers else committed)] * WIDTH
 
-    check_copy(["commit", "abort", "commit", "abort"], committed="ab", written="abbc", next_offset=6)
-    check_copy(["commit"], committed="abc", written="abbcc", next_offset=7)
+    check_copy(["commit", "abort", "commit", "abort"], committed="ab", written="abbc", next_offset=6 if has_markers else 2)
+    check_copy(["commit"], committed="abc", written="abbcc", next_offset=7 if has_markers else 3)
 
 
 def run_tool(brokers, line):

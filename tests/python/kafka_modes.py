@@ -1,0 +1,85 @@
+"""Runs the Kafka tests against the listener on the shards, the facade, and the facade as the broker's child.
+
+A test gets the fixture `mode`, which `start_node` follows. kafka_facade_gaps.py lists the tests that a facade fails.
+"""
+
+from fnmatch import fnmatchcase
+
+import pytest
+from kafka_facade_gaps import REASONS
+
+MODES = ("shards", "facade", "child")
+
+# Patterns of MODULE::TEST, where the file is test_kafka_MODULE.py. These run in all modes in `./test`.
+DEFAULT = (
+    "produce::*", "fetch::*", "topics::*", "admin::*", "groups::*", "mapping::*",
+    "clients::test_a_client_creates_a_topic_produces_and_reads*confluent-kafka*",
+    "clients::test_c35_a_client_with_the_right_token_works*confluent-kafka*",
+    "consumers::test_c5_a_group_commits_stops_and_goes_on*confluent-kafka*",
+)
+# These run in all modes in `./test --full kafka`.
+FULL = (
+    "access::*", "checks::*", "clients::*", "consumers::*", "extremes::*", "fairness::*", "group_access::*",
+    "group_inputs::*", "http::*", "many_topics::*", "races::*", "retention::*", "tools::*", "transaction_clients::*",
+    "frames::test_answers_leave_*", "frames::test_c38_a_client_that_never_reads_*", "frames::test_c38_compression_*",
+    "frames::test_c38_fuzzed_frames_*5000*", "frames::test_c38_fuzzed_records_*",
+)
+MODULES = {pattern.partition("::")[0] for pattern in DEFAULT + FULL}
+
+# Parameters that put something else in the place of the node: Apache Kafka, or a cluster of listeners.
+OTHER_SERVERS = ("apache", "apache_kafka", "retaining_kafka", "cluster")
+
+
+def short_name(test):
+    return f"{test.path.stem.removeprefix('test_kafka_')}::{test.name}"
+
+
+def matches(test, patterns):
+    return any(fnmatchcase(short_name(test), pattern) for pattern in patterns)
+
+
+def parameters(test):
+    return test.callspec.params if hasattr(test, "callspec") else {}
+
+
+def has_modes(test):
+    return short_name(test).partition("::")[0] in MODULES and "mode" in test.fixturenames
+
+
+def uses_facade(test):
+    return has_modes(test) and parameters(test)["mode"] != "shards"
+
+
+def uses_postgres(test):
+    return "database" in test.fixturenames or "postgres" in parameters(test).values()
+
+
+def is_wanted(test):
+    return matches(test, DEFAULT + FULL) and not any(value in OTHER_SERVERS for value in parameters(test).values())
+
+
+def pytest_generate_tests(metafunc):
+    if has_modes(metafunc.definition):
+        metafunc.parametrize("mode", MODES, scope="module")
+    else:
+        assert short_name(metafunc.definition) not in REASONS, "kafka_facade_gaps.py lists a test that has no modes"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    items[:] = [test for test in items if not uses_facade(test) or is_wanted(test)]
+    for test in filter(uses_facade, items):
+        if uses_postgres(test) or not matches(test, DEFAULT):
+            test.add_marker(pytest.mark.full)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    """A listed test has to fail. Unlike with `xfail`, its fixtures must not: they notice a failed boot or a panic."""
+    report = yield
+    reason = call.when == "call" and uses_facade(item) and REASONS.get(short_name(item).partition("[")[0])
+    if reason and report.failed:
+        report.outcome, report.wasxfail = "skipped", reason
+    elif reason:
+        report.outcome, report.longrepr = "failed", f"This test passes, but kafka_facade_gaps.py says: {reason}"
+    return report
