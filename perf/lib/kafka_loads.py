@@ -40,7 +40,11 @@ IDLE_S = 11
 IDLE_WINDOWS = 3
 IDLE_CROWD = 20
 # How each of the idle rows reads the CPU time.
-IDLE_ROWS = {"idle": lambda server: server.cpu_s(), "idle-broker": lambda server: server.own_cpu_s()}
+IDLE_ROWS = {
+    "idle": lambda server: server.cpu_s(),
+    "idle-broker": lambda server: server.own_cpu_s() - (server.facade_cpu_s() or 0),
+    "idle-facade": lambda server: server.facade_cpu_s(),
+}
 
 
 class JavaTools:
@@ -62,7 +66,8 @@ class JavaTools:
 
 
 class Loads:
-    def __init__(self, loadgen, seconds):
+    def __init__(self, loadgen, seconds, idle_windows=IDLE_WINDOWS):
+        self.idle_windows = idle_windows
         self.loadgen = loadgen
         self.seconds = seconds
         self.topic_numbers = itertools.count()
@@ -200,16 +205,16 @@ class Loads:
             server.create_topic("idle", WIDE_PARTITIONS)
             kcat(server, "-P -t idle -X sticky.partitioning.linger.ms=0", b"record\n" * 10 * WIDE_PARTITIONS)
             server.drop_caches()
-        figures = {(row, server): {} for row in IDLE_ROWS for server in servers}
-        record_core_percent(figures, "alone_percent")
+        figures = {(row, server): {} for row, read in IDLE_ROWS.items() for server in servers if read(server) is not None}
+        record_core_percent(figures, "alone_percent", self.idle_windows)
         for name, (count, command) in consumers.items():
             with contextlib.ExitStack() as running:
                 for server in count * servers:
                     client = Child(f"the idle consumer of {server.name}", command(server))
                     running.callback(client.stop, signal.SIGKILL)
                     client.wait_until(lambda: client.output_text().count("Reached end of topic") >= WIDE_PARTITIONS)
-                record_core_percent(figures, name)
-        record_core_percent(figures, "watching_percent")
+                record_core_percent(figures, name, self.idle_windows)
+        record_core_percent(figures, "watching_percent", self.idle_windows)
         return figures
 
     def _new_topic(self, server, partitions):
@@ -227,7 +232,7 @@ class Loads:
 
     def _loadgen(self, server, arguments, seconds):
         arguments += f" --target kafka://{server.address} --duration {seconds * 1e3:.0f}ms --warmup 500ms"
-        arguments += f" --server-pid {server.child.pid} --quiet --json - --plot {os.devnull}"
+        arguments += f" --server-pid {','.join(map(str, server.pids))} --quiet --json - --plot {os.devnull}"
         if server.postgres:
             arguments += f" --postgres-pid {server.postgres.server.pid}"
         return json.loads(run([str(self.loadgen), *arguments.split()]))
@@ -242,12 +247,12 @@ def consume(server, topic, records):
     return throughput(records / (time.monotonic() - started_s), 1000, (server.cpu_s() - before_s) * 1e6 / records)
 
 
-def record_core_percent(figures, name):
+def record_core_percent(figures, name, windows):
     """Adds to the figures of each row and server the percentage of a core that it uses now."""
     for server in {server for _, server in figures}:
         server.settle()
     readings_s = {(row, server): [IDLE_ROWS[row](server)] for row, server in figures}
-    for _ in range(IDLE_WINDOWS):
+    for _ in range(windows):
         time.sleep(IDLE_S)
         for (row, server), times_s in readings_s.items():
             times_s.append(IDLE_ROWS[row](server))

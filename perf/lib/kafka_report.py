@@ -1,7 +1,7 @@
 """The report of perf/kafka: a table for each row, and the goals that the broker has to reach."""
 
 from .kafka_loads import IDLE_CROWD
-from .kafka_servers import BASELINES, KAFKAS, QUEENS
+from .kafka_servers import BASELINES, FACADES, KAFKAS, QUEENS
 from .numbers import Ratio, median
 from .place import machine_text
 
@@ -40,6 +40,16 @@ GOALS = (
 # The percentage of a core that an idle consumer may add.
 IDLE_PERCENT_MAX = 0.1
 
+# The facade's goals: its share of the listener's rate in produce-1k, and its percentage of a core with an idle consumer.
+FACADE_RATE_MIN = 0.5
+FACADE_IDLE_PERCENT_MAX = 1
+FACADE_FIGURES = ("records_per_s", "transactions_per_s", "cpu_us", "memory_mb")
+FACADE_TEXT = "Ratios are the facade's over the listener's on the same database. Its CPU time and memory include its broker's."
+NOT_FOR_FACADES = {
+    "half-load": "the rate comes from the other servers, and may be more than a facade takes",
+    "consume-cold": "its 5 GB take too long to write through a facade",
+}
+
 CHECKS_TEXT = (
     "The rows with batches of 16 KB. The broker times its checks by the clock, so a busy machine makes them look longer."
     " The goal is less CPU per record than kafka-fsync, wherever the baseline has less."
@@ -60,6 +70,7 @@ def markdown(result, titles):
         "CPU time and memory include the database. `kafka` is the only server that acknowledges before it syncs.",
         "Half of each record from loadgen is one repeated letter, which the broker compresses and Kafka does not.",
     ]
+    has_facade = any(name in FACADES for name in result["rows"].get("start", {}))
     for row, servers in result["rows"].items():
         names = [name for name in HEADINGS if any(name in figures for rounds in servers.values() for figures in rounds)]
         cells = [
@@ -67,6 +78,10 @@ def markdown(result, titles):
             for server, rounds in servers.items()
         ]
         lines += ["", f"**{row}**: {titles[row]}", "", *table(["", "rounds", *map(HEADINGS.get, names)], cells)]
+        if has_facade and row in NOT_FOR_FACADES:
+            lines += ["", f"Not measured with a facade: {NOT_FOR_FACADES[row]}."]
+    if has_facade:
+        lines += ["", "## The facade", "", FACADE_TEXT, "", *table(["row", "figure", "goal", *FACADES], facade_rows(result["rows"]))]
     if costs := list(check_costs(result["rows"])):
         lines += ["", "## Checking every batch", "", CHECKS_TEXT, "", *table(CHECKS_HEADINGS, costs)]
     lines += ["", "## Goals", "", *table(["row", "figure", "goal", *QUEENS], goals(result["rows"]))]
@@ -83,13 +98,33 @@ def goals(rows):
                     continue
                 verdicts = (ratio_verdict(Ratio.of(columns[queen], columns[kafka]), side, limit) for queen in QUEENS)
                 yield [row, HEADINGS[name], f"{side} {limit} × {kafka}", *verdicts]
-    for row in (row for row in rows if row.startswith("idle")):
+    for row in (row for row in rows if row in ("idle", "idle-broker")):
         for name in ("java_percent", "kcat_percent"):
             for base, broker in ("watching_percent", "a broker in use"), ("alone_percent", "an unused broker"):
                 verdicts = (idle_verdict(rows[row].get(queen, []), name, base) for queen in QUEENS)
                 yield [row, HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
         verdicts = (idle_verdict(rows[row].get(queen, []), "crowd_percent", "alone_percent", IDLE_CROWD) for queen in QUEENS)
         yield [row, HEADINGS["crowd_percent"], f"each adds less than {IDLE_PERCENT_MAX} to an unused broker", *verdicts]
+
+
+def facade_rows(rows):
+    """Yields the cells that compare each facade with the listener, and those of an idle consumer."""
+    for row, servers in rows.items():
+        for name in FACADE_FIGURES:
+            pairs = zip(FACADES, QUEENS)
+            ratios = [Ratio.of(*(column(servers.get(server, []), name) for server in pair)) for pair in pairs]
+            if (row, name) == ("produce-1k", "records_per_s"):
+                verdicts = (ratio_verdict(ratio, "at least", FACADE_RATE_MIN) for ratio in ratios)
+                yield [row, HEADINGS[name], f"at least {FACADE_RATE_MIN} × the listener", *verdicts]
+            elif any(ratios):
+                yield [row, HEADINGS[name], "", *(str(ratio or "not measured") for ratio in ratios)]
+        for name in ("java_percent", "kcat_percent") if row in ("idle", "idle-facade") else ():
+            percents = (median(column(servers.get(facade, []), name)) for facade in FACADES)
+            verdicts = (
+                "not measured" if percent is None else verdict(f"{percent:.3f}", percent < FACADE_IDLE_PERCENT_MAX)
+                for percent in percents
+            )
+            yield [row, HEADINGS[name], f"below {FACADE_IDLE_PERCENT_MAX}", *verdicts]
 
 
 def check_costs(rows):

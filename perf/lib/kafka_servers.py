@@ -16,6 +16,8 @@ from .children import HOST, TICKS_PER_S, Child, Failed, answers, free_port
 from .peers import Postgres
 
 QUEENS = ("queen-sqlite", "queen-postgres")
+# The facade, in front of a broker on each database.
+FACADES = ("facade-sqlite", "facade-postgres")
 KAFKAS = ("kafka", "kafka-fsync")
 # An older build of the broker, on the same databases.
 BASELINES = ("baseline-sqlite", "baseline-postgres")
@@ -28,6 +30,8 @@ QUIET_CHECKS_MAX = 100
 
 def start(name, broker, running):
     """Starts the server with this name, and stops it when the exit stack `running` ends."""
+    if name in FACADES:
+        return Facade(name, broker, running)
     return Queen(name, broker, running) if name not in KAFKAS else Kafka(name, running)
 
 
@@ -35,6 +39,11 @@ class Server:
     """What all servers have in common. Subclasses set `name`, `port`, `child` and `directory`."""
 
     postgres = None
+
+    @property
+    def pids(self):
+        """Its processes, without PostgreSQL."""
+        return [self.child.pid]
 
     @property
     def address(self):
@@ -46,7 +55,11 @@ class Server:
 
     def own_cpu_s(self):
         """The same without PostgreSQL."""
-        return process_cpu_s(self.child.pid)
+        return sum(map(process_cpu_s, self.pids))
+
+    def facade_cpu_s(self):
+        """The same of the facade alone, or None if there is none."""
+        return None
 
     def check_s(self):
         """The time spent on checking the records of batches so far, or None if the server does not tell."""
@@ -57,7 +70,7 @@ class Server:
         return self._total(process_pss_bytes)
 
     def _total(self, of_process):
-        total = of_process(self.child.pid)
+        total = sum(map(of_process, self.pids))
         if self.postgres:
             postmaster = self.postgres.server.pid
             for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
@@ -162,6 +175,36 @@ class Queen(Server):
         self.child.stop()
         self._start()
         super().drop_caches()
+
+
+class Facade(Queen):
+    """A broker without a Kafka port, and the `queen-kafka` that lies beside it."""
+
+    facade = None
+
+    def __init__(self, name, binary, running):
+        running.callback(lambda: self.facade and self.facade.stop())
+        super().__init__(name, binary, running)
+
+    @property
+    def pids(self):
+        return [self.child.pid, self.facade.pid]
+
+    def _start(self):
+        if self.facade:
+            self.facade.stop()
+        of_broker = {name: value for name, value in self.settings.items() if not name.startswith("QUEEN_KAFKA")}
+        self.child = listening(Child(f"the broker of {self.name}", [self.binary], environment(**of_broker)))
+        settings = {name: self.settings[name] for name in ("QUEEN_KAFKA_ADDR", "QUEEN_KAFKA_ADVERTISED_ADDR", "LOG_LEVEL")}
+        settings["QUEEN_URL"] = f"http://{HOST}:{self.child.port}"
+        self.facade = Child(self.name, [pathlib.Path(self.binary).with_name("queen-kafka")], environment(**settings))
+        self.facade.wait_until(lambda: answers(self.port))
+
+    def facade_cpu_s(self):
+        return process_cpu_s(self.facade.pid)
+
+    def check_s(self):
+        return None
 
 
 def stat_fields(pid):

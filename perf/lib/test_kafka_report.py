@@ -2,7 +2,7 @@
 
 import unittest
 
-from .kafka_report import check_costs, goals
+from .kafka_report import check_costs, facade_rows, goals
 
 
 def verdicts(row, servers):
@@ -29,6 +29,17 @@ class Goals(unittest.TestCase):
         figures = {"alone_percent": 0.1, "watching_percent": 0.2, "java_percent": 0.25, "kcat_percent": 0.35}
         figures["crowd_percent"] = 2.05
         self.assertEqual(verdicts("idle", {"queen-sqlite": [figures]}), ["reached", *["**not reached**"] * 3, "reached"])
+
+    def test_a_facade_has_to_reach_half_of_the_listener_and_to_idle_below_one_percent(self):
+        rates = {"queen-sqlite": 100, "facade-sqlite": 50, "queen-postgres": 100, "facade-postgres": 49}
+        rows = {
+            "produce-1k": {name: [{"records_per_s": rate}] for name, rate in rates.items()},
+            "idle-facade": {"facade-sqlite": [{"java_percent": 0.9, "kcat_percent": 1.0}]},
+        }
+        self.assertEqual(
+            [[cell.rpartition(": ")[2] for cell in cells[3:]] for cells in facade_rows(rows)],
+            [["reached", "**not reached**"], ["reached", "not measured"], ["**not reached**", "not measured"]],
+        )
 
     def test_cpu_has_to_stay_below_kafka_with_fsync_where_the_baseline_is_below(self):
         def goal(ours_us, baseline_us):
