@@ -5,6 +5,8 @@ The environment variable QUEEN_BIN names the broker. `python3` has to have the p
 """
 
 import pathlib
+import socket
+import tempfile
 import unittest
 
 import console
@@ -25,6 +27,14 @@ class Pages(unittest.TestCase):
 
     def test_commands_print_what_the_pages_show(self):
         self.assert_none([problem for problem in map(console.check, RUN_PAGES) if problem is not None])
+
+    def test_the_commands_of_the_facade_print_what_its_page_shows(self):
+        with tempfile.TemporaryDirectory() as folder, console.broker(folder) as port, socket.socket() as reserved:
+            # While the port is bound here, the kernel gives it to nobody but the facade, which also sets this option.
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reserved.bind(("127.0.0.1", 0))
+            page = (ROOT / "docs/operate/facade.md").read_text()
+            console.run(page.replace(":9092", f":{reserved.getsockname()[1]}"), port)
 
     def test_relative_links_lead_somewhere(self):
         self.assert_none([problem for page in prose.pages(ROOT) for problem in prose.dead_links(page, ROOT)])
