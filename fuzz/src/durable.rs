@@ -3,17 +3,18 @@
 
 use std::ops::Range;
 
+use queen_log::kafka::topic_tag::TopicTag;
 use queen_wire::{
     body::BodyError,
     durable::{
-        Given, ITEMS_MAX, Number, PopQuery, parse_ack, parse_ack_batch, parse_changed, parse_configure, parse_extend,
-        parse_fetch, parse_push,
+        self, FetchFrom, Given, ITEMS_MAX, Number, PopQuery, parse_ack, parse_ack_batch, parse_changed,
+        parse_configure, parse_extend, parse_fetch, parse_log_starts, parse_push,
     },
     json::JsonErrorKind,
     name, time,
 };
 use serde::Deserialize;
-use serde_json::{Value, value::RawValue};
+use serde_json::{Map, Value, value::RawValue};
 
 use crate::push::DEPTH_MAX;
 
@@ -38,7 +39,7 @@ struct Item<'a> {
 /// serde_json does not have.
 pub fn durable_push_body(data: &[u8]) {
     match (parse_push(data, DEPTH_MAX), serde_json::from_slice::<Push<'_>>(data)) {
-        (Ok(items), theirs) => {
+        (Ok(durable::Push { items, .. }), theirs) => {
             for item in &items {
                 let payload = &data[Range::from(item.payload)];
                 assert!(queen_wire::json::validate(payload, DEPTH_MAX).is_ok());
@@ -57,6 +58,8 @@ pub fn durable_push_body(data: &[u8]) {
         }
         (Err(error), Ok(theirs)) => {
             let breaks_own_rule = match innermost(&error) {
+                // The oracle ignores these members.
+                _ if ["ifQueueIds", "kafkaTimestamp"].iter().any(|name| error.to_string().contains(name)) => true,
                 BodyError::Name { .. } => theirs.items.iter().any(|item| {
                     name::check_queue("queue", &item.queue).is_err()
                         || item.partition.as_ref().is_some_and(|name| name::check_partition("", name).is_err())
@@ -86,8 +89,8 @@ fn text<'v>(value: &'v Value, member: &str) -> Option<&'v str> {
     value.get(member).and_then(Value::as_str)
 }
 
-/// Checks the parsers of acks, lease extensions, configurations, fetches and change queries: what they accept is what
-/// serde_json reads, with defaults and clamps applied. Both use the last of duplicate members.
+/// Checks the parsers of acks, lease extensions, configurations, fetches, log starts and change queries: what they
+/// accept is what serde_json reads, with defaults and clamps applied. Both use the last of duplicate members.
 pub fn durable_bodies(data: &[u8]) {
     let value = serde_json::from_slice::<Value>(data).ok();
     if let Ok(acks) = parse_ack(data, DEPTH_MAX) {
@@ -125,7 +128,12 @@ pub fn durable_bodies(data: &[u8]) {
         }
         if let Some(value) = &value {
             assert_eq!(Some(&*configure.queue), text(value, "queue"));
+            assert_eq!(configure.conditions.if_absent, value["ifAbsent"] == true);
+            assert_eq!(configure.conditions.queue_id.as_deref(), text(value, "ifQueueId"));
             let options = value.get("options").filter(|options| options.is_object()).unwrap_or(value);
+            for (name, _) in &configure.kafka_configs {
+                assert!(options["kafkaConfigs"].get(&**name).is_some());
+            }
             let lease = configure.numbers.iter().find(|(number, _)| *number == Number::LeaseS);
             match (options.get("leaseTime"), lease) {
                 (None, None) | (Some(Value::Null), Some((_, Given::Default))) => {}
@@ -138,12 +146,32 @@ pub fn durable_bodies(data: &[u8]) {
         }
     }
     if let Ok(fetch) = parse_fetch(data, DEPTH_MAX) {
-        assert!((1..=1024).contains(&fetch.entries.len()) && fetch.max_wait_ms <= 30_000);
+        assert!((1..=1024).contains(&fetch.entries.len()) != fetch.watch.is_some() && fetch.max_wait_ms <= 30_000);
+        if let Some(value) = &value {
+            assert_eq!(fetch.watch.as_ref().map(|watch| &*watch.queue), text(&value["watch"], "queue"));
+            assert_eq!(fetch.missing_is_empty, value["missing"] == "empty");
+            let ours = fetch.queue_ids.iter().map(|(queue, id)| (queue.to_string(), Value::from(&**id)));
+            assert_eq!(ours.collect::<Map<_, _>>(), value["ifQueueIds"].as_object().cloned().unwrap_or_default());
+        }
         if let Some(theirs) = value.as_ref().and_then(|value| value["entries"].as_array()) {
             assert_eq!(fetch.entries.len(), theirs.len());
             for (ours, theirs) in fetch.entries.iter().zip(theirs) {
-                assert_eq!((Some(&*ours.queue), Some(ours.offset)), (text(theirs, "queue"), theirs["offset"].as_u64()));
+                assert_eq!(Some(&*ours.queue), text(theirs, "queue"));
+                match ours.from {
+                    FetchFrom::Offset(offset) => assert_eq!(theirs["offset"], offset),
+                    // serde_json reads -0 as a fraction.
+                    FetchFrom::Time(time_ms) => assert!(theirs["atTimestamp"] == time_ms || time_ms == 0),
+                    FetchFrom::LatestTime => assert_eq!(theirs["atTimestamp"], "max"),
+                }
             }
+        }
+    }
+    if let (Ok(ours), Some(value)) = (parse_log_starts(data, DEPTH_MAX), &value) {
+        let theirs = value["partitions"].as_array().expect("an array");
+        assert!((1..=1024).contains(&ours.starts.len()) && ours.starts.len() == theirs.len());
+        assert_eq!(ours.queue_id.as_deref(), text(value, "ifQueueId"));
+        for (ours, theirs) in ours.starts.iter().zip(theirs) {
+            assert_eq!(ours.offset.map_or(Value::from("end"), Value::from), theirs["offset"]);
         }
     }
     if let Ok(entries) = parse_changed(data, DEPTH_MAX) {
@@ -159,6 +187,7 @@ pub fn durable_query(data: &[u8]) {
         assert!(pop.batch > 0 && pop.partitions > 0 && pop.lease_s.is_none_or(|seconds| seconds > 0));
         assert!(pop.conflation != Some(true) || pop.group.is_some() && !pop.auto_ack);
     }
+    assert!(TopicTag::parse(query).is_none_or(|tag| TopicTag::parse(&tag.to_string()) == Some(tag)));
     assert!(time::parse_us(query).is_none_or(|us| time::parse_query_us(query) == Some(us)));
     if let Some(us) = time::parse_query_us(query) {
         let mut written = Vec::new();

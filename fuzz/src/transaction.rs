@@ -2,7 +2,7 @@
 
 use queen_wire::{
     durable::{
-        ITEMS_MAX, KEY_BYTES_MAX, KeyAction, KeyChange, KeyOp, LEASES_MAX, Step, TransactionPush, VALUE_BYTES_MAX,
+        KEY_BYTES_MAX, KeyAction, KeyChange, KeyOp, LEASES_MAX, STEPS_MAX, Step, TransactionPush, VALUE_BYTES_MAX,
         parse_keys, parse_transaction,
     },
     json, name,
@@ -21,7 +21,7 @@ pub fn transaction_bodies(data: &[u8]) {
         check_keys(&ops, theirs);
     }
     let Ok(transaction) = parse_transaction(data, DEPTH_MAX) else { return };
-    assert!(transaction.steps.len() <= ITEMS_MAX && transaction.keys.len() <= 64);
+    assert!(transaction.steps.len() <= STEPS_MAX && transaction.keys.len() <= 64);
     assert!(transaction.leases.len() <= LEASES_MAX && transaction.leases.is_sorted());
     assert!(!transaction.keys.iter().any(|op| matches!(op.action, KeyAction::GetPrefix { .. })));
     check_keys(&transaction.keys, value.as_ref().map(|value| &value["kv"]));

@@ -236,6 +236,9 @@ fn the_other_durable_bodies_are_what_serde_json_reads() {
             b"\"offset\":1,",
             b"\"since\":\"2026-11-30\",",
             b"\"limit\":0,",
+            b"\"ifAbsent\":true,",
+            b"\"atTimestamp\":\"max\",",
+            b"\"watch\":{\"queue\":\"q\"},",
             b"18446744073709551615",
         ],
     ]
@@ -250,6 +253,10 @@ fn the_other_durable_bodies_are_what_serde_json_reads() {
             br#"{"queue":"q","mode":"replace","leaseTime":60,"minPopWaitTime":-5}"#,
             br#"{"entries":[{"queue":"q","partition":7,"offset":0,"maxBytes":1}],"maxWaitMs":100,"minBytes":1}"#,
             br#"{"entries":[{"queue":"q","since":"2026-11-30T02:47:04.278123Z","after":"c","limit":10}]}"#,
+            br#"{"entries":[{"queue":"q","atTimestamp":17}],"missing":"empty","positions":true,"ifQueueIds":{"q":"i"}}"#,
+            br#"{"watch":{"queue":"q","since":"1-2-3-4"},"maxWaitMs":100}"#,
+            br#"{"queue":"q","ifQueueId":"i","ifOptions":{},"options":{"kafkaWidth":8,"kafkaConfigs":{"a":"b","c":null}}}"#,
+            br#"{"ifQueueId":"i","partitions":[{"partition":5,"offset":7},{"partitionId":"p","offset":"end"}]}"#,
         ],
         &words,
     );

@@ -203,7 +203,7 @@ impl Actor {
                     // The version of a key is a time as well.
                     "lagSeconds" | "version" | "maxTimeLag" | "timeLagSeconds" | "lag_hours" | "time_lag_seconds"
                     | "lag" | "throughput" => (name.clone(), json!("a time")),
-                    "txnHash" => (name.clone(), json!("a hash")),
+                    "txnHash" | "tag" => (name.clone(), json!("a hash")),
                     _ => (name.clone(), self.normalized(member)),
                 };
                 members.iter().map(normalize).collect()
@@ -359,6 +359,11 @@ impl Actor {
                 self.send("GET", "/api/v1/resources/queues/:queue", &target, &Value::Null);
                 let target = format!("/api/v1/resources/queues/{path}/depth");
                 self.send("GET", "/api/v1/resources/queues/:queue/depth", &target, &Value::Null);
+                let target = format!("/api/v1/resources/queues/{path}?view=topic");
+                self.send("GET", "/api/v1/resources/queues/:queue", &target, &Value::Null);
+                let target = format!("/api/v1/resources/queues/{path}/log-start");
+                let body = json!({ "partitions": [{ "partition": partition, "offset": 1 }] });
+                self.send("POST", "/api/v1/resources/queues/:queue/log-start", &target, &body);
             }
         }
     }

@@ -99,6 +99,12 @@ impl Call<'_> {
         })
     }
 
+    /// A response for which the store may wait long. The request counts for the route `waiting`.
+    pub(crate) fn waiting(&self, work: Work, waiting: Route) -> HandlerOutcome {
+        let frame = Frame { route: waiting, ..self.frame.clone() };
+        HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
+    }
+
     /// A response that a new task of this shard produces. The task is completed even if the client disconnects.
     pub(crate) fn respond_with(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static) -> HandlerOutcome {
         let (sender, receiver) = reply_channel();
@@ -236,10 +242,12 @@ impl Edge {
             Route::ExtendLease => self.extend_lease(call),
             Route::DurableConfigure => self.durable_configure(call),
             Route::DurableDelete => self.durable_delete(call),
+            Route::LogStart => self.move_log_starts(call),
             Route::Fetch | Route::WaitingFetch => self.fetch(call),
             Route::ChangedPartitions => self.changed_partitions(call),
             Route::DurableQueues
             | Route::DurableQueue
+            | Route::WaitingQueue
             | Route::DurableDepth
             | Route::Namespaces
             | Route::Tasks

@@ -169,21 +169,38 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     field("task", Kind::Text, "Without a queue in the path: messages of all queues of this task."),
 ];
 
+const IF_QUEUE_ID: Field =
+    field("ifQueueId", Kind::Text, "The id that the queue must have. Otherwise the answer is 404.");
+const IF_QUEUE_IDS: Field = field(
+    "ifQueueIds",
+    Kind::Object(&[]),
+    "Up to 1,024 names of queues, each with the id that it must have. With another id, a queue counts as missing. It is never created.",
+);
+const KAFKA_TIMESTAMP: Field = field(
+    "kafkaTimestamp",
+    Kind::Integer(-1),
+    "The `t` of the payload, if that is the envelope of a Kafka record. Searches by time then find the messages of this partition by their `t`.",
+);
+
 /// The body of a durable push.
-pub(crate) const DURABLE_PUSH: &[Field] = &[required(
-    "items",
-    Kind::Objects(&[
-        QUEUE,
-        PARTITION,
-        PAYLOAD,
-        field(
-            "transactionId",
-            Kind::Text,
-            "Makes it safe to push again: within `dedupWindowSeconds`, the partition takes only one message with this id.",
-        ),
-    ]),
-    "The messages, in order.",
-)];
+pub(crate) const DURABLE_PUSH: &[Field] = &[
+    required(
+        "items",
+        Kind::Objects(&[
+            QUEUE,
+            PARTITION,
+            PAYLOAD,
+            field(
+                "transactionId",
+                Kind::Text,
+                "Makes it safe to push again: within `dedupWindowSeconds`, the partition takes only one message with this id.",
+            ),
+            KAFKA_TIMESTAMP,
+        ]),
+        "The messages, in order; at most 20,000.",
+    ),
+    IF_QUEUE_IDS,
+];
 
 const ACK_MEMBERS: [Field; 5] = [
     field(
@@ -282,6 +299,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
                         "If a message with this id is stored already, nothing is committed.",
                     ),
                     field("traceId", Kind::Text, "A UUID that comes back with the message."),
+                    KAFKA_TIMESTAMP,
                 ]),
                 "The messages of a push. It may also have the members of one message itself.",
             ),
@@ -292,10 +310,11 @@ pub(crate) const TRANSACTION: &[Field] = &[
             ACK_MEMBERS[3],
             ACK_MEMBERS[4],
         ]),
-        "The pushes and acks, in the order of the results.",
+        "The pushes and acks, in the order of the results; at most 50,000 messages and acks.",
     ),
     field("requiredLeases", Kind::Texts, "Leases that have to be valid, or nothing is committed."),
     field("kv", Kind::Objects(KEY_OP), "Up to 64 operations on 256 keys."),
+    IF_QUEUE_IDS,
 ];
 
 /// The body of a lease extension.
@@ -311,6 +330,17 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
     field("namespace", Kind::Text, "A name that several queues share, for pops across them."),
     field("task", Kind::Text, "Another such name."),
     field("mode", Kind::Text, "`replace` sets options that are not named back to their defaults."),
+    field(
+        "ifAbsent",
+        Kind::Boolean,
+        "Only creates the queue, with the defaults of one that a push makes. If it exists, the answer is 409.",
+    ),
+    IF_QUEUE_ID,
+    field(
+        "ifOptions",
+        Kind::Object(&[]),
+        "The `options` that `view=topic` has shown. If the queue's width, topic configs or retention differ by now, the answer is 409.",
+    ),
     field(
         "options",
         Kind::Object(&[
@@ -358,23 +388,87 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "Whether Kafka's partition n has the name n or is the n-th. It can be set once.",
             ),
             field("kafkaPayload", Kind::Word(&["envelope", "plain"]), "How Kafka's records come over HTTP."),
+            field(
+                "kafkaWidth",
+                Kind::Integer(1),
+                "The number of partitions for Kafka's clients, at most 100,000. A lower one than before has no effect.",
+            ),
+            field("kafkaFirstWidth", Kind::Integer(1), "The same, but only if the queue has no width yet."),
+            field(
+                "kafkaConfigs",
+                Kind::Object(&[]),
+                "Kafka's topic configs to set, or with `null` to remove. Retention follows them, unless the call names it too.",
+            ),
         ]),
         "What to change. `null` is the default.",
     ),
 ];
 
+const SINCE_TAG: Field =
+    field("since", Kind::Text, "The `tag` of the last answer. Partitions that have not changed since may be left out.");
+
+/// The query of a durable queue.
+pub(crate) const DURABLE_QUEUE: &[Field] = &[
+    field(
+        "view",
+        Kind::Word(&["topic", "bytes"]),
+        "Shows it as a Kafka topic, or the sizes of its partitions, instead of counts.",
+    ),
+    SINCE_TAG,
+    field(
+        "maxWaitMs",
+        Kind::Integer(0),
+        "With `since`: the longest wait for new options or partitions, in milliseconds; at most 30,000.",
+    ),
+];
+
+/// The body that moves the starts of partitions.
+pub(crate) const LOG_START: &[Field] = &[
+    required(
+        "partitions",
+        Kind::Objects(&[
+            field("partition", Kind::Text, "The partition's name."),
+            field("partitionId", Kind::Text, "In place of the name: an id that `view=topic` shows."),
+            required("offset", Kind::Any, "The oldest offset to keep, or `\"end\"` to keep nothing."),
+        ]),
+        "The partitions, 1 to 1,024.",
+    ),
+    IF_QUEUE_ID,
+];
+
 /// The body of a fetch.
 pub(crate) const FETCH: &[Field] = &[
-    required(
+    field(
         "entries",
         Kind::Objects(&[
             QUEUE,
             PARTITION,
-            required("offset", Kind::Integer(0), "The first message to return."),
+            field("offset", Kind::Integer(0), "The first message to return."),
+            field(
+                "atTimestamp",
+                Kind::Any,
+                "In place of `offset`, in all entries: finds the first message from this time on, in milliseconds since 1970, or with `\"max\"` the latest.",
+            ),
             field("maxBytes", Kind::Integer(0), "The most payload bytes of this partition."),
         ]),
         "The partitions to read, 1 to 1,024.",
     ),
+    field(
+        "watch",
+        Kind::Object(&[QUEUE, SINCE_TAG]),
+        "In place of `entries`: answers as `view=topic` does, and any new message ends the wait too.",
+    ),
+    field(
+        "missing",
+        Kind::Word(&["error", "empty"]),
+        "What a partition is that no push has made yet; an error by default.",
+    ),
+    field(
+        "positions",
+        Kind::Boolean,
+        "Whether each entry also has `nextOffset`, `lastStableOffset` and `logEndOffset`.",
+    ),
+    IF_QUEUE_IDS,
     field("maxWaitMs", Kind::Integer(0), "The longest wait for `minBytes`, in milliseconds; 0 by default."),
     field("minBytes", Kind::Integer(0), "The fewest bytes that end the wait; 1 by default."),
     field("maxBytes", Kind::Integer(0), "The most payload bytes of the whole answer."),
@@ -393,8 +487,11 @@ pub(crate) const CHANGED: &[Field] = &[required(
 )];
 
 /// The query of the durable listing.
-pub(crate) const DURABLE_QUEUES: &[Field] =
-    &[field("stats", Kind::Text, "`cached` leaves out what would have to be counted.")];
+pub(crate) const DURABLE_QUEUES: &[Field] = &[
+    field("stats", Kind::Text, "`cached` leaves out what would have to be counted."),
+    field("view", Kind::Word(&["topic"]), "Shows them as Kafka's topics, sorted by name, and counts no messages."),
+    field("id", Kind::Text, "With `view`: only the queue with this id."),
+];
 
 /// The query of a durable depth.
 pub(crate) const DURABLE_DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP];

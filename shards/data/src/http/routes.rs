@@ -222,12 +222,17 @@ routes! {
     DurableConfigure "durable_configure" Post ["/api/v1/configure"] ReadWrite Durable body DURABLE_CONFIGURE =>
         200 r#"{"configured":true,"queue":"orders","namespace":"","task":"","options":{"leaseTime":300}}"#;
     /// Describes a queue.
-    DurableQueue "durable_queue" Read ["/api/v1/resources/queues/:queue"] Read Durable =>
+    DurableQueue "durable_queue" Read ["/api/v1/resources/queues/:queue"] Read Durable query DURABLE_QUEUE =>
         200 r#"{"name":"orders","partitions":[]}"#;
+    /// A description that waits for a change. See [`Route::WaitingPop`].
+    WaitingQueue "durable_queue_wait" Read [] Read Durable => ;
+    /// Deletes the messages below some offsets, for all readers, by moving the starts of partitions.
+    LogStart "log_start" Post ["/api/v1/resources/queues/:queue/log-start"] Admin Durable body LOG_START =>
+        200 r#"{"queue":"orders","partitions":[{"partition":"eu","logStartOffset":7,"previousLogStartOffset":0}]}"#;
     /// Deletes a queue with all its messages.
     DurableDelete "durable_delete" Delete ["/api/v1/resources/queues/:queue"] Admin Durable =>
         200 r#"{"deleted":true,"existed":true,"queue":"orders"}"#;
-    /// Reads messages by offset, without a lease.
+    /// Reads messages by offset, without a lease. It also finds offsets by time, or waits for the ends of partitions to move.
     Fetch "fetch" Post ["/api/v1/fetch"] ReadWrite Durable query PAYLOADS body FETCH =>
         200 r#"{"entries":[{"queue":"orders","partition":"eu","records":[],"highWatermark":0,"logStartOffset":0}]}"#;
     /// A fetch that waits. See [`Route::WaitingPop`].
@@ -439,6 +444,7 @@ impl Route {
                 | Self::DeleteGroup
                 | Self::DurableConfigure
                 | Self::DurableDelete
+                | Self::LogStart
                 | Self::DeleteConsumerGroup
                 | Self::DeleteQueueGroup
                 | Self::SeekGroup

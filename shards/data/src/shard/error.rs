@@ -79,6 +79,12 @@ codes! {
     PartitionNotFound 404 "partition_not_found" None;
     /// The consumer group has live Kafka members, which would not notice a pop or a seek.
     KafkaMembers 409 "kafka_members" None;
+    /// `ifAbsent` does not hold: the tenant has a durable queue with this name. Nothing was changed.
+    QueueExists 409 "queue_exists" None;
+    /// `ifOptions` does not hold: the queue has other options. Nothing was changed.
+    OptionsChanged 409 "options_changed" None;
+    /// The queue's `cleanup.policy` does not allow its messages to be deleted.
+    CleanupPolicy 409 "cleanup_policy" None;
     /// The partition has no such message, or the message has no dead letter.
     MessageNotFound 404 "message_not_found" None;
     /// Another request already waits at the inbox that the requester chose.
@@ -253,6 +259,14 @@ impl ApiError {
     /// The body or query of a durable request, or of an operator's, is invalid.
     pub(crate) fn bad_request(error: &BodyError) -> Self {
         Self::new(Code::BadRequest, error.to_string())
+    }
+
+    /// There is no durable queue with this name, or it is not the one whose id the request has.
+    pub(crate) fn queue_gone(queue: &str) -> Self {
+        Self::new(
+            Code::QueueNotFound,
+            format!("There is no queue {queue:?}, or it has another id; nothing was written"),
+        )
     }
 
     /// The store did not serve a durable request.

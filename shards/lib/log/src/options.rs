@@ -209,6 +209,12 @@ pub enum Change<T> {
 }
 
 impl<T> Change<T> {
+    /// This change, or another one if this keeps the value.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        if matches!(self, Self::Keep) { other } else { self }
+    }
+
     fn apply(self, value: &mut T, default: T) {
         match self {
             Self::Keep => {}
@@ -290,7 +296,7 @@ impl OptionsPatch {
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {
         let (default, had_size_limit) = (QueueOptions::default(), options.retention_bytes > 0);
         let (mut options, mut namespace, mut task) = if self.replace {
-            // Kafka's clients rely on the other options of a topic, which HTTP could not set again.
+            // Kafka's clients rely on the other options of a topic, which older clients of HTTP do not know.
             let topic = Arc::new(TopicOptions { plain_payloads: false, ..(*options.topic).clone() });
             (QueueOptions { topic, ..default.clone() }, String::new(), String::new())
         } else {

@@ -1,6 +1,6 @@
 //! The durable requests and their answers. Requests are parsed already and own their data.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use queen_ids::TenantId;
 
@@ -11,8 +11,10 @@ use crate::{
         groups::{GroupJob, GroupOutcome},
         request::{
             BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicPartition,
-            TopicRequest, TopicUpdate,
+            TopicRequest, TopicUpdate, Watermarks,
         },
+        topic_json::TopicChanges,
+        topic_tag::TaggedTopicRequest,
         transactions::{self, TransactionAnswer},
     },
     options::{OptionsPatch, QueueOptions},
@@ -46,6 +48,15 @@ pub enum Request {
     Consume(ConsumeRequest),
     /// Describe a queue as a topic, or wait until it changes.
     Topic(TopicRequest),
+    /// The same for HTTP's clients. If there is no such queue, the answer is [`Answer::Topic`] without one.
+    TaggedTopic(TaggedTopicRequest),
+    /// Read a queue's row, as any broker has left it.
+    Queue {
+        /// The tenant.
+        tenant: TenantId,
+        /// Its name.
+        name: Arc<str>,
+    },
     /// Give Kafka partitions their rows, unless they have them.
     CreatePartitions(TenantId, Vec<TopicPartition>),
     /// Read or write Kafka's groups.
@@ -138,7 +149,23 @@ pub struct PushPart {
     pub partition: Arc<str>,
     /// Its messages.
     pub records: Records,
+    /// The id that the queue must have. Such a queue is never created.
+    pub queue_id: Option<QueueId>,
+    /// The latest timestamp in the envelopes of its messages, in milliseconds since 1970. Without it, a search by time finds
+    /// them by when they were stored.
+    pub time_max_ms: Option<i64>,
 }
+
+impl PushPart {
+    /// A part for whichever queue has this name.
+    #[must_use]
+    pub fn new(queue: Arc<str>, partition: Arc<str>, records: Records) -> Self {
+        Self { queue, partition, records, queue_id: None, time_max_ms: None }
+    }
+}
+
+/// The ids that queues must have, by their names.
+pub type QueueIds = HashMap<Arc<str>, QueueId>;
 
 /// A pop.
 #[derive(Debug)]
@@ -413,7 +440,7 @@ pub struct Extended {
 }
 
 /// A fetch.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct FetchRequest {
     /// The tenant.
     pub tenant: TenantId,
@@ -425,6 +452,10 @@ pub struct FetchRequest {
     pub max_wait_ms: u64,
     /// The payload size in bytes that ends the wait.
     pub min_bytes: u64,
+    /// Whether a partition without a row is empty, rather than unknown.
+    pub missing_is_empty: bool,
+    /// A queue that has another id than the one in here is unknown.
+    pub queue_ids: QueueIds,
 }
 
 /// A position to read from.
@@ -445,6 +476,8 @@ pub struct FetchEntry {
 pub struct Fetched {
     /// The error, if there is one.
     pub error: Option<FetchError>,
+    /// The partition's id, if it has a row.
+    pub partition: Option<PartitionId>,
     /// The queue's [option](crate::options::TopicOptions::plain_payloads) for Kafka's records.
     pub plain_payloads: bool,
     /// The partition's number, which is part of its message ids.
@@ -453,8 +486,10 @@ pub struct Fetched {
     pub slices: Vec<Slice>,
     /// Where the messages end that readers get: the offset of the next message, unless Kafka's transactions are in the way.
     pub high_watermark: u64,
-    /// The oldest offset that is kept.
-    pub log_start: u64,
+    /// Where the reader goes on. No messages lie between those that it has got and this offset.
+    pub next: u64,
+    /// The offsets that the partition has.
+    pub watermarks: Watermarks,
 }
 
 /// An error of one entry of a fetch.
@@ -490,7 +525,7 @@ pub enum Pushed {
 pub struct PushPartResult {
     /// The partition's number, which is part of its message ids.
     pub number: u64,
-    /// The results for its messages, in order.
+    /// The results for its messages, in order. There are none if the queue that it [demands](PushPart::queue_id) is gone.
     pub messages: Vec<Pushed>,
 }
 
@@ -515,6 +550,10 @@ pub enum Answer {
     Consumed(Vec<Result<PartitionBatches, PartitionError>>),
     /// To a request for a topic. `None` if there is no such queue.
     Topic(Option<Box<TopicUpdate>>),
+    /// To a request for a topic with a tag.
+    TopicChanges(Box<TopicChanges>),
+    /// To a request for a queue's row. `None` if there is no such queue.
+    Queue(Option<Box<QueueRow>>),
     /// To the creation of a topic: its id, or `None` if the queue existed.
     TopicCreated(Option<QueueId>),
     /// To the creation of partitions: the id of each, unless its topic is gone.

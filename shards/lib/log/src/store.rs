@@ -327,7 +327,7 @@ pub struct Append {
     pub data: Vec<u8>,
     /// The state of the partition's [producers](crate::kafka::producers).
     pub tail: Vec<u8>,
-    /// The latest timestamp in its Kafka batches, in milliseconds since 1970 by their producers' clocks.
+    /// The latest timestamp in its Kafka batches or envelopes, in milliseconds since 1970 by their producers' clocks.
     pub time_max_ms: Option<i64>,
     /// What readers of committed records get once it is stored.
     pub visibility: Option<Visibility>,

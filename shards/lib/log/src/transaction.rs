@@ -69,6 +69,11 @@ pub enum Rollback {
         /// The message in it.
         message: usize,
     },
+    /// The queue that a part of the pushes demands is gone.
+    QueueGone {
+        /// The part.
+        part: usize,
+    },
     /// An ack was refused.
     Ack {
         /// The ack request.

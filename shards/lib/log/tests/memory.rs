@@ -84,7 +84,7 @@ impl Node {
             let id = format!("message {round} of {partition}");
             let mut records = Records::default();
             records.push(&Record { id: Some(id.as_bytes()), payload: &[b'x'; 200], ..Record::default() });
-            let parts = vec![PushPart { queue: "q".into(), partition: format!("p{partition}").into(), records }];
+            let parts = vec![PushPart::new("q".into(), format!("p{partition}").into(), records)];
             let answer = self.ask(Request::Push(PushRequest { tenant: TENANT, parts }));
             assert!(matches!(answer, Answer::Pushed(_)), "{answer:?}");
         }

@@ -219,7 +219,7 @@ mod tests {
     fn push(usage: &mut UsageState) -> DurableUsage {
         let mut records = Records::default();
         records.push(&Record { payload: b"12345", ..Record::default() });
-        let parts = vec![PushPart { queue: "q".into(), partition: "p".into(), records }];
+        let parts = vec![PushPart::new("q".into(), "p".into(), records)];
         let pushed = DurableUsage { requests: 1, ..DurableUsage::of_messages(&parts) };
         usage.count(&Request::Push(PushRequest { tenant: TENANT, parts }));
         pushed

@@ -1,10 +1,17 @@
 //! POST configure: creates a queue or changes its options.
+//!
+//! Most calls are one write. One that has conditions, or topic configs from which the retention follows, reads the queue
+//! first. Its write only counts if the queue is still as it was read.
 
-use std::rc::Rc;
+use std::{convert::Infallible, rc::Rc, sync::Arc};
 
+use queen_ids::TenantId;
+use queen_kafka::config::{self, Configs};
 use queen_log::{
-    options::{Change, Indexing, OptionsPatch, QueueOptions, TopicPatch},
-    request::Request,
+    id::QueueId,
+    kafka::topic_json::KafkaOptions,
+    options::{Change, Indexing, OptionsPatch, QueueOptions, TopicOptions, TopicPatch, namespace_and_task},
+    request::{Answer, Request},
     row::QueueRow,
 };
 use queen_wire::{
@@ -12,15 +19,19 @@ use queen_wire::{
     json::write::{Value, member},
 };
 
-use super::Plan;
+use super::{Plan, queue_ids::parse_optional_id};
 use crate::{
     http::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
+        reply::Reply,
     },
-    shard::error::ApiError,
+    shard::error::{ApiError, Code},
 };
+
+/// How often a call reads the queue, if others change it between the read and the write.
+const ATTEMPTS_MAX: usize = 16;
 
 /// What the response to a configuration needs from the request.
 pub(super) struct ConfigurePlan {
@@ -32,15 +43,122 @@ impl Edge {
     pub(crate) fn durable_configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let configure = parse_configure(call.request.body, call);
         let configure = configure.map_err(|fault| ApiError::bad_request(&fault))?;
-        let queue = (&*configure.queue).into();
-        let patch = Box::new(patch(configure));
+        let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
+        let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
+        let patch = Box::new(patch(configure)?);
         let plan = ConfigurePlan { encryption: patch.encryption_enabled == Change::Set(true) };
-        let request = Request::Configure { tenant: call.tenant, queue, patch };
-        self.serve_from_store(call, request, Plan::Configure(plan))
+        if !if_absent && id.is_none() && patch.topic.based_on.is_none() && patch.topic.configs.is_empty() {
+            return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
+        }
+        let edge = Rc::clone(self);
+        Ok(call.respond_with(async move {
+            let row = if if_absent {
+                edge.create_queue(tenant, queue, &patch).await?
+            } else {
+                edge.change_queue(tenant, queue, id, &patch).await?
+            };
+            Ok(Reply::object(200, |body| plan.append(body, &row)))
+        }))
+    }
+
+    /// Creates a queue, unless there is one with this name.
+    async fn create_queue(&self, tenant: TenantId, name: Arc<str>, patch: &OptionsPatch) -> Result<QueueRow, ApiError> {
+        self.check_durable_storage(tenant, 0)?;
+        let (implicit, labels) = (QueueOptions::implicit(), namespace_and_task(&name));
+        let (options, namespace, task) = with_retention(patch, &implicit).apply(&implicit, labels.0, labels.1);
+        let has_own_labels = (&*namespace, &*task) != labels;
+        let request = Request::CreateTopic { tenant, name: Arc::clone(&name), options: Box::new(options.clone()) };
+        let Answer::TopicCreated(Some(id)) = self.ask_log(request).await? else {
+            return Err(ApiError::new(Code::QueueExists, format!("There is a queue {name:?}; nothing was changed")));
+        };
+        if has_own_labels {
+            let labels =
+                OptionsPatch { namespace: Change::Set(namespace), task: Change::Set(task), ..OptionsPatch::default() };
+            return self.change_queue(tenant, name, Some(id), &labels).await;
+        }
+        Ok(QueueRow { id, tenant, name, namespace: namespace.into(), task: task.into(), created_us: 0, options })
+    }
+
+    /// Changes a queue. If there is none, it is only created for a call without conditions.
+    async fn change_queue(
+        &self,
+        tenant: TenantId,
+        queue: Arc<str>,
+        id: Option<QueueId>,
+        patch: &OptionsPatch,
+    ) -> Result<QueueRow, ApiError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let request = match self.queue_row(tenant, &queue, id).await? {
+                None if id.is_some() || patch.topic.based_on.is_some() => return Err(ApiError::queue_gone(&queue)),
+                None => {
+                    let patch = Box::new(with_retention(patch, &QueueOptions::default()));
+                    Request::Configure { tenant, queue: Arc::clone(&queue), patch }
+                }
+                Some(row) if !patch.fits(&row.options) => {
+                    let message = format!("Queue {queue:?} has other options than `ifOptions`; nothing was changed");
+                    return Err(ApiError::new(Code::OptionsChanged, message));
+                }
+                Some(row) => {
+                    let mut patch = with_retention(patch, &row.options);
+                    if !patch.topic.configs.is_empty() {
+                        patch.topic.based_on = Some(Box::new(row.options.clone()));
+                    }
+                    Request::ConfigureTopic(row, Box::new(patch))
+                }
+            };
+            if let Answer::Configured(row) = self.ask_log(request).await? {
+                return Ok(row);
+            }
+        }
+        Err(ApiError::overloaded("Other requests keep changing this queue"))
     }
 }
 
-fn patch(configure: durable::Configure<'_>) -> OptionsPatch {
+/// Adds the retention that follows from a patch's topic configs, on a queue with these options. What the patch says itself
+/// stays.
+fn with_retention(patch: &OptionsPatch, options: &QueueOptions) -> OptionsPatch {
+    let (before, ..) = OptionsPatch { replace: patch.replace, ..OptionsPatch::default() }.apply(options, "", "");
+    let mut patch = patch.clone();
+    if patch.topic.configs.is_empty() {
+        return patch;
+    }
+    let Ok(implied) = config::patch(&before, |configs| {
+        for (name, value) in &patch.topic.configs {
+            match value {
+                Some(value) => configs.insert(name.clone(), value.clone()),
+                None => configs.remove(name),
+            };
+        }
+        Ok::<_, Infallible>(())
+    });
+    patch.retention_enabled = patch.retention_enabled.or(implied.retention_enabled);
+    patch.retention_s = patch.retention_s.or(implied.retention_s);
+    patch.completed_retention_s = patch.completed_retention_s.or(implied.completed_retention_s);
+    patch.retention_bytes = patch.retention_bytes.or(implied.retention_bytes);
+    patch
+}
+
+/// Checks topic configs as Kafka's listener does, and returns them as they are stored.
+fn topic_configs(given: &durable::KafkaConfigs<'_>) -> Result<Vec<(String, Option<String>)>, ApiError> {
+    /// The operation of IncrementalAlterConfigs that removes a config.
+    const DELETE: i8 = 1;
+    let mut checked = Configs::new();
+    let configs = given.iter().map(|(name, value)| {
+        let result = match value {
+            Some(value) => config::set(&mut checked, name, Some(value)),
+            None => config::alter(&mut checked, name, DELETE, None),
+        };
+        let invalid = |message| ApiError::new(Code::BadRequest, format!("in `kafkaConfigs`: {message}"));
+        result.map_err(|error| invalid(error.message.unwrap_or_default()))?;
+        Ok((name.to_string(), checked.remove(&**name)))
+    });
+    configs.collect()
+}
+
+fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
+    let based_on = configure.conditions.options.map(serde_json::from_str::<KafkaOptions>).transpose();
+    let based_on = based_on
+        .map_err(|error| ApiError::new(Code::BadRequest, format!("in `ifOptions`: {:.200}", error.to_string())))?;
     let mut patch = OptionsPatch {
         replace: configure.replace,
         namespace: text(configure.namespace),
@@ -52,17 +170,19 @@ fn patch(configure: durable::Configure<'_>) -> OptionsPatch {
                 None | Some(Given::Default) => None,
             },
             plain_payloads: configure.plain_payloads.map_or(Change::Keep, change),
+            based_on: based_on.map(|options| Box::new(options.into())),
+            configs: topic_configs(&configure.kafka_configs)?,
             ..TopicPatch::default()
         },
         ..OptionsPatch::default()
     };
     for (number, given) in configure.numbers {
-        *number_option(&mut patch, number) = change(given);
+        set_number(&mut patch, number, given);
     }
     for (switch, given) in configure.switches {
         *switch_option(&mut patch, switch) = change(given);
     }
-    patch
+    Ok(patch)
 }
 
 fn text(given: Option<Given<std::borrow::Cow<'_, str>>>) -> Change<String> {
@@ -80,8 +200,12 @@ fn change<T>(given: Given<T>) -> Change<T> {
     }
 }
 
-fn number_option(patch: &mut OptionsPatch, number: Number) -> &mut Change<i64> {
-    match number {
+fn set_number(patch: &mut OptionsPatch, number: Number, given: Given<i64>) {
+    // A width cannot go back to a default.
+    let width = || if let Given::Value(width) = given { u32::try_from(width).ok() } else { None };
+    let option = match number {
+        Number::KafkaWidth => return patch.topic.partitions = width(),
+        Number::KafkaFirstWidth => return patch.topic.first_partitions = width(),
         Number::LeaseS => &mut patch.lease_s,
         Number::RetryLimit => &mut patch.retry_limit,
         Number::DeliveryLimit => &mut patch.delivery_limit,
@@ -98,7 +222,8 @@ fn number_option(patch: &mut OptionsPatch, number: Number) -> &mut Change<i64> {
         Number::MaxSize => &mut patch.max_size,
         Number::RetryDelayMs => &mut patch.retry_delay_ms,
         Number::RetentionSinkHoldMaxS => &mut patch.retention_sink_hold_max_s,
-    }
+    };
+    *option = change(given);
 }
 
 fn switch_option(patch: &mut OptionsPatch, switch: Switch) -> &mut Change<bool> {
@@ -115,30 +240,28 @@ impl ConfigurePlan {
     /// `200 {"configured","queueId","queue","namespace","task","partitionId","storage","options"}`. The options are
     /// those now in effect.
     pub(super) fn write(&self, row: &QueueRow, frame: &Frame, out: &mut ResponseBuffer) {
+        out.with_body(frame, 200, |body| Value::new(body).object(|body| self.append(body, row)));
+    }
+
+    fn append(&self, body: &mut Vec<u8>, row: &QueueRow) {
         if self.encryption {
             tracing::warn!(queue = &*row.name, "encryptionEnabled is stored and shown, but payloads are not encrypted");
         }
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| {
-                member(body, "configured").boolean(true);
-                member(body, "queueId").plain(row.id.text());
-                member(body, "queue").text(&row.name);
-                member(body, "namespace").text(&row.namespace);
-                member(body, "task").text(&row.task);
-                member(body, "partitionId").null();
-                member(body, "storage").plain("segments");
-                member(body, "options").object(|body| append_options(body, row));
-            });
-        });
+        member(body, "configured").boolean(true);
+        member(body, "queueId").plain(row.id.text());
+        member(body, "queue").text(&row.name);
+        member(body, "namespace").text(&row.namespace);
+        member(body, "task").text(&row.task);
+        member(body, "partitionId").null();
+        member(body, "storage").plain("segments");
+        member(body, "options").object(|body| append_options(body, row));
     }
 }
 
 /// Appends the members of the options object.
 fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     let options = &row.options;
-    if let Some(indexing) = options.topic.indexing {
-        member(body, "kafkaPartitions").plain(if indexing == Indexing::Ranked { "ranked" } else { "numbered" });
-    }
+    append_topic_options(body, &options.topic);
     if options.topic.plain_payloads {
         member(body, "kafkaPayload").plain("plain");
     }
@@ -172,6 +295,19 @@ fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     }
 }
 
+/// Appends `kafkaPartitions`, `kafkaWidth` and `kafkaConfigs`, if the queue has them.
+pub(super) fn append_topic_options(body: &mut Vec<u8>, topic: &TopicOptions) {
+    if let Some(indexing) = topic.indexing {
+        member(body, "kafkaPartitions").plain(if indexing == Indexing::Ranked { "ranked" } else { "numbered" });
+    }
+    if let Some(width) = topic.partitions {
+        member(body, "kafkaWidth").number(width.into());
+    }
+    if !topic.configs.is_empty() {
+        member(body, "kafkaConfigs").json(&serde_json::to_vec(&topic.configs).expect("it has only strings"));
+    }
+}
+
 /// Appends `deliveryLimit` and `retentionBytes`, if the queue has them.
 pub(super) fn append_limits(body: &mut Vec<u8>, options: &QueueOptions) {
     for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes)] {
@@ -193,7 +329,7 @@ mod tests {
             "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
             "retentionBytes":16000000000,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
-        let patch = patch(parse_configure(body, 8).expect("a configuration"));
+        let patch = patch(parse_configure(body, 8).expect("a configuration")).expect("a patch");
         assert!(patch.replace);
         let (options, namespace, task) = patch.apply(&QueueOptions::default(), "old", "old");
         assert_eq!((&*namespace, &*task), ("n", ""));

@@ -1,23 +1,32 @@
-//! POST fetch: reads messages at given offsets. No lease, cursor or consumer group is involved.
+//! POST fetch: reads messages at given offsets, or finds offsets by time. No lease, cursor or consumer group is involved.
 
 use std::{rc::Rc, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::request::{FetchEntry, FetchError, FetchRequest, Fetched, Request};
+use queen_log::{
+    id::PartitionId,
+    kafka::time::TimeTarget,
+    read::{Read, ReadAnswer},
+    request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, QueueIds, Request},
+    segment::SegmentError,
+};
+use queen_runtime as rt;
 use queen_wire::{
-    durable::parse_fetch,
+    durable::{FetchFrom, parse_fetch},
     json::write::{Value, member},
 };
 
 use super::{
-    Plan,
+    OUT_OF_RANGE, Plan, UNKNOWN,
+    queue_ids::parse_queue_ids,
     render::{Payloads, append_records},
 };
 use crate::{
     http::{
         Edge,
-        connection::{Frame, PendingResponse, ResponseBuffer, WaitKind, Work},
+        connection::{Frame, ResponseBuffer, Work},
         dispatch::{Call, HandlerOutcome},
+        reply::Reply,
         routes::Route,
     },
     shard::error::ApiError,
@@ -32,24 +41,34 @@ pub(super) struct FetchPlan {
     max_bytes: u64,
     /// The response takes no more messages once it has this size.
     rendered_bytes_max: usize,
+    missing_is_empty: bool,
+    queue_ids: QueueIds,
+    /// Whether the response says where to go on, and where the logs end.
+    shows_positions: bool,
 }
 
-/// An offset to read from, and how much.
+/// A place to read from, and how much.
 struct Position {
     queue: Arc<str>,
     partition: Arc<str>,
-    offset: u64,
+    from: FetchFrom,
     max_bytes: u64,
 }
 
+/// The offset and the timestamp of the record that a search by time has found, if any.
+type Found = Result<Option<(u64, i64)>, SegmentError>;
+
 impl Edge {
     pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let fetch = parse_fetch(call.request.body, call);
-        let fetch = fetch.map_err(|fault| ApiError::bad_request(&fault))?;
+        let bad_request = |fault| ApiError::bad_request(&fault);
+        let fetch = parse_fetch(call.request.body, call).map_err(bad_request)?;
+        if let Some(watch) = &fetch.watch {
+            return self.watch_watermarks(call, watch, fetch.max_wait_ms);
+        }
         let positions = fetch.entries.iter().map(|entry| Position {
             queue: (&*entry.queue).into(),
             partition: (&*entry.partition).into(),
-            offset: entry.offset,
+            from: entry.from,
             max_bytes: entry.max_bytes,
         });
         let rendered_bytes_max = self.node.config.rendered_bytes_max();
@@ -59,19 +78,59 @@ impl Edge {
             plain_payloads: call.plain_payloads()?,
             max_bytes: fetch.max_bytes.min(rendered_bytes_max as u64),
             rendered_bytes_max,
+            missing_is_empty: fetch.missing_is_empty,
+            queue_ids: parse_queue_ids(&fetch.queue_ids).map_err(bad_request)?,
+            shows_positions: fetch.positions,
         };
+        if plan.positions[0].time_target().is_some() {
+            let edge = Rc::clone(self);
+            return Ok(call.respond_with(async move { edge.search_by_time(&plan).await }));
+        }
         if fetch.max_wait_ms == 0 || fetch.min_bytes == 0 || self.node.is_stopping() {
             return Ok(call.pending(self.fetch_now(plan)?));
         }
         let request = Request::Fetch(plan.request(fetch.max_wait_ms, fetch.min_bytes));
-        let work = self.ask_store_parked(request, Plan::Fetch(plan))?;
-        let frame = Frame { route: Route::WaitingFetch, ..call.frame.clone() };
-        Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() }))
+        Ok(call.waiting(self.ask_store_parked(request, Plan::Fetch(plan))?, Route::WaitingFetch))
     }
 
     /// Sends a fetch that does not wait.
     pub(super) fn fetch_now(self: &Rc<Self>, plan: FetchPlan) -> Result<Work, ApiError> {
         self.ask_store(Request::Fetch(plan.request(0, 0)), Plan::Fetch(plan))
+    }
+
+    /// The ids and the offsets of a fetch's partitions, without their messages.
+    pub(super) async fn fetch_bounds(&self, request: FetchRequest) -> Result<Vec<Fetched>, ApiError> {
+        match self.ask_log(Request::Fetch(FetchRequest { max_bytes: 0, ..request })).await? {
+            Answer::Fetched(entries) => Ok(entries),
+            answer => unreachable!("asked for the offsets of partitions, got {answer:?}"),
+        }
+    }
+
+    /// Searches one partition after the other, so that few segments are in memory.
+    async fn search_by_time(&self, plan: &FetchPlan) -> Result<Reply, ApiError> {
+        let bounds = self.fetch_bounds(plan.request(0, 0)).await?;
+        let mut found = Vec::with_capacity(bounds.len());
+        for (position, fetched) in plan.positions.iter().zip(&bounds) {
+            found.push(match fetched.partition.zip(position.time_target()) {
+                Some((partition, target)) => self.find_by_time(partition, target).await?,
+                None => Ok(None),
+            });
+        }
+        Ok(Reply::object(200, |body| {
+            let results = plan.positions.iter().zip(&bounds).zip(&found);
+            member(body, "entries").array(results, |((position, fetched), found), value| {
+                value.object(|body| position.append_found(body, fetched, found));
+            });
+        }))
+    }
+
+    async fn find_by_time(&self, partition: PartitionId, target: TimeTarget) -> Result<Found, ApiError> {
+        let segments = match self.ask_log(Request::Read(Read::SegmentAt(partition, target))).await? {
+            Answer::Read(ReadAnswer::SegmentAt(segments)) => segments,
+            answer => unreachable!("asked for the segment at a time, got {answer:?}"),
+        };
+        let found = rt::offload(move || target.find_in(&segments)).await;
+        Ok(found.inspect_err(|error| tracing::error!(%partition, %error, "cannot search a damaged segment")))
     }
 }
 
@@ -80,7 +139,7 @@ impl FetchPlan {
         let entries = self.positions.iter().map(|position| FetchEntry {
             queue: Arc::clone(&position.queue),
             partition: Arc::clone(&position.partition),
-            offset: position.offset,
+            offset: if let FetchFrom::Offset(offset) = position.from { offset } else { 0 },
             max_bytes: position.max_bytes,
         });
         FetchRequest {
@@ -89,6 +148,8 @@ impl FetchPlan {
             max_bytes: self.max_bytes,
             max_wait_ms,
             min_bytes,
+            missing_is_empty: self.missing_is_empty,
+            queue_ids: self.queue_ids.clone(),
         }
     }
 
@@ -98,26 +159,66 @@ impl FetchPlan {
         out.with_body(frame, 200, |body| {
             Value::new(body).object(|body| {
                 member(body, "entries").array(self.positions.iter().zip(entries), |(position, fetched), value| {
-                    let payloads = Payloads::new(self.plain_payloads.unwrap_or(fetched.plain_payloads));
-                    value.object(|body| position.append(body, fetched, payloads, self.rendered_bytes_max));
+                    value.object(|body| self.append_entry(body, position, fetched));
                 });
             });
         });
     }
+
+    fn append_entry(&self, body: &mut Vec<u8>, position: &Position, fetched: &Fetched) {
+        let payloads = Payloads::new(self.plain_payloads.unwrap_or(fetched.plain_payloads));
+        let mut left_out = None;
+        position.append(body, fetched, |body| {
+            left_out = append_records(body, fetched.number, &fetched.slices, payloads, self.rendered_bytes_max);
+        });
+        if self.shows_positions {
+            member(body, "nextOffset").number(left_out.unwrap_or(fetched.next));
+            append_ends(body, fetched);
+        }
+        match fetched.error {
+            None => {}
+            Some(FetchError::Unknown) => member(body, "error").plain(UNKNOWN),
+            Some(FetchError::OutOfRange) => member(body, "error").plain(OUT_OF_RANGE),
+        }
+    }
 }
 
 impl Position {
-    fn append(&self, body: &mut Vec<u8>, fetched: &Fetched, payloads: Payloads, bytes_max: usize) {
-        member(body, "queue").text(&self.queue);
-        member(body, "partition").text(&self.partition);
-        member(body, "records")
-            .elements(|body| append_records(body, fetched.number, &fetched.slices, payloads, bytes_max));
-        member(body, "highWatermark").number(fetched.high_watermark);
-        member(body, "logStartOffset").number(fetched.log_start);
-        match fetched.error {
-            None => {}
-            Some(FetchError::Unknown) => member(body, "error").plain(super::UNKNOWN),
-            Some(FetchError::OutOfRange) => member(body, "error").plain("OFFSET_OUT_OF_RANGE"),
+    fn time_target(&self) -> Option<TimeTarget> {
+        match self.from {
+            FetchFrom::Offset(_) => None,
+            FetchFrom::Time(time_ms) => Some(TimeTarget::From(time_ms)),
+            FetchFrom::LatestTime => Some(TimeTarget::Latest),
         }
     }
+
+    /// Appends the members that every entry has.
+    fn append(&self, body: &mut Vec<u8>, fetched: &Fetched, append_records: impl FnOnce(&mut Vec<u8>)) {
+        member(body, "queue").text(&self.queue);
+        member(body, "partition").text(&self.partition);
+        member(body, "records").elements(append_records);
+        member(body, "highWatermark").number(fetched.high_watermark);
+        member(body, "logStartOffset").number(fetched.watermarks.log_start);
+    }
+
+    /// Appends the members of an entry that has searched by time.
+    fn append_found(&self, body: &mut Vec<u8>, fetched: &Fetched, found: &Found) {
+        self.append(body, fetched, |_| {});
+        append_ends(body, fetched);
+        match found {
+            _ if fetched.error == Some(FetchError::Unknown) => member(body, "error").plain(UNKNOWN),
+            Err(_) => member(body, "error").plain("CORRUPT_MESSAGE"),
+            Ok(found) => member(body, "found").or_null(*found, |value, (offset, time_ms)| {
+                value.object(|body| {
+                    member(body, "offset").number(offset);
+                    member(body, "timestamp").signed(time_ms);
+                });
+            }),
+        }
+    }
+}
+
+fn append_ends(body: &mut Vec<u8>, fetched: &Fetched) {
+    member(body, "lastStableOffset").number(fetched.watermarks.stable);
+    member(body, "logEndOffset").number(fetched.watermarks.high);
 }

@@ -14,15 +14,18 @@ mod groups;
 mod keys;
 mod lease;
 mod letters;
+mod log_start;
 mod messages;
 mod paging;
 mod pop;
 mod push;
+mod queue_ids;
 mod quota;
 mod redrive;
 mod render;
 mod resources;
 mod status;
+mod topics;
 mod traces;
 mod transaction;
 
@@ -40,7 +43,7 @@ use queen_fabric::port::Asked;
 use queen_log::{
     browse::MessageAddress,
     id::Uuid,
-    read::Read,
+    read::{Read, ReadAnswer},
     request::{Answer, Failure, PushPart, Request},
 };
 use queen_wire::{body::BodyError, name, target, target::Query};
@@ -48,8 +51,8 @@ use queen_wire::{body::BodyError, name, target, target::Query};
 use self::{
     ack::AckPlan, changed::ChangedPlan, configure::ConfigurePlan, delete::DeletePlan, fetch::FetchPlan,
     group_changes::GroupChangePlan, groups::GroupsPlan, keys::KeysPlan, lease::ExtendPlan, letters::LettersPlan,
-    messages::MessagesPlan, pop::PopPlan, push::PushPlan, resources::ReadPlan, status::StatusPlan, traces::TracesPlan,
-    transaction::TransactionPlan,
+    messages::MessagesPlan, pop::PopPlan, push::PushPlan, resources::ReadPlan, status::StatusPlan, topics::TopicPlan,
+    traces::TracesPlan, transaction::TransactionPlan,
 };
 use crate::{
     http::{
@@ -67,6 +70,9 @@ use crate::{
 /// The error code of an entry whose queue or partition does not exist.
 const UNKNOWN: &str = "UNKNOWN_TOPIC_OR_PARTITION";
 
+/// The error code of an entry whose offset its partition does not have.
+const OUT_OF_RANGE: &str = "OFFSET_OUT_OF_RANGE";
+
 /// The longest subject of a token that is stored with messages, in bytes. OpenID Connect allows no longer ones.
 const SUBJECT_BYTES_MAX: usize = 255;
 
@@ -81,6 +87,8 @@ enum Plan {
     Configure(ConfigurePlan),
     Delete(DeletePlan),
     Fetch(FetchPlan),
+    Topics,
+    Topic(TopicPlan),
     Changed(ChangedPlan),
     Read(ReadPlan),
     Groups(GroupsPlan),
@@ -135,15 +143,16 @@ impl Stored {
         Poll::Ready(Answered { plan, answer })
     }
 
-    /// Ends the wait. A fetch is replaced by one that does not wait, which is returned. A pop is cancelled. The store
-    /// role then answers it without messages, unless it is claiming some for the pop: those arrive once the claim is
+    /// Ends the wait. A fetch or a watch is replaced by one that does not wait, which is returned. A pop is cancelled. The
+    /// store role then answers it without messages, unless it is claiming some for the pop: those arrive once the claim is
     /// committed.
     pub(crate) fn end_wait(&mut self) -> Option<Work> {
+        let or_refusal = |work: Result<Work, ApiError>| {
+            work.unwrap_or_else(|error| Operation::Ended(Some(Outcome::Refused(error))).into())
+        };
         match self.plan.take().expect("not answered yet") {
-            Plan::Fetch(plan) => Some(match self.edge.fetch_now(plan) {
-                Ok(work) => work,
-                Err(error) => Operation::Ended(Some(Outcome::Refused(error))).into(),
-            }),
+            Plan::Fetch(plan) => Some(or_refusal(self.edge.fetch_now(plan))),
+            Plan::Topic(plan) => Some(or_refusal(self.edge.topic_now(plan))),
             plan => {
                 self.plan = Some(plan);
                 if let Source::Own(asked) = &mut self.source {
@@ -207,6 +216,9 @@ impl Answered {
             (Plan::Configure(plan), Answer::Configured(row)) => plan.write(&row, frame, out),
             (Plan::Delete(plan), Answer::Deleted(existed)) => plan.write(existed, frame, out),
             (Plan::Fetch(plan), Answer::Fetched(entries)) => plan.write(&entries, frame, out),
+            (Plan::Topics, Answer::Read(ReadAnswer::Topics(rows))) => topics::write_list(&rows, frame, out),
+            (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_changes(&changes, frame, out),
+            (Plan::Topic(_), Answer::Topic(None)) => out.reply(frame, &resources::queue_not_found().into()),
             (Plan::Changed(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
             (Plan::Read(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
             (Plan::Groups(plan), Answer::Groups(found)) => plan.write(&found, frame, out),
@@ -342,7 +354,9 @@ impl Edge {
         request: Request,
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
-        if let Request::Read(read @ (Read::Queues { .. } | Read::Summaries(_) | Read::Lags { .. })) = &request
+        if let Request::Read(
+            read @ (Read::Queues { .. } | Read::Topics { id: None, .. } | Read::Summaries(_) | Read::Lags { .. }),
+        ) = &request
             && let Some(list) = self.join_read(read)
         {
             return Ok(call.pending(self.store_work(Source::Shared(list), 0, plan, None)));

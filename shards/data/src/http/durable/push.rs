@@ -5,21 +5,21 @@ use std::{collections::HashMap, ops::Range, rc::Rc};
 use queen_log::{
     id::{Uuid, message_id},
     record::{Record, Records},
-    request::{PushPart, PushPartResult, PushRequest, Pushed, Request},
+    request::{PushPart, PushPartResult, PushRequest, Pushed, QueueIds, Request},
 };
 use queen_wire::{
-    durable::{Item, parse_push},
+    durable::{Item, Push, parse_push},
     json::write::{Value, append_string, member},
 };
 
-use super::Plan;
+use super::{Plan, queue_ids::parse_queue_ids};
 use crate::{
     http::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
     },
-    shard::error::ApiError,
+    shard::error::{ApiError, Code},
 };
 
 /// Maximum number of partitions in one push that are found by comparing their names. With more, a hash map is used.
@@ -40,6 +40,8 @@ pub(super) struct Message<'a> {
     pub(super) trace: Option<Uuid>,
     /// JSON text.
     pub(super) payload: &'a [u8],
+    /// The timestamp in the payload, if that is an envelope.
+    pub(super) kafka_time_ms: Option<i64>,
 }
 
 /// What the response to a push needs from the messages.
@@ -65,7 +67,9 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
         let body = call.request.body;
-        let items = parse_push(body, call).map_err(|fault| ApiError::bad_request(&fault))?;
+        let bad_request = |fault| ApiError::bad_request(&fault);
+        let Push { items, queue_ids } = parse_push(body, call).map_err(bad_request)?;
+        let queue_ids = parse_queue_ids(&queue_ids).map_err(bad_request)?;
         if items.is_empty() {
             out.with_body(&call.frame, 201, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);
@@ -73,7 +77,7 @@ impl Edge {
         if self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
-        let (parts, plan) = plan(messages(body, &items), call.producer());
+        let (parts, plan) = plan(messages(body, &items), call.producer(), &queue_ids);
         self.check_durable_push(call.tenant, &parts, call.now)?;
         let request = PushRequest { tenant: call.tenant, parts };
         self.serve_from_store(call, Request::Push(request), Plan::Push(plan))
@@ -88,6 +92,7 @@ fn messages<'i>(body: &'i [u8], items: &'i [Item<'_>]) -> impl ExactSizeIterator
         id: item.transaction_id.as_deref(),
         trace: None,
         payload: &body[Range::from(item.payload)],
+        kafka_time_ms: item.kafka_time_ms,
     })
 }
 
@@ -96,6 +101,7 @@ fn messages<'i>(body: &'i [u8], items: &'i [Item<'_>]) -> impl ExactSizeIterator
 pub(super) fn plan<'m>(
     messages: impl ExactSizeIterator<Item = Message<'m>> + Clone,
     producer: Option<&str>,
+    queue_ids: &QueueIds,
 ) -> (Vec<PushPart>, PushPlan) {
     let mut parts = Parts::default();
     let mut planned = Vec::with_capacity(messages.len());
@@ -123,10 +129,14 @@ pub(super) fn plan<'m>(
                 ends: Vec::with_capacity(size.records),
                 hashes: Vec::with_capacity(size.records),
             },
+            queue_id: queue_ids.get(queue).copied(),
+            time_max_ms: None,
         })
         .collect();
     for (message, planned) in messages.zip(&planned) {
-        push_parts[planned.part as usize].records.push(&Record {
+        let part = &mut push_parts[planned.part as usize];
+        part.time_max_ms = part.time_max_ms.max(message.kafka_time_ms);
+        part.records.push(&Record {
             id: message.id.map(str::as_bytes),
             trace: message.trace,
             sub: producer.map(str::as_bytes),
@@ -191,8 +201,14 @@ impl<'i> Parts<'i> {
 }
 
 impl PushPlan {
-    /// `201 [{"index","message_id","transaction_id","queueName","status","offset"}, …]`, in the order of the items.
+    /// `201 [{"index","message_id","transaction_id","queueName","status","offset"}, …]`, in the order of the items. An
+    /// item whose queue is gone has `{"index","queueName","status":"failed","code"}`. If all have that, the status is 404.
     pub(super) fn write(&self, parts: &[PushPartResult], edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
+        if parts.iter().all(|part| part.messages.is_empty()) {
+            let queue = String::from_utf8_lossy(&self.queues[0]);
+            let message = format!("There is no queue {queue} with the id in `ifQueueIds`; nothing was pushed");
+            return out.reply(frame, &ApiError::new(Code::QueueNotFound, message).into());
+        }
         let mut queued = 0;
         out.with_body(frame, 201, |body| queued = self.render(parts, body));
         edge.metrics.durable_pushed(queued);
@@ -203,9 +219,14 @@ impl PushPlan {
         body.reserve(self.items.len() * RESULT_BYTES + self.ids.len());
         let mut queued = 0;
         Value::new(body).array(self.results(parts).enumerate(), |(index, result), value| {
-            queued += u64::from(!result.is_duplicate);
             value.object(|body| {
                 member(body, "index").number(index as u64);
+                let Some(result) = result else {
+                    member(body, "queueName").json(&self.queues[self.items[index].part as usize]);
+                    member(body, "status").plain("failed");
+                    return member(body, "code").plain(Code::QueueNotFound.word());
+                };
+                queued += u64::from(!result.is_duplicate);
                 member(body, "message_id").plain(result.id.text());
                 result.append_transaction_id(member(body, "transaction_id"));
                 member(body, "queueName").json(result.queue);
@@ -216,23 +237,26 @@ impl PushPlan {
         queued
     }
 
-    /// The result of each message, in the order of the request.
-    pub(super) fn results<'p>(&'p self, parts: &'p [PushPartResult]) -> impl Iterator<Item = PushedMessage<'p>> {
+    /// The result of each message, in the order of the request. `None` if its queue is gone.
+    pub(super) fn results<'p>(
+        &'p self,
+        parts: &'p [PushPartResult],
+    ) -> impl Iterator<Item = Option<PushedMessage<'p>>> {
         let mut next = vec![0; parts.len()];
         let mut id_start = 0;
         self.items.iter().map(move |item| {
             let part = item.part as usize;
+            let own_id = &self.ids[id_start..item.id_end as usize];
+            id_start = item.id_end as usize;
             let PushPartResult { number, messages } = &parts[part];
-            let (is_duplicate, offset, stamp_us) = match messages[next[part]] {
+            let (is_duplicate, offset, stamp_us) = match *messages.get(next[part])? {
                 Pushed::Queued { offset, stamp_us } => (false, offset, stamp_us),
                 Pushed::Duplicate { offset, stamp_us } => (true, offset, stamp_us),
             };
             next[part] += 1;
             // Number 0 means that the id is unknown.
             let id = if *number == 0 { Uuid::default() } else { message_id(*number, offset, stamp_us) };
-            let own_id = &self.ids[id_start..item.id_end as usize];
-            id_start = item.id_end as usize;
-            PushedMessage { id, own_id, queue: &self.queues[part], offset, is_duplicate }
+            Some(PushedMessage { id, own_id, queue: &self.queues[part], offset, is_duplicate })
         })
     }
 
@@ -250,7 +274,7 @@ pub(super) struct PushedMessage<'p> {
     own_id: &'p [u8],
     /// The queue's name as a JSON string.
     pub(super) queue: &'p [u8],
-    offset: u64,
+    pub(super) offset: u64,
     pub(super) is_duplicate: bool,
 }
 
@@ -266,8 +290,8 @@ mod tests {
     use super::*;
 
     fn planned(body: &str) -> (Vec<PushPart>, PushPlan) {
-        let items = parse_push(body.as_bytes(), 8).expect("a push");
-        plan(messages(body.as_bytes(), &items), Some("ada"))
+        let items = parse_push(body.as_bytes(), 8).expect("a push").items;
+        plan(messages(body.as_bytes(), &items), Some("ada"), &QueueIds::new())
     }
 
     fn payloads(part: &PushPart) -> Vec<&str> {

@@ -217,7 +217,7 @@ fn pushes(queue: &Arc<str>, letters: &[LetterRow]) -> (Vec<PushPart>, Vec<Uuid>)
         }
         if !records.is_empty() {
             let partition = Arc::clone(&of_partition[0].partition);
-            parts.push(PushPart { queue: Arc::clone(queue), partition, records });
+            parts.push(PushPart::new(Arc::clone(queue), partition, records));
         }
     }
     (parts, ids)

@@ -15,6 +15,9 @@ use queen_wire::{
 /// Size in bytes of a rendered message, without its payload and the members that its whole run shares.
 const MESSAGE_BYTES: usize = 248;
 
+/// The same for a fetched record.
+const RECORD_BYTES: usize = 128;
+
 /// A Kafka record's value that is nested more deeply is returned as a string, so that the client can parse the response.
 const VALUE_DEPTH_MAX: u32 = 100;
 
@@ -138,17 +141,20 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
 }
 
 /// Appends the records of a fetched entry to an array.
-/// Those that would begin beyond `bytes_max` of `out` are left out.
+/// Those that would begin beyond `bytes_max` of `out` are left out. Returns the offset of the first of them.
 pub(super) fn append_records(
     out: &mut Vec<u8>,
     number: u64,
     slices: &[Slice],
     mut payloads: Payloads,
     bytes_max: usize,
-) {
-    out.reserve(encoded_bytes(slices));
+) -> Option<u64> {
+    let length: u64 = slices.iter().map(|slice| slice.to - slice.from).sum();
+    out.reserve(encoded_bytes(slices) + length as usize * RECORD_BYTES);
+    let mut left_out = None;
     for_each_message(slices, |offset, stamp_us, timestamp, record| {
         if out.len() >= bytes_max {
+            left_out.get_or_insert(offset);
             return;
         }
         element(out).object(|out| {
@@ -158,6 +164,7 @@ pub(super) fn append_records(
             member(out, "ts").plain(timestamp);
         });
     });
+    left_out
 }
 
 #[cfg(test)]

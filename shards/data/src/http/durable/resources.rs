@@ -20,7 +20,7 @@ use queen_wire::{
     target::Query,
 };
 
-use super::Plan;
+use super::{Plan, configure::append_topic_options};
 use crate::{
     http::{
         Edge,
@@ -67,6 +67,11 @@ impl Edge {
             }
             Ok::<Option<Arc<str>>, ApiError>(name.map(|name| Arc::from(&*name)))
         };
+        if matches!(call.frame.route, Route::DurableQueues | Route::DurableQueue)
+            && let Some(view) = once("view")?
+        {
+            return self.read_view(call, &view);
+        }
         let (read, plan) = match call.frame.route {
             Route::DurableQueues => {
                 let cached = once("stats")?.as_deref() == Some("cached");
@@ -119,9 +124,13 @@ impl ReadPlan {
         };
         match found {
             Some(body) => out.with_body(frame, 200, |out| out.extend_from_slice(&body)),
-            None => out.reply(frame, &ApiError::new(Code::QueueNotFound, "Queue not found").into()),
+            None => out.reply(frame, &queue_not_found().into()),
         }
     }
+}
+
+pub(super) fn queue_not_found() -> ApiError {
+    ApiError::new(Code::QueueNotFound, "Queue not found")
 }
 
 /// An object whose members `append` writes.
@@ -170,6 +179,7 @@ fn append_segments(body: &mut Vec<u8>, queue: &QueueStats) {
 fn append_queues(body: &mut Vec<u8>, queues: &[QueueStats], cached: bool) {
     append_array(body, "queues", queues, |body, queue| {
         append_identity(body, &queue.row);
+        append_topic_options(body, &queue.row.options.topic);
         member(body, "partitions").number(queue.partitions);
         member(body, "retainedBytes").number(queue.retained_bytes);
         member(body, "messages").object(|body| {
@@ -188,6 +198,7 @@ fn append_queues(body: &mut Vec<u8>, queues: &[QueueStats], cached: bool) {
 
 fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats]) {
     append_identity(body, &queue.row);
+    append_topic_options(body, &queue.row.options.topic);
     member(body, "retainedBytes").number(queue.retained_bytes);
     append_segments(body, queue);
     append_counts(body, "totals", queue.counts);

@@ -15,7 +15,7 @@ use queen_log::{
 };
 use queen_wire::{
     body::BodyError,
-    durable::{KeyFault, KeyReason, Step, Transaction, TransactionFault, parse_transaction},
+    durable::{KeyReason, Step, Transaction, TransactionFault, parse_transaction},
     json::write::{Value, append_string, element, member},
 };
 use ring::digest::{Context, SHA256};
@@ -26,6 +26,7 @@ use super::{
     keys::{PlannedOps, append_lost},
     new_id,
     push::{self, Message, PushPlan},
+    queue_ids::parse_queue_ids,
 };
 use crate::{
     http::{
@@ -48,6 +49,8 @@ pub(super) struct TransactionPlan {
     /// The transaction ids of the acks, as concatenated JSON strings.
     ack_ids: Vec<u8>,
     keys: PlannedOps,
+    /// Whether the results of messages have their offsets, as they do with `ifQueueIds`.
+    shows_offsets: bool,
 }
 
 /// A message or an ack.
@@ -77,7 +80,7 @@ impl Edge {
                 Step::Push(_) => None,
             }));
             let receipt = is_sent_once(&transaction).then(|| receipt(call.tenant, call.request.body));
-            Ok(plan(call.tenant, call.producer(), transaction, receipt)?)
+            plan(call.tenant, call.producer(), transaction, receipt)
         });
         let (request, plan) = match planned {
             Ok(planned) => planned,
@@ -123,7 +126,8 @@ fn plan(
     producer: Option<&str>,
     transaction: Transaction<'_>,
     receipt: Option<Receipt>,
-) -> Result<(TransactionRequest, TransactionPlan), KeyFault> {
+) -> Result<(TransactionRequest, TransactionPlan), TransactionFault> {
+    let queue_ids = parse_queue_ids(&transaction.queue_ids)?;
     let (keys, planned_keys) = PlannedOps::new(transaction.keys)?;
     let messages: Vec<_> = transaction
         .steps
@@ -139,8 +143,9 @@ fn plan(
         id: push.transaction_id.as_deref(),
         trace: push.trace_id.as_deref().and_then(Uuid::parse),
         payload: push.payload.as_bytes(),
+        kafka_time_ms: push.kafka_time_ms,
     });
-    let (pushes, planned_pushes) = push::plan(messages, producer);
+    let (pushes, planned_pushes) = push::plan(messages, producer, &queue_ids);
 
     let (mut acks, mut by_group, mut ack_ids) = (Vec::new(), HashMap::new(), Vec::new());
     let mut steps = Vec::with_capacity(transaction.steps.len());
@@ -161,7 +166,8 @@ fn plan(
     }
     let leases = transaction.leases.iter().map(|lease| Uuid::parse(lease)).collect();
     let request = TransactionRequest { tenant, pushes, acks, leases, keys, letters: Vec::new(), receipt };
-    Ok((request, TransactionPlan { id: new_id(), steps, pushes: planned_pushes, ack_ids, keys: planned_keys }))
+    let (id, shows_offsets) = (new_id(), !queue_ids.is_empty());
+    Ok((request, TransactionPlan { id, steps, pushes: planned_pushes, ack_ids, keys: planned_keys, shows_offsets }))
 }
 
 /// The response to a transaction that is not valid.
@@ -207,7 +213,8 @@ impl TransactionPlan {
         edge.metrics.transaction(matches!(outcome, TransactionOutcome::Committed(_)));
         match outcome {
             TransactionOutcome::Committed(committed) => {
-                let queued = self.pushes.results(&committed.pushes).filter(|message| !message.is_duplicate).count();
+                let queued =
+                    self.pushes.results(&committed.pushes).flatten().filter(|message| !message.is_duplicate).count();
                 edge.metrics.durable_pushed(queued as u64);
                 edge.metrics.durable_acked(committed.acks.iter().map(|acks| acks.len() as u64).sum());
                 self.keys.count(&committed.keys, &edge.metrics.keys);
@@ -229,7 +236,7 @@ impl TransactionPlan {
     }
 
     fn render(&self, committed: &Committed, body: &mut Vec<u8>) {
-        let mut pushed = self.pushes.results(&committed.pushes);
+        let mut pushed = self.pushes.results(&committed.pushes).flatten();
         let mut acked: Vec<_> = committed.acks.iter().map(|acks| acks.iter()).collect();
         let mut id_start = 0;
         Value::new(body).object(|body| {
@@ -247,6 +254,10 @@ impl TransactionPlan {
                                 message.append_transaction_id(member(body, "transactionId"));
                                 member(body, "messageId").plain(message.id.text());
                                 member(body, "queueName").json(message.queue);
+                                // Of a request that was sent before, offsets are only known where ids are.
+                                if self.shows_offsets && message.id != Uuid::default() {
+                                    member(body, "offset").number(message.offset);
+                                }
                                 if message.is_duplicate {
                                     member(body, "duplicate").boolean(true);
                                 }
@@ -275,6 +286,11 @@ impl TransactionPlan {
                 let message = self.pushes.position(*part, *message).expect("the part has this message");
                 let why = "a message with this transactionId is stored already".to_owned();
                 ("duplicate", self.index_of(|step| matches!(step, PlannedStep::Push), message), why)
+            }
+            Rollback::QueueGone { part } => {
+                let message = self.pushes.position(*part, 0).expect("a part has a message");
+                let why = "the queue of a message is gone, or has another id than `ifQueueIds` says".to_owned();
+                (Code::QueueNotFound.word(), self.index_of(|step| matches!(step, PlannedStep::Push), message), why)
             }
             Rollback::Ack { request, ack, refusal } => {
                 let reason = match refusal {

@@ -301,7 +301,7 @@ impl Rembus {
             if has_live_subscribers {
                 self.follow(&submissions[0].tenant, &(tenant, Arc::clone(&topic)), false).await;
             }
-            parts.push(PushPart { queue: Arc::clone(&topic), partition: DEFAULT_PARTITION.into(), records });
+            parts.push(PushPart::new(Arc::clone(&topic), DEFAULT_PARTITION.into(), records));
             topics.insert(topic, submissions);
         }
         let allowed = if self.shard.grants.is_push_maintenance() {

@@ -120,6 +120,7 @@ impl Tail {
             max_bytes: BYTES_MAX,
             max_wait_ms: WAIT_MS,
             min_bytes: 1,
+            ..FetchRequest::default()
         };
         let fetched = rembus.shard.store.request(Request::Fetch(request));
         let Some(Ok(Answer::Fetched(fetched))) = cancellable(|| self.is_over.get(), &self.changed, fetched).await
@@ -131,7 +132,9 @@ impl Tail {
             match fetched.error {
                 Some(FetchError::Unknown) => gone.push(Arc::clone(partition)),
                 // Retention was faster, or the queue was reset.
-                Some(FetchError::OutOfRange) => *next = fetched.log_start.max((*next).min(fetched.high_watermark)),
+                Some(FetchError::OutOfRange) => {
+                    *next = fetched.watermarks.log_start.max((*next).min(fetched.high_watermark))
+                }
                 None => {
                     *next = fetched.slices.last().map_or(*next, |slice| slice.to);
                     self.deliver(rembus, &fetched);

@@ -1,8 +1,10 @@
-//! Rare operations: configuring and deleting queues, deleting messages, and extending leases.
+//! Rare operations: reading, configuring and deleting queues, deleting messages, and extending leases.
 
 use std::sync::Arc;
 
-use super::{Log, News, StepResult, group::CursorState, jobs::Job, kind::Kind, operations::OpKey};
+use queen_ids::TenantId;
+
+use super::{Log, News, StepResult, group::CursorState, jobs::Job, kind::Kind, operations::OpKey, resolve::Resolution};
 use crate::{
     kafka::transactions::TransactionOutcome,
     request::{Answer, ExtendRequest, Extended},
@@ -13,6 +15,14 @@ impl<T: Copy> Log<T> {
     pub(super) fn start_admin(&mut self, key: OpKey, admin: Admin) -> StepResult {
         self.start(Job::Admin(key), Work::Admin(admin));
         StepResult::Pending
+    }
+
+    pub(super) fn step_queue(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>) -> StepResult {
+        match self.confirm_queue(key, tenant, name) {
+            Resolution::Found(queue) => StepResult::Answer(Answer::Queue(Some(self.cache[queue].row.clone().into()))),
+            Resolution::Pending => StepResult::Pending,
+            Resolution::Absent => StepResult::Answer(Answer::Queue(None)),
+        }
     }
 
     pub(super) fn step_extend(&mut self, key: OpKey, extend: ExtendRequest) -> StepResult {

@@ -4,6 +4,7 @@ use super::{
     Log,
     group::{Availability, Scan},
     table::{GroupSlot, PartitionSlot},
+    waitlists::Awaited,
 };
 
 impl<T: Copy> Log<T> {
@@ -30,7 +31,7 @@ impl<T: Copy> Log<T> {
                 self.evaluate(group, partition);
             }
         }
-        self.wake_fetches(partition);
+        self.wake_fetches(Awaited::Messages(partition));
         self.publish_head(partition);
     }
 

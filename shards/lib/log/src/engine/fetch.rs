@@ -1,9 +1,10 @@
 //! Fetch: reads messages at given offsets, without a lease, a cursor or a group.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use super::{
-    Log, StepResult, kind::FetchOp, operations::OpKey, resolve::Resolution, slices::ReadRange, table::PartitionSlot,
+    Log, StepResult, cache::Partition, kind::FetchOp, operations::OpKey, resolve::Resolution, slices::ReadRange,
+    waitlists::Awaited,
 };
 use crate::request::{Answer, FetchError, Fetched};
 
@@ -17,10 +18,9 @@ impl<T: Copy> Log<T> {
         let mut bytes_left = fetch.request.max_bytes;
         let mut bytes = 0;
         let mut answer = Vec::with_capacity(fetch.request.entries.len());
-        let mut partitions = Vec::new();
+        let mut awaited = Vec::new();
         for index in 0..fetch.request.entries.len() {
-            let Some((fetched, partition, size)) = self.fetch_entry(key, fetch, index, bytes_left, wait_for_more)
-            else {
+            let Some((fetched, more, size)) = self.fetch_entry(key, fetch, index, bytes_left, wait_for_more) else {
                 // The segments of several entries may not fit into the cache together.
                 bytes_left = if wait_for_more { bytes_left } else { 0 };
                 continue;
@@ -32,7 +32,7 @@ impl<T: Copy> Log<T> {
                 // The client asks for the messages of the other entries again if it wants them.
                 bytes_left = 0;
             }
-            partitions.extend(partition);
+            awaited.extend(more);
             answer.push(fetched);
         }
         if self.ops[key].waits() > 0 {
@@ -47,14 +47,16 @@ impl<T: Copy> Log<T> {
         op.parked = true;
         op.absent.clear();
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
-        for partition in partitions {
-            self.waitlists.add_fetch(key, partition);
+        awaited.dedup();
+        self.waitlists.remove_fetch(key, &mem::replace(&mut fetch.awaited, awaited));
+        for &awaited in &fetch.awaited {
+            self.waitlists.add_fetch(key, awaited);
         }
         StepResult::Pending
     }
 
-    /// Reads one entry. Returns its result, its partition and its size in bytes, or `None` while something is being
-    /// read.
+    /// Reads one entry. Returns its result, what would bring more, and its size in bytes, or `None` while something is
+    /// being read.
     fn fetch_entry(
         &mut self,
         key: OpKey,
@@ -62,18 +64,32 @@ impl<T: Copy> Log<T> {
         index: usize,
         bytes_left: u64,
         wait_for_more: bool,
-    ) -> Option<(Fetched, Option<PartitionSlot>, u64)> {
+    ) -> Option<(Fetched, Option<Awaited>, u64)> {
         let entry = &mut fetch.request.entries[index];
         let unknown = || Some((Fetched { error: Some(FetchError::Unknown), ..Fetched::default() }, None, 0));
         let (queue, name) = (Arc::clone(&entry.queue), Arc::clone(&entry.partition));
-        let queue = match self.resolve_queue(key, fetch.request.tenant, &queue, false) {
+        let queue = match fetch.request.queue_ids.get(&queue) {
+            Some(&id) => self.resolve_queue_with_id(key, fetch.request.tenant, &queue, id),
+            None => self.resolve_queue(key, fetch.request.tenant, &queue, false),
+        };
+        let queue = match queue {
             Resolution::Found(queue) => queue,
             Resolution::Pending => return None,
             Resolution::Absent => return unknown(),
         };
-        let partition = match self.resolve_partition(key, queue, &name, false) {
+        let partition = if fetch.request.missing_is_empty && entry.offset == 0 {
+            self.resolve_unwritten_partition(key, queue, &name, wait_for_more)
+        } else {
+            self.resolve_partition(key, queue, &name, false)
+        };
+        let partition = match partition {
             Resolution::Found(partition) => partition,
             Resolution::Pending => return None,
+            Resolution::Absent if fetch.request.missing_is_empty => {
+                let error = (entry.offset > 0).then_some(FetchError::OutOfRange);
+                let empty = Fetched { error, next: entry.offset, ..Fetched::default() };
+                return Some((empty, Some(Awaited::NewPartition(queue)), 0));
+            }
             Resolution::Absent => return unknown(),
         };
         // Another broker may have written up to there.
@@ -81,23 +97,26 @@ impl<T: Copy> Log<T> {
         if self.reread_partition(key, partition) || is_ahead && !self.is_confirmed(key, partition) {
             return None;
         }
-        let row = &self.cache[partition];
+        let (row, more) = (&self.cache[partition], Some(Awaited::Messages(partition)));
         let mut fetched = Fetched {
             error: None,
+            partition: Some(row.id),
             plain_payloads: self.cache[queue].row.options.topic.plain_payloads,
             number: row.number,
             slices: Vec::new(),
             high_watermark: row.readable_end().max(row.log_start),
-            log_start: row.log_start,
+            next: entry.offset,
+            watermarks: row.watermarks(),
         };
         if entry.offset < row.log_start || entry.offset > row.next {
             fetched.error = Some(FetchError::OutOfRange);
-            return Some((fetched, Some(partition), 0));
+            return Some((fetched, more, 0));
         }
         // The next step goes on behind the gaps, even if they are evicted by then.
         entry.offset = row.past_gaps(entry.offset);
         if bytes_left == 0 {
-            return Some((fetched, Some(partition), 0));
+            fetched.next = next_readable(row, entry.offset);
+            return Some((fetched, more, 0));
         }
         let bytes = usize::try_from(entry.max_bytes.min(bytes_left)).unwrap_or(usize::MAX);
         let range = ReadRange {
@@ -108,17 +127,29 @@ impl<T: Copy> Log<T> {
             wait_for_more,
         };
         let (slices, size) = self.slices(key, partition, &range)?;
+        fetched.next = next_readable(&self.cache[partition], slices.last().map_or(range.from, |last| last.to));
         fetched.slices = slices;
         let size = (size as u64).max(u64::from(!fetched.slices.is_empty()));
-        Some((fetched, Some(partition), size))
+        Some((fetched, more, size))
     }
 
-    /// Wakes the fetches that wait for a partition, which has new messages.
-    pub(super) fn wake_fetches(&mut self, partition: PartitionSlot) {
-        for key in self.waitlists.take_fetches(partition) {
+    /// Wakes the fetches that wait for something, which has happened.
+    pub(super) fn wake_fetches(&mut self, awaited: Awaited) {
+        for key in self.waitlists.take_fetches(awaited) {
             if self.ops.get(key).is_some_and(|op| op.parked) {
                 self.ops.make_ready(key);
             }
         }
     }
+}
+
+/// Where a reader at this offset goes on: behind the markers, aborted records and holes that are known to follow.
+fn next_readable(partition: &Partition, mut offset: u64) -> u64 {
+    while offset < partition.readable_end()
+        && let Some(cached) = partition.segment(offset)
+        && (cached.segment.is_gap() || cached.segment.hole().is_some())
+    {
+        offset = cached.segment.next();
+    }
+    if offset < partition.readable_end() { offset } else { offset.max(partition.watermarks().stable) }
 }

@@ -11,6 +11,7 @@ use super::{
     kind::Kind,
     operations::Wait,
     table::{PartitionSlot, QueueSlot},
+    waitlists::Awaited,
 };
 use crate::{id::PartitionId, row::IndexRow};
 
@@ -22,6 +23,7 @@ impl<T: Copy> Log<T> {
             return;
         }
         self.forget_topic(key);
+        self.wake_fetches(Awaited::NewPartition(key));
         let partitions = self.cache.partitions_of(key);
         self.forget_partitions(key, &partitions);
         let groups = self.cache.groups_of(key);
@@ -68,7 +70,7 @@ impl<T: Copy> Log<T> {
             for &group in &groups {
                 waiting.extend(self.groups[group].drop_partition(key));
             }
-            waiting.extend(self.waitlists.take_fetches(key));
+            waiting.extend(self.waitlists.take_fetches(Awaited::Messages(key)));
             self.cache.drop_partition(key);
         }
         for group in groups {

@@ -10,6 +10,7 @@ use super::{
     Log,
     kind::Kind,
     table::{PartitionSlot, QueueSlot},
+    waitlists::Awaited,
 };
 use crate::request::{Answer, Popped};
 
@@ -95,9 +96,12 @@ impl<T: Copy> Log<T> {
             PeerHint::Changed => !queues.is_empty(),
             PeerHint::Dirty => groups().next().is_some(),
             PeerHint::Available => {
-                let fetched = |partition: PartitionSlot| queues.contains(&self.cache[partition].queue);
+                let fetched = |awaited| match awaited {
+                    Awaited::Messages(partition) => queues.contains(&self.cache[partition].queue),
+                    Awaited::NewPartition(queue) => queues.contains(&queue),
+                };
                 groups().any(|group| !group.parked.is_empty() || !group.pinned.is_empty())
-                    || self.waitlists.fetched_partitions().any(fetched)
+                    || self.waitlists.awaited_by_fetches().any(fetched)
                     || self.topics.watched().any(|queue| queues.contains(&queue))
             }
         }

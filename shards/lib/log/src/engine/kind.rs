@@ -14,6 +14,7 @@ use super::{
     table::GroupSlot,
     topics::{CreateTopicOp, TopicOp},
     transaction::TransactionOp,
+    waitlists::Awaited,
 };
 use crate::{
     id::{LeaseId, PartitionId, QueueId},
@@ -34,6 +35,7 @@ pub(super) enum Kind {
     Fetch(FetchOp),
     Produce(ProduceOp),
     Consume(ConsumeRequest),
+    Queue(TenantId, Arc<str>),
     Topic(TopicOp),
     CreateTopic(CreateTopicOp),
     CreatePartitions(TenantId, Vec<TopicPartition>),
@@ -138,4 +140,6 @@ pub(super) struct FetchOp {
     pub(super) request: FetchRequest,
     pub(super) refreshed: bool,
     pub(super) last: Vec<Fetched>,
+    /// The waitlists that it was last added to.
+    pub(super) awaited: Vec<Awaited>,
 }

@@ -10,6 +10,7 @@ use super::{
     kind::Kind,
     operations::{OpKey, Wait},
     table::{PartitionSlot, QueueSlot},
+    waitlists::Awaited,
 };
 use crate::{
     id::{PartitionId, QueueId},
@@ -21,10 +22,13 @@ use crate::{
 impl<T: Copy> Log<T> {
     pub(super) fn loaded(&mut self, load: &Load, loaded: Loaded) {
         let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
-        let mut absent = false;
+        let (mut absent, mut confirmed) = (false, None);
         match (load, loaded) {
             (Load::Queue { .. }, Loaded::Queue(found)) => match found {
-                Some((row, groups)) => drop(self.put_queue(&row, groups)),
+                Some((row, groups)) => {
+                    self.put_queue(&row, groups);
+                    confirmed = Some(row.id);
+                }
                 None => absent = true,
             },
             (Load::Discover { .. }, Loaded::Queues(found)) => {
@@ -82,12 +86,13 @@ impl<T: Copy> Log<T> {
             (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
             (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
         }
-        if absent {
+        if absent || confirmed.is_some() {
             for key in &waiters {
                 // A read that was in flight when the operation came may be older than the row.
                 let job = self.jobs.current();
                 if let Some(op) = self.ops.get_mut(*key).filter(|op| op.last_job_before < job) {
-                    op.absent.push(load.clone());
+                    op.absent.extend(absent.then(|| load.clone()));
+                    op.confirmed.extend(confirmed);
                 }
             }
         }
@@ -185,6 +190,7 @@ impl<T: Copy> Log<T> {
         }
         if new {
             self.wake_awaiting_creation();
+            self.wake_fetches(Awaited::NewPartition(queue));
             if row.next > 0 {
                 self.mark_cursors_unread(key, queue);
             }

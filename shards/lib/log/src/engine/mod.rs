@@ -291,6 +291,11 @@ impl<T: Copy> Log<T> {
     pub fn submit(&mut self, token: T, request: Request, mono_us: u64) -> OpKey {
         self.mono_us = mono_us;
         let due_us = mono_us + self.config.timeout_us;
+        let timeout_us = self.config.timeout_us;
+        let watch = |op: TopicOp| {
+            let due_us = op.until_us + timeout_us;
+            (Kind::Topic(op), due_us)
+        };
         let (kind, due_us) = match request {
             Request::Push(request) => {
                 let parts: Vec<_> = request.parts.iter().map(|_| PartState::Todo).collect();
@@ -310,15 +315,13 @@ impl<T: Copy> Log<T> {
             }
             Request::Fetch(request) => {
                 let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
-                (Kind::Fetch(FetchOp { request, refreshed: false, last: Vec::new() }), due_us)
+                (Kind::Fetch(FetchOp { request, refreshed: false, last: Vec::new(), awaited: Vec::new() }), due_us)
             }
             Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
             Request::Consume(request) => (Kind::Consume(request), due_us),
-            Request::Topic(request) => {
-                let op = TopicOp::new(request, mono_us);
-                let due_us = op.until_us + self.config.timeout_us;
-                (Kind::Topic(op), due_us)
-            }
+            Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
+            Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
+            Request::Queue { tenant, name } => (Kind::Queue(tenant, name), due_us),
             Request::CreateTopic { tenant, name, options } => {
                 (Kind::CreateTopic(CreateTopicOp { tenant, name, options, ids: Vec::new() }), due_us)
             }
@@ -484,7 +487,7 @@ impl<T: Copy> Log<T> {
             match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
                 Kind::Push(_) | Kind::Produce(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
-                Kind::Consume(_) | Kind::Topic(_) => {}
+                Kind::Consume(_) | Kind::Queue(..) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.
                 _ => {
                     self.need(key, Load::Clock);
@@ -503,6 +506,7 @@ impl<T: Copy> Log<T> {
             Kind::Fetch(fetch) => self.step_fetch(key, fetch),
             Kind::Produce(produce) => self.step_produce(key, produce),
             Kind::Consume(request) => self.step_consume(key, request),
+            Kind::Queue(tenant, name) => self.step_queue(key, *tenant, name),
             Kind::Topic(topic) => self.step_topic(key, topic),
             Kind::CreateTopic(create) => self.step_create_topic(key, create),
             Kind::CreatePartitions(tenant, partitions) => self.step_create_partitions(key, *tenant, partitions),
@@ -527,6 +531,7 @@ impl<T: Copy> Log<T> {
         match kind {
             Kind::Pop(pop) => self.wake_next(&pop.groups),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
+            Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),
             Kind::Topic(topic) => self.end_watch(key, &topic),
             Kind::Transaction(tx) => self.unlock(tx.locks),
             _ => {}

@@ -50,6 +50,8 @@ pub(super) struct Op<T> {
     pub(super) due_us: u64,
     /// What does not exist, as the store has answered since the operation came. Only valid for this operation.
     pub(super) absent: Vec<Load>,
+    /// The queues whose rows the store has returned since the operation came.
+    pub(super) confirmed: Vec<QueueId>,
     /// How often it has waited for reads. After a few rounds it takes what is cached, because everything that it needs
     /// may not fit into the cache at once.
     pub(super) rounds: u32,
@@ -134,6 +136,7 @@ impl<T> Operations<T> {
             last_job_before,
             due_us,
             absent: Vec::new(),
+            confirmed: Vec::new(),
             rounds: 0,
             probes: Vec::new(),
         });

@@ -29,6 +29,8 @@ pub(super) enum PartCheck {
     Ready(PartitionSlot, Vec<Option<(u64, i64)>>),
     /// Something is being read, created or written.
     Pending,
+    /// The queue that it demands is gone.
+    QueueGone,
 }
 
 impl<T: Copy> Log<T> {
@@ -41,6 +43,10 @@ impl<T: Copy> Log<T> {
             let part = &push.request.parts[index];
             match self.check_part(key, push.request.tenant, part) {
                 PartCheck::Pending => {}
+                PartCheck::QueueGone => {
+                    push.parts[index] = PartState::Done { number: 0, messages: Vec::new() };
+                    push.left -= 1;
+                }
                 PartCheck::Ready(partition, known) => {
                     let repeats = known.iter().any(Option::is_some);
                     if repeats && !self.is_confirmed(key, partition) {
@@ -56,7 +62,7 @@ impl<T: Copy> Log<T> {
                         push.parts[index] = PartState::Done { number, messages: messages.collect() };
                         push.left -= 1;
                     } else if self.can_plan_writes() {
-                        self.plan_part(key, index, partition, &mut push.request.parts[index].records, known);
+                        self.plan_part(key, index, partition, &mut push.request.parts[index], known);
                         push.parts[index] = PartState::Committing;
                     } else {
                         stalled = true;
@@ -71,11 +77,10 @@ impl<T: Copy> Log<T> {
     }
 
     fn check_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> PartCheck {
-        let Resolution::Found(queue) = self.resolve_queue(key, tenant, &part.queue, true) else {
-            return PartCheck::Pending;
-        };
-        let Resolution::Found(partition) = self.resolve_partition(key, queue, &part.partition, true) else {
-            return PartCheck::Pending;
+        let partition = match self.resolve_part(key, tenant, part) {
+            Resolution::Found(partition) => partition,
+            Resolution::Pending => return PartCheck::Pending,
+            Resolution::Absent => return PartCheck::QueueGone,
         };
         if self.wait_for_segment(key, partition, Format::Records) {
             return PartCheck::Pending;
@@ -175,13 +180,14 @@ impl<T: Copy> Log<T> {
         op: OpKey,
         part: usize,
         key: PartitionSlot,
-        records: &mut Records,
+        PushPart { records, time_max_ms, .. }: &mut PushPart,
         known: Vec<Option<(u64, i64)>>,
     ) {
         let now_us = self.now_us();
         let across_pushes = self.cache.queue_of(key).row.options.dedup_window_s > 0;
         self.begin_append(key, Format::Records);
         self.commits.extend_append(key, |append| {
+            append.add_time(*time_max_ms, now_us);
             let has_ids = records.hashes.iter().any(|&hash| hash != 0);
             let messages = if !has_ids && append.ends.is_empty() {
                 // The common case is a push without ids. The segment takes over its bytes without a copy.
@@ -232,6 +238,17 @@ impl AppendPlan {
             ids: hashbrown::HashMap::new(),
             parts: Vec::new(),
             transactions: SegmentTransactions::after(follows.map_or(partition.visibility(), |sent| sent.visibility)),
+        }
+    }
+
+    /// Notes the [latest timestamp](PushPart::time_max_ms) of a part whose records are about to be added. Beside records
+    /// that have one, those without count with the present time.
+    pub(super) fn add_time(&mut self, time_max_ms: Option<i64>, now_us: i64) {
+        let or_now = |time_ms: Option<i64>| time_ms.unwrap_or(now_us / 1000);
+        if self.ends.is_empty() {
+            self.time_max_ms = time_max_ms;
+        } else if self.time_max_ms.or(time_max_ms).is_some() {
+            self.time_max_ms = Some(or_now(self.time_max_ms).max(or_now(time_max_ms)));
         }
     }
 

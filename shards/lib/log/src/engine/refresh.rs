@@ -231,7 +231,7 @@ impl<T: Copy> Log<T> {
         }
         !groups.is_empty()
             || self.waitlists.any_awaits_creation()
-            || self.waitlists.fetched_partitions().next().is_some()
+            || self.waitlists.awaited_by_fetches().next().is_some()
             || self.topics.watched().next().is_some()
     }
 }

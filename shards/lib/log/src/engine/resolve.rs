@@ -14,6 +14,7 @@ use super::{
 use crate::{
     id::{PartitionId, QueueId},
     options::{QueueOptions, namespace_and_task},
+    request::PushPart,
     segment::Format,
     store::{Create, Load, Work},
 };
@@ -123,6 +124,53 @@ impl<T: Copy> Log<T> {
         }
         self.create_queue(key, tenant, name, QueueOptions::implicit());
         Resolution::Pending
+    }
+
+    /// Finds a queue by name, as the store has had it since the operation came. It is never created.
+    pub(super) fn confirm_queue(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>) -> Resolution<QueueSlot> {
+        let load = Load::Queue { tenant, name: Arc::clone(name) };
+        if self.is_absent(key, &load) {
+            return Resolution::Absent;
+        }
+        let is_confirmed =
+            |queue: &QueueSlot| !self.is_store_shared() || self.ops[key].confirmed.contains(&self.cache[*queue].row.id);
+        if let Some(queue) = self.cache.queue(tenant, name).filter(is_confirmed) {
+            return Resolution::Found(queue);
+        }
+        self.need(key, load);
+        Resolution::Pending
+    }
+
+    /// Finds the queue with this name, if it has this id. It is never created.
+    pub(super) fn resolve_queue_with_id(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        name: &Arc<str>,
+        id: QueueId,
+    ) -> Resolution<QueueSlot> {
+        if let Some(queue) = self.cache.queue(tenant, name).filter(|&queue| self.cache[queue].row.id == id) {
+            return Resolution::Found(queue);
+        }
+        // A cached queue may be one that another broker has replaced with the wanted one.
+        match self.confirm_queue(key, tenant, name) {
+            Resolution::Pending => Resolution::Pending,
+            Resolution::Found(_) | Resolution::Absent => Resolution::Absent,
+        }
+    }
+
+    /// Finds the partition that a part of a push goes to, and creates what is missing. It is only absent if the part
+    /// demands a queue that is gone.
+    pub(super) fn resolve_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> Resolution<PartitionSlot> {
+        let queue = match part.queue_id {
+            Some(id) => self.resolve_queue_with_id(key, tenant, &part.queue, id),
+            None => self.resolve_queue(key, tenant, &part.queue, true),
+        };
+        match queue {
+            Resolution::Found(queue) => self.resolve_partition(key, queue, &part.partition, true),
+            Resolution::Pending => Resolution::Pending,
+            Resolution::Absent => Resolution::Absent,
+        }
     }
 
     /// Creates a queue unless it exists, and makes the operation wait for that. Returns the id that a new queue gets, or

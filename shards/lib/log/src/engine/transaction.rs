@@ -246,6 +246,7 @@ impl<T: Copy> Log<T> {
         for (index, part) in tx.request.pushes.iter().enumerate() {
             match self.check_bundled_part(key, tx, part, is_ready) {
                 PartCheck::Pending => is_ready = false,
+                PartCheck::QueueGone => return Err(Rollback::QueueGone { part: index }),
                 PartCheck::Ready(partition, known) => match known.iter().position(Option::is_some) {
                     None => writes.partitions.push(partition),
                     // The store may have lost the original.
@@ -352,11 +353,10 @@ impl<T: Copy> Log<T> {
     /// Checks one part of a transaction's pushes. With `reserves`, ordinary pushes to the partition wait if this one has
     /// to: only the partition is missing.
     fn check_bundled_part(&mut self, key: OpKey, tx: &TransactionOp, part: &PushPart, reserves: bool) -> PartCheck {
-        let Resolution::Found(queue) = self.resolve_queue(key, tx.tenant(), &part.queue, true) else {
-            return PartCheck::Pending;
-        };
-        let Resolution::Found(partition) = self.resolve_partition(key, queue, &part.partition, true) else {
-            return PartCheck::Pending;
+        let partition = match self.resolve_part(key, tx.tenant(), part) {
+            Resolution::Found(partition) => partition,
+            Resolution::Pending => return PartCheck::Pending,
+            Resolution::Absent => return PartCheck::QueueGone,
         };
         let open = self.bundles.open_append(partition);
         let can_join = open.is_some_and(|open| !tx.alone && !open.is_full() && !open.has_any_id(&part.records));
@@ -389,8 +389,9 @@ impl<T: Copy> Log<T> {
         let now_us = self.now_us();
         let mut plan = self.bundles.take_merged(&partitions);
         tx.results.pushes = vec![PushPartResult { number: 0, messages: Vec::new() }; partitions.len()];
+        let mut places: HashMap<_, _> = plan.appends.iter().map(|append| append.partition).zip(0..).collect();
         for (index, (&partition, part)) in partitions.iter().zip(&tx.request.pushes).enumerate() {
-            let at = plan.appends.iter().position(|append| append.partition == partition).unwrap_or_else(|| {
+            let at = *places.entry(partition).or_insert_with(|| {
                 plan.appends.push(self.begin_bundled_append(partition));
                 plan.appends.len() - 1
             });
@@ -398,6 +399,7 @@ impl<T: Copy> Log<T> {
             let across_pushes = self.cache[row.queue].row.options.dedup_window_s > 0;
             let append = &mut plan.appends[at];
             let first = if across_pushes { 0 } else { append.ends.len() as u32 };
+            append.add_time(part.time_max_ms, now_us);
             let records = 0..part.records.len();
             let messages = records.map(|record| append.take_record(&part.records, record, None, first, now_us));
             let messages = messages.collect();

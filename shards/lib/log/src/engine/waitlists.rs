@@ -4,13 +4,26 @@ use std::mem;
 
 use hashbrown::HashMap;
 
-use super::{operations::OpKey, table::PartitionSlot};
+use super::{
+    operations::OpKey,
+    shrink,
+    table::{PartitionSlot, QueueSlot},
+};
 
 /// How long after a failure of the store a waiting pop is retried, even if nothing reported that the store is back: it
 /// may have been available all along.
 const STORE_RETRY_US: u64 = 1_000_000;
 
-/// Lists of waiting pops and fetches. They may have keys of operations that have ended.
+/// What a fetch waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Awaited {
+    /// Messages in a partition.
+    Messages(PartitionSlot),
+    /// A new partition of a queue, or the queue's deletion.
+    NewPartition(QueueSlot),
+}
+
+/// Lists of waiting pops and fetches. Those of pops may have keys of operations that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Waitlists {
     /// Pops that wait for a queue or a partition that does not exist yet, and discoveries.
@@ -19,8 +32,7 @@ pub(super) struct Waitlists {
     /// at the latest.
     for_store: Vec<OpKey>,
     store_retry_due_us: u64,
-    /// Fetches that wait for messages, by partition.
-    fetches: HashMap<PartitionSlot, Vec<OpKey>>,
+    fetches: HashMap<Awaited, Vec<OpKey>>,
     /// Whether pops are answered without messages, instead of waiting.
     are_pops_paused: bool,
 }
@@ -64,20 +76,32 @@ impl Waitlists {
         mem::take(&mut self.for_store)
     }
 
-    pub(super) fn add_fetch(&mut self, fetch: OpKey, partition: PartitionSlot) {
-        let waiting = self.fetches.entry(partition).or_default();
+    pub(super) fn add_fetch(&mut self, fetch: OpKey, awaited: Awaited) {
+        let waiting = self.fetches.entry(awaited).or_default();
         if !waiting.contains(&fetch) {
             waiting.push(fetch);
         }
     }
 
-    /// The partitions that fetches wait for.
-    pub(super) fn fetched_partitions(&self) -> impl Iterator<Item = PartitionSlot> {
+    /// Removes a fetch from the lists that it was added to.
+    pub(super) fn remove_fetch(&mut self, fetch: OpKey, awaited: &[Awaited]) {
+        for awaited in awaited {
+            let Some(waiting) = self.fetches.get_mut(awaited) else { continue };
+            waiting.retain(|key| *key != fetch);
+            if waiting.is_empty() {
+                self.fetches.remove(awaited);
+            }
+        }
+        shrink::map(&mut self.fetches);
+    }
+
+    /// What fetches wait for.
+    pub(super) fn awaited_by_fetches(&self) -> impl Iterator<Item = Awaited> {
         self.fetches.keys().copied()
     }
 
-    pub(super) fn take_fetches(&mut self, partition: PartitionSlot) -> Vec<OpKey> {
-        self.fetches.remove(&partition).unwrap_or_default()
+    pub(super) fn take_fetches(&mut self, awaited: Awaited) -> Vec<OpKey> {
+        self.fetches.remove(&awaited).unwrap_or_default()
     }
 }
 

@@ -1,12 +1,15 @@
 //! Finds records by their timestamps. The store finds the segment, and this module the record in it.
 //!
-//! A Kafka record has its producer's time. Any other message has the time at which it was stored. The markers of
+//! A Kafka record has its producer's time. So has an envelope whose push has
+//! [said so](crate::request::PushPart::time_max_ms). Any other message has the time at which it was stored. The markers of
 //! transactions are never found. Aborted records are, as in Apache Kafka: a consumer that starts there passes them.
 
-use super::batch::RecordBatch;
+use std::cmp::Reverse;
+
+use super::{batch::RecordBatch, envelope::EnvelopeReader};
 use crate::{
     row::SegmentRow,
-    segment::{Packer, SegmentError},
+    segment::{Format, Packer, Segment, SegmentError},
 };
 
 /// How far a record's timestamp may be ahead of the time at which it is stored, in milliseconds.
@@ -68,6 +71,11 @@ impl TimedSegment {
         let start = base.max(self.log_start);
         let Some(time_max_ms) = self.time_max_ms else { return Ok(Some((start, stamp_us / 1000))) };
         let segment = Packer::default().unpack(&self.row)?;
+        if segment.format() == Format::Records {
+            // The pusher may have named a time that no envelope has. A consumer that starts here then misses nothing.
+            let stand_in = (!self.is_partial()).then_some((start, time_max_ms));
+            return Ok(find_envelope(&segment, start, target).or(stand_in));
+        }
         let batches = || segment.batches_from(start).filter(|batch| !batch.is_control());
         let from_ms = match target {
             TimeTarget::From(from_ms) => from_ms,
@@ -81,6 +89,19 @@ impl TimedSegment {
             None if self.is_partial() || batches().next().is_none() => Ok(None),
             None => Err(SegmentError::Damaged { base, what: "its timestamps differ from its row" }),
         }
+    }
+}
+
+/// Finds the record among a segment's messages from the offset `start` on.
+fn find_envelope(segment: &Segment, start: u64, target: TimeTarget) -> Option<(u64, i64)> {
+    let mut envelopes = EnvelopeReader::default();
+    let mut timed = (start..segment.next()).map(|offset| {
+        let envelope = envelopes.read(segment.record(offset).payload);
+        (offset, envelope.map_or(segment.stamp_us / 1000, |record| record.time_ms))
+    });
+    match target {
+        TimeTarget::From(from_ms) => timed.find(|&(_, time_ms)| time_ms >= from_ms),
+        TimeTarget::Latest => timed.min_by_key(|&(_, time_ms)| Reverse(time_ms)),
     }
 }
 

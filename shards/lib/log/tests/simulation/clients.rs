@@ -463,7 +463,7 @@ impl World {
                 items.push(SentMessage { id, payload });
             }
             sent.push((Arc::clone(&queue), Arc::clone(&partition), items));
-            parts.push(PushPart { queue, partition, records });
+            parts.push(PushPart::new(queue, partition, records));
         }
         (Request::Push(PushRequest { tenant: TENANT, parts }), PendingRequest::Push(sent))
     }
@@ -552,8 +552,14 @@ impl World {
             max_bytes: 100,
         };
         let max_wait_ms = if self.chance(50) { 3000 } else { 0 };
-        let request =
-            FetchRequest { tenant: TENANT, entries: vec![entry], max_bytes: 1000, max_wait_ms, min_bytes: 20 };
+        let request = FetchRequest {
+            tenant: TENANT,
+            entries: vec![entry],
+            max_bytes: 1000,
+            max_wait_ms,
+            min_bytes: 20,
+            ..FetchRequest::default()
+        };
         (Request::Fetch(request), PendingRequest::Other)
     }
 

@@ -167,7 +167,7 @@ impl Node {
         for id in ids {
             records.push(&Record { id: Some(id.as_bytes()), payload: id.as_bytes(), ..Record::default() });
         }
-        let parts = vec![PushPart { queue: "q".into(), partition: partition.into(), records }];
+        let parts = vec![PushPart::new("q".into(), partition.into(), records)];
         self.start(broker, Request::Push(PushRequest { tenant: TENANT, parts }))
     }
 
@@ -553,7 +553,14 @@ fn groups_that_read_old_messages_one_at_a_time_keep_their_segment_cached() {
     let before = node.brokers[0].counters().segments_loaded;
     let offset = ((SEGMENTS - 3) * MESSAGES) as u64;
     let entry = FetchEntry { queue: "q".into(), partition: "p".into(), offset, max_bytes: 1000 };
-    let request = FetchRequest { tenant: TENANT, entries: vec![entry], max_bytes: 1000, max_wait_ms: 0, min_bytes: 1 };
+    let request = FetchRequest {
+        tenant: TENANT,
+        entries: vec![entry],
+        max_bytes: 1000,
+        max_wait_ms: 0,
+        min_bytes: 1,
+        ..FetchRequest::default()
+    };
     assert!(matches!(node.ask(0, Request::Fetch(request)), Answer::Fetched(_)));
     assert_eq!(node.brokers[0].counters().segments_loaded, before, "the newest messages are still cached");
 }
@@ -682,7 +689,14 @@ fn a_fetch_does_not_find_a_queue_that_another_broker_has_deleted() {
     node.push(1, &["a"]);
     node.delete(0);
     let entry = FetchEntry { queue: "q".into(), partition: "p".into(), offset: 0, max_bytes: 1000 };
-    let request = FetchRequest { tenant: TENANT, entries: vec![entry], max_bytes: 1000, max_wait_ms: 0, min_bytes: 1 };
+    let request = FetchRequest {
+        tenant: TENANT,
+        entries: vec![entry],
+        max_bytes: 1000,
+        max_wait_ms: 0,
+        min_bytes: 1,
+        ..FetchRequest::default()
+    };
     let Answer::Fetched(fetched) = node.ask(1, Request::Fetch(request)) else { panic!("a fetch") };
     assert_eq!(fetched[0].error, Some(FetchError::Unknown));
 }
@@ -975,7 +989,7 @@ fn a_refused_name_fails_only_its_own_request() {
         records
     };
     let asked = ["good", "bad", "better"].map(|name| {
-        let parts = vec![PushPart { queue: "q".into(), partition: name.into(), records: records() }];
+        let parts = vec![PushPart::new("q".into(), name.into(), records())];
         node.tokens += 1;
         node.brokers[0].submit(node.tokens, Request::Push(PushRequest { tenant: TENANT, parts }), node.now_us);
         node.tokens

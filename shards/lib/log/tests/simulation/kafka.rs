@@ -184,11 +184,7 @@ impl World {
     fn push(&mut self, broker: usize) {
         let mut records = Records::default();
         records.push(&Record { payload: self.told.len().to_string().as_bytes(), ..Record::default() });
-        let part = PushPart {
-            queue: QUEUE.into(),
-            partition: self.cluster.random.below(PARTITIONS).to_string().into(),
-            records,
-        };
+        let part = PushPart::new(QUEUE.into(), self.cluster.random.below(PARTITIONS).to_string().into(), records);
         self.cluster.submit(broker, Request::Push(PushRequest { tenant: TENANT, parts: vec![part] }));
     }
 
@@ -202,7 +198,14 @@ impl World {
         } else {
             let entries =
                 vec![FetchEntry { queue: QUEUE.into(), partition: index.to_string().into(), offset, max_bytes: 200 }];
-            Request::Fetch(FetchRequest { tenant: TENANT, entries, max_bytes: 200, max_wait_ms: 0, min_bytes: 0 })
+            Request::Fetch(FetchRequest {
+                tenant: TENANT,
+                entries,
+                max_bytes: 200,
+                max_wait_ms: 0,
+                min_bytes: 0,
+                ..FetchRequest::default()
+            })
         };
         let token = self.cluster.submit(broker, request);
         self.reads.insert(token, (index, offset));

@@ -24,7 +24,7 @@ fn redrive(queue: &str, letters: Vec<Uuid>) -> Request {
     for letter in &letters {
         records.push(&Record { payload: format!("{{\"letter\":\"{letter}\"}}").as_bytes(), ..Record::default() });
     }
-    let pushes = vec![PushPart { queue: queue.into(), partition: "p".into(), records }];
+    let pushes = vec![PushPart::new(queue.into(), "p".into(), records)];
     Request::Transaction(Box::new(TransactionRequest { tenant: TENANT, pushes, letters, ..Default::default() }))
 }
 

@@ -88,7 +88,7 @@ impl World {
         for _ in 0..=self.cluster.random.below(5) {
             records.push(&Record { payload: b"1234", ..Record::default() });
         }
-        let parts = vec![PushPart { queue: "q".into(), partition: index.to_string().into(), records }];
+        let parts = vec![PushPart::new("q".into(), index.to_string().into(), records)];
         self.cluster.submit(at, Request::Push(PushRequest { tenant: TENANT, parts }));
     }
 
@@ -107,7 +107,14 @@ impl World {
         } else {
             let entries =
                 vec![FetchEntry { queue: "q".into(), partition: index.to_string().into(), offset, max_bytes: 200 }];
-            Request::Fetch(FetchRequest { tenant: TENANT, entries, max_bytes: 200, max_wait_ms: 0, min_bytes: 0 })
+            Request::Fetch(FetchRequest {
+                tenant: TENANT,
+                entries,
+                max_bytes: 200,
+                max_wait_ms: 0,
+                min_bytes: 0,
+                ..FetchRequest::default()
+            })
         };
         let token = self.cluster.submit(at, request);
         self.reads.insert(token, (self.told[at].clone(), Some((id, offset))));

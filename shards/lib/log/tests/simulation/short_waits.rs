@@ -14,7 +14,14 @@ fn slow_node() -> Node {
 
 fn fetch(offset: u64) -> Request {
     let entries = vec![FetchEntry { queue: "q".into(), partition: "p".into(), offset, max_bytes: 1000 }];
-    Request::Fetch(FetchRequest { tenant: TENANT, entries, max_bytes: 1000, max_wait_ms: 10, min_bytes: 1 })
+    Request::Fetch(FetchRequest {
+        tenant: TENANT,
+        entries,
+        max_bytes: 1000,
+        max_wait_ms: 10,
+        min_bytes: 1,
+        ..FetchRequest::default()
+    })
 }
 
 fn pass(node: &mut Node, ms: u64) {

@@ -93,7 +93,7 @@ impl World {
             let mut records = Records::default();
             let payload = format!("{} {} {}", sent.number, sent.partitions.len(), sent.counters.join(","));
             records.push(&Record { payload: payload.as_bytes(), ..Record::default() });
-            request.pushes.push(PushPart { queue: QUEUE.into(), partition: (*partition).into(), records });
+            request.pushes.push(PushPart::new(QUEUE.into(), (*partition).into(), records));
         }
         if let Some((group, delivery)) = &sent.moved {
             let ack = Ack {

@@ -1,11 +1,11 @@
-//! The body of `configure`: `{"queue": …, "options"?: {…}, "namespace"?, "task"?, "mode"?}`.
+//! The body of `configure`: `{"queue": …, "options"?: {…}, "namespace"?, "task"?, "mode"?}`, and its conditions.
 //!
 //! Without an `options` object, the options are members of the body itself. Unlike in the ephemeral declaration,
 //! unknown options are ignored, as everywhere on the durable routes.
 
 use std::borrow::Cow;
 
-use super::{SECONDS_MAX, queue};
+use super::{Choice, SECONDS_MAX, free_text, queue};
 use crate::{
     body::{
         BodyError, Context,
@@ -34,6 +34,24 @@ pub struct Configure<'a> {
     pub ranked: Option<Given<bool>>,
     /// Whether `kafkaPayload` is `plain` rather than `envelope`.
     pub plain_payloads: Option<Given<bool>>,
+    /// `kafkaConfigs`. Their names and values are not checked yet.
+    pub kafka_configs: KafkaConfigs<'a>,
+    /// What has to hold, or nothing is changed.
+    pub conditions: ConfigureConditions<'a>,
+}
+
+/// Topic configs by name: the values to set, or `None` to remove one.
+pub type KafkaConfigs<'a> = Vec<(Cow<'a, str>, Option<Cow<'a, str>>)>;
+
+/// The conditions of a call to `configure`. With `if_absent`, there is no other one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConfigureConditions<'a> {
+    /// `ifAbsent`: there must be no such queue.
+    pub if_absent: bool,
+    /// `ifQueueId`: the text of the id that the queue must have.
+    pub queue_id: Option<Cow<'a, str>>,
+    /// `ifOptions`: the JSON object with the options that the queue must have.
+    pub options: Option<&'a str>,
 }
 
 /// The value that a call gives for an option.
@@ -80,6 +98,10 @@ pub enum Number {
     RetryDelayMs,
     /// `retentionSinkHoldMaxSeconds`: seconds.
     RetentionSinkHoldMaxS,
+    /// `kafkaWidth`: a number of partitions, which counts if it is higher than before.
+    KafkaWidth,
+    /// `kafkaFirstWidth`: a number of partitions, which counts if the queue has none.
+    KafkaFirstWidth,
 }
 
 /// An option that is true or false.
@@ -109,12 +131,13 @@ enum Range {
 const COUNT: Range = Range::Within(0, SECONDS_MAX, "a whole number from 0 to 2147483647");
 const FROM_1: Range = Range::Within(1, SECONDS_MAX, "a whole number from 1 to 2147483647");
 const BYTES: Range = Range::Within(0, i64::MAX, "a whole number of bytes, or 0 for no limit");
+const WIDTH: Range = Range::Within(1, 100_000, "a whole number from 1 to 100000");
 const SIGNED: Range = Range::Within(-SECONDS_MAX, SECONDS_MAX, "a whole number of at most 2147483647");
 
 /// The longest that a pop may wait for more messages, in milliseconds.
 const MIN_POP_WAIT_MAX_MS: i64 = 60_000;
 
-const NUMBERS: [(&str, Number, Range); 16] = [
+const NUMBERS: [(&str, Number, Range); 18] = [
     ("leaseTime", Number::LeaseS, FROM_1),
     ("retryLimit", Number::RetryLimit, SIGNED),
     ("deliveryLimit", Number::DeliveryLimit, COUNT),
@@ -131,6 +154,8 @@ const NUMBERS: [(&str, Number, Range); 16] = [
     ("maxSize", Number::MaxSize, COUNT),
     ("retryDelay", Number::RetryDelayMs, COUNT),
     ("retentionSinkHoldMaxSeconds", Number::RetentionSinkHoldMaxS, COUNT),
+    ("kafkaWidth", Number::KafkaWidth, WIDTH),
+    ("kafkaFirstWidth", Number::KafkaFirstWidth, WIDTH),
 ];
 
 const SWITCHES: [(&str, Switch); 5] = [
@@ -140,6 +165,9 @@ const SWITCHES: [(&str, Switch); 5] = [
     ("retentionEnabled", Switch::RetentionEnabled),
     ("retentionSinkHold", Switch::RetentionSinkHold),
 ];
+
+/// The most members of `kafkaConfigs`. Kafka has fewer topic configs.
+const KAFKA_CONFIGS_MAX: usize = 64;
 
 /// The most options beside an `options` object that are reported as ignored.
 const TOP_NAMES_MAX: usize = 32;
@@ -152,11 +180,20 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
     fields::body(body, context, |scanner, depth_max| {
         let (mut queue_name, mut replace, mut nested) = (Ok(None), Ok(false), Ok(None));
         let (mut top, mut top_names) = (Options::default(), Vec::<RawString<'_>>::new());
+        let (mut if_absent, mut queue_id, mut if_options) = (Ok(None), Ok(None), Ok(None));
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("queue") {
                 queue_name = queue(scanner, depth_max)?;
             } else if key.is("mode") {
                 replace = MODE.read(scanner, depth_max)?.map(Option::unwrap_or_default);
+            } else if key.is("ifAbsent") {
+                if_absent = fields::boolean(scanner, "ifAbsent", depth_max)?;
+            } else if key.is("ifQueueId") {
+                queue_id = free_text(scanner, "ifQueueId", depth_max)?;
+            } else if key.is("ifOptions") {
+                if_options = fields::part(scanner, "ifOptions", depth_max, |scanner| {
+                    scanner.value(depth_max).map(|span| Ok(scanner.text(span)))
+                })?;
             } else if key.is("options") {
                 nested = fields::part(scanner, "options", depth_max, |scanner| {
                     let mut options = Options::default();
@@ -178,6 +215,14 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
         Ok((|| {
             let queue = required(queue_name, "queue", "a string")?;
             let replace = replace?;
+            let conditions = ConfigureConditions {
+                if_absent: if_absent?.unwrap_or(false),
+                queue_id: queue_id?,
+                options: if_options?,
+            };
+            if conditions.if_absent && (conditions.queue_id.is_some() || conditions.options.is_some()) {
+                return Err(BodyError::Wrong { field: "ifAbsent".into(), expected: "the only condition" });
+            }
             let (namespace, task) = (top.namespace.clone(), top.task.clone());
             let options = nested?.unwrap_or(top);
             Ok(Configure {
@@ -187,6 +232,8 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                 task: options.task.or(task).transpose()?,
                 ranked: options.ranked.transpose()?,
                 plain_payloads: options.plain_payloads.transpose()?,
+                kafka_configs: options.kafka_configs.transpose()?.unwrap_or_default(),
+                conditions,
                 numbers: given_options(options.numbers, &NUMBERS.map(|(_, number, _)| number))?,
                 switches: given_options(options.switches, &SWITCHES.map(|(_, switch)| switch))?,
             })
@@ -194,29 +241,11 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
     })
 }
 
-/// A member that is one of two words.
-struct Choice {
-    field: &'static str,
-    words: [&'static str; 2],
-    expected: &'static str,
-}
-
 const MODE: Choice = Choice { field: "mode", words: ["merge", "replace"], expected: r#""merge" or "replace""# };
 const KAFKA_PARTITIONS: Choice =
     Choice { field: "kafkaPartitions", words: ["numbered", "ranked"], expected: r#""numbered" or "ranked""# };
 const KAFKA_PAYLOAD: Choice =
     Choice { field: "kafkaPayload", words: ["envelope", "plain"], expected: r#""envelope" or "plain""# };
-
-impl Choice {
-    /// Reads whether it is the second word.
-    fn read(&self, scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<bool>, JsonError> {
-        Ok(match fields::string(scanner, || self.field.into(), depth_max)? {
-            Ok(None) => Ok(None),
-            Ok(Some(word)) if self.words.iter().any(|known| word.is(known)) => Ok(Some(word.is(self.words[1]))),
-            _ => Err(BodyError::Wrong { field: self.field.into(), expected: self.expected }),
-        })
-    }
-}
 
 /// The result of reading one option.
 type Read<T> = Result<Given<T>, BodyError>;
@@ -230,6 +259,7 @@ struct Options<'a> {
     switches: [Option<Read<bool>>; SWITCHES.len()],
     ranked: Option<Read<bool>>,
     plain_payloads: Option<Read<bool>>,
+    kafka_configs: Option<Result<KafkaConfigs<'a>, BodyError>>,
 }
 
 /// The options that were given, each with its key; or the first error among them.
@@ -253,6 +283,8 @@ impl<'a> Options<'a> {
             self.ranked = Some(given(KAFKA_PARTITIONS.read(scanner, depth_max)?));
         } else if key.is(KAFKA_PAYLOAD.field) {
             self.plain_payloads = Some(given(KAFKA_PAYLOAD.read(scanner, depth_max)?));
+        } else if key.is("kafkaConfigs") {
+            self.kafka_configs = kafka_configs(scanner, depth_max)?.transpose();
         } else if key.is("namespace") {
             self.namespace = Some(label(scanner, "namespace", depth_max)?);
         } else if key.is("task") {
@@ -266,6 +298,27 @@ impl<'a> Options<'a> {
 
 fn given<T>(member: Member<T>) -> Read<T> {
     member.map(|value| value.map_or(Given::Default, Given::Value))
+}
+
+/// Reads `kafkaConfigs`. Kafka has all values as strings; a number, true or false stands for its text.
+fn kafka_configs<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<KafkaConfigs<'a>>, JsonError> {
+    fields::part(scanner, "kafkaConfigs", depth_max, |scanner| {
+        let (mut configs, mut fault) = (Vec::new(), None);
+        scanner.members(|scanner, name| {
+            let span = scanner.value(depth_max)?;
+            let text = scanner.text(span);
+            if configs.len() == KAFKA_CONFIGS_MAX {
+                fault = Some(BodyError::TooMany { field: "kafkaConfigs", max: KAFKA_CONFIGS_MAX });
+            } else if text.starts_with(['[', '{']) {
+                fault = Some(BodyError::Wrong { field: "each value".into(), expected: "a string, or null" });
+            } else {
+                let value = RawString::of(text).map_or(Cow::Borrowed(text), RawString::decode_lossy);
+                configs.push((name.decode_lossy(), (text != "null").then_some(value)));
+            }
+            Ok(())
+        })?;
+        Ok(fault.map_or(Ok(configs), Err))
+    })
 }
 
 /// Reads a whole number, or a string with its digits.
@@ -403,6 +456,10 @@ mod tests {
             (r#""task":"\u0000""#, "`task` holds a control character"),
             (r#""options":[]"#, "`options` must be an object"),
             (r#""mode":"other""#, "`mode` must be \"merge\" or \"replace\""),
+            (r#""kafkaWidth":0"#, "`kafkaWidth` must be a whole number from 1 to 100000"),
+            (r#""kafkaConfigs":{"a":[]}"#, "in `kafkaConfigs`: `each value` must be a string, or null"),
+            (r#""ifOptions":1"#, "`ifOptions` must be an object"),
+            (r#""ifAbsent":true,"ifQueueId":"id""#, "`ifAbsent` must be the only condition"),
             (r#""mode":1"#, "`mode` must be \"merge\" or \"replace\""),
         ] {
             assert_eq!(message(&format!(r#"{{"queue":"q",{option}}}"#)), expected);

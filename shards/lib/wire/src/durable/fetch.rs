@@ -1,10 +1,14 @@
 //! The body of a fetch: `{"entries": [{"queue", "partition"?, "offset", "maxBytes"?}, …], "maxBytes"?, "maxWaitMs"?,
-//! "minBytes"?}`.
+//! "minBytes"?, "missing"?, "positions"?, "ifQueueIds"?}`.
+//!
+//! Entries may have `atTimestamp` in place of `offset`. A fetch of watermarks has `"watch": {"queue", "since"?}` in place of
+//! `entries`.
 
 use std::borrow::Cow;
 
 use super::push::DEFAULT_PARTITION;
-use super::{queue, text};
+use super::queue_ids::{IF_QUEUE_IDS, QueueIds, queue_ids};
+use super::{Choice, free_text, number_or_word, queue, text};
 use crate::body::fields::{self, Member, Minimum, required};
 use crate::body::{BodyError, Context};
 use crate::json::{JsonError, Scanner};
@@ -22,19 +26,49 @@ const CALL_BYTES: u64 = 8 * 1024 * 1024;
 const CALL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The longest wait, in milliseconds.
-const WAIT_MAX_MS: u64 = 30_000;
+pub const WAIT_MAX_MS: u64 = 30_000;
+
+const MISSING: Choice = Choice { field: "missing", words: ["error", "empty"], expected: r#""error" or "empty""# };
 
 /// What a fetch asks for. Defaults are filled in, and large values are clamped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch<'a> {
-    /// The partitions to read from: 1 to [`FETCH_ENTRIES_MAX`].
+    /// The partitions to read from: 1 to [`FETCH_ENTRIES_MAX`], unless there is a watch. All have an offset, or none.
     pub entries: Vec<FetchEntry<'a>>,
+    /// The queue whose watermarks it asks for, instead of messages.
+    pub watch: Option<FetchWatch<'a>>,
     /// The maximum number of bytes over all entries.
     pub max_bytes: u64,
     /// How long to wait, in milliseconds.
     pub max_wait_ms: u64,
     /// Payload bytes that end the wait.
     pub min_bytes: u64,
+    /// Whether a partition that does not exist is empty, rather than an error.
+    pub missing_is_empty: bool,
+    /// Whether the answer says where to go on, and where the logs end.
+    pub positions: bool,
+    /// The ids that the queues must have.
+    pub queue_ids: QueueIds<'a>,
+}
+
+/// A queue whose watermarks a fetch asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FetchWatch<'a> {
+    /// The queue's name.
+    pub queue: Cow<'a, str>,
+    /// The `tag` of the last answer.
+    pub since: Option<Cow<'a, str>>,
+}
+
+/// What an entry looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchFrom {
+    /// The messages from this offset on.
+    Offset(u64),
+    /// The offset of the first record with this timestamp or a later one, in milliseconds since 1970.
+    Time(i64),
+    /// The offset of the first record with the latest timestamp.
+    LatestTime,
 }
 
 /// A partition to read from.
@@ -44,8 +78,8 @@ pub struct FetchEntry<'a> {
     pub queue: Cow<'a, str>,
     /// The partition's name: `Default` if the entry names none.
     pub partition: Cow<'a, str>,
-    /// The offset to start at.
-    pub offset: u64,
+    /// Where to start.
+    pub from: FetchFrom,
     /// The maximum number of bytes for this entry.
     pub max_bytes: u64,
 }
@@ -58,6 +92,7 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut entries) = (Ok(None), Vec::new());
         let (mut max_bytes, mut max_wait_ms, mut min_bytes) = (Ok(None), Ok(None), Ok(None));
+        let (mut watch, mut missing, mut positions, mut ids) = (Ok(None), Ok(None), Ok(None), Ok(None));
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("entries") {
                 entries.clear();
@@ -73,31 +108,76 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
                 max_wait_ms = fields::integer(scanner, "maxWaitMs", depth_max, Minimum::Zero)?;
             } else if key.is("minBytes") {
                 min_bytes = fields::integer(scanner, "minBytes", depth_max, Minimum::Zero)?;
+            } else if key.is("watch") {
+                watch = fields::part(scanner, "watch", depth_max, |scanner| read_watch(scanner, depth_max))?;
+            } else if key.is(MISSING.field) {
+                missing = MISSING.read(scanner, depth_max)?;
+            } else if key.is("positions") {
+                positions = fields::boolean(scanner, "positions", depth_max)?;
+            } else if key.is(IF_QUEUE_IDS) {
+                ids = queue_ids(scanner, depth_max)?;
             } else {
                 return Ok(false);
             }
             Ok(true)
         })?;
         Ok((|| {
-            required(listed, "entries", "an array of objects")?;
-            if entries.is_empty() {
-                return Err(BodyError::Wrong { field: "entries".into(), expected: "an array of 1 to 1024 objects" });
+            let watch = watch?;
+            if watch.is_none() {
+                required(listed, "entries", "an array of objects")?;
+                check_entries(&entries)?;
+            } else if listed?.is_some() {
+                return Err(BodyError::Wrong {
+                    field: "watch".into(),
+                    expected: "in place of `entries`, not beside them",
+                });
             }
             Ok(Fetch {
                 entries,
+                watch,
                 max_bytes: max_bytes?.unwrap_or(CALL_BYTES).min(CALL_BYTES_MAX),
                 max_wait_ms: max_wait_ms?.unwrap_or(0).min(WAIT_MAX_MS),
                 min_bytes: min_bytes?.unwrap_or(1),
+                missing_is_empty: missing?.unwrap_or(false),
+                positions: positions?.unwrap_or(false),
+                queue_ids: ids?.unwrap_or_default(),
             })
         })())
     })
 }
 
-fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchEntry<'a>, BodyError>, JsonError> {
-    let (mut queue_name, mut partition, mut offset, mut max_bytes) = (Ok(None), Ok(None), Ok(None), Ok(None));
+fn check_entries(entries: &[FetchEntry<'_>]) -> Result<(), BodyError> {
+    let wrong = |expected| Err(BodyError::Wrong { field: "entries".into(), expected });
+    match entries.iter().filter(|entry| matches!(entry.from, FetchFrom::Offset(_))).count() {
+        _ if entries.is_empty() => wrong("an array of 1 to 1024 objects"),
+        offsets if offsets == 0 || offsets == entries.len() => Ok(()),
+        _ => wrong("all with `offset`, or all with `atTimestamp`"),
+    }
+}
+
+fn read_watch<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchWatch<'a>, BodyError>, JsonError> {
+    let (mut queue_name, mut since) = (Ok(None), Ok(None));
     fields::members(scanner, depth_max, |scanner, key| {
         if key.is("queue") {
             queue_name = queue(scanner, depth_max)?;
+        } else if key.is("since") {
+            since = free_text(scanner, "since", depth_max)?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    })?;
+    Ok(required(queue_name, "queue", "a string").and_then(|queue| Ok(FetchWatch { queue, since: since? })))
+}
+
+fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchEntry<'a>, BodyError>, JsonError> {
+    let (mut queue_name, mut partition, mut offset, mut max_bytes) = (Ok(None), Ok(None), Ok(None), Ok(None));
+    let mut time_ms = Ok(None);
+    fields::members(scanner, depth_max, |scanner, key| {
+        if key.is("queue") {
+            queue_name = queue(scanner, depth_max)?;
+        } else if key.is("atTimestamp") {
+            time_ms = number_or_word(scanner, "atTimestamp", depth_max, "max", r#"milliseconds since 1970, or "max""#)?;
         } else if key.is("partition") {
             partition = partition_name(scanner, depth_max)?;
         } else if key.is("offset") {
@@ -113,14 +193,22 @@ fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchEn
         Ok(FetchEntry {
             queue: required(queue_name, "queue", "a string")?,
             partition: partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION)),
-            offset: required(offset, "offset", "a non-negative integer of at most 64 bits")?,
+            from: match (offset?, time_ms?) {
+                (offset, None) => {
+                    FetchFrom::Offset(required(Ok(offset), "offset", "a non-negative integer of at most 64 bits")?)
+                }
+                (None, Some(time_ms)) => time_ms.map_or(FetchFrom::LatestTime, FetchFrom::Time),
+                (Some(_), Some(_)) => {
+                    return Err(BodyError::Wrong { field: "atTimestamp".into(), expected: "in place of `offset`" });
+                }
+            },
             max_bytes: max_bytes?.unwrap_or(ENTRY_BYTES).min(ENTRY_BYTES_MAX),
         })
     })())
 }
 
 /// Reads a partition's name: a string, or a whole number, whose decimal digits are then the name.
-fn partition_name<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Cow<'a, str>>, JsonError> {
+pub(super) fn partition_name<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Cow<'a, str>>, JsonError> {
     if scanner.peek().is_some_and(|byte| byte == b'-' || byte.is_ascii_digit()) {
         let span = scanner.value(depth_max)?;
         let digits = scanner.text(span);
@@ -134,7 +222,7 @@ fn partition_name<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Membe
 
 #[cfg(test)]
 mod tests {
-    use super::{Fetch, FetchEntry, parse_fetch};
+    use super::{Fetch, FetchEntry, FetchFrom, parse_fetch};
 
     #[test]
     fn a_fetch_has_defaults_for_everything_but_queue_and_offset() {
@@ -144,12 +232,16 @@ mod tests {
                 entries: vec![FetchEntry {
                     queue: "q".into(),
                     partition: "Default".into(),
-                    offset: 0,
+                    from: FetchFrom::Offset(0),
                     max_bytes: 1024 * 1024
                 }],
                 max_bytes: 8 * 1024 * 1024,
                 max_wait_ms: 0,
                 min_bytes: 1,
+                watch: None,
+                missing_is_empty: false,
+                positions: false,
+                queue_ids: Vec::new(),
             })
         );
     }
@@ -161,7 +253,7 @@ mod tests {
             {"queue":"q","partition":"","offset":1,"maxBytes":5}]}"#;
         let fetch = parse_fetch(body, 8).expect("a fetch");
         assert_eq!((fetch.max_bytes, fetch.max_wait_ms, fetch.min_bytes), (64 * 1024 * 1024, 30_000, 0));
-        assert_eq!((&*fetch.entries[0].partition, fetch.entries[0].offset), ("7", u64::MAX));
+        assert_eq!((&*fetch.entries[0].partition, fetch.entries[0].from), ("7", FetchFrom::Offset(u64::MAX)));
         assert_eq!(fetch.entries[0].max_bytes, 8 * 1024 * 1024);
         assert_eq!((&*fetch.entries[1].partition, fetch.entries[1].max_bytes), ("", 5));
     }

@@ -14,17 +14,19 @@ mod keys;
 mod lease;
 mod letters;
 mod list;
+mod log_start;
 mod pop;
 mod push;
+mod queue_ids;
 mod trace;
 mod transaction;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, str::FromStr};
 
 pub use ack::{Ack, Acks, parse_ack, parse_ack_batch};
 pub use changed::{CHANGED_ENTRIES_MAX, CHANGED_ROWS_MAX, ChangedEntry, parse_changed};
-pub use configure::{Configure, Given, Number, Switch, parse_configure};
-pub use fetch::{FETCH_ENTRIES_MAX, Fetch, FetchEntry, parse_fetch};
+pub use configure::{Configure, ConfigureConditions, Given, KafkaConfigs, Number, Switch, parse_configure};
+pub use fetch::{FETCH_ENTRIES_MAX, Fetch, FetchEntry, FetchFrom, FetchWatch, WAIT_MAX_MS, parse_fetch};
 pub use groups::{SeekTo, Timestamp, parse_seek, parse_subscription};
 pub use keys::{
     KEY_BYTES_MAX, KeyAction, KeyChange, KeyFault, KeyOp, KeyReason, KeyVerb, Preconditions, Tags, VALUE_BYTES_MAX,
@@ -33,10 +35,12 @@ pub use keys::{
 pub use lease::{EXTEND_DEFAULT_S, parse_extend};
 pub use letters::{LETTER_IDS_MAX, LetterQuery, LetterSelection};
 pub use list::{MessageQuery, PAGE_OFFSET_MAX, PAGE_ROWS_MAX, Page};
+pub use log_start::{LOG_STARTS_MAX, LogStart, LogStarts, PartitionRef, parse_log_starts};
 pub use pop::{PopQuery, Start};
-pub use push::{Item, parse_push};
+pub use push::{Item, Push, parse_push};
+pub use queue_ids::{QUEUE_IDS_MAX, QueueIds};
 pub use trace::{TRACE_BYTES_MAX, TRACE_NAMES_MAX, TraceBody, parse_trace};
-pub use transaction::{LEASES_MAX, Step, Transaction, TransactionFault, TransactionPush, parse_transaction};
+pub use transaction::{LEASES_MAX, STEPS_MAX, Step, Transaction, TransactionFault, TransactionPush, parse_transaction};
 
 use crate::body::BodyError;
 use crate::body::fields::{self, Member};
@@ -74,6 +78,50 @@ fn checked<'a>(
 /// Reads a member that is a queue's name.
 fn queue<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Cow<'a, str>>, JsonError> {
     text(scanner, "queue", depth_max, name::check_queue)
+}
+
+/// Reads a member that is a whole number, or one word, for which it gives `None`.
+fn number_or_word<N: FromStr>(
+    scanner: &mut Scanner<'_>,
+    field: &'static str,
+    depth_max: u32,
+    word: &str,
+    expected: &'static str,
+) -> Result<Member<Option<N>>, JsonError> {
+    let span = scanner.value(depth_max)?;
+    Ok(match scanner.text(span) {
+        "null" => Ok(None),
+        text if RawString::of(text).is_some_and(|text| text.is(word)) => Ok(Some(None)),
+        text => text
+            .parse()
+            .map(|number| Some(Some(number)))
+            .map_err(|_| BodyError::Wrong { field: field.into(), expected }),
+    })
+}
+
+/// Reads `kafkaTimestamp`: milliseconds since 1970, or -1 for a record without a timestamp.
+fn kafka_timestamp(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<i64>, JsonError> {
+    let span = scanner.value(depth_max)?;
+    let wrong = |_| BodyError::Wrong { field: "kafkaTimestamp".into(), expected: "a whole number of milliseconds" };
+    Ok(Some(scanner.text(span)).filter(|text| *text != "null").map(str::parse).transpose().map_err(wrong))
+}
+
+/// A member that is one of two words.
+struct Choice {
+    field: &'static str,
+    words: [&'static str; 2],
+    expected: &'static str,
+}
+
+impl Choice {
+    /// Reads whether it is the second word.
+    fn read(&self, scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<bool>, JsonError> {
+        Ok(match fields::string(scanner, || self.field.into(), depth_max)? {
+            Ok(None) => Ok(None),
+            Ok(Some(word)) if self.words.iter().any(|known| word.is(known)) => Ok(Some(word.is(self.words[1]))),
+            _ => Err(BodyError::Wrong { field: self.field.into(), expected: self.expected }),
+        })
+    }
 }
 
 /// Reads a member that is any string. Half of a surrogate pair becomes U+FFFD.

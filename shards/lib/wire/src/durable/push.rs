@@ -1,8 +1,10 @@
-//! The body of a push: `{"items": [{"queue": …, "payload": …, "partition"?: …, "transactionId"?: …}, …]}`.
+//! The body of a push: `{"items": [{"queue": …, "payload": …, "partition"?: …, "transactionId"?: …}, …],
+//! "ifQueueIds"?: {…}}`.
 
 use std::borrow::Cow;
 
-use super::{ITEMS_MAX, queue, text};
+use super::queue_ids::{IF_QUEUE_IDS, QueueIds, queue_ids};
+use super::{ITEMS_MAX, kafka_timestamp, queue, text};
 use crate::body::fields::{self, required};
 use crate::body::{BodyError, Context, Span};
 use crate::json::{JsonError, Scanner};
@@ -10,6 +12,15 @@ use crate::name;
 
 /// The partition of an item or an entry without a `partition`.
 pub(super) const DEFAULT_PARTITION: &str = "Default";
+
+/// A push, as it was sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Push<'a> {
+    /// The messages, in order.
+    pub items: Vec<Item<'a>>,
+    /// The ids that their queues must have.
+    pub queue_ids: QueueIds<'a>,
+}
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,18 +33,24 @@ pub struct Item<'a> {
     pub transaction_id: Option<Cow<'a, str>>,
     /// Where the payload is in the body.
     pub payload: Span,
+    /// The timestamp in the payload, if that is an envelope, in milliseconds since 1970.
+    pub kafka_time_ms: Option<i64>,
 }
 
-/// Reads the body of a push: its items, in order.
+/// Reads the body of a push.
 ///
 /// A payload may be nested `depth_max` deep; the levels around it do not count.
 ///
 /// # Errors
 /// [`BodyError`]: one invalid item is enough to refuse the whole body.
-pub fn parse_push(body: &[u8], context: impl Context) -> Result<Vec<Item<'_>>, BodyError> {
+pub fn parse_push(body: &[u8], context: impl Context) -> Result<Push<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
-        let (mut listed, mut items) = (Ok(None), Vec::new());
+        let (mut listed, mut items, mut ids) = (Ok(None), Vec::new(), Ok(None));
         fields::members(scanner, depth_max, |scanner, key| {
+            if key.is(IF_QUEUE_IDS) {
+                ids = queue_ids(scanner, depth_max)?;
+                return Ok(true);
+            }
             if !key.is("items") {
                 return Ok(false);
             }
@@ -44,12 +61,15 @@ pub fn parse_push(body: &[u8], context: impl Context) -> Result<Vec<Item<'_>>, B
             })?;
             Ok(true)
         })?;
-        Ok(required(listed, "items", "an array of objects").map(|_| items))
+        Ok(required(listed, "items", "an array of objects")
+            .and(ids)
+            .map(|ids| Push { items, queue_ids: ids.unwrap_or_default() }))
     })
 }
 
 fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>, BodyError>, JsonError> {
     let (mut queue_name, mut partition, mut transaction_id, mut payload) = (Ok(None), Ok(None), Ok(None), None);
+    let mut kafka_time_ms = Ok(None);
     fields::members(scanner, depth_max, |scanner, key| {
         if key.is("queue") {
             queue_name = queue(scanner, depth_max)?;
@@ -59,6 +79,8 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>
             transaction_id = text(scanner, "transactionId", depth_max, name::check_transaction_id)?;
         } else if key.is("partition") {
             partition = text(scanner, "partition", depth_max, name::check_partition)?;
+        } else if key.is("kafkaTimestamp") {
+            kafka_time_ms = kafka_timestamp(scanner, depth_max)?;
         } else {
             return Ok(false);
         }
@@ -70,6 +92,7 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>
             partition: partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION)),
             transaction_id: transaction_id?,
             payload: required(Ok(payload), "payload", "any JSON value")?.into(),
+            kafka_time_ms: kafka_time_ms?,
         })
     })())
 }
@@ -78,7 +101,7 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>
 mod tests {
     use std::ops::Range;
 
-    use super::parse_push;
+    use super::{Push, parse_push};
 
     fn message(body: &str) -> String {
         parse_push(body.as_bytes(), 8).expect_err(body).to_string()
@@ -91,7 +114,7 @@ mod tests {
             r#"{{"x":1,"items":[{{"payload": {payload} ,"queue":"a b/c:\u00e9","traceId":7}},
             {{"transactionId":"","partition":"","payload":null,"queue":"q"}}]}}"#
         );
-        let items = parse_push(body.as_bytes(), 8).expect("a push");
+        let items = parse_push(body.as_bytes(), 8).expect("a push").items;
         assert_eq!(items.len(), 2);
         assert_eq!((&*items[0].queue, &*items[0].partition, &items[0].transaction_id), ("a b/c:é", "Default", &None));
         assert_eq!(&body[Range::from(items[0].payload)], payload);
@@ -102,9 +125,9 @@ mod tests {
     #[test]
     fn null_is_the_default_and_the_last_list_counts() {
         let body = r#"{"items":[{}],"items":[{"queue":"q","payload":1,"partition":null,"transactionId":null}]}"#;
-        let items = parse_push(body.as_bytes(), 8).expect("a push");
+        let items = parse_push(body.as_bytes(), 8).expect("a push").items;
         assert_eq!((&*items[0].partition, &items[0].transaction_id), ("Default", &None));
-        assert_eq!(parse_push(br#"{"items":[]}"#, 8), Ok(Vec::new()));
+        assert_eq!(parse_push(br#"{"items":[]}"#, 8), Ok(Push::default()));
     }
 
     #[test]
@@ -144,7 +167,7 @@ mod tests {
     #[test]
     fn a_push_takes_20_000_items_and_not_one_more() {
         let body = |count| format!(r#"{{"items":[{}]}}"#, vec![r#"{"queue":"q","payload":1}"#; count].join(","));
-        assert_eq!(parse_push(body(20_000).as_bytes(), 8).map(|items| items.len()), Ok(20_000));
+        assert_eq!(parse_push(body(20_000).as_bytes(), 8).map(|push| push.items.len()), Ok(20_000));
         assert_eq!(message(&body(20_001)), "`items` has more than 20000 elements");
     }
 }

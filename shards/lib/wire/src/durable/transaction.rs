@@ -1,4 +1,5 @@
-//! The body of a transaction: `{"operations": [push or ack, …], "requiredLeases"?: […], "kv"?: [operation, …]}`.
+//! The body of a transaction: `{"operations": [push or ack, …], "requiredLeases"?: […], "kv"?: [operation, …],
+//! "ifQueueIds"?: {…}}`.
 
 use std::borrow::Cow;
 
@@ -6,11 +7,15 @@ use super::ack::{self, Ack, read_group};
 use super::conditions::{self, Comparisons, Misnamed};
 use super::keys::{KeyCall, KeyFault, KeyList, KeyOp};
 use super::push::DEFAULT_PARTITION;
-use super::{ITEMS_MAX, checked, free_text, queue, text};
+use super::queue_ids::{IF_QUEUE_IDS, QueueIds, queue_ids};
+use super::{checked, free_text, kafka_timestamp, queue, text};
 use crate::body::fields::{self, Member, required};
 use crate::body::{BodyError, Context};
 use crate::json::{JsonError, RawString, Scanner};
 use crate::name;
+
+/// The maximum number of messages and acks in a transaction.
+pub const STEPS_MAX: usize = 50_000;
 
 /// The maximum number of different leases that a transaction may require.
 pub const LEASES_MAX: usize = 1000;
@@ -21,12 +26,14 @@ const NO_PAYLOAD: &str = "{}";
 /// A transaction, as it was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction<'a> {
-    /// The messages and acks, at most [`ITEMS_MAX`]. Their order is that of the results.
+    /// The messages and acks, at most [`STEPS_MAX`]. Their order is that of the results.
     pub steps: Vec<Step<'a>>,
     /// The ids of the leases that have to be valid, sorted and without repetitions.
     pub leases: Vec<Cow<'a, str>>,
     /// The operations on keys.
     pub keys: Vec<KeyOp<'a>>,
+    /// The ids that the queues of its messages must have.
+    pub queue_ids: QueueIds<'a>,
 }
 
 /// A message or an ack.
@@ -51,6 +58,8 @@ pub struct TransactionPush<'a> {
     pub trace_id: Option<Cow<'a, str>>,
     /// The payload: JSON text.
     pub payload: &'a str,
+    /// The timestamp in the payload, if that is an envelope, in milliseconds since 1970.
+    pub kafka_time_ms: Option<i64>,
 }
 
 /// Why a transaction is refused.
@@ -71,12 +80,12 @@ pub enum TransactionFault {
 pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transaction<'_>, TransactionFault> {
     let (mut transaction, keys) = fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut steps, mut required_leases) = (Ok(None), Vec::new(), Ok(None));
-        let (mut keys, mut timers) = (Ok(None), Ok(()));
+        let (mut keys, mut timers, mut ids) = (Ok(None), Ok(()), Ok(None));
         let (mut misnamed, mut comparisons) = (None, Comparisons::default());
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("operations") {
                 steps.clear();
-                listed = fields::list_of(scanner, "operations", depth_max, ITEMS_MAX, |scanner, index| {
+                listed = fields::list_of(scanner, "operations", depth_max, STEPS_MAX, |scanner, index| {
                     let read = operation(scanner, depth_max, &mut steps)?;
                     Ok(read.map_err(|fault| fault.of_part(format!("operations[{index}]").into())))
                 })?;
@@ -84,6 +93,8 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
                 required_leases = leases(scanner, depth_max)?;
             } else if key.is("kv") {
                 keys = key_list(scanner, depth_max)?;
+            } else if key.is(IF_QUEUE_IDS) {
+                ids = queue_ids(scanner, depth_max)?;
             } else if key.is("timers") {
                 timers = no_timers(scanner, depth_max)?;
             } else {
@@ -103,18 +114,18 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
             if listed.is_none() && keys.is_empty() {
                 return Err(BodyError::Missing { field: "operations".into(), expected: "an array of pushes and acks" });
             }
-            if steps.len() > ITEMS_MAX {
-                return Err(BodyError::TooMany { field: "operations", max: ITEMS_MAX });
+            if steps.len() > STEPS_MAX {
+                return Err(BodyError::TooMany { field: "operations", max: STEPS_MAX });
             }
             let leases = required_leases?.unwrap_or_default();
-            Ok((Transaction { steps, leases, keys: Vec::new() }, keys))
+            Ok((Transaction { steps, leases, keys: Vec::new(), queue_ids: ids?.unwrap_or_default() }, keys))
         })())
     })?;
     transaction.keys = keys.ops(KeyCall::Transaction)?;
     Ok(transaction)
 }
 
-/// Reads an operation and adds its steps. Once there are more than [`ITEMS_MAX`] steps, none is added any more.
+/// Reads an operation and adds its steps. Once there are more than [`STEPS_MAX`] steps, none is added any more.
 fn operation<'a>(
     scanner: &mut Scanner<'a>,
     depth_max: u32,
@@ -129,12 +140,12 @@ fn operation<'a>(
             kind = free_text(scanner, "type", depth_max)?;
         } else if key.is("items") {
             items.clear();
-            listed = fields::list_of(scanner, "items", depth_max, ITEMS_MAX, |scanner, index| {
+            listed = fields::list_of(scanner, "items", depth_max, STEPS_MAX, |scanner, index| {
                 let mut item = Message::default();
                 fields::members(scanner, depth_max, |scanner, key| item.read(scanner, key, depth_max))?;
                 let item = item.push().map_err(|fault| fault.of_part(format!("items[{index}]").into()));
                 Ok(item.map(|item| {
-                    if before + items.len() <= ITEMS_MAX {
+                    if before + items.len() <= STEPS_MAX {
                         items.push(Step::Push(item));
                     }
                 }))
@@ -144,7 +155,8 @@ fn operation<'a>(
         } else if key.is("group") {
             group = read_group(scanner, "group", depth_max)?;
         } else {
-            misplaced = misplaced.or_else(|| ["kv", "requiredLeases"].into_iter().find(|name| key.is(name)));
+            misplaced =
+                misplaced.or_else(|| ["kv", "requiredLeases", IF_QUEUE_IDS].into_iter().find(|name| key.is(name)));
             // A push and an ack both have a transaction id, with different rules.
             return Ok(message.read(scanner, key, depth_max)? || ack.read(scanner, key, depth_max)?);
         }
@@ -169,7 +181,7 @@ fn operation<'a>(
             }
             _ => return Err(BodyError::Wrong { field: "type".into(), expected }),
         };
-        if before <= ITEMS_MAX {
+        if before <= STEPS_MAX {
             steps.push(step);
         }
         Ok(())
@@ -185,6 +197,7 @@ struct Message<'a> {
     payload: Option<&'a str>,
     /// Another name for the payload.
     data: Option<&'a str>,
+    kafka_time_ms: Member<i64>,
 }
 
 impl Default for Message<'_> {
@@ -196,6 +209,7 @@ impl Default for Message<'_> {
             trace_id: None,
             payload: None,
             data: None,
+            kafka_time_ms: Ok(None),
         }
     }
 }
@@ -216,6 +230,8 @@ impl<'a> Message<'a> {
             self.partition = text(scanner, "partition", depth_max, name::check_partition)?;
         } else if key.is("traceId") {
             self.trace_id = json(scanner)?;
+        } else if key.is("kafkaTimestamp") {
+            self.kafka_time_ms = kafka_timestamp(scanner, depth_max)?;
         } else {
             return Ok(false);
         }
@@ -230,6 +246,7 @@ impl<'a> Message<'a> {
             transaction_id: id.filter(|id| !id.is_empty()),
             trace_id: self.trace_id.and_then(RawString::of).map(RawString::decode_lossy),
             payload: self.payload.or(self.data).unwrap_or(NO_PAYLOAD),
+            kafka_time_ms: self.kafka_time_ms?,
         })
     }
 }
@@ -242,8 +259,8 @@ fn leases<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Vec<Co
     }
     let (mut leases, mut faults) = (Vec::new(), Ok(()));
     scanner.elements(|scanner| {
-        if leases.len() == ITEMS_MAX {
-            faults = Err(BodyError::TooMany { field: "requiredLeases", max: ITEMS_MAX });
+        if leases.len() == STEPS_MAX {
+            faults = Err(BodyError::TooMany { field: "requiredLeases", max: STEPS_MAX });
             return scanner.value(depth_max).map(drop);
         }
         match fields::string(scanner, || "requiredLeases".into(), depth_max)? {
@@ -292,7 +309,7 @@ mod tests {
 
     fn push(payload: &str) -> TransactionPush<'_> {
         let (queue, partition) = ("q".into(), "Default".into());
-        TransactionPush { queue, partition, transaction_id: None, trace_id: None, payload }
+        TransactionPush { queue, partition, transaction_id: None, trace_id: None, payload, kafka_time_ms: None }
     }
 
     #[test]
@@ -367,13 +384,13 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_takes_20_000_steps_1000_leases_and_64_operations_on_keys() {
+    fn a_transaction_takes_50_000_steps_1000_leases_and_64_operations_on_keys() {
         let list = |element: &str, count| format!("[{}]", vec![element; count].join(","));
         let items = |count| format!(r#"{{"type":"push","items":{}}}"#, list(r#"{"queue":"q"}"#, count));
-        let body = |last: &str| format!(r#"{{"operations":[{},{}{last}]}}"#, items(10_000), items(10_000));
-        assert_eq!(parse(&body("")).map(|transaction| transaction.steps.len()), Ok(20_000));
+        let body = |last: &str| format!(r#"{{"operations":[{},{}{last}]}}"#, items(25_000), items(25_000));
+        assert_eq!(parse(&body("")).map(|transaction| transaction.steps.len()), Ok(50_000));
         for last in [r#",{"type":"ack"}"#, r#",{"type":"push","queue":"q"}"#, &format!(",{0},{0}", items(9))] {
-            assert_eq!(message(&body(last)), "`operations` has more than 20000 elements");
+            assert_eq!(message(&body(last)), "`operations` has more than 50000 elements");
         }
         let leases = |count| {
             let ids: Vec<String> = (0..count).map(|id| format!(r#""{id}""#)).collect();

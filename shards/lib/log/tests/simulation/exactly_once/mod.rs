@@ -145,7 +145,7 @@ impl World {
             for number in numbers {
                 records.push(&Record { payload: number.to_string().as_bytes(), ..Record::default() });
             }
-            let parts = vec![PushPart { queue: QUEUE.into(), partition: index.to_string().into(), records }];
+            let parts = vec![PushPart::new(QUEUE.into(), index.to_string().into(), records)];
             Request::Push(PushRequest { tenant: TENANT, parts })
         } else {
             let producer = Producer { id: cluster.random.next_u64() >> 2, epoch: 0, sequence: 0 };

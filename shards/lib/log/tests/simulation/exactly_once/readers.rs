@@ -99,7 +99,14 @@ impl Readers {
         let request = if way == Way::Fetch {
             let (partition, max_bytes) = (index.to_string().into(), max_bytes as u64);
             let entries = vec![FetchEntry { queue: QUEUE.into(), partition, offset, max_bytes }];
-            Request::Fetch(FetchRequest { tenant: TENANT, entries, max_bytes, max_wait_ms, min_bytes: 1 })
+            Request::Fetch(FetchRequest {
+                tenant: TENANT,
+                entries,
+                max_bytes,
+                max_wait_ms,
+                min_bytes: 1,
+                ..FetchRequest::default()
+            })
         } else {
             let consumer = ConsumerState { reads_committed: way == Way::Committed, ..ConsumerState::default() };
             let entries = vec![ConsumeEntry { from: partition(index), offset, max_bytes, consumer }];

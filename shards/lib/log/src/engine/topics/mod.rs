@@ -3,11 +3,15 @@
 //! A shard keeps the watermarks of the topics that its clients read, so an idle fetch never reaches the log. It keeps
 //! them up to date with a watch, which is answered with the partitions that have changed since the last one.
 
+mod tags;
+
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::tags::{Digests, Known};
 use super::{
     Log, StepResult,
     operations::{OpKey, Wait},
@@ -31,8 +35,8 @@ const FIRST_RANKED: &str = "Default";
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     views: BTreeMap<QueueSlot, TopicView>,
-    /// The last version that any of them got.
-    version: u64,
+    /// Counts the changes of all of them. A new one begins here, so its versions are above those of any that it replaces.
+    changes: u64,
     /// The reads in flight without which a view is not up to date: of new partitions, and of what may be lost.
     unread: HashMap<Load, QueueSlot>,
 }
@@ -42,6 +46,12 @@ pub(super) struct Topics {
 struct TopicView {
     /// The queue's row, as the watches know it.
     row: QueueRow,
+    /// A random number, by which it knows its own tags.
+    origin: u64,
+    digests: Digests,
+    /// The version that it began with, and that of its last change. Those between them tell nothing about other queues.
+    first_version: u64,
+    version: u64,
     /// The partitions, by the version of their last change.
     heads: BTreeMap<u64, Head>,
     /// That version, by index.
@@ -78,6 +88,19 @@ fn is_ranked(row: &QueueRow) -> bool {
     row.options.topic.indexing == Some(Indexing::Ranked)
 }
 
+impl TopicView {
+    /// What has changed since the version `seen`. `None` if that is nothing that a watch waits for, unless its wait is over.
+    fn update(&self, seen: u64, wait: TopicWait, is_over: bool) -> Option<TopicUpdate> {
+        let mut changed = self.heads.range(seen + 1..).map(|(_, head)| head).peekable();
+        let has_news = self.metadata_version > seen || wait == TopicWait::Watermarks && changed.peek().is_some();
+        (has_news || is_over).then(|| TopicUpdate {
+            row: self.row.clone(),
+            version: self.version,
+            heads: changed.cloned().collect(),
+        })
+    }
+}
+
 impl Topics {
     /// Notes that a read has ended.
     pub(super) fn load_ended(&mut self, load: &Load) {
@@ -94,6 +117,7 @@ impl Topics {
 #[derive(Debug)]
 pub(super) struct TopicOp {
     pub(super) request: TopicRequest,
+    known: Known,
     /// When a watch is answered even if nothing has changed.
     pub(super) until_us: u64,
     refreshed: bool,
@@ -106,6 +130,7 @@ impl TopicOp {
         let is_watch = request.wait != TopicWait::Refresh;
         Self {
             request,
+            known: Known::Version,
             until_us: mono_us + if is_watch { WATCH_US } else { 0 },
             refreshed: is_watch,
             needs_new_partitions: !is_watch,
@@ -156,12 +181,13 @@ impl<T: Copy> Log<T> {
             return StepResult::Pending;
         }
         let view = self.topics.views.get_mut(&queue).expect("just read");
-        let mut changed = view.heads.range(seen + 1..).map(|(_, head)| head).peekable();
-        let has_news = view.metadata_version > seen || wait == TopicWait::Watermarks && changed.peek().is_some();
-        if has_news || op.until_us <= self.mono_us {
-            let update =
-                TopicUpdate { row: view.row.clone(), version: self.topics.version, heads: changed.cloned().collect() };
-            return StepResult::Answer(Answer::Topic(Some(Box::new(update))));
+        let is_over = op.until_us <= self.mono_us;
+        let answer = match op.known {
+            Known::Version => view.update(seen, wait, is_over).map(|update| Answer::Topic(Some(update.into()))),
+            Known::Tag(since) => view.changes(since, wait, is_over).map(Box::new).map(Answer::TopicChanges),
+        };
+        if let Some(answer) = answer {
+            return StepResult::Answer(answer);
         }
         view.watches.push((key, wait));
         self.timers.wake_at(op.until_us, key);
@@ -172,12 +198,17 @@ impl<T: Copy> Log<T> {
     /// Reads all partitions of a queue, unless that is done. Returns whether the operation has to wait.
     fn read_view(&mut self, key: OpKey, queue: QueueSlot) -> bool {
         let view = self.topics.views.entry(queue).or_insert_with(|| {
-            self.topics.version += 1;
+            self.topics.changes += 1;
+            let version = self.topics.changes;
             TopicView {
                 row: self.cache[queue].row.clone(),
+                origin: xxh3_64_with_seed(&version.to_le_bytes(), self.config.seed),
+                digests: Digests::default(),
                 heads: BTreeMap::new(),
                 versions: HashMap::new(),
-                metadata_version: self.topics.version,
+                first_version: version,
+                version,
+                metadata_version: version,
                 next_page: Some(0),
                 ranks: is_ranked(&self.cache[queue].row).then(Ranks::default),
                 watches: Vec::new(),
@@ -243,8 +274,9 @@ impl<T: Copy> Log<T> {
         if is_ranked(row) != is_ranked(&view.row) {
             return self.forget_topic(queue);
         }
-        self.topics.version += 1;
-        (view.row, view.metadata_version) = (row.clone(), self.topics.version);
+        self.topics.changes += 1;
+        view.version += 1;
+        (view.row, view.metadata_version) = (row.clone(), view.version);
         self.wake_watches(queue, |_| true);
     }
 
@@ -268,12 +300,14 @@ impl<T: Copy> Log<T> {
         if view.versions.get(&index).is_some_and(|version| view.heads[version] == head) {
             return;
         }
-        self.topics.version += 1;
-        view.heads.insert(self.topics.version, head);
-        let before = view.versions.insert(index, self.topics.version);
+        self.topics.changes += 1;
+        view.version += 1;
+        view.digests.toggle(&head);
+        view.heads.insert(view.version, head);
+        let before = view.versions.insert(index, view.version);
         match before {
-            Some(version) => drop(view.heads.remove(&version)),
-            None => view.metadata_version = self.topics.version,
+            Some(version) => view.digests.toggle(&view.heads.remove(&version).expect("each version has a head")),
+            None => view.metadata_version = view.version,
         }
         self.wake_watches(row.queue, |wait| before.is_none() || wait == TopicWait::Watermarks);
     }
@@ -331,6 +365,29 @@ impl<T: Copy> Log<T> {
             Some(name) => self.resolve_partition(key, queue, &name, make),
             None => Resolution::Absent,
         }
+    }
+
+    /// Finds a partition by name for a reader that expects it to have no row. If the name is a number, the view tells that, so
+    /// a thousand of them need no read of their own.
+    pub(super) fn resolve_unwritten_partition(
+        &mut self,
+        key: OpKey,
+        queue: QueueSlot,
+        name: &Arc<str>,
+        awaits_new: bool,
+    ) -> Resolution<PartitionSlot> {
+        if let Some(partition) = self.cache.partition(queue, name) {
+            return Resolution::Found(partition);
+        }
+        // A view also has refreshes report the queue's new partitions.
+        if self.read_view(key, queue) || awaits_new && self.await_new_partitions(key, queue) {
+            return Resolution::Pending;
+        }
+        let view = &self.topics.views[&queue];
+        if view.ranks.is_none() && index_of(name).is_some_and(|index| !view.versions.contains_key(&index)) {
+            return Resolution::Absent;
+        }
+        self.resolve_partition(key, queue, name, false)
     }
 
     /// Finds a Kafka partition, and gives it a row if it has none.

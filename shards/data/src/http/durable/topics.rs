@@ -1,0 +1,125 @@
+//! Queues as Kafka's topics: the `view`s of the queue routes, and the `watch` of a fetch. Their answers are the types of
+//! [`queen_log::kafka::topic_json`].
+
+use std::{rc::Rc, sync::Arc};
+
+use queen_log::{
+    kafka::{
+        request::{TopicRow, TopicWait},
+        topic_json::{PartitionSize, PartitionSizes, TopicChanges, TopicJson, TopicList, View},
+        topic_tag::{TaggedTopicRequest, TopicTag},
+    },
+    read::{Read, ReadAnswer},
+    request::{Answer, Request},
+};
+use queen_wire::{
+    durable::{FetchWatch, WAIT_MAX_MS},
+    target::Query,
+};
+use serde::Serialize;
+
+use super::{Plan, queue_ids::parse_optional_id, resources::queue_not_found};
+use crate::{
+    http::{
+        Edge,
+        connection::{Frame, ResponseBuffer, Work},
+        dispatch::{Call, HandlerOutcome},
+        reply::Reply,
+        routes::Route,
+    },
+    shard::error::{ApiError, Code},
+};
+
+/// A request for one topic. If its wait ends early, it is sent again without a wait.
+pub(super) struct TopicPlan(TaggedTopicRequest);
+
+impl Edge {
+    /// GET resources/queues or resources/queues/:queue, with a `view`.
+    pub(super) fn read_view(self: &Rc<Self>, call: &Call<'_>, view: &str) -> Result<HandlerOutcome, ApiError> {
+        let (tenant, query) = (call.tenant, Query::new(call.request.query));
+        let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
+        let invalid = |message| ApiError::new(Code::BadRequest, message);
+        match (call.frame.route, view) {
+            (Route::DurableQueues, "topic") => {
+                let read = Read::Topics { tenant, id: parse_optional_id("id", once("id")?.as_deref())? };
+                self.serve_from_store(call, Request::Read(read), Plan::Topics)
+            }
+            (Route::DurableQueues, _) => Err(invalid("`view` must be `topic`")),
+            (_, "topic") => {
+                let max_wait_ms = once("maxWaitMs")?.map_or(Ok(0), |text| text.parse::<u64>());
+                let max_wait_ms = max_wait_ms.map_err(|_| invalid("`maxWaitMs` must be a whole number from 0 on"))?;
+                let request = TaggedTopicRequest {
+                    tenant,
+                    name: call.durable_queue()?,
+                    since: once("since")?.as_deref().and_then(TopicTag::parse),
+                    wait: TopicWait::Metadata,
+                    max_wait_ms: max_wait_ms.min(WAIT_MAX_MS),
+                };
+                self.serve_topic(call, request, Route::WaitingQueue)
+            }
+            (_, "bytes") => self.partition_sizes(call),
+            _ => Err(invalid("`view` must be `topic` or `bytes`")),
+        }
+    }
+
+    /// POST fetch with a `watch`.
+    pub(super) fn watch_watermarks(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        watch: &FetchWatch<'_>,
+        max_wait_ms: u64,
+    ) -> Result<HandlerOutcome, ApiError> {
+        let (name, since) = (Arc::from(&*watch.queue), watch.since.as_deref().and_then(TopicTag::parse));
+        let request = TaggedTopicRequest { tenant: call.tenant, name, since, wait: TopicWait::Watermarks, max_wait_ms };
+        self.serve_topic(call, request, Route::WaitingFetch)
+    }
+
+    /// `waiting` is the route that a request counts for if it may wait.
+    fn serve_topic(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        request: TaggedTopicRequest,
+        waiting: Route,
+    ) -> Result<HandlerOutcome, ApiError> {
+        if request.max_wait_ms == 0 || request.since.is_none() || self.node.is_stopping() {
+            return Ok(call.pending(self.topic_now(TopicPlan(request))?));
+        }
+        let work = self.ask_store_parked(Request::TaggedTopic(request.clone()), Plan::Topic(TopicPlan(request)))?;
+        Ok(call.waiting(work, waiting))
+    }
+
+    /// Sends a request that does not wait.
+    pub(super) fn topic_now(self: &Rc<Self>, plan: TopicPlan) -> Result<Work, ApiError> {
+        let request = TaggedTopicRequest { max_wait_ms: 0, ..plan.0.clone() };
+        self.ask_store(Request::TaggedTopic(request), Plan::Topic(plan))
+    }
+
+    fn partition_sizes(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+        let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue()?);
+        Ok(call.respond_with(async move {
+            let row = edge.queue_row(tenant, &name, None).await?.ok_or_else(queue_not_found)?;
+            let sizes = match edge.ask_log(Request::Read(Read::PartitionBytes(row.id))).await? {
+                Answer::Read(ReadAnswer::PartitionBytes(sizes)) => sizes,
+                answer => unreachable!("asked for the sizes of partitions, got {answer:?}"),
+            };
+            let sizes =
+                sizes.into_iter().map(|(name, bytes)| PartitionSize { name: name.to_string(), retained_bytes: bytes });
+            let mut body = Vec::new();
+            append(&mut body, &PartitionSizes { view: View::Bytes, partitions: sizes.collect() });
+            Ok(Reply::json(200, body))
+        }))
+    }
+}
+
+pub(super) fn write_list(rows: &[TopicRow], frame: &Frame, out: &mut ResponseBuffer) {
+    let list = TopicList { view: View::Topic, queues: rows.iter().map(TopicJson::from).collect() };
+    out.with_body(frame, 200, |body| append(body, &list));
+}
+
+pub(super) fn write_changes(changes: &TopicChanges, frame: &Frame, out: &mut ResponseBuffer) {
+    out.with_body(frame, 200, |body| append(body, changes));
+}
+
+fn append(body: &mut Vec<u8>, answer: &impl Serialize) {
+    serde_json::to_writer(body, answer).expect("the keys of its maps are strings or numbers");
+}
