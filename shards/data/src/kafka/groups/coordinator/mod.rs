@@ -31,7 +31,7 @@ use super::{
 use crate::kafka::{
     Host, Kafka,
     host::Millis,
-    storage::{Credential, Fenced, GroupWritten, Refusal, Storage},
+    storage::{Credential, Fenced, GroupWritten, Refusal, Staging, Storage},
 };
 
 /// How many transactions have their offsets staged at the same time.
@@ -356,7 +356,12 @@ impl<'k, H: Host> Coordinator<'k, H> {
             let fence = this.fence_for(this.group.members() > 0);
             let offsets = StagedOffsets { group: this.id.clone(), fence, id, serial, offsets };
             let staged = this.unless_fenced(this.kafka.storage().stage_offsets(&this.credential, offsets).await);
-            answer(sender, staged.and_then(|is_staged| is_staged.then_some(GroupAnswer::Done).ok_or(NOT_STAGED)));
+            let result = staged.and_then(|staging| match staging {
+                Staging::Stored => Ok(GroupAnswer::Done),
+                Staging::NotOpen => Err(NOT_STAGED),
+                Staging::TooMany => Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
+            });
+            answer(sender, result);
             staged
         });
         let results: Vec<_> = staging.buffer_unordered(CONCURRENT_STAGES).collect().await;
