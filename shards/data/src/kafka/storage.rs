@@ -6,10 +6,11 @@ use std::{borrow::Cow, collections::HashMap, fmt, net::SocketAddr, ops::Deref, r
 use queen_auth::Roles;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
+use queen_kafka::topic::StoredOffsets;
 use queen_log::{
     id::{PartitionId, QueueId},
     kafka::{
-        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets, TakenGroup, Takeover},
+        groups::{GroupId, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},
         request::{
             BatchOffsets, ConsumeEntry, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow,
             TopicUpdate,
@@ -142,6 +143,14 @@ pub(crate) struct Appended {
     pub(crate) pause_ms: u32,
 }
 
+impl Appended {
+    pub(crate) fn refuse(&mut self, place: usize, refusal: Refusal) {
+        self.results[place] =
+            Err(if refusal.may_have_written() { PartitionError::InDoubt } else { PartitionError::Unavailable });
+        self.refusals.push((place, refusal));
+    }
+}
+
 impl From<PerPartition<BatchOffsets>> for Appended {
     fn from(results: PerPartition<BatchOffsets>) -> Self {
         Self { results, ..Self::default() }
@@ -160,6 +169,17 @@ pub(crate) type TimedOffset = Option<(u64, i64)>;
 /// Nothing is stored, because another coordinator has the group, with this fence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fenced(pub(crate) i64);
+
+/// What has become of the offsets of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Staging {
+    /// They wait for its end.
+    Stored,
+    /// Nothing is stored, because it is not open.
+    NotOpen,
+    /// Its commit has no room for them. It can only be aborted now.
+    TooMany,
+}
 
 /// The write of a group is stored.
 #[derive(Clone, Copy, Debug)]
@@ -194,9 +214,6 @@ pub(crate) trait Storage: 'static {
 
     /// The maximum number of topics that one Metadata request creates.
     const AUTO_CREATIONS_MAX: usize = 10_000;
-
-    /// The maximum number of partitions in a Metadata response with all topics, beside the limit on its size.
-    const LISTED_PARTITIONS_MAX: usize = usize::MAX;
 
     /// The credential of a client where SASL is off. It has dialled `server_name` by TLS.
     fn anonymous(&self, _server_name: Option<&str>) -> Credential {
@@ -347,29 +364,33 @@ pub(crate) trait Storage: 'static {
         credential: &Credential,
         group: GroupId,
         queues: Option<Vec<QueueId>>,
-    ) -> Result<Vec<QueueOffsets>, Refusal>;
+    ) -> Result<Vec<StoredOffsets>, Refusal>;
 
     /// The partitions in which a group has staged offsets. Those that a commit takes from here are in
     /// [`offsets`](Self::offsets) from the same moment on.
     async fn unstable_offsets(&self, credential: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal>;
 
-    /// Stores offsets that wait for the end of their transaction. Returns `false`, and stores nothing, if that is not open.
+    /// Stores offsets that wait for the end of their transaction.
     async fn stage_offsets(
         &self,
         credential: &Credential,
         offsets: StagedOffsets,
-    ) -> Result<Result<bool, Fenced>, Refusal>;
+    ) -> Result<Result<Staging, Fenced>, Refusal>;
 
-    /// Whether a group has a snapshot of its members.
-    async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal>;
+    /// Whether a group has a snapshot of its members. None has, unless storage [keeps them](Self::KEEPS_MEMBERS).
+    async fn has_snapshot(&self, _credential: &Credential, _group: GroupId) -> Result<bool, Refusal> {
+        Ok(false)
+    }
 
     /// The next page after `after` of the groups, of all tenants, that have a snapshot and no live coordinator. With a
     /// name, also those with a snapshot whose last takeover was by that name.
     async fn unattended_groups(
         &self,
-        after: Option<GroupId>,
-        or_taken_by: Option<Arc<str>>,
-    ) -> Result<Vec<GroupId>, Refusal>;
+        _after: Option<GroupId>,
+        _or_taken_by: Option<Arc<str>>,
+    ) -> Result<Vec<GroupId>, Refusal> {
+        Ok(Vec::new())
+    }
 
     /// Fences the previous coordinator of a group, and reads what it has left. No earlier write happens after this.
     async fn take_group(
@@ -378,7 +399,7 @@ pub(crate) trait Storage: 'static {
         takeover: Takeover,
     ) -> Result<Result<TakenGroup, Fenced>, Refusal>;
 
-    /// Writes the presence, the snapshot and the offsets of a group, all or nothing.
+    /// Writes the presence, the snapshot and the offsets of a group. If that is refused, some offsets of many may be stored.
     async fn write_group(
         &self,
         credential: &Credential,

@@ -4,7 +4,12 @@ use std::{fmt, sync::Arc};
 
 use hyper::Uri;
 use queen_fabric::budget::Pool;
-use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use rustls::{
+    ClientConfig, RootCertStore,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
+    crypto::ring,
+    pki_types::ServerName,
+};
 
 use super::{notices::Notices, request::is_token};
 
@@ -56,6 +61,23 @@ impl QueenConfig {
     /// # Errors
     /// See [`QueenConfigError`].
     pub fn new(url: &str, token: Option<&str>, forwards_server_name: bool) -> Result<Self, QueenConfigError> {
+        Self::verifying(system_verifier, url, token, forwards_server_name)
+    }
+
+    /// The same for a child that calls the listener of its own broker, whose certificate need not name that address.
+    ///
+    /// # Errors
+    /// See [`QueenConfigError`].
+    pub fn of_parent(url: &str, token: Option<&str>, forwards_server_name: bool) -> Result<Self, QueenConfigError> {
+        Self::verifying(|| Ok(super::parent::verifier()), url, token, forwards_server_name)
+    }
+
+    fn verifying(
+        verifier: fn() -> Result<Arc<dyn ServerCertVerifier>, QueenConfigError>,
+        url: &str,
+        token: Option<&str>,
+        forwards_server_name: bool,
+    ) -> Result<Self, QueenConfigError> {
         use QueenConfigError::Url;
         let (url, token) = (url.trim().trim_end_matches('/'), token.map(str::trim));
         let uri: Uri = url.parse().map_err(|_| Url("is not a URL"))?;
@@ -86,7 +108,7 @@ impl QueenConfig {
             port,
             authority: authority.to_string(),
             prefix: uri.path().trim_end_matches('/').to_owned(),
-            tls: if is_tls { Some((tls_config()?, name)) } else { None },
+            tls: if is_tls { Some((tls_config(verifier()?), name)) } else { None },
             token: token.map(Into::into),
             forwards_server_name,
             answers: Pool::new(ANSWERS_BYTES_MAX),
@@ -120,19 +142,23 @@ impl QueenConfig {
     }
 }
 
-fn tls_config() -> Result<Arc<ClientConfig>, QueenConfigError> {
+fn system_verifier() -> Result<Arc<dyn ServerCertVerifier>, QueenConfigError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        return Err(QueenConfigError::NoRoots);
-    }
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider())).build();
+    Ok(verifier.map_err(|_| QueenConfigError::NoRoots)?)
+}
+
+fn tls_config(verifier: Arc<dyn ServerCertVerifier>) -> Arc<ClientConfig> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports them")
-        .with_root_certificates(roots)
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Arc::new(config)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod config;
 mod dial;
 mod link;
 mod notices;
+mod parent;
 mod request;
 mod response;
 #[cfg(test)]
@@ -123,7 +124,7 @@ impl Queen {
     /// The refusal that an answer stands for, if its status is one that every caller treats alike.
     pub(super) fn refusal(&self, caller: Caller<'_>, answer: &Answer) -> Option<Refusal> {
         let (status, notices) = (answer.status, &self.config.notices);
-        if !matches!(status, 300..400 | 401 | 403 | 408 | 429 | 500..) {
+        if !matches!(status, 300..=399 | 401 | 403 | 408 | 429 | 500..) {
             notices.has_answered();
             return None;
         }
@@ -132,18 +133,13 @@ impl Queen {
             401 | 403 => return Some(Refusal::new(Cause::Forbidden, sentence)),
             429 => return Some(Refusal::new(Cause::Throttled { pause_ms: answer.pause_ms }, sentence)),
             503 if code.as_deref() == Some("maintenance") => return Some(Refusal::new(Cause::Maintenance, sentence)),
-            300..400 => {
+            300..=399 => {
                 (Cause::Unavailable, format!("QUEEN_URL leads to a redirect ({status}), which is not followed"))
             }
             _ => (Cause::Unavailable, format!("Queen has answered {status}: {sentence}")),
         };
         notices.is_away(&message);
         Some(Refusal::new(cause, message))
-    }
-
-    /// Whether a long poll would start at once. Otherwise it waits for another one to end, so polling is better.
-    pub(super) fn can_wait(&self) -> bool {
-        self.long_polls.has_free()
     }
 
     /// Logs, once in the life of the process, that this Queen lacks a feature.

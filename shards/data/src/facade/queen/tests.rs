@@ -127,7 +127,6 @@ fn long_polls_that_use_all_their_turns_do_not_delay_a_short_call() {
             rt::spawn_local(async move { status(&queen, write().waiting(WAIT_MAX)).await })
         });
         let _waiting = server.request().await;
-        assert!(!queen.can_wait());
         assert_eq!(join(status(&queen, write()), server.answer(OK)).await.0, Ok(200));
     });
 }

@@ -24,10 +24,6 @@ impl Turns {
         Self { free: Cell::new(at_a_time), next_ticket: Cell::new(0), waiting: RefCell::default() }
     }
 
-    pub(super) fn has_free(&self) -> bool {
-        self.free.get() > 0
-    }
-
     pub(super) async fn take(&self) -> Turn<'_> {
         if let Some(free) = self.free.get().checked_sub(1) {
             self.free.set(free);
@@ -76,8 +72,8 @@ mod tests {
         drop((gone, first));
         assert!((&mut last).now_or_never().is_none());
         drop(late);
-        assert!(!turns.has_free());
+        assert_eq!(turns.free.get(), 0);
         drop(last.now_or_never().expect("it was passed on"));
-        assert!(turns.has_free());
+        assert_eq!(turns.free.get(), 1);
     }
 }

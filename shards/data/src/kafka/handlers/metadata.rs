@@ -33,14 +33,10 @@ const PARTITIONS_PER_TURN: usize = 256;
 /// How long a request for all topics waits for the end of a throttle, if no earlier list is known.
 const THROTTLE_WAIT_MAX_MS: u32 = 2000;
 
-pub(super) async fn serve<H: Host>(call: Call<'_, H>, request: Request<'_>) -> Result<Frame, Hangup> {
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Result<Frame, Hangup> {
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
     let mut found = find_topics(call, named, request.allow_auto_topic_creation).await?;
     let width_of = |row: &TopicRow| width(row, call.kafka.config.default_partitions) as usize;
-    if let Found::All(listed) = &mut found {
-        let mut partitions = Room(H::Storage::LISTED_PARTITIONS_MAX);
-        listed.retain(|row| partitions.take(call, width_of(row)));
-    }
     let sizer = MetadataTopics::sizer(call.version);
     let bytes_of = |row: &TopicRow| sizer(row.queue.name.len(), width_of(row));
     let mut room = Room::new(call, sizer(NAME_BYTES_MAX, PARTITIONS_MAX as usize));
@@ -107,7 +103,7 @@ fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> Res
     }
 }
 
-/// The bytes, or the partitions, that a response has left for topics.
+/// The bytes that a response has left for topics.
 pub(super) struct Room(usize);
 
 impl Room {
