@@ -2,6 +2,8 @@
 //!
 //! Each copy has a task that watches the topic in storage. While consumers read the topic, the watch covers its
 //! watermarks too, so a fetch only asks storage for partitions that have something new.
+//!
+//! A tenant's clients share a copy, unless storage [keeps their credentials apart](Storage::SHARES_TOPICS).
 
 use std::{
     cell::{Cell, Ref, RefCell},
@@ -14,7 +16,6 @@ use std::{
 };
 
 use futures_util::future::{Either, select};
-use queen_ids::TenantId;
 use queen_kafka::topic::{DefaultWidth, Topic, TopicRef, check_name};
 use queen_log::{
     kafka::request::TopicUpdate,
@@ -48,13 +49,17 @@ pub(super) enum Freshness {
     Cached,
     /// Its watch keeps the watermarks up to date too, from now on.
     Followed,
-    /// It shows everything that any broker had done when the request came.
+    /// It shows everything that any broker had done when the request came, except perhaps to the watermarks.
     Confirmed,
+    /// That includes the watermarks.
+    Watermarks,
 }
 
 /// The copy of a topic.
 pub(super) struct TopicCopy {
     topic: RefCell<Topic>,
+    /// Stands for the credentials that share it.
+    scope: Credential,
     /// Whether the shard has stopped keeping it up to date.
     is_dropped: Cell<bool>,
     used_ms: Cell<Millis>,
@@ -104,9 +109,9 @@ impl TopicCopy {
         (Arc::clone(&topic.row.queue.name), topic.version)
     }
 
-    fn keys(&self) -> [(TenantId, TopicRef); 2] {
+    fn keys(&self) -> [(Credential, TopicRef); 2] {
         let row = &self.get().row.queue;
-        [TopicRef::Name(Arc::clone(&row.name)), TopicRef::Id(row.id)].map(|topic| (row.tenant, topic))
+        [TopicRef::Name(Arc::clone(&row.name)), TopicRef::Id(row.id)].map(|topic| (self.scope.clone(), topic))
     }
 }
 
@@ -136,7 +141,7 @@ pub(super) struct Topics<H> {
     host: Rc<H>,
     default_width: DefaultWidth,
     first_contact: Rc<FirstContact<H>>,
-    copies: RefCell<HashMap<(TenantId, TopicRef), Rc<TopicCopy>>>,
+    copies: RefCell<HashMap<(Credential, TopicRef), Rc<TopicCopy>>>,
 }
 
 impl<H: Host> Topics<H> {
@@ -169,14 +174,14 @@ impl<H: Host> Topics<H> {
         freshness: Freshness,
     ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let now_ms = self.host.now_ms();
-        let found = match (self.cached(credential.tenant, topic), freshness) {
+        let found = match (self.cached(credential, topic), freshness) {
             (Some(copy), _) if copy.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) => {
                 self.remove(&copy);
-                Box::pin(self.load(credential, topic, None)).await?
+                Box::pin(self.load(credential, topic, None, freshness)).await?
             }
             (Some(copy), Freshness::Cached) => Some(copy),
             (Some(copy), Freshness::Followed) if copy.keep_following(now_ms) => Some(copy),
-            (copy, _) => Box::pin(self.load(credential, topic, copy)).await?,
+            (copy, _) => Box::pin(self.load(credential, topic, copy, freshness)).await?,
         };
         if let Some(copy) = &found {
             copy.used_ms.set(now_ms);
@@ -189,8 +194,12 @@ impl<H: Host> Topics<H> {
         Ok(found)
     }
 
-    fn cached(&self, tenant: TenantId, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
-        self.copies.borrow().get(&(tenant, topic.clone())).cloned()
+    fn scope(credential: &Credential) -> Credential {
+        if H::Storage::SHARES_TOPICS { Credential::on_behalf_of(credential.tenant) } else { credential.clone() }
+    }
+
+    fn cached(&self, credential: &Credential, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
+        self.copies.borrow().get(&(Self::scope(credential), topic.clone())).cloned()
     }
 
     /// Brings a copy up to date, or makes a new one.
@@ -199,11 +208,12 @@ impl<H: Host> Topics<H> {
         credential: &Credential,
         topic: &TopicRef,
         copy: Option<Rc<TopicCopy>>,
+        freshness: Freshness,
     ) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let storage = self.host.storage();
+        let needs_watermarks = matches!(freshness, Freshness::Followed | Freshness::Watermarks);
         if let Some(copy) = copy {
-            let (name, seen) = copy.name_and_version();
-            if copy.apply(storage.topic(credential, name, seen).await?) && !copy.is_dropped.get() {
+            if self.refresh(credential, &copy, needs_watermarks).await? && !copy.is_dropped.get() {
                 return Ok(Some(copy));
             }
             self.remove(&copy);
@@ -215,12 +225,29 @@ impl<H: Host> Topics<H> {
         let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
         let update = self.first_contact.topic(credential, name).await?;
         let copy = update.map(|update| self.insert(credential, update));
-        Ok(copy.filter(|copy| copy.keys().contains(&(credential.tenant, topic.clone()))))
+        let copy = copy.filter(|copy| copy.keys().iter().any(|(_, key)| key == topic));
+        if let Some(copy) = copy.as_ref().filter(|_| needs_watermarks && !H::Storage::TOPICS_HAVE_WATERMARKS)
+            && !self.refresh(credential, copy, true).await?
+        {
+            self.remove(copy);
+            return Ok(None);
+        }
+        Ok(copy)
+    }
+
+    /// Asks storage what has changed. Returns `false` if the topic was deleted.
+    async fn refresh(&self, credential: &Credential, copy: &TopicCopy, with_watermarks: bool) -> Result<bool, Refusal> {
+        let (storage, (name, seen)) = (self.host.storage(), copy.name_and_version());
+        Ok(copy.apply(if with_watermarks {
+            storage.watermarks(credential, name, seen).await?
+        } else {
+            storage.topic(credential, name, seen).await?
+        }))
     }
 
     fn insert(self: &Rc<Self>, credential: &Credential, update: TopicUpdate) -> Rc<TopicCopy> {
         // Another request may have loaded it meanwhile.
-        if let Some(copy) = self.cached(update.row.tenant, &TopicRef::Name(Arc::clone(&update.row.name))) {
+        if let Some(copy) = self.cached(credential, &TopicRef::Name(Arc::clone(&update.row.name))) {
             if copy.apply(Some(update.clone())) {
                 return copy;
             }
@@ -233,6 +260,7 @@ impl<H: Host> Topics<H> {
         let copy = Rc::new(TopicCopy {
             expires_ms: (!is_settled(&update.row.options.topic)).then(|| self.host.now_ms() + UNSETTLED_MS),
             topic: RefCell::new(Topic::new(update, self.default_width)),
+            scope: Self::scope(credential),
             is_dropped: Cell::new(false),
             used_ms: Cell::new(self.host.now_ms()),
             followed_until_ms: Cell::new(0),
@@ -257,8 +285,8 @@ impl<H: Host> Topics<H> {
     }
 
     /// Drops the copy of a queue that has been deleted, if there is one.
-    pub(super) fn forget(&self, row: &QueueRow) {
-        if let Some(copy) = self.cached(row.tenant, &TopicRef::Name(Arc::clone(&row.name))) {
+    pub(super) fn forget(&self, credential: &Credential, row: &QueueRow) {
+        if let Some(copy) = self.cached(credential, &TopicRef::Name(Arc::clone(&row.name))) {
             self.remove(&copy);
         }
     }

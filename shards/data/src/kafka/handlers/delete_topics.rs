@@ -40,6 +40,6 @@ async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow,
     let row = found.map_err(|refusal| call.refused(refusal))?.ok_or_else(|| topic.unknown())?;
     let deleted = call.storage().delete_topic(&call.credential(), row.name.clone()).await;
     let has_deleted = deleted.map_err(|refusal| call.refused(refusal))?;
-    call.kafka.topics.forget(&row);
+    call.kafka.topics.forget(&call.credential(), &row);
     if has_deleted { Ok(row) } else { Err(topic.unknown().into()) }
 }

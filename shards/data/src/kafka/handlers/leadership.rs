@@ -13,7 +13,7 @@ use crate::kafka::topics::Freshness;
 pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs::Request<'a>) -> epochs::Response<'a> {
     let topics = for_each(&request.topics, async |topic| {
         let copy =
-            call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Confirmed).await.map_err(|error| error.code);
+            call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Watermarks).await.map_err(|error| error.code);
         let partitions = topic.partitions.iter().map(|request| {
             let response = epochs::ResponsePartition { partition: request.partition, ..Default::default() };
             match copy.clone().and_then(|copy| end_of_epoch(&copy.get(), request)) {

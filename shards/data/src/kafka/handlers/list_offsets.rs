@@ -22,7 +22,7 @@ const EARLIEST_LOCAL: i64 = -4;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let copies = for_each(&request.topics, async |topic| {
-        call.topic(&TopicRef::Name(topic.name.into()), Freshness::Confirmed).await
+        call.topic(&TopicRef::Name(topic.name.into()), Freshness::Watermarks).await
     })
     .await;
     let mut keys: Vec<_> = request

@@ -1,8 +1,6 @@
 //! The shard's lane to the store role. It carries durable requests, declarations of ephemeral queues, and the switches
 //! and grants of operators.
 
-mod shared_reads;
-
 use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc};
 
 use futures_channel::oneshot::Receiver;
@@ -24,7 +22,7 @@ use queen_log::{
 };
 use queen_runtime as rt;
 
-pub(crate) use self::shared_reads::SharedReads;
+use crate::net::shared_reads::SharedReads;
 use crate::shard::{Shard, error::ApiError};
 
 /// A list that several clients may have.

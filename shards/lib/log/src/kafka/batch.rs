@@ -242,7 +242,7 @@ fn marker_key(decision: Decision) -> [u8; 4] {
 }
 
 /// Sets the base offset of the batch at the start of `batch`, and its leader epoch.
-pub(crate) fn set_base(batch: &mut [u8], base: u64, leader_epoch: i32) {
+pub fn set_base(batch: &mut [u8], base: u64, leader_epoch: i32) {
     set(batch, 0, &base.to_be_bytes());
     set(batch, LEADER_EPOCH_AT, &leader_epoch.to_be_bytes());
 }
@@ -267,6 +267,14 @@ pub struct BatchRecord<'a> {
     pub value: Option<&'a [u8]>,
     /// Its headers.
     pub headers: Headers<'a>,
+}
+
+impl BatchRecord<'_> {
+    /// The size of its key, its value and its headers.
+    #[must_use]
+    pub fn content_bytes(&self) -> usize {
+        self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len) + self.headers.0.len()
+    }
 }
 
 /// The encoded headers of a record. Iterating gives each name with its value.
@@ -334,10 +342,14 @@ impl<'a> BatchWriter<'a> {
 
     /// Adds a record.
     pub fn push(&mut self, record: &BatchRecord<'_>) {
+        self.push_within(record, usize::MAX);
+    }
+
+    /// Adds a record and returns `true`, unless the whole buffer would then have more than `bytes_max`.
+    pub fn push_within(&mut self, record: &BatchRecord<'_>, bytes_max: usize) -> bool {
         if self.count == 0 {
             self.base_time_ms = record.time_ms;
         }
-        self.time_max_ms = self.time_max_ms.max(record.time_ms);
         let fields = &mut self.record;
         fields.clear();
         fields.push(0);
@@ -347,8 +359,15 @@ impl<'a> BatchWriter<'a> {
         put_nullable(fields, record.value);
         put_zigzag(fields, record.headers.count() as i64);
         fields.extend_from_slice(record.headers.0);
+        let before = self.out.len();
         put_nullable(self.out, Some(fields));
+        if self.out.len() > bytes_max {
+            self.out.truncate(before);
+            return false;
+        }
+        self.time_max_ms = self.time_max_ms.max(record.time_ms);
         self.count += 1;
+        true
     }
 
     /// Writes the header. The batch must have a record.

@@ -7,15 +7,22 @@
 //! `k` is the key and `v` the value. Both are always there, and may be null. `h` and `t` are left out if the record has
 //! no headers or no timestamp.
 
-use std::{borrow::Cow, io::Write};
+use std::{borrow::Cow, io::Write, sync::LazyLock};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use base64::{Engine, engine};
 use serde::Deserialize;
 
 use super::batch::{BatchRecord, Headers, NO_TIME, put_nullable};
 
+/// The standard alphabet with padding, by vector instructions where the processor has them.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+static BASE64: LazyLock<engine::Simd> = LazyLock::new(|| engine::Simd::standard(engine::general_purpose::PAD));
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+static BASE64: LazyLock<engine::GeneralPurpose> = LazyLock::new(|| engine::general_purpose::STANDARD);
+
 /// An upper bound for the size of a record's envelope.
-pub(super) fn bytes_max(record: &BatchRecord<'_>) -> usize {
+#[must_use]
+pub fn bytes_max(record: &BatchRecord<'_>) -> usize {
     let base64 = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) / 3 * 4;
     // A byte of a name may become an escape of six.
     let headers: usize = record.headers.map(|(name, value)| 20 + 6 * name.len() + base64(value)).sum();
@@ -23,7 +30,8 @@ pub(super) fn bytes_max(record: &BatchRecord<'_>) -> usize {
 }
 
 /// Appends the envelope of a record.
-pub(super) fn write(out: &mut Vec<u8>, record: &BatchRecord<'_>) {
+#[expect(clippy::missing_panics_doc, reason = "writing to memory cannot fail")]
+pub fn write(out: &mut Vec<u8>, record: &BatchRecord<'_>) {
     let in_memory = "writing to memory cannot fail";
     out.push(b'{');
     for (index, (name, value)) in record.headers.enumerate() {
@@ -47,7 +55,7 @@ fn write_bytes(out: &mut Vec<u8>, member: &[u8], bytes: Option<&[u8]>) {
     let Some(bytes) = bytes else { return out.extend_from_slice(b"null") };
     let start = out.len() + 1;
     out.resize(start + bytes.len().div_ceil(3) * 4 + 1, b'"');
-    STANDARD.encode_slice(bytes, &mut out[start..]).expect("there is room between the quotes");
+    BASE64.encode_slice(bytes, &mut out[start..]).expect("there is room between the quotes");
 }
 
 #[derive(Deserialize)]
@@ -106,7 +114,7 @@ impl EnvelopeReader {
 fn decode<'b>(text: Option<Base64<'_>>, buffer: &'b mut Vec<u8>) -> Result<Option<&'b [u8]>, base64::DecodeError> {
     let Some(Base64(text)) = text else { return Ok(None) };
     buffer.clear();
-    STANDARD.decode_vec(&*text, buffer)?;
+    BASE64.decode_vec(&*text, buffer)?;
     Ok(Some(buffer))
 }
 

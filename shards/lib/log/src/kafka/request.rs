@@ -61,6 +61,10 @@ pub enum PartitionError {
     TransactionBusy,
     /// The transaction has as many partitions as it may.
     TransactionFull,
+    /// The transaction can only be aborted, because its staged records have been dropped.
+    TransactionDoomed,
+    /// The batch is more than storage takes in one call.
+    TooLarge,
     /// The offset is below the log start or above the high watermark.
     OutOfRange,
     /// The partition has a newer leader epoch than the consumer assumes.
@@ -115,6 +119,11 @@ pub struct BatchOffsets {
     pub log_start: u64,
     /// Whether an earlier request has stored it.
     pub is_duplicate: bool,
+}
+
+impl BatchOffsets {
+    /// The base of a batch that has no offset yet. A client sees -1.
+    pub const UNKNOWN_BASE: u64 = u64::MAX;
 }
 
 /// Batches to read. The request does not wait for new ones.

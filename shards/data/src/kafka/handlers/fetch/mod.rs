@@ -116,7 +116,7 @@ async fn gather(
     deadline: Instant,
 ) -> Round {
     // A fetch that does not wait would miss an update that is on its way.
-    let freshness = if Instant::now() < deadline { Freshness::Followed } else { Freshness::Confirmed };
+    let freshness = if Instant::now() < deadline { Freshness::Followed } else { Freshness::Watermarks };
     loop {
         let mut round = Round { reads_committed, ..Round::default() };
         for topic in &set.topics {
@@ -147,7 +147,11 @@ impl Round {
         freshness: Freshness,
     ) {
         let index_max = partitions.iter().map(|partition| partition.request.partition).max();
-        let copy = call.topic_with(topic, index_max, freshness).await.map_err(|error| error.code);
+        let copy = call.topic_with(topic, index_max, freshness).await.map_err(|error| match error.code {
+            // Being throttled is no error. The client is told neither of records nor of watermarks.
+            ErrorCode::NOT_LEADER_OR_FOLLOWER if call.throttle_time_ms() > 0 => ErrorCode::NONE,
+            code => code,
+        });
         let topic = copy.as_ref().map(|copy| copy.get());
         self.results.reserve(partitions.len());
         for partition in partitions {
@@ -189,6 +193,11 @@ impl Round {
             Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
             Err(Refusal { cause: Cause::Maintenance, .. }) => {
                 self.is_withheld = true;
+                return;
+            }
+            Err(refusal @ Refusal { cause: Cause::Throttled { .. }, .. }) => {
+                call.note_throttle(&refusal);
+                self.is_final = true;
                 return;
             }
             Err(refusal) => vec![Err(call.refused(refusal).code); places.len()],
@@ -263,7 +272,7 @@ fn respond(
     }
     let session_id = call.client.with_sessions(|sessions, room| sessions.put_back(set, room));
     let mut fields = Vec::with_capacity(responses.iter().map(|topic| 64 + 48 * topic.partitions.len()).sum());
-    let response = Response { session_id, responses, ..Response::default() };
+    let response = Response { throttle_time_ms: call.throttle_time_ms(), session_id, responses, ..Response::default() };
     let gaps = append_fetch_response(&mut fields, call.version, call.correlation_id, &response);
     let (fields, mut chunks, mut start) = (Bytes::from(fields), Vec::new(), 0);
     for (gap, slices) in gaps.into_iter().zip(records) {
@@ -292,6 +301,7 @@ fn describe(
                 response.records = Records::External(bytes);
             }
         }
+        Err(ErrorCode::NONE) => {}
         Err(code) => {
             call.count_error(*code);
             response.error_code = *code;

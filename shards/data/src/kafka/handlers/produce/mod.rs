@@ -5,7 +5,10 @@ mod transactional;
 
 use std::{
     cell::RefCell,
+    collections::BTreeMap,
     hash::{BuildHasher, RandomState},
+    rc::Rc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -23,6 +26,7 @@ use queen_log::{
     },
     record::Producer,
 };
+use queen_runtime as rt;
 use queen_wire::kafka::{
     ErrorCode,
     produce::{RecordError, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
@@ -32,15 +36,18 @@ use self::{check::Checker, transactional::Transaction};
 use super::{Call, Frame, Hangup, Host, Reply};
 use crate::{
     kafka::{
-        storage::{PerPartition, Refusal, Storage},
+        storage::{Appended, Cause, Refusal, Storage},
         throttle::Booking,
-        topics::Freshness,
+        topics::{Freshness, TopicCopy},
     },
     net::budget::Charge,
 };
 
 /// The memory that it takes to name a bad record in a response.
 const RECORD_ERROR_BYTES: usize = 100;
+
+/// How long batches with `acks=0` are held while storage is throttled. Nobody would send them again.
+const UNACKED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What a connection remembers of its producer.
 #[derive(Default)]
@@ -61,6 +68,7 @@ impl ProducerState {
             code,
             ErrorCode::NOT_ENOUGH_REPLICAS
                 | ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND
+                | ErrorCode::REQUEST_TIMED_OUT
                 | ErrorCode::KAFKA_STORAGE_ERROR
                 | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
                 | ErrorCode::UNKNOWN_TOPIC_ID
@@ -71,9 +79,6 @@ impl ProducerState {
     }
 }
 
-/// What storage says of the batches of a request.
-type Appended = Result<PerPartition<BatchOffsets>, Refusal>;
-
 /// A response in the making, with the batches that have passed their checks.
 #[derive(Default)]
 struct Draft {
@@ -82,6 +87,8 @@ struct Draft {
     /// One for each part.
     origins: Vec<Origin>,
     transaction: Transaction,
+    /// For how much longer the batches may be held while storage is throttled.
+    timeout: Duration,
     /// The number of bad records that the response names, and what they hold of the budget for responses.
     record_errors: usize,
     charges: Vec<Charge>,
@@ -102,7 +109,9 @@ pub(super) async fn serve<'c>(
     request: Request<'_>,
     frame: &Bytes,
 ) -> Result<Reply<'c>, Hangup> {
-    let (mut draft, acks) = (Draft::default(), request.acks);
+    // The answer has to reach the client before its own timer ends.
+    let (acks, timeout) = (request.acks, Duration::from_millis(request.timeout_ms.max(0) as u64 * 9 / 10));
+    let mut draft = Draft { timeout: if acks == 0 { UNACKED_TIMEOUT } else { timeout }, ..Draft::default() };
     // Some clients send an empty id for none.
     let transactional_id = request.transactional_id.filter(|name| !name.is_empty());
     for topic in &request.topic_data {
@@ -146,7 +155,7 @@ impl Draft {
         let topic = TopicRef::new(request.name, request.topic_id);
         let index_max = request.partition_data.iter().map(|partition| partition.index).max();
         let copy = match acks {
-            -1..=1 => call.topic_with(&topic, index_max, Freshness::Cached).await,
+            -1..=1 => self.find_topic(call, &topic, index_max).await,
             _ => Err(KafkaError::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")),
         };
         let mut responses = Vec::with_capacity(request.partition_data.len());
@@ -196,6 +205,35 @@ impl Draft {
         self.response.responses.push(ResponseTopic { name, topic_id, partition_responses: responses });
     }
 
+    /// Finds a topic. If storage is throttled, that is tried again within the timeout.
+    async fn find_topic(
+        &mut self,
+        call: Call<'_, impl Host>,
+        topic: &TopicRef,
+        index_max: Option<i32>,
+    ) -> Result<Rc<TopicCopy>, KafkaError> {
+        loop {
+            let found = call.topic_with(topic, index_max, Freshness::Cached).await;
+            let pause_ms = call.client.throttle.asked_ms.take();
+            let Some(error) =
+                found.as_ref().err().filter(|error| pause_ms > 0 && error.code == ErrorCode::NOT_ENOUGH_REPLICAS)
+            else {
+                return found;
+            };
+            self.note_pause(pause_ms);
+            let pause = Duration::from_millis(pause_ms.into());
+            if pause > self.timeout || call.kafka.host.is_stopping() {
+                return Err(KafkaError { code: ErrorCode::REQUEST_TIMED_OUT, ..error.clone() });
+            }
+            self.timeout -= pause;
+            Box::pin(rt::sleep(pause)).await;
+        }
+    }
+
+    fn note_pause(&mut self, pause_ms: u32) {
+        self.response.throttle_time_ms = self.response.throttle_time_ms.max(pause_ms.cast_signed());
+    }
+
     /// The entries for the bad records of a batch. A few compressed bytes may have thousands, so beyond the first they
     /// are limited for the whole response, and by the node's budget.
     fn name_records(&mut self, call: Call<'_, impl Host>, records: &[(u32, RecordFault)]) -> Vec<RecordError<'static>> {
@@ -219,11 +257,11 @@ impl Draft {
         &mut self,
         call: Call<'_, H>,
         booking: Booking<'_, H>,
-    ) -> Option<impl Future<Output = Appended> + use<H>> {
+    ) -> Option<impl Future<Output = Result<Appended, Refusal>> + use<H>> {
         let (transaction, parts) = (self.transaction.take(), std::mem::take(&mut self.parts));
-        let appended = call.storage().append(&call.credential(), transaction, parts);
+        let appended = call.storage().append(&call.credential(), transaction, parts, self.timeout);
         let appended = appended.map_err(|refusal| self.refuse_all(call, refusal)).ok()?;
-        self.response.throttle_time_ms = booking.confirm() as i32;
+        self.note_pause(booking.confirm() as u32);
         Some(appended)
     }
 
@@ -236,12 +274,14 @@ impl Draft {
     }
 
     /// Fills in what storage has answered.
-    fn complete(&mut self, call: Call<'_, impl Host>, appended: Appended) {
-        let results = match appended {
-            Ok(results) => results,
+    fn complete(&mut self, call: Call<'_, impl Host>, appended: Result<Appended, Refusal>) {
+        let Appended { results, refusals, pause_ms } = match appended {
+            Ok(appended) => appended,
             Err(refusal) => return self.refuse_all(call, refusal),
         };
-        for (origin, result) in self.origins.iter().zip(results) {
+        self.note_pause(pause_ms);
+        let mut refusals: BTreeMap<_, _> = refusals.into_iter().collect();
+        for (place, (origin, result)) in self.origins.iter().zip(results).enumerate() {
             let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
             match result {
                 Ok(BatchOffsets { base, log_start, .. }) => {
@@ -249,12 +289,13 @@ impl Draft {
                     call.kafka.counters.borrow_mut().produced += origin.usage;
                     call.client.producer.settle(origin.sequence, ErrorCode::NONE);
                 }
-                Err(error) => refuse(
-                    call,
-                    response,
-                    origin.sequence,
-                    transactional::explain(call, error, origin.is_transactional),
-                ),
+                Err(error) => {
+                    let error = match refusals.remove(&place) {
+                        Some(refusal) => error_of(refusal, error),
+                        None => transactional::explain(call, error, origin.is_transactional),
+                    };
+                    refuse(call, response, origin.sequence, error);
+                }
             }
         }
     }
@@ -272,6 +313,17 @@ fn refuse(call: Call<'_, impl Host>, response: &mut ResponsePartition<'static>, 
     };
 }
 
+/// The error for a batch that storage has refused, while it may have taken others of the request.
+fn error_of(refusal: Refusal, error: PartitionError) -> KafkaError {
+    let code = match refusal.cause {
+        Cause::Forbidden => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+        // All clients send the batch again for this one.
+        Cause::Throttled { .. } => ErrorCode::REQUEST_TIMED_OUT,
+        Cause::Unavailable | Cause::Unreached | Cause::Maintenance => code_of(error),
+    };
+    KafkaError::new(code, refusal.message)
+}
+
 /// The code for the error of a partition.
 pub(super) fn code_of(error: PartitionError) -> ErrorCode {
     match error {
@@ -279,7 +331,10 @@ pub(super) fn code_of(error: PartitionError) -> ErrorCode {
         PartitionError::OutOfOrder => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         PartitionError::OldEpoch => ErrorCode::INVALID_PRODUCER_EPOCH,
         PartitionError::UnknownTransaction => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
-        PartitionError::NotInTransaction | PartitionError::TransactionFull => ErrorCode::INVALID_TXN_STATE,
+        PartitionError::NotInTransaction | PartitionError::TransactionDoomed | PartitionError::TransactionFull => {
+            ErrorCode::INVALID_TXN_STATE
+        }
+        PartitionError::TooLarge => ErrorCode::MESSAGE_TOO_LARGE,
         PartitionError::OutOfRange => ErrorCode::OFFSET_OUT_OF_RANGE,
         PartitionError::OldLeaderEpoch => ErrorCode::FENCED_LEADER_EPOCH,
         PartitionError::Damaged => ErrorCode::KAFKA_STORAGE_ERROR,

@@ -14,13 +14,16 @@
 //! An empty tail is a snapshot without producers, so a partition without Kafka pays nothing. Version 2 is only written
 //! where there is something to say about transactions. A participation is as it is behind the segment.
 
+mod window;
+
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
 
 use hashbrown::HashMap;
 
+pub use self::window::{Entry, Verdict, Window};
 use super::{
     participation::{LastMarker, Marker, OpenTransaction, Participation, Transaction},
     transactions::{ActiveProducer, Decision, ProducerEpoch, Serial},
@@ -37,9 +40,6 @@ pub const TAILS_MAX: usize = 256;
 
 /// A snapshot of at most this size is written with every segment.
 const SMALL_SNAPSHOT_BYTES: usize = 512;
-
-/// Clients have at most this many batches in flight for a partition.
-const WINDOW_BATCHES: usize = 5;
 
 /// A producer that has been idle for this long is forgotten, as with Kafka's `producer.id.expiration.ms`.
 const EXPIRY_S: u64 = 24 * 3600;
@@ -64,31 +64,6 @@ pub fn is_snapshot(tail: &[u8]) -> bool {
     tail.get(1) != Some(&CHANGES)
 }
 
-/// What a batch is to its partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// The one that its producer has to send next.
-    Next,
-    /// Its producer is not known.
-    UnknownProducer,
-    /// A repetition of the batch at this offset.
-    Duplicate(u64),
-    /// It leaves a gap, or repeats a batch that is older than the window.
-    OutOfOrder,
-    /// The producer has a newer epoch.
-    OldEpoch,
-}
-
-/// A batch in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) producer: Producer,
-    pub(crate) count: u32,
-    pub(crate) base: u64,
-    /// When it was appended, in seconds since 1970 by the store's clock.
-    pub(crate) time_s: u64,
-}
-
 impl Entry {
     fn write(&self, out: &mut Vec<u8>) {
         let Producer { id, epoch, sequence } = self.producer;
@@ -106,8 +81,8 @@ impl Entry {
 /// What is known of a producer: a batch or a marker at least.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Known {
-    /// Its last batches, oldest first. All have its latest epoch.
-    window: VecDeque<Entry>,
+    /// Its sequence goes on after a marker, and begins at 0 in a new epoch.
+    window: Window,
     participation: Option<Box<Participation>>,
 }
 
@@ -121,19 +96,14 @@ impl Known {
     }
 
     fn epoch(&self) -> u16 {
-        let of_batch = self.window.back().map(|last| last.producer.epoch);
+        let of_batch = self.window.last().map(|last| last.producer.epoch);
         of_batch.or_else(|| Some(self.marker()?.epoch)).unwrap_or_default()
     }
 
     /// The offset and the time of its last batch or marker.
     fn last_write(&self) -> (u64, u64) {
-        let batch = self.window.back().map(|last| (last.base, last.time_s));
+        let batch = self.window.last().map(|last| (last.base, last.time_s));
         batch.max(self.marker().map(|marker| (marker.offset, marker.time_s))).unwrap_or_default()
-    }
-
-    /// The sequence number of its next record. It goes on after a marker, and is 0 in a new epoch.
-    fn next_sequence(&self) -> Option<u32> {
-        self.window.back().map(|last| last.producer.sequence.wrapping_add(last.count) & SEQUENCE_MAX)
     }
 }
 
@@ -178,15 +148,7 @@ impl Producers {
     /// Checks a batch of `count` records.
     pub(crate) fn check(&self, producer: Producer, count: u32) -> Verdict {
         let Some(known) = self.known.get(&producer.id) else { return Verdict::UnknownProducer };
-        if let Some(original) = known.window.iter().find(|entry| (entry.producer, entry.count) == (producer, count)) {
-            return Verdict::Duplicate(original.base);
-        }
-        let expected = match producer.epoch.cmp(&known.epoch()) {
-            std::cmp::Ordering::Less => return Verdict::OldEpoch,
-            std::cmp::Ordering::Equal => known.next_sequence().unwrap_or(0),
-            std::cmp::Ordering::Greater => 0,
-        };
-        if producer.sequence == expected { Verdict::Next } else { Verdict::OutOfOrder }
+        known.window.check_in_epoch(known.epoch(), producer, count)
     }
 
     fn participation(&self, id: u64) -> Participation {
@@ -226,7 +188,7 @@ impl Producers {
     pub(crate) fn list(&self) -> Vec<ActiveProducer> {
         let listed = self.known.iter().map(|(&id, known)| ActiveProducer {
             producer: ProducerEpoch { id, epoch: known.epoch() },
-            last_sequence: known.next_sequence().map(|next| next.wrapping_sub(1) & SEQUENCE_MAX),
+            last_sequence: known.window.next_sequence().map(|next| next.wrapping_sub(1) & SEQUENCE_MAX),
             time_s: known.last_write().1,
             open_from: known.open().map(|open| open.first),
         });
@@ -251,7 +213,7 @@ impl Producers {
     pub(crate) fn end(&mut self, marker: Marker, offset: u64, time_s: u64) -> Option<Range<u64>> {
         let Marker { producer: ProducerEpoch { id, epoch }, serial, .. } = marker;
         let known = self.known.entry(id).or_default();
-        let last = known.window.back();
+        let last = known.window.last();
         let records = known.open().zip(last).map(|(open, last)| open.first..last.base + u64::from(last.count));
         let marker = LastMarker { serial, epoch: epoch.max(known.epoch()), offset, time_s };
         self.set_participation(id, Participation { marker: Some(marker), open: None });
@@ -260,12 +222,7 @@ impl Producers {
     }
 
     fn insert(&mut self, entry: Entry) {
-        let window = &mut self.known.entry(entry.producer.id).or_default().window;
-        window.retain(|older| older.producer.epoch == entry.producer.epoch);
-        if window.len() == WINDOW_BATCHES {
-            window.pop_front();
-        }
-        window.push_back(entry);
+        self.known.entry(entry.producer.id).or_default().window.insert(entry);
     }
 
     fn set_participation(&mut self, id: u64, participation: Participation) {
@@ -274,7 +231,7 @@ impl Producers {
             self.open.remove(&before.first);
         }
         self.open.extend(participation.open.map(|open| (open.first, id)));
-        known.window.retain(|entry| participation.marker.is_none_or(|marker| entry.producer.epoch >= marker.epoch));
+        known.window.0.retain(|entry| participation.marker.is_none_or(|marker| entry.producer.epoch >= marker.epoch));
         **known.participation.get_or_insert_default() = participation;
     }
 
@@ -323,7 +280,7 @@ impl Producers {
         }
         let participants = self.known.iter().filter(|(_, known)| known.participation.is_some()).map(|(&id, _)| id);
         let mut tail = self.begin_tail(SNAPSHOT, &participants);
-        self.known.values().flat_map(|known| &known.window).for_each(|entry| entry.write(&mut tail));
+        self.known.values().flat_map(|known| &known.window.0).for_each(|entry| entry.write(&mut tail));
         tail
     }
 

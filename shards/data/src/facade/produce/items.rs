@@ -1,0 +1,97 @@
+//! Turns the records of batches into the items of a push, in one pass.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use queen_log::kafka::{
+    batch::RecordBatch,
+    compression::{Codec, DecodeError},
+    envelope,
+    request::PartitionError,
+};
+use queen_runtime as rt;
+use queen_wire::json::write::{append_string, append_u64};
+
+/// Up to these sizes, plain and compressed batches are converted in some 200 µs. Little may decompress to much.
+const QUICK_PLAIN_BYTES: usize = 384 * 1024;
+const QUICK_COMPRESSED_BYTES: usize = 512;
+
+/// The size of an item without the names and the envelope's key, value and headers.
+const ITEM_BYTES: usize = 96;
+
+/// A batch that has passed its checks, with the names of its queue and its partition.
+#[derive(Clone)]
+pub(super) struct NamedBatch {
+    pub(super) queue: Arc<str>,
+    pub(super) partition: Arc<str>,
+    pub(super) bytes: Bytes,
+}
+
+impl NamedBatch {
+    pub(super) fn batch(&self) -> RecordBatch<'_> {
+        RecordBatch::first(&self.bytes).expect("the handler has checked it")
+    }
+
+    /// The size of its items, if it is not compressed and has no headers.
+    pub(super) fn estimated_bytes(&self) -> usize {
+        let item_bytes = ITEM_BYTES + self.queue.len() + self.partition.len();
+        self.bytes.len() / 3 * 4 + self.batch().count() as usize * item_bytes
+    }
+
+    /// Appends its items to an array, and returns the size of its records. After an error, `out` is as it was.
+    ///
+    /// # Errors
+    /// [`PartitionError::TooLarge`] if `out` would have more than `bytes_max`.
+    pub(super) fn append_items(&self, out: &mut Vec<u8>, bytes_max: usize) -> Result<usize, PartitionError> {
+        let mut head = br#"{"queue":"#.to_vec();
+        append_string(&mut head, &self.queue);
+        head.extend_from_slice(br#","partition":"#);
+        append_string(&mut head, &self.partition);
+        head.extend_from_slice(br#","payload":"#);
+        let (batch, start, mut record_bytes, mut fits) = (self.batch(), out.len(), 0, true);
+        let decoded = batch.for_each_record(|index, record| {
+            fits = fits && out.len() + head.len() + envelope::bytes_max(&record) <= bytes_max;
+            if !fits {
+                return;
+            }
+            if out.last() == Some(&b'}') {
+                out.push(b',');
+            }
+            out.extend_from_slice(&head);
+            envelope::write(out, &record);
+            // For searches by time, Queen only needs the latest of a partition's items.
+            if let (0, Ok(time_ms)) = (index, u64::try_from(batch.time_max_ms())) {
+                out.extend_from_slice(br#","kafkaTimestamp":"#);
+                append_u64(out, time_ms);
+            }
+            out.push(b'}');
+            record_bytes += record.content_bytes();
+        });
+        let error = match decoded {
+            Ok(()) if fits => return Ok(record_bytes),
+            Ok(()) | Err(DecodeError::TooLarge(_)) => PartitionError::TooLarge,
+            Err(_) => PartitionError::Damaged,
+        };
+        out.truncate(start);
+        Err(error)
+    }
+}
+
+/// Runs a conversion of these batches: here if that is quick, else on the executor's helper thread.
+pub(super) async fn convert<T: Send + 'static>(
+    batches: Vec<NamedBatch>,
+    conversion: impl FnOnce(&[NamedBatch]) -> T + Send + 'static,
+) -> T {
+    let (mut plain_bytes, mut compressed_bytes) = (0, 0);
+    for batch in &batches {
+        match batch.batch().codec() {
+            Some(Codec::None) => plain_bytes += batch.estimated_bytes(),
+            _ => compressed_bytes += batch.bytes.len(),
+        }
+    }
+    if plain_bytes <= QUICK_PLAIN_BYTES && compressed_bytes <= QUICK_COMPRESSED_BYTES {
+        conversion(&batches)
+    } else {
+        rt::offload(move || conversion(&batches)).await
+    }
+}
