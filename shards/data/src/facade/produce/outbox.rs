@@ -195,9 +195,6 @@ impl Outbox {
             let index = self.ready.pop_front().expect("just counted");
             let (line, start) = (self.lines.get_mut(&index).expect("it is ready"), load.batches.len());
             while let Some(batch) = line.waiting.pop_front() {
-                if batch.reply.is_canceled() {
-                    continue;
-                }
                 match rules.judge(&batch, &load.batches[start..]) {
                     Judgement::Answer(result) => batch.answer(result.map_err(Failure::Partition)),
                     Judgement::Push if load.has_room_for(&batch, rules.bytes_max) => {

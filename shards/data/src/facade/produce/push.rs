@@ -248,12 +248,14 @@ fn fail(batches: Vec<Batch>, failure: &Failure) {
 fn hold(
     backend: &Backend,
     topic: QueueId,
-    batches: Vec<Batch>,
+    mut batches: Vec<Batch>,
     indexes: &[u32],
     refusal: &Refusal,
     pause_ms: u32,
 ) -> Option<Duration> {
     let (retry_ms, is_stopping) = (backend.shards.now_ms() + u64::from(pause_ms), backend.shards.is_stopping());
+    // Once its connection has broken, the memory of a batch is no longer charged to anybody.
+    batches.retain(|batch| !batch.reply.is_canceled());
     let is_late = |batch: &Batch| is_stopping || batch.is_due_before(retry_ms);
     let is_any_kept = !batches.iter().all(is_late);
     backend.producers.change(topic, |outbox| {
