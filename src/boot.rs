@@ -24,6 +24,7 @@ use queen_fabric::{
 use crate::{
     audit, auth,
     checks::{self, CheckError},
+    child::Binary,
     cli,
     data_dir::{DataDir, DataDirError},
     identity::{self, IdentityError},
@@ -276,7 +277,8 @@ fn check_machine(settings: &Settings) -> Exit {
     let tls = load_tls(settings).err().map(|error| error.to_string());
     let key = auth::verifier(&settings.jwt).err().map(|error| error.to_string());
     let cores = placement(settings).err().map(|error| error.to_string());
-    let faults: Vec<_> = tls.into_iter().chain(key).chain(cores).collect();
+    let child = Binary::find(settings).err().map(|error| error.to_string());
+    let faults: Vec<_> = tls.into_iter().chain(key).chain(cores).chain(child).collect();
     if faults.is_empty() { Exit::Clean } else { refuse(Program::Broker, faults) }
 }
 

@@ -13,12 +13,12 @@ use queen_fabric::{
     placement::{Available, Roles},
 };
 
-pub use self::parent::PARENT_VARIABLE;
+pub use self::parent::{PARENT_URL_VARIABLE, PARENT_VARIABLE};
 use crate::{
     boot::{self, BootError, Exit},
     checks,
     cli::{self, Command},
-    memory::{Limit, fit_to_process},
+    memory::Limit,
     serve,
     settings::{self, Program, Settings},
     signals::{self, Stop},
@@ -88,7 +88,9 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
 
 fn queen_config(settings: &Settings) -> Result<QueenConfig, QueenConfigError> {
     let (url, token) = (settings.facade.effective_url(), settings.facade.token.as_ref());
-    let config = QueenConfig::new(url, token.map(settings::Secret::reveal), settings.kafka.forwards_sni_host)?;
+    let is_parent = settings.facade.is_child && boot::variable(PARENT_URL_VARIABLE).as_deref() == Some(url);
+    let configure = if is_parent { QueenConfig::of_parent } else { QueenConfig::new };
+    let config = configure(url, token.map(settings::Secret::reveal), settings.kafka.forwards_sni_host)?;
     Ok(config.within(Limit::of_this_process(settings).map(|limit| limit.bytes)))
 }
 

@@ -11,6 +11,9 @@ use rustix::{
 /// The variable in which a broker tells its child its own process id.
 pub const PARENT_VARIABLE: &str = "QUEEN_KAFKA_PARENT_PID";
 
+/// The variable in which it repeats `QUEEN_URL`, if that is its own listener.
+pub const PARENT_URL_VARIABLE: &str = "QUEEN_KAFKA_PARENT_URL";
+
 /// Why a child cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ParentError {

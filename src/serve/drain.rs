@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use queen_data::Node;
 use queen_runtime as rt;
 
-use crate::signals::Stop;
+use crate::{child::Stopper, signals::Stop};
 
 /// Turns the signal into the stop of all executors.
 pub(super) struct Drain {
@@ -17,6 +17,8 @@ pub(super) struct Drain {
     pub(super) node: Arc<Node>,
     /// `QUEEN_DRAIN_MS`.
     pub(super) time: Duration,
+    /// A child that has to stop while the broker still serves, to hand its node id back.
+    pub(super) child: Option<Stopper>,
 }
 
 impl Drain {
@@ -31,6 +33,9 @@ impl Drain {
             );
             rt::sleep(self.time).await;
             tracing::info!("drained: no new clients from now on");
+        }
+        if let Some(child) = self.child {
+            child.stop().await;
         }
         self.stop.set();
     }

@@ -11,6 +11,7 @@ use crate::{
     auth::AuthError,
     boot::Exit,
     checks::{self, CheckError},
+    child::ChildError,
 };
 
 /// Why the node could not serve, or stopped serving.
@@ -30,6 +31,8 @@ pub(super) enum ServeError {
     KafkaNodeId(String),
     #[error("QUEEN_KAFKA_NODE_ID: the live facade at {0} has the same id; give each facade its own")]
     FacadeTwin(String),
+    #[error(transparent)]
+    Child(#[from] ChildError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -74,6 +77,7 @@ impl ServeError {
             | Self::MeshPort { .. }
             | Self::OtherPort { .. }
             | Self::Cluster(_)
+            | Self::Child(ChildError::Binary { .. })
             | Self::KafkaNodeId(_)
             | Self::FacadeTwin(_)
             | Self::Rembus(_) => Exit::Configuration,

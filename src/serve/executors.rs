@@ -11,6 +11,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::Poll,
+    thread,
     time::Duration,
 };
 
@@ -118,6 +119,14 @@ pub(super) struct Launcher {
 impl Launcher {
     fn options(&self, cpu: Option<usize>) -> ExecutorOptions {
         ExecutorOptions { cpu, ..self.options }
+    }
+
+    /// Blocks until all data shards listen. Returns `false` if the node stops before that.
+    pub(super) fn wait_until_listening(&self) -> bool {
+        while !self.stop.is_set() && !self.listening.shards_listen() {
+            thread::sleep(Duration::from_millis(1));
+        }
+        !self.stop.is_set()
     }
 
     pub(super) fn data(

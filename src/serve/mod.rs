@@ -45,6 +45,7 @@ use crate::{
     auth::{self, Authentication},
     boot::{self, Exit, Ready},
     checks,
+    child::{Binary, Child},
     jwks::Fetcher,
     settings::{Program, Settings},
     signals::Stop,
@@ -76,6 +77,7 @@ fn finish(program: Program, outcome: Result<(), ServeError>) -> Exit {
 
 fn serve(ready: Ready) -> Result<(), ServeError> {
     let Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop: signalled } = ready;
+    let child_binary = Binary::find(&settings)?;
     let available = Available::of_this_thread().map_err(ServeError::Available)?;
     let cores = &settings.cores;
     let roles = Roles::plan(&available, cores.data.as_ref(), cores.mesh, cores.store)?;
@@ -130,12 +132,15 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         })?;
     tracing::info!("connections: at most {max_connections}, of {} open files", open_files);
 
+    let child = child_binary.map(|binary| Child::new(binary, &settings, reserved.address(), Arc::clone(&node)));
+    let child = child.transpose()?;
     let stop = Stop::default();
     let mut drain = Some(Drain {
         signalled,
         stop: stop.clone(),
         node: Arc::clone(&node),
         time: Duration::from_millis(settings.process.drain_ms),
+        child: child.as_ref().filter(|_| settings.kafka.node_id.is_some()).map(Child::stopper),
     });
     let leave_notice = LeaveNotice::default();
     let listening = Arc::new(ListenCountdown { missing: AtomicUsize::new(shards + 1), address: reserved.address() });
@@ -184,8 +189,12 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         };
         running.push(launcher.data(shard, roles.pin(roles.data[shard]), init, hosted)?);
     }
+    if let Some(child) = child.as_ref().filter(|_| launcher.wait_until_listening()) {
+        child.start();
+    }
     let outcome = join(running);
-    // The ports stay reserved until the last listener is gone.
+    drop(child);
+    // The ports stay reserved until the last listener and the child are gone.
     drop((reserved, mesh_reserved, rembus_reserved, kafka_reserved));
     node.kafka_duplicate().map_or(outcome, |address| Err(ServeError::KafkaNodeId(address.to_string())))
 }

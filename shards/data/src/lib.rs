@@ -57,6 +57,7 @@ pub use queen_rembus::router::Policy as CallPolicy;
 pub use run::run;
 pub use shard::{
     ShardInit,
+    child::{ChildPhase, ChildReport, ChildStatus},
     config::{DataConfig, PinDigest, RembusConfig},
     error::{ApiError, Code},
     node::{AccessConfig, Auth, Cluster, Node, RoleLine},

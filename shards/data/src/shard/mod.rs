@@ -6,6 +6,7 @@
 //! tasks.
 
 pub(crate) mod changes;
+pub(crate) mod child;
 pub(crate) mod claim;
 pub(crate) mod clock;
 pub(crate) mod config;

@@ -16,7 +16,7 @@ use queen_auth::{Authenticator, SharedKeys, Verifier};
 use queen_contracts::store::{StoreEvent, StoreFault};
 use queen_fabric::budget::Pool;
 use queen_ids::QueueKey;
-use queen_kafka::cluster::Address;
+use queen_kafka::registry::Duplicate;
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
@@ -24,6 +24,7 @@ use crate::{
     kafka::KafkaShared,
     net::{budget::UnsentBudget, requests::Turns, tls::Tls},
     shard::{
+        child::ChildReport,
         config::DataConfig,
         grants::TenantPools,
         health::{Health, Phase},
@@ -136,6 +137,8 @@ pub struct Node {
     pub boot_epoch: u64,
     /// When the node started. Its uptime and the engines' clocks count from here.
     pub boot: Instant,
+    /// The state of the facade, if the broker runs it as a child.
+    pub kafka_child: ChildReport,
     pub(crate) memory: Pool,
     pub(crate) queues: Pool,
     pub(crate) parked: Pool,
@@ -201,6 +204,7 @@ impl Node {
             version,
             boot_epoch,
             boot: Instant::now(),
+            kafka_child: ChildReport::default(),
             rembus_ready: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             store_health: StoreHealth::default(),
@@ -236,7 +240,7 @@ impl Node {
     }
 
     /// The address of another broker with this one's Kafka node id, if that has made the node stop.
-    pub fn kafka_duplicate(&self) -> Option<&Address> {
+    pub fn kafka_duplicate(&self) -> Option<&Duplicate> {
         self.kafka.as_ref()?.duplicate.get()
     }
 

@@ -7,6 +7,7 @@ use super::{ENGINE, process, transactions::TransactionReport};
 use crate::{
     http::reply::Reply,
     shard::{
+        child::{ChildPhase, ChildStatus},
         metrics::Observation,
         node::{Node, RoleLine},
     },
@@ -51,11 +52,32 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report, transac
                 member(body, "nodes").number(sum(|shard| shard.kafka.nodes));
             });
         }
+        if let Some(child) = node.kafka_child.latest() {
+            member(body, "kafka").object(|body| append_child(body, &child));
+        }
         member(body, "mesh").object(|body| append_mesh(body, mesh));
         member(body, "shards").array(node.roles.iter().enumerate(), |(index, role), value| {
             value.object(|body| append_role(body, role, shards.get(index).map(|shard| (index, shard))));
         });
     })
+}
+
+/// Appends the state of the facade that the broker runs.
+fn append_child(body: &mut Vec<u8>, child: &ChildStatus) {
+    let (phase, process, backoff) = match child.phase {
+        ChildPhase::Starting => ("starting", None, None),
+        ChildPhase::Running { pid, since } => ("running", Some((pid, since)), None),
+        ChildPhase::Backoff(pause) => ("backoff", None, Some(pause)),
+        ChildPhase::Stopping { pid, since } => ("stopping", Some((pid, since)), None),
+        ChildPhase::Stopped => ("stopped", None, None),
+    };
+    member(body, "mode").plain("embedded");
+    member(body, "phase").plain(phase);
+    member(body, "pid").or_null(process, |value, (pid, _)| value.number(pid.into()));
+    member(body, "restarts").number(child.restarts);
+    member(body, "lastExit").or_null(child.last_exit.as_deref(), Value::text);
+    member(body, "uptimeMs").number(process.map_or(0, |(_, since)| since.elapsed().as_millis() as u64));
+    member(body, "backoffMs").number(backoff.unwrap_or_default().as_millis() as u64);
 }
 
 /// Appends this node's view of the mesh.

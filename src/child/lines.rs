@@ -1,0 +1,145 @@
+//! Cuts what a process writes into clean, short lines, and limits how many of them are logged. It has no clock.
+
+use std::{
+    mem,
+    time::{Duration, Instant},
+};
+
+const LINE_BYTES_MAX: usize = 4096;
+
+const WINDOW: Duration = Duration::from_secs(10);
+const WINDOW_LINES_MAX: u64 = 200;
+
+const ESC: u8 = 0x1b;
+const BEL: u8 = 0x07;
+
+/// Where in a line the next byte is.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Text,
+    /// Behind an `ESC`.
+    Escape,
+    /// In a sequence that ends with its first letter or sign, such as a colour.
+    Sequence,
+    /// In one that has a text of its own, such as a window's title.
+    Command,
+    /// In the part of a line that is cut off.
+    Excess,
+}
+
+/// The line that is being written. It never holds more than [`LINE_BYTES_MAX`].
+#[derive(Default)]
+pub(super) struct Lines {
+    line: Vec<u8>,
+    place: Place,
+}
+
+impl Lines {
+    /// Takes a byte, and returns the line that it completes, unless that is blank. A long line is complete when it is cut.
+    pub(super) fn push(&mut self, byte: u8) -> Option<String> {
+        self.place = match (self.place, byte) {
+            (_, b'\n') => return self.end(Place::Text),
+            (Place::Excess, _) => Place::Excess,
+            (_, ESC) | (Place::Escape, b' '..=b'/') => Place::Escape,
+            (Place::Escape, b'[') => Place::Sequence,
+            (Place::Escape, b']' | b'P' | b'X' | b'^' | b'_') => Place::Command,
+            (Place::Escape, _) | (Place::Sequence, b'@'..=b'~') | (Place::Command, BEL) => Place::Text,
+            (Place::Text, b'\t') => return self.push(b' '),
+            (Place::Text, _) if !byte.is_ascii_control() => {
+                self.line.push(byte);
+                return if self.line.len() < LINE_BYTES_MAX { None } else { self.end(Place::Excess) };
+            }
+            (place, _) => place,
+        };
+        None
+    }
+
+    fn end(&mut self, next: Place) -> Option<String> {
+        self.place = next;
+        let mut line = String::from_utf8_lossy(&self.line).replace(char::is_control, "");
+        self.line.clear();
+        // A byte that is not UTF-8 has become three.
+        line.truncate(line.floor_char_boundary(LINE_BYTES_MAX));
+        (!line.trim().is_empty()).then_some(line)
+    }
+}
+
+/// Counts the lines of a window of time, which begins with its first line.
+#[derive(Default)]
+pub(super) struct Budget {
+    window_end: Option<Instant>,
+    lines: u64,
+}
+
+impl Budget {
+    /// When the window is over, if one has begun. [`close`](Self::close) it then.
+    pub(super) fn window_end(&self) -> Option<Instant> {
+        self.window_end
+    }
+
+    /// Counts a line, and says whether it may be logged.
+    pub(super) fn admits(&mut self, now: Instant) -> bool {
+        self.window_end.get_or_insert(now + WINDOW);
+        self.lines += 1;
+        self.lines <= WINDOW_LINES_MAX
+    }
+
+    /// Ends the window, and returns how many of its lines were not admitted.
+    pub(super) fn close(&mut self) -> u64 {
+        mem::take(self).lines.saturating_sub(WINDOW_LINES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines_of(bytes: &[u8]) -> Vec<String> {
+        let mut lines = Lines::default();
+        bytes.iter().filter_map(|&byte| lines.push(byte)).collect()
+    }
+
+    #[test]
+    fn escape_sequences_and_control_characters_are_removed() {
+        let written = "\x1b[1;31ma\x1b[0m\0\x7f\u{9b}\tb\r\n\n\x1b]0;title\x07c\x1b]8;;link\x1b\\é\x1b(B\x1bcd\n";
+        assert_eq!(lines_of(written.as_bytes()), ["a b", "céd"]);
+    }
+
+    #[test]
+    fn a_sequence_without_an_end_does_not_swallow_the_next_line() {
+        assert_eq!(lines_of(b"a\x1b]0;title\nb\x1b[1\nc\x1b\nd\n"), ["a", "b", "c", "d"]);
+    }
+
+    #[test]
+    fn a_long_line_is_cut_without_waiting_for_its_end() {
+        let long = "x".repeat(3 * LINE_BYTES_MAX);
+        assert_eq!(lines_of(long.as_bytes()), [&long[..LINE_BYTES_MAX]]);
+        assert_eq!(lines_of(format!("{long}\nnext\n").as_bytes()), [&long[..LINE_BYTES_MAX], "next"]);
+    }
+
+    #[test]
+    fn any_bytes_give_short_lines_without_control_characters() {
+        let mut random = 1_u32;
+        let mut byte = || {
+            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            random.to_be_bytes()[0]
+        };
+        let mut bytes: Vec<u8> = (0..100_000).map(|_| byte()).collect();
+        bytes.push(b'\n');
+        bytes.extend([0xff; LINE_BYTES_MAX]);
+        let lines = lines_of(&bytes);
+        assert!(lines.len() > 100);
+        assert!(lines.iter().all(|line| line.len() <= LINE_BYTES_MAX && !line.contains(char::is_control)));
+    }
+
+    #[test]
+    fn a_window_admits_two_hundred_lines_and_counts_the_rest() {
+        let (mut budget, start) = (Budget::default(), Instant::now());
+        let admitted = (0..207).filter(|&line| budget.admits(start + Duration::from_millis(line))).count();
+        assert_eq!((admitted, budget.window_end()), (200, Some(start + Duration::from_secs(10))));
+        assert_eq!((budget.close(), budget.window_end()), (7, None));
+        assert!(budget.admits(start + WINDOW));
+        assert_eq!(budget.close(), 0);
+    }
+}
