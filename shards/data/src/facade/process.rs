@@ -14,6 +14,7 @@ use queen_kafka::registry::Duplicate;
 use super::{
     FacadeConfig,
     shards::{Handover, Shards},
+    transactions::StagingBudget,
 };
 use crate::{kafka::KafkaShared, net::budget::UnsentBudget};
 
@@ -26,6 +27,7 @@ pub struct Facade {
     /// The budget for requests, and for what is made from them.
     pub(super) buffered: Pool,
     pub(super) unsent: UnsentBudget,
+    pub(super) staging: StagingBudget,
     is_stopping: AtomicBool,
     /// The executors that have connections, or may still get some.
     serving: AtomicUsize,
@@ -46,6 +48,7 @@ impl Facade {
             kafka: KafkaShared::new(&config.kafka),
             buffered: Pool::new(config.max_buffered_bytes),
             unsent: UnsentBudget::new(config.max_unsent_bytes),
+            staging: StagingBudget::new(config.staging),
             is_stopping: AtomicBool::new(false),
             serving: AtomicUsize::new(executors),
             config: Arc::new(config),

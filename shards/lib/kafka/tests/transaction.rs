@@ -287,6 +287,8 @@ fn a_refusal_has_a_code_that_the_version_of_the_request_knows() {
         (GroupNotAdded, Api::TxnOffsetCommit, 4, 120),
         (TooManyGroups, Api::AddOffsetsToTxn, 3, 28),
         (NotOpen, Api::EndTxn, 5, 48),
+        (Doomed, Api::EndTxn, 3, 59),
+        (Doomed, Api::EndTxn, 4, 120),
         (UnknownProducer, Api::EndTxn, 0, 49),
         (TooManyOpen, Api::AddPartitionsToTxn, 3, 51),
         (Busy, Api::TxnOffsetCommit, 3, 14),
@@ -333,6 +335,17 @@ fn an_abort_of_the_second_protocol_ends_a_transaction_that_a_batch_begins_meanwh
     f.row().begin();
     let next = abort.advance(TransactionAnswer::Row(f.row));
     assert!(matches!(next, Next::Ask(TransactionRequest::Write(write)) if write.row.state == Ending(Abort)));
+}
+
+#[test]
+fn a_doomed_transaction_takes_offsets_and_its_commit_is_only_refused_by_storage() {
+    let (mut f, producer) = Fixture::open(0);
+    let doomed = TransactionAnswer::Doomed(f.row().clone());
+    let mut check = exchange(TransactionCall::CheckGroup(producer, "forgotten".into()));
+    assert!(matches!(check.advance(doomed.clone()), Next::Done(Ok(_))));
+    let mut commit = exchange(end(producer, Commit, V1));
+    assert!(matches!(commit.advance(doomed.clone()), Next::Ask(TransactionRequest::Write(_))));
+    assert!(matches!(commit.advance(doomed), Next::Done(Err(Doomed))));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use queen_wire::kafka::ErrorCode;
 use super::{Call, Host};
 use crate::kafka::{
     groups::UNAVAILABLE,
-    storage::Storage,
+    storage::{Cause, Storage},
     topics::{Freshness, TopicCopy},
 };
 
@@ -33,8 +33,14 @@ const REFUSED: &str = "refused a transactional Kafka producer";
 impl<H: Host> Call<'_, H> {
     /// Checks that the store may have transactions.
     pub(super) async fn check_transactions_are_on(self) -> Result<(), KafkaError> {
-        if self.storage().has_transactions(&self.credential()).await.map_err(|refusal| self.refused(refusal))? {
-            return Ok(());
+        match self.storage().has_transactions(&self.credential()).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(refusal) if refusal.cause == Cause::Forbidden => {
+                self.warn(REFUSED, &refusal.message);
+                return Err(KafkaError::new(FORBIDDEN, refusal.message));
+            }
+            Err(refusal) => return Err(self.refused(refusal)),
         }
         let (name, remedy) = (Feature::KafkaTransactions.name(), Feature::KafkaTransactions.remedy());
         self.warn(REFUSED, format_args!("the store feature {name} is off; {remedy}"));

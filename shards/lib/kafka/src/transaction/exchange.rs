@@ -53,6 +53,15 @@ impl Exchange {
             (TransactionAnswer::Row(row), None) => {
                 self.decide(row.as_ref()).unwrap_or_else(|refusal| Next::Done(Err(refusal)))
             }
+            (TransactionAnswer::Doomed(_), Some(_)) => Next::Done(Err(Refusal::Doomed)),
+            (TransactionAnswer::Doomed(mut row), None) => {
+                // It may have forgotten its groups too. Clients survive a refusal of the commit, but not all one of offsets.
+                if let TransactionCall::CheckGroup(_, group) = &self.call {
+                    row.groups.insert(group.clone());
+                }
+                self.advance(TransactionAnswer::Row(Some(row)))
+            }
+            (TransactionAnswer::TooManyPartitions, _) => Next::Done(Err(Refusal::TooManyPartitions)),
             (TransactionAnswer::Conflict, _) => Next::Ask(self.read()),
             (TransactionAnswer::TooManyOpen, _) => Next::Done(Err(Refusal::TooManyOpen)),
             (TransactionAnswer::Page(_) | TransactionAnswer::Producers(_), _) => unreachable!("it asks for neither"),

@@ -33,6 +33,8 @@ pub enum Refusal {
     TooManyPartitions,
     /// It would have too many groups.
     TooManyGroups,
+    /// It cannot be committed, because storage has dropped its records. The client aborts it, and goes on.
+    Doomed,
     /// Too many transactions are open to begin another. The client tries again.
     TooManyOpen,
     /// The row keeps changing, or its last transaction is not finished. The client tries again.
@@ -48,14 +50,18 @@ impl Refusal {
             Api::TxnOffsetCommit => false,
             _ => version >= 2,
         };
-        let has_abortable = matches!(api, Api::AddOffsetsToTxn | Api::TxnOffsetCommit) && version >= 4;
+        let has_abortable = matches!(api, Api::AddOffsetsToTxn | Api::TxnOffsetCommit | Api::EndTxn) && version >= 4;
         match self {
             Self::InvalidId | Self::InvalidProducer => ErrorCode::INVALID_REQUEST,
             Self::InvalidTimeout { .. } => ErrorCode::INVALID_TRANSACTION_TIMEOUT,
             Self::UnknownProducer => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
             Self::Fenced if has_fenced => ErrorCode::PRODUCER_FENCED,
             Self::Fenced => ErrorCode::INVALID_PRODUCER_EPOCH,
-            Self::GroupNotAdded | Self::TooManyGroups if has_abortable => ErrorCode::TRANSACTION_ABORTABLE,
+            Self::GroupNotAdded | Self::TooManyGroups | Self::Doomed if has_abortable => {
+                ErrorCode::TRANSACTION_ABORTABLE
+            }
+            // Older clients abort after this one, and give up after the next.
+            Self::Doomed => ErrorCode::UNKNOWN_PRODUCER_ID,
             Self::NotOpen | Self::GroupNotAdded | Self::TooManyPartitions => ErrorCode::INVALID_TXN_STATE,
             Self::TooManyGroups => ErrorCode::INVALID_COMMIT_OFFSET_SIZE,
             // Older clients do not expect the next code from a group's coordinator.
@@ -81,10 +87,16 @@ impl fmt::Display for Refusal {
             Self::NotOpen => f.write_str("No transaction is open, or it has ended the other way"),
             Self::GroupNotAdded => f.write_str("The group has not been added to an open transaction"),
             Self::TooManyPartitions => {
-                write!(f, "A transaction can write to at most {TRANSACTION_PARTITIONS_MAX} partitions")
+                write!(
+                    f,
+                    "A transaction can write to at most {TRANSACTION_PARTITIONS_MAX} partitions, and through a facade to 200"
+                )
             }
             Self::TooManyGroups => {
                 write!(f, "A transaction can commit offsets of at most {TRANSACTION_GROUPS_MAX} groups")
+            }
+            Self::Doomed => {
+                f.write_str("The transaction has met a limit, or has lost its records in a restart; abort it")
             }
             Self::TooManyOpen => f.write_str("Too many transactions are open (QUEEN_KAFKA_TXN_MAX_OPEN)"),
             Self::Busy => f.write_str("Other requests for the transactional id are in progress"),

@@ -56,6 +56,11 @@ pub(super) fn explain(call: Call<'_, impl Host>, error: PartitionError, is_trans
             "The producer has an open transaction in the partition, but the batch is not part of it",
         ),
         PartitionError::TransactionFull => KafkaError::new(abortable, Refusal::TooManyPartitions),
+        PartitionError::TransactionDoomed => KafkaError::new(abortable, Refusal::Doomed),
+        PartitionError::TooLarge if is_transactional => KafkaError::new(
+            code,
+            "The transaction is too large (QUEEN_KAFKA_TXN_MAX_BYTES, _MAX_RECORDS, _MAX_STAGED_BYTES); abort it",
+        ),
         PartitionError::TransactionBusy => {
             let reason = "Too many transactions are open (QUEEN_KAFKA_TXN_MAX_OPEN), or the last one is still ending";
             call.warn("delayed a Kafka transaction", reason);
