@@ -8,6 +8,7 @@
 
 mod database;
 mod error;
+mod facade;
 mod key_range;
 mod limit;
 mod migration;

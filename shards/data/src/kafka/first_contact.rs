@@ -1,5 +1,6 @@
 //! Stores what Kafka's clients rely on when one of them first meets a queue: its width, and how its partitions get their
-//! indexes. The store keeps the first value of each, so brokers with different settings agree.
+//! indexes. The store keeps the first value of each, so brokers with different settings agree. A width that a facade has
+//! left in a key goes before the default.
 //!
 //! [`Topics`](super::topics::Topics) reads new topics and lists through it.
 
@@ -17,6 +18,7 @@ use queen_kafka::topic::{DefaultWidth, check_name};
 use queen_log::{
     kafka::request::{TopicRow, TopicUpdate},
     options::{Indexing, TopicOptions, TopicPatch},
+    row::QueueRow,
 };
 use queen_runtime as rt;
 
@@ -72,7 +74,20 @@ impl<H: Host> FirstContact<H> {
                 Err(refusal) => return Err(refusal),
             }
         }
-        Ok(update)
+        match update {
+            Some(update) if self.widen(credential, &update.row).await => read().await,
+            update => Ok(update),
+        }
+    }
+
+    /// Stores the width that a facade has given a topic later, in front of an older broker. Returns whether there was one.
+    async fn widen(&self, credential: &Credential, queue: &QueueRow) -> bool {
+        let storage = self.host.storage();
+        let Some(stored) = queue.options.topic.partitions else { return false };
+        // After a refusal, the next contact tries again.
+        let partitions = storage.facade_width(queue).await.ok().flatten().filter(|&width| width > stored);
+        let patch = TopicPatch { partitions, ..TopicPatch::default() };
+        partitions.is_some() && storage.configure_topic(credential, queue.clone(), patch.into()).await.is_ok()
     }
 
     /// Lists a tenant's queues. Producers choose partitions by such a list, so the widths are stored. The indexing is
@@ -103,10 +118,11 @@ impl<H: Host> FirstContact<H> {
     }
 
     async fn store(&self, credential: &Credential, row: &TopicRow, indexing: Option<Indexing>) -> Result<(), Refusal> {
-        let first_partitions = lacks_width(row).then(|| self.default_width.of(&row.queue.options.topic));
-        let patch = TopicPatch { first_partitions, indexing, ..TopicPatch::default() };
+        let of_facade = if lacks_width(row) { self.host.storage().facade_width(&row.queue).await? } else { None };
+        let by_default = lacks_width(row).then(|| self.default_width.of(&row.queue.options.topic));
+        let patch = TopicPatch { first_partitions: of_facade.or(by_default), indexing, ..TopicPatch::default() };
         self.host.storage().configure_topic(credential, row.queue.clone(), patch.into()).await?;
-        if let Some(width) = first_partitions {
+        if let (None, Some(width)) = (of_facade, by_default) {
             self.note_default_width(&row.queue.name, width);
         }
         Ok(())

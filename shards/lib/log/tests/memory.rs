@@ -11,7 +11,7 @@ use queen_log::{
     options::{Change, OptionsPatch},
     placement::placement_of,
     record::{Record, Records},
-    request::{Answer, PopRequest, PushPart, PushRequest, Request, Scope, Start},
+    request::{Answer, FacadeRule, PopRequest, PushPart, PushRequest, Request, Scope, Start},
     row::QUEUE_MODE,
 };
 
@@ -105,6 +105,7 @@ impl Node {
                 start: Some(Start::All),
                 conflation: None,
                 yields_to_kafka: false,
+                facades: FacadeRule::Ignore,
             }));
             let Answer::Popped(popped) = answer else { panic!("{answer:?}") };
             if popped.runs.is_empty() {

@@ -10,14 +10,16 @@ use tokio_postgres::types::Type;
 
 use super::{
     create::{self, NewQueue},
-    epochs, groups, kafka_groups, kafka_transactions, keys, load,
+    epochs,
+    facade::Schema,
+    kafka_transactions, keys, load,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     queue_mode, reclaim, retain,
     session::{QueryError, Session, Sql},
     staged_offsets, traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
 };
-use crate::{options_text, random};
+use crate::{facade, options_text, random};
 
 const REVISION: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), ", q.revision FROM ", queue_by_name!("$1", "$2"), " q"),
@@ -104,8 +106,8 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
                 | kafka_transactions::prune(session, *limit).await?;
             Ok(AdminOutcome::Pruned { more })
         }
-        Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(session, step).await?)),
-        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(session, job).await?)),
+        Admin::Group(step) => Ok(AdminOutcome::Group(facade::groups::change(&Schema(session), step).await?)),
+        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(facade::groups::run(&Schema(session), job).await?)),
         Admin::KafkaTransactions(_) => unreachable!("they choose their own connections"),
         Admin::BeginEpochs(queue, losses) => {
             Ok(AdminOutcome::EpochsBegun(epochs::begin(session, *queue, losses).await?))

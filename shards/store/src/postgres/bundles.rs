@@ -539,7 +539,7 @@ impl<'a> Parts<'a> {
 }
 
 /// How long the version of a deleted key is kept, in microseconds.
-const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
+pub(super) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
 
 const _: () = assert!(RECEIPT_US == 60_000_000, "as in the statement");
 

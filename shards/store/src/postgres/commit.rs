@@ -131,7 +131,7 @@ macro_rules! update_cursors {
         "UPDATE queen.cursor c SET version = w.version, next = w.next, run_end = w.run_end, lease_id = w.lease_id,
         lease_until_us = greatest(w.floor_us, w.now_us + w.for_us), retries = w.retries, consumed = w.consumed,
         failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version,
-        expiries = w.expiries"
+        expiries = w.expiries, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END"
     };
 }
 pub(super) use update_cursors;
@@ -140,10 +140,10 @@ pub(super) use update_cursors;
 macro_rules! insert_cursors {
     () => {
         "INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries,
-        consumed, failed_at, failures, lease_length_us, as_of_version, expiries)
+        consumed, failed_at, failures, lease_length_us, as_of_version, expiries, moved_us)
     SELECT w.partition_id, w.group_name, w.version, w.next, w.run_end, w.lease_id,
         greatest(w.floor_us, w.now_us + w.for_us), w.retries, w.consumed, w.failed_at, w.failures, w.lease_length_us,
-        w.version, w.expiries
+        w.version, w.expiries, w.now_us
     FROM wanted w
     WHERE (SELECT count(*) FROM held) >= 0 AND w.expect IS NULL
     AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.partition_id OFFSET 0)

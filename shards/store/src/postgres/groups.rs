@@ -26,7 +26,10 @@ use super::{
     staged_offsets,
     values::{self, Id, count, get, group_columns, id, partition_from, text},
 };
-use crate::random;
+use crate::{
+    facade::{CursorPositions, Partition},
+    random,
+};
 
 /// The partitions of a page with their groups, and each partition once without a group, so that its end is known.
 /// Timestamps rise with offsets, so the oldest pending message is in the segment that holds the position. Parameters: 1
@@ -138,6 +141,8 @@ macro_rules! noted {
     };
 }
 
+pub(super) use noted;
+
 /// Parameters: 1 queue, 2 group, 3 partition, 4 time, 5 offset, 6 version.
 const SEEK: Sql = Sql {
     text: concat!(
@@ -159,12 +164,13 @@ const SEEK: Sql = Sql {
         " c
         ), moved AS (
             INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
-                failures, as_of_version)
-            SELECT w.id, $2, $6, w.at, w.at, 0, 0, 0, 0, $6
+                failures, as_of_version, moved_us)
+            SELECT w.id, $2, $6, w.at, w.at, 0, 0, 0, 0, $6, (extract(epoch FROM clock_timestamp()) * 1000000)::int8
             FROM wanted w WHERE (SELECT count(*) FROM held) >= 0 ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
                 run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0,
-                failures = 0, expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL
+                failures = 0, expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL,
+                moved_us = excluded.moved_us
             RETURNING 1
         ), changed AS MATERIALIZED (
             SELECT $1 AS queue_id, (SELECT count(*) FROM moved) AS cursors, 0::int8 AS registrations
@@ -227,7 +233,7 @@ pub(super) const CHANGED: Sql = Sql {
 };
 
 /// Reads a page of positions.
-pub(super) async fn positions(session: &Session, page: &PositionsPage) -> Result<Positions, QueryError> {
+pub(super) async fn positions(session: &Session, page: &PositionsPage) -> Result<CursorPositions, QueryError> {
     let PositionsPage { tenant, group, after, limit } = page;
     let parameters: [&(dyn ToSql + Sync); 6] = [
         &Id::from(*tenant),
@@ -237,17 +243,18 @@ pub(super) async fn positions(session: &Session, page: &PositionsPage) -> Result
         &group.as_deref(),
         &QUEUE_MODE,
     ];
-    let (mut positions, mut partitions) = (Positions::default(), 0);
+    let (mut positions, mut partitions) = (Positions::default(), Vec::new());
     for row in &session.query(&POSITIONS, &parameters).await? {
         let place = Place { queue: text(row, 0)?, partition: count(row, 1)? };
         if get::<Option<&str>>(row, 4)?.is_some() {
             positions.rows.push(position(row, place)?);
         } else {
-            partitions += 1;
-            positions.end = (partitions == *limit).then_some(place);
+            let partition = Partition { id: id(row, 3)?, number: place.partition, name: text(row, 2)? };
+            partitions.push((Arc::clone(&place.queue), partition));
+            positions.end = (partitions.len() == *limit as usize).then_some(place);
         }
     }
-    Ok(positions)
+    Ok(CursorPositions { positions, partitions })
 }
 
 fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
@@ -284,6 +291,17 @@ pub(super) fn changed_group(row: &Row) -> Result<ChangedGroup, QueryError> {
     })
 }
 
+/// From a row of [`noted`].
+pub(super) fn noted_group(row: &Row, group: &Arc<str>) -> Result<ChangedGroup, QueryError> {
+    Ok(ChangedGroup {
+        queue: id(row, 0)?,
+        queue_name: text(row, 1)?,
+        group: Arc::clone(group),
+        changed_us: get(row, 2)?,
+        row: registration(row, 5)?,
+    })
+}
+
 /// Does one step of an operator's change.
 pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupChanged, QueryError> {
     let GroupChange { tenant, group, queue, action } = &step.change;
@@ -309,13 +327,7 @@ pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupC
     for row in &rows {
         changed.cursors += count(row, 3)?;
         changed.registrations += count(row, 4)?;
-        changed.groups.push(ChangedGroup {
-            queue: id(row, 0)?,
-            queue_name: text(row, 1)?,
-            group: Arc::clone(group),
-            changed_us: get(row, 2)?,
-            row: registration(row, 5)?,
-        });
+        changed.groups.push(noted_group(row, group)?);
     }
     if step.change.deletes_group() && changed.next.is_none() {
         kafka_groups::forget(session, *tenant, group).await?;

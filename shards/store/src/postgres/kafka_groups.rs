@@ -212,14 +212,14 @@ macro_rules! write_offsets {
             WHERE held.locks > 0 AND c.partition_id = ANY($12) AND c.group_name = $2
         ), moved AS (
             INSERT INTO queen.cursor AS c (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
-                failures, as_of_version, note)
-            SELECT w.id, $2, $8, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $8, w.note
+                failures, as_of_version, note, moved_us)
+            SELECT w.id, $2, $8, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $8, w.note, owned.written_us
             FROM owned, held, unnest($9, $10, $11) AS w(id, next, note)
             WHERE held.locks >= 0 AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.id OFFSET 0) ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
                 run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
                 consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note,
-                expiries = NULL
+                expiries = NULL, moved_us = excluded.moved_us
             RETURNING 1
         ), registered AS (
             INSERT INTO queen.queue_group AS g
@@ -289,7 +289,7 @@ pub(super) struct StoredOffsets {
     has_staged: bool,
 }
 
-/// Runs one job.
+/// Runs one job on cursors alone. [`crate::facade`] adds the keys.
 pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
     Ok(match job {
         GroupJob::TakeOver(takeover) => take_over(session, takeover).await?,
@@ -318,6 +318,7 @@ pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcom
         GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
             page(session, &IDLE, after.as_ref(), [with_offsets_us, without_offsets_us]).await?
         }
+        GroupJob::Adopt(_) | GroupJob::Committed(..) => unreachable!("these need the keys of facades"),
         GroupJob::Heartbeat(cluster, own) => GroupOutcome::Nodes(registry::heartbeat(session, cluster, own).await?),
         GroupJob::Leave(cluster, own) => {
             registry::leave(session, cluster, own).await?;

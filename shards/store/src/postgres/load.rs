@@ -10,7 +10,9 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    aborted, changes, kafka_groups, keys,
+    aborted, changes,
+    facade::Schema,
+    kafka_groups, keys,
     lookup::{offset_at_time, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{
@@ -18,7 +20,7 @@ use super::{
         partition_from, queue_columns,
     },
 };
-use crate::options_text::HAS_RETENTION_BYTES;
+use crate::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES};
 
 const QUEUE: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), " FROM ", queue_by_name!("$1", "$2"), " q"),
@@ -236,6 +238,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let row = |row| Ok((count(row, 13)?, values::cursor(row, 0)?));
             Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
         }
+        Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(&Schema(session), group).await?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),
         Load::Keys(names) => keys::load(session, names).await?,
         Load::KeyPage { tenant, range, max_bytes } => keys::page(session, *tenant, range, *max_bytes).await?,

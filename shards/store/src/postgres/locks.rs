@@ -28,7 +28,7 @@ const EACH: Sql = Sql {
         UNION ALL SELECT pg_advisory_xact_lock_shared(1366648165, 1)",
     types: &[Type::INT8_ARRAY],
 };
-const ALL: Sql = Sql { text: "SELECT pg_advisory_xact_lock(1366648165, 1)", types: &[] };
+pub(super) const ALL: Sql = Sql { text: "SELECT pg_advisory_xact_lock(1366648165, 1)", types: &[] };
 
 /// The numbers of the locks for a commit's names, which are hashes. Two names may share one, so they are sorted by number,
 /// not by name.

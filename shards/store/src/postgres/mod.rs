@@ -44,6 +44,7 @@ mod declarations;
 mod dial;
 mod encoding;
 mod epochs;
+mod facade;
 mod faults;
 mod features;
 mod groups;
@@ -372,6 +373,8 @@ impl Server {
                 | GroupJob::HasSnapshot(_)
                 | GroupJob::Write(_)
                 | GroupJob::Offsets(..)
+                | GroupJob::Adopt(_)
+                | GroupJob::Committed(..)
                 | GroupJob::Stage(_)
                 | GroupJob::Unstable(_) => &self.kafka_groups,
                 GroupJob::List(..) | GroupJob::Idle { .. } | GroupJob::Unattended { .. } => &self.reader,

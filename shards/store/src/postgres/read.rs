@@ -14,13 +14,16 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    changes, groups, letters, load,
+    changes,
+    facade::Schema,
+    letters, load,
     lookup::{offset_at_time, partitions_of, queues_of},
     messages,
     session::{QueryError, Session, Sql},
     summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
+use crate::facade::positions;
 
 /// The partitions `p` of a subquery, with their readable end, their newest timestamp and the position of the slowest
 /// group. `$1` is the name of queue mode.
@@ -189,7 +192,7 @@ pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, Q
             }
             ReadAnswer::Changed { safe_us: safe_us - 1, entries: answers }
         }
-        Read::Positions(page) => ReadAnswer::Positions(groups::positions(session, page).await?),
+        Read::Positions(page) => ReadAnswer::Positions(positions::read(&Schema(session), page).await?),
         Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(session, page).await?),
         Read::Traces { tenant, filter, page, max_bytes } => {
             traces::find(session, *tenant, filter, *page, *max_bytes).await?

@@ -10,11 +10,12 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
+    facade::Schema,
     lookup::{offset_at_time, queue_by_id, segments_from},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, partition_from},
 };
-use crate::{options_text, retention::SUBTRACTED_SEGMENTS_MAX};
+use crate::{facade::positions, options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 
 /// The high watermark of a partition `p`.
 macro_rules! log_end {
@@ -34,21 +35,31 @@ macro_rules! stable {
 /// nor `$5` old and consumed by every group. A group without a cursor has consumed all messages older than its start, and
 /// one that has consumed all messages has consumed the markers and aborted records behind them. It passes at most `$3`
 /// segments of each, and tells if it has stopped there.
+///
+/// If groups have keys in the queue, `$6` has the lowest offset of those or null for each partition, as JSON, and `$7` the
+/// partitions with the groups whose rows do not count. A partition that is newer than these keeps everything.
 const EXPIRED: Sql = Sql {
     text: concat!(
-        "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us)
+        "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
+        keyed AS MATERIALIZED (SELECT $6::jsonb AS offsets)
         SELECT p.id, p.log_start, coalesce(kept.base, n.next, 0), p.number, coalesce(kept.place > $3, false)
         FROM ",
         partition_from!("(SELECT * FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3)"),
         " CROSS JOIN LATERAL (
             SELECT min(CASE WHEN greatest(done, p.log_start) >= n.readable_end THEN n.next ELSE done END) AS next FROM (
                 SELECT c.next AS done FROM queen.cursor c WHERE $5 IS NOT NULL AND c.partition_id = p.id
+                    AND p.id::text || c.group_name NOT IN (SELECT unnest($7))
+                UNION ALL
+                SELECT (k.next #>> '{}')::int8 FROM (
+                    SELECT coalesce(offsets -> p.id::text, '0') AS next FROM keyed WHERE offsets IS NOT NULL) k
+                WHERE k.next <> 'null'
                 UNION ALL
                 SELECT coalesce(",
         offset_at_time!("p.id", "g.from_us"),
         ", 0)
                 FROM queen.queue_group g WHERE $5 IS NOT NULL AND g.queue_id = p.queue_id AND NOT EXISTS (
                     SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name OFFSET 0)
+                    AND p.id::text || g.group_name NOT IN (SELECT unnest($7))
             ) d) consumed
         LEFT JOIN LATERAL (
             SELECT s.base, s.place FROM (SELECT s.*, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS place FROM ",
@@ -58,7 +69,7 @@ const EXPIRED: Sql = Sql {
                 OR s.stamp_us <= (SELECT us FROM now) - $5 AND s.next <= consumed.next) IS NOT TRUE
             LIMIT 1) kept ON true"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8, Type::TEXT, Type::TEXT_ARRAY],
 };
 
 const OPTIONS: Sql = Sql { text: concat!("SELECT options FROM ", queue_by_id!("$1"), " q"), types: &[Type::UUID] };
@@ -122,7 +133,14 @@ const ADVANCE: Sql = Sql {
 
 pub(super) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutcome, QueryError> {
     let (after, limit) = (step.after.cast_signed(), i64::from(step.limit));
-    let rows = session.query(&EXPIRED, &[&Id(step.queue), &after, &limit, &step.age_us, &step.consumed_age_us]).await?;
+    let holds = positions::holds(&Schema(session), step).await?;
+    let offsets: serde_json::Value = holds.iter().map(|(id, hold)| (id.to_string(), hold.offset)).collect();
+    let offsets = (!holds.is_empty()).then(|| offsets.to_string());
+    let replaced: Vec<_> =
+        holds.iter().flat_map(|(id, hold)| hold.instead_of.iter().map(move |group| format!("{id}{group}"))).collect();
+    let Retain { queue, age_us, consumed_age_us, .. } = step;
+    let rows =
+        session.query(&EXPIRED, &[&Id(*queue), &after, &limit, age_us, consumed_age_us, &offsets, &replaced]).await?;
     let mut resume_after = rows.get(step.limit as usize - 1).map(|last| count(last, 3)).transpose()?;
     for row in rows.iter().rev() {
         if get(row, 4)? {

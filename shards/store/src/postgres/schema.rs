@@ -41,6 +41,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_12.sql")),
     Migration::Additive(include_str!("schema_3_13.sql")),
     Migration::Additive(include_str!("schema_3_14.sql")),
+    Migration::Additive(include_str!("schema_3_15.sql")),
 ];
 
 /// The version that this broker writes.

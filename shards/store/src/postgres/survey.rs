@@ -5,12 +5,14 @@ use queen_log::row::QUEUE_MODE;
 use tokio_postgres::{Row, types::Type};
 
 use super::{
+    facade::Schema,
     lookup::{cursors_of, groups_of, has_no_cursor, offset_at_time, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, partition_from, tenant, text},
 };
 use crate::{
     database::JobOutput,
+    facade::positions,
     survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 
@@ -104,7 +106,9 @@ pub(super) async fn survey(session: &Session, page: &SurveyPage) -> Result<JobOu
     }
     let last = rows.last().filter(|_| rows.len() == page.limit as usize);
     let end = last.map(|row| Ok::<_, QueryError>((id(row, 1)?, count(row, 2)?))).transpose()?;
-    Ok(JobOutput::Surveyed(Box::new(SurveyFindings { groups, bytes, end })))
+    let mut found = SurveyFindings { groups, bytes, end };
+    positions::survey(&Schema(session), page, &mut found).await?;
+    Ok(JobOutput::Surveyed(Box::new(found)))
 }
 
 fn group(row: &Row) -> Result<GroupFindings, QueryError> {

@@ -12,9 +12,11 @@ use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 use super::{
     columns::{self, CURSOR},
     create::{self, NewQueue},
-    epochs, groups, kafka_groups, kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, traces,
+    epochs,
+    facade::with_tables,
+    kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, traces,
 };
-use crate::{options_text, random};
+use crate::{facade, options_text, random};
 
 /// Runs one job, in a transaction that appends this many bytes.
 pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
@@ -42,8 +44,10 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
                 | kafka_transactions::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })
         }
-        Admin::Group(step) => Ok(AdminOutcome::Group(groups::change(connection, step, now_us)?)),
-        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(kafka_groups::run(connection, job, now_us)?)),
+        Admin::Group(step) => with_tables(connection, now_us, async |file| facade::groups::change(file, step).await)
+            .map(AdminOutcome::Group),
+        Admin::KafkaGroups(job) => with_tables(connection, now_us, async |file| facade::groups::run(file, job).await)
+            .map(AdminOutcome::KafkaGroups),
         Admin::KafkaTransactions(job) => {
             Ok(AdminOutcome::KafkaTransactions(kafka_transactions::run(connection, job, now_us)?))
         }

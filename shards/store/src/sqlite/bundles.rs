@@ -9,7 +9,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Transaction, params};
 use super::commit;
 
 /// How long the version of a deleted key is kept, in microseconds.
-const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
+pub(super) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
 
 /// Writes those bundles that fit.
 pub(super) fn commit(transaction: &mut Transaction<'_>, bundles: &[Bundle], now_us: i64) -> Result<Bundled> {

@@ -116,17 +116,19 @@ pub(super) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
         write.failures.offset.cast_signed(),
         write.failures.since_move,
         write.lease.and_then(|lease| lease.length_us),
-        expiries
+        expiries,
+        now_us
     ];
     let mut statement = connection.prepare_cached(if write.expect.is_some() {
         "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
-         consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14
+         consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14,
+         moved_us = iif(next = ?4, moved_us, ?15)
          WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10"
     } else {
         "INSERT OR IGNORE INTO cursor
          (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries, consumed, failed_at,
-             failures, lease_length_us, as_of_version, expiries)
-         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14
+             failures, lease_length_us, as_of_version, expiries, moved_us)
+         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15
          WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1)"
     })?;
     Ok(statement.execute(row)? == 1)

@@ -17,7 +17,10 @@ use super::{
     filter::equals_if,
     kafka_groups, staged_offsets,
 };
-use crate::random;
+use crate::{
+    facade::{CursorPositions, Partition},
+    random,
+};
 
 /// The partitions of a page with their groups, and each partition once without a group, so that its end is known.
 /// Timestamps rise with offsets, so the oldest pending message is in the segment that holds the position.
@@ -56,8 +59,8 @@ const POSITIONS: &str = "
 fn seek(has_partition: bool) -> String {
     format!(
 "    INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures,
-        as_of_version)
-    SELECT id, :group, :version, at, at, 0, 0, 0, 0, :version FROM (
+        as_of_version, moved_us)
+    SELECT id, :group, :version, at, at, 0, 0, 0, 0, :version, :now_us FROM (
         SELECT p.id, max(p.log_start, min(p.next, CASE
             WHEN :offset IS NOT NULL THEN :offset
             WHEN :time_us IS NULL THEN coalesce((
@@ -74,29 +77,32 @@ fn seek(has_partition: bool) -> String {
     WHERE true
     ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
         run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0, failures = 0,
-        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL",
+        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL,
+        moved_us = excluded.moved_us",
  equals_if("p.name", ":partition", has_partition))
 }
 
 /// Reads a page of positions.
-pub(super) fn positions(connection: &Connection, page: &PositionsPage, now_us: i64) -> Result<Positions> {
+pub(super) fn positions(connection: &Connection, page: &PositionsPage, now_us: i64) -> Result<CursorPositions> {
     let PositionsPage { tenant, group, after, limit } = page;
     let mut statement = connection.prepare_cached(POSITIONS)?;
     let mut found = statement.query(named_params! {
         ":tenant": tenant.0, ":queue": after.queue, ":number": after.partition.cast_signed(), ":limit": limit,
         ":group": group, ":queue_mode": QUEUE_MODE, ":now_us": now_us
     })?;
-    let (mut positions, mut partitions) = (Positions::default(), 0);
+    let (mut positions, mut partitions) = (Positions::default(), Vec::new());
     while let Some(row) = found.next()? {
         let place = Place { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
         if row.get_ref(9)?.as_str_or_null()?.is_some() {
             positions.rows.push(position(row, place, now_us)?);
         } else {
-            partitions += 1;
-            positions.end = (partitions == *limit).then_some(place);
+            let partition =
+                Partition { id: columns::id(row, 8)?, number: place.partition, name: columns::text(row, 7)? };
+            partitions.push((Arc::clone(&place.queue), partition));
+            positions.end = (partitions.len() == *limit as usize).then_some(place);
         }
     }
-    Ok(positions)
+    Ok(CursorPositions { positions, partitions })
 }
 
 fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
@@ -138,7 +144,7 @@ pub(super) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> 
         if matches!(action, GroupAction::Delete { .. }) {
             staged_offsets::forget_group(connection, *tenant, group, queue)?;
         }
-        let (cursors, registrations) = change_on(connection, queue, group, action)?;
+        let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
         changed.cursors += cursors;
         changed.registrations += registrations;
         if cursors > 0 || registrations > 0 {
@@ -154,7 +160,13 @@ pub(super) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> 
 }
 
 /// Changes a group on one queue. Returns how many cursors and registrations were changed.
-fn change_on(connection: &Connection, queue: QueueId, group: &str, action: &GroupAction) -> Result<(u64, u64)> {
+fn change_on(
+    connection: &Connection,
+    queue: QueueId,
+    group: &str,
+    action: &GroupAction,
+    now_us: i64,
+) -> Result<(u64, u64)> {
     let (cursors, registrations) = match action {
         GroupAction::Seek { partition, to } => {
             let (time_us, offset) = match *to {
@@ -164,7 +176,7 @@ fn change_on(connection: &Connection, queue: QueueId, group: &str, action: &Grou
             };
             let moved = connection.prepare_cached(&seek(partition.is_some()))?.execute(named_params! {
                 ":queue": queue.0, ":group": group, ":partition": partition, ":time_us": time_us, ":offset": offset,
-                ":version": random::number()
+                ":version": random::number(), ":now_us": now_us
             })?;
             (moved, 0)
         }

@@ -36,7 +36,7 @@ const POSITIONS: &str = "SELECT p.queue_id, p.id, coalesce(c.next, max(p.log_sta
     LEFT JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
     WHERE p.queue_id = ?1 AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')";
 
-/// Runs one job.
+/// Runs one job on cursors alone. [`crate::facade`] adds the keys.
 pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Result<GroupOutcome> {
     match job {
         GroupJob::TakeOver(takeover) => take_over(connection, &takeover.group, now_us).map(GroupOutcome::Taken),
@@ -55,6 +55,7 @@ pub(super) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Resul
         GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
             idle(connection, after.as_ref(), *with_offsets_us, *without_offsets_us, now_us)
         }
+        GroupJob::Adopt(_) | GroupJob::Committed(..) => unreachable!("these need the keys of facades"),
         GroupJob::Heartbeat(..) | GroupJob::Leave(..) => unreachable!("a broker with a node id uses PostgreSQL"),
     }
 }
@@ -262,38 +263,59 @@ pub(super) fn write_offsets(
     changes: &OffsetChanges,
     now_us: i64,
 ) -> Result<Vec<ChangedGroup>> {
-    let mut moved = connection.prepare_cached(
-        "INSERT OR REPLACE INTO cursor
-            (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures, as_of_version, note)
-         VALUES (?1, ?2, ?3, ?4, ?4, 0, min(?4, 1 << 40), 0, 0, ?3, ?5)",
-    )?;
     let version = random::number();
     for row in &changes.moved {
-        moved.execute(params![row.partition.0, group.name, version, row.next.cast_signed(), row.note])?;
+        move_cursor(connection, &group.name, row, version, now_us)?;
     }
     for partition in &changes.deleted {
-        connection
-            .prepare_cached("DELETE FROM cursor WHERE partition_id = ?1 AND group_name = ?2")?
-            .execute(params![partition.0, group.name])?;
+        delete_cursor(connection, &group.name, *partition)?;
     }
-    changes.queues.iter().map(|(queue, ranges)| register(connection, *queue, &group.name, ranges, now_us)).collect()
+    changes
+        .queues
+        .iter()
+        .map(|(queue, ranges)| register(connection, *queue, &group.name, Some(ranges), now_us))
+        .collect()
 }
 
-/// Registers a group on a queue, unless it is, and sets its ranges there.
-fn register(
+pub(super) fn move_cursor(
+    connection: &Connection,
+    group: &str,
+    row: &OffsetRow,
+    version: i64,
+    at_us: i64,
+) -> Result<()> {
+    connection
+        .prepare_cached(
+            "INSERT OR REPLACE INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
+                failures, as_of_version, note, moved_us)
+             VALUES (?1, ?2, ?3, ?4, ?4, 0, min(?4, 1 << 40), 0, 0, ?3, ?5, ?6)",
+        )?
+        .execute(params![row.partition.0, group, version, row.next.cast_signed(), row.note, at_us])
+        .map(drop)
+}
+
+pub(super) fn delete_cursor(connection: &Connection, group: &str, partition: PartitionId) -> Result<()> {
+    connection
+        .prepare_cached("DELETE FROM cursor WHERE partition_id = ?1 AND group_name = ?2")?
+        .execute(params![partition.0, group])
+        .map(drop)
+}
+
+/// Registers a group on a queue, unless it is, and sets its ranges there if there are new ones.
+pub(super) fn register(
     connection: &Connection,
     queue: QueueId,
     group: &Arc<str>,
-    ranges: &Ranges,
+    ranges: Option<&Ranges>,
     now_us: i64,
 ) -> Result<ChangedGroup> {
     let queue_name = connection
         .prepare_cached(
             "INSERT INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
-             VALUES (?1, ?2, 'all', 0, ?3, 0, ?4, 1) ON CONFLICT DO UPDATE SET kafka_ranges = ?4
+             VALUES (?1, ?2, 'all', 0, ?3, 0, ?4, 1) ON CONFLICT DO UPDATE SET kafka_ranges = coalesce(?4, kafka_ranges)
              RETURNING (SELECT name FROM queue WHERE id = ?1)",
         )?
-        .query_row(params![queue.0, group, now_us, ranges.to_string()], |row| columns::text(row, 0))?;
+        .query_row(params![queue.0, group, now_us, ranges.map(Ranges::to_string)], |row| columns::text(row, 0))?;
     Ok(ChangedGroup {
         queue,
         queue_name,

@@ -12,8 +12,10 @@ use rusqlite::{Connection, OptionalExtension, Result, params};
 use super::{
     aborted,
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    facade::with_tables,
     kafka_groups, keys,
 };
+use crate::facade::groups::facade_use;
 use crate::options_text::HAS_RETENTION_BYTES;
 
 /// The maximum number of segments in a result.
@@ -103,6 +105,9 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
                 .query_map(params![lease.0, tenant.0], |row| Ok((columns::count(row, 13)?, columns::cursor(row)?)))?
                 .collect::<Result<_>>()?,
         ),
+        Load::FacadeUse(group) => {
+            Loaded::FacadeUse(with_tables(connection, now_us, async |file| facade_use(file, group).await)?)
+        }
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(connection, group, now_us)?),
         Load::Keys(names) => keys::load(connection, names, now_us)?,
         Load::KeyPage { tenant, range, max_bytes } => keys::page(connection, *tenant, range, *max_bytes, now_us)?,

@@ -15,6 +15,7 @@ mod create;
 mod declarations;
 mod disk_space;
 mod epochs;
+mod facade;
 mod features;
 mod filter;
 mod groups;
@@ -109,6 +110,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_13.sql")),
     // 5.14: Kafka's transactions.
     Migration::Additive(include_str!("schema_5_14.sql")),
+    // 5.15: when a cursor last moved.
+    Migration::Additive(include_str!("schema_5_15.sql")),
 ];
 
 /// The version that this broker writes.

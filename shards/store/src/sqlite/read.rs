@@ -18,9 +18,11 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
 
 use super::{
     columns::{self, PARTITION, PARTITION_FROM, QUEUE},
+    facade::with_tables,
     filter::equals_if,
-    groups, letters, messages, summary, topics, traces,
+    letters, messages, summary, topics, traces,
 };
+use crate::facade::positions;
 
 /// All partitions: their columns, `readable_end`, `stamp_us`, and the `position` of the slowest group.
 pub(super) const PARTITIONS: &str = "
@@ -81,7 +83,9 @@ pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i
             let entries = entries.iter().map(|entry| changed(connection, *tenant, entry)).collect::<Result<_>>()?;
             ReadAnswer::Changed { safe_us: safe_us - 1, entries }
         }
-        Read::Positions(page) => ReadAnswer::Positions(groups::positions(connection, page, now_us)?),
+        Read::Positions(page) => {
+            ReadAnswer::Positions(with_tables(connection, now_us, async |file| positions::read(file, page).await)?)
+        }
         Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(connection, page, now_us)?),
         Read::Traces { tenant, filter, page, max_bytes } => {
             traces::find(connection, *tenant, filter, *page, *max_bytes, now_us)?

@@ -10,23 +10,30 @@ use queen_log::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::columns::{self, PARTITION_FROM};
-use crate::{options_text, retention::SUBTRACTED_SEGMENTS_MAX};
+use super::{
+    columns::{self, PARTITION_FROM},
+    facade::with_tables,
+};
+use crate::{
+    facade::positions::{self, Hold},
+    options_text,
+    retention::SUBTRACTED_SEGMENTS_MAX,
+};
 
 /// The columns of [`Partition`], to be followed by [`PARTITION_FROM`].
 const PARTITION: &str = "p.id, p.number, p.log_start, p.measured_next,
     CASE WHEN p.measured_start = p.log_start THEN p.measured_bytes END, coalesce(s.next, 0), v.stable, v.data_end,
     v.aborted_end";
 
-/// The offset up to which every group of the queue `?2` has consumed the partition `?1`. A group without a cursor has
-/// consumed all messages older than its start. Null if there is no group.
-const CONSUMED: &str = "SELECT min(done) FROM (
-    SELECT next AS done FROM cursor WHERE partition_id = ?1
+/// The offset up to which each group of the queue `?2` has consumed the partition `?1`. A group without a cursor has
+/// consumed all messages older than its start.
+const CONSUMED: &str = "
+    SELECT group_name, next FROM cursor WHERE partition_id = ?1
     UNION ALL
-    SELECT coalesce((
+    SELECT g.group_name, coalesce((
         SELECT stable FROM segment_end WHERE partition_id = ?1 AND stamp_us < g.from_us ORDER BY base DESC LIMIT 1), 0)
     FROM queue_group g WHERE g.queue_id = ?2 AND NOT EXISTS (
-        SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name))";
+        SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)";
 
 /// The segments of the partition `?1`, from the one that holds the offset `?2` on.
 const SEGMENTS: &str = "SELECT next, stamp_us, length(data) FROM segment WHERE partition_id = ?1 AND next > ?2
@@ -72,10 +79,13 @@ pub(super) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
     let is_old = |segment: &Segment, age_us: Option<i64>| {
         age_us.is_some_and(|age_us| segment.stamp_us <= now_us.saturating_sub(age_us))
     };
+    let mut holds = with_tables(connection, now_us, async |file| positions::holds(file, step).await)?;
     // All writes wait for the step, so its partitions share the limit.
     let (mut starts, mut segments_left) = (Vec::new(), step.limit);
     for partition in &page {
-        let consumed = if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue)? } else { 0 };
+        let hold = holds.remove(&partition.id).unwrap_or_default();
+        let consumed =
+            if step.consumed_age_us.is_some() { partition.consumed(connection, step.queue, &hold)? } else { 0 };
         let expired = partition.walk(connection, partition.log_start, segments_left, |segment, _| {
             let is_consumed = is_old(segment, step.consumed_age_us) && segment.next <= consumed;
             partition.is_stable(segment) && (is_old(segment, step.age_us) || is_consumed)
@@ -162,10 +172,16 @@ impl Partition {
     }
 
     /// Groups that have consumed all messages have consumed the markers and aborted records behind them.
-    fn consumed(&self, connection: &Connection, queue: QueueId) -> Result<u64> {
-        let done: Option<i64> =
-            connection.prepare_cached(CONSUMED)?.query_row([self.id.0, queue.0], |row| row.get(0))?;
-        let Some(done) = done.map(i64::cast_unsigned) else { return Ok(0) };
+    fn consumed(&self, connection: &Connection, queue: QueueId, hold: &Hold) -> Result<u64> {
+        let (mut statement, mut done) = (connection.prepare_cached(CONSUMED)?, hold.offset);
+        let mut groups = statement.query([self.id.0, queue.0])?;
+        while let Some(row) = groups.next()? {
+            let (group, next) = (row.get_ref(0)?.as_str()?, columns::count(row, 1)?);
+            if !hold.instead_of.iter().any(|keyed| &**keyed == group) {
+                done = Some(done.map_or(next, |done| done.min(next)));
+            }
+        }
+        let Some(done) = done else { return Ok(0) };
         Ok(if done.max(self.log_start) >= self.visibility.readable_end() { self.next } else { done })
     }
 

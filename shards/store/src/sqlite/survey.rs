@@ -7,9 +7,10 @@ use queen_ids::TenantId;
 use queen_log::{id::QueueId, row::QUEUE_MODE};
 use rusqlite::{Connection, Result, Row, named_params, params};
 
-use super::columns;
+use super::{columns, facade::with_tables};
 use crate::{
     database::JobOutput,
+    facade::positions,
     survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 
@@ -86,7 +87,9 @@ pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) ->
     }
     let is_full = partitions.len() == page.limit as usize;
     let end = partitions.last().filter(|_| is_full).map(|last| (last.queue, last.number));
-    Ok(JobOutput::Surveyed(Box::new(SurveyFindings { groups, bytes, end })))
+    let mut found = SurveyFindings { groups, bytes, end };
+    with_tables(connection, now_us, async |file| positions::survey(file, page, &mut found).await)?;
+    Ok(JobOutput::Surveyed(Box::new(found)))
 }
 
 fn partition(row: &Row<'_>) -> Result<Partition> {

@@ -19,7 +19,7 @@ use std::{
 
 use queen_contracts::{ControlAsk, store::StoreFault};
 use queen_log::{
-    kafka::transactions::TransactionJob,
+    kafka::{groups::GroupJob, transactions::TransactionJob},
     store::{Admin, Done, Load, Loaded, StoreFailure, Work},
 };
 use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior, ffi};
@@ -114,6 +114,7 @@ impl Threads {
                 TransactionJob::List(..) => &self.reader,
                 TransactionJob::Write(_) | TransactionJob::EndOffsets(_) => &self.writer,
             },
+            Job::Log(Work::Admin(Admin::KafkaGroups(job))) if matches!(**job, GroupJob::Committed(..)) => &self.reader,
             Job::Log(Work::Commit(_) | Work::Bundles(_) | Work::Create(_) | Work::Admin(_))
             | Job::Declare(_)
             | Job::Remove(_)
@@ -176,7 +177,7 @@ fn serve_queries(connection: &Connection, jobs: &Receiver<(u64, Job)>, outcomes:
             Job::Log(Work::Read(read)) => {
                 read::read(connection, read, clock.now_us(), safe_us).map(|answer| log(Done::Read(answer)))
             }
-            Job::Log(Work::Admin(job @ Admin::KafkaTransactions(_))) => {
+            Job::Log(Work::Admin(job @ (Admin::KafkaTransactions(_) | Admin::KafkaGroups(_)))) => {
                 admin::admin(connection, job, 0, clock.now_us()).map(|outcome| log(Done::Admin(outcome)))
             }
             Job::Declarations => declarations::load(connection).map(JobOutput::Declarations),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use queen_log::request::{
-    Ack, AckRequest, AckStatus, Answer, ExtendRequest, PopRequest, Popped, Request, Scope, Start,
+    Ack, AckRequest, AckStatus, Answer, ExtendRequest, FacadeRule, PopRequest, Popped, Request, Scope, Start,
 };
 use queen_rembus::{frame::FrameId, router::Sent};
 use queen_runtime::{self as rt, Notify};
@@ -86,6 +86,7 @@ impl DurableSubscription {
             start: Some(self.start),
             conflation: None,
             yields_to_kafka: false,
+            facades: FacadeRule::Ignore,
         };
         match rembus.shard.store.request(Request::Pop(request)).await {
             Ok(Answer::Popped(popped)) => Some(popped),

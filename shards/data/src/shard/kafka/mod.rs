@@ -2,6 +2,7 @@
 //! role.
 
 mod storage;
+mod tokens;
 
 use std::{cell::RefCell, collections::HashMap, io, rc::Rc, time::Instant};
 
@@ -16,7 +17,6 @@ use crate::{
     net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
     shard::{
         Shard,
-        node::Auth,
         protocol::{Answer, Ask},
     },
 };
@@ -41,7 +41,7 @@ impl ShardKafka {
             storage: StoreRole::new(Rc::clone(shard)),
             forwarded: RefCell::default(),
         };
-        Some(Self::new(host, config, shard.node.auth.as_ref().map(Auth::authenticator)))
+        Some(Self::new(host, config))
     }
 
     /// Starts to accept connections. Unlike [`open`](Kafka::open) it is not generic, so the listener is compiled in

@@ -7,13 +7,15 @@ use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc,
 use futures_util::FutureExt;
 use queen_contracts::{DurableUsage, Feature};
 use queen_ids::TenantId;
+use queen_kafka::topic::StoredOffsets;
 use queen_log::{
     groups::{GroupAction, GroupChange},
     id::{PartitionId, QueueId},
     kafka::{
-        groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, NodeRow, Presence, QueueOffsets, TakenGroup, Takeover},
+        facade_keys::{NAMESPACE, Width, width_key},
+        groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},
         request::{
-            BatchOffsets, ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError, ProducePart, ProduceRequest,
+            ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError, ProducePart, ProduceRequest,
             TopicPartition, TopicRequest, TopicRow, TopicUpdate, TopicWait, index_of,
         },
         time::TimeTarget,
@@ -22,20 +24,24 @@ use queen_log::{
             TransactionRequest, TransactionRow, TransactionalId, UnstableOffsets,
         },
     },
+    key::{KeyName, KeyOp, KeyResult},
     options::{Indexing, OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
     request::{Answer, Failure, Request},
     retention::{RecordDeletion, StartChange},
     row::QueueRow,
+    transaction::{TransactionOutcome, TransactionRequest as KeysRequest},
 };
 use queen_runtime as rt;
 
+use super::tokens::Tokens;
 use crate::{
     kafka::storage::{
-        Cause, Credential, Debt, Fenced, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset,
-        TopicList,
+        Appended, Bearer, Cause, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal,
+        Staging, Storage, TimedOffset, TopicList,
     },
-    shard::{Shard, store::SharedReads},
+    net::shared_reads::SharedReads,
+    shard::Shard,
 };
 
 const MAINTENANCE: Refusal =
@@ -47,12 +53,13 @@ const UNAVAILABLE: Refusal =
 /// The store role, as one shard reaches it.
 pub(crate) struct StoreRole {
     shard: Rc<Shard>,
+    tokens: Tokens,
     group_lists: SharedReads<TenantId, Result<GroupList, Refusal>>,
 }
 
 impl StoreRole {
     pub(super) fn new(shard: Rc<Shard>) -> Self {
-        Self { shard, group_lists: SharedReads::default() }
+        Self { tokens: Tokens::new(&shard.node), shard, group_lists: SharedReads::default() }
     }
 
     async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
@@ -73,6 +80,14 @@ impl StoreRole {
 }
 
 impl Storage for StoreRole {
+    async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal> {
+        self.tokens.authenticate(login.token).await
+    }
+
+    async fn is_still_valid(&self, credential: &Credential) -> bool {
+        self.tokens.is_still_valid(credential)
+    }
+
     async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal> {
         self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Refresh }).await
     }
@@ -126,6 +141,17 @@ impl Storage for StoreRole {
         Ok(matches!(answer, Answer::Configured(_)))
     }
 
+    async fn facade_width(&self, queue: &QueueRow) -> Result<Option<u32>, Refusal> {
+        let name = KeyName { namespace: NAMESPACE.into(), key: width_key(&queue.name).into() };
+        let request = KeysRequest { tenant: queue.tenant, keys: vec![KeyOp::Get(name)], ..KeysRequest::default() };
+        let found = match self.ask(Request::Transaction(Box::new(request))).await? {
+            Answer::Transaction(TransactionOutcome::Committed(mut committed)) => committed.keys.pop(),
+            other => mismatch(other),
+        };
+        let Some(KeyResult::Found(Some(key))) = found else { return Ok(None) };
+        Ok(Width::read(&key.value).filter(|width| width.queue == queue.id).map(|width| width.partitions))
+    }
+
     async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<bool, Refusal> {
         let answer = self.ask(Request::Delete { tenant: credential.tenant, queue: name }).await?;
         Ok(matches!(answer, Answer::Deleted(true)))
@@ -174,7 +200,8 @@ impl Storage for StoreRole {
         credential: &Credential,
         transaction: Option<ProduceTransaction>,
         parts: Vec<ProducePart>,
-    ) -> Result<impl Future<Output = Result<PerPartition<BatchOffsets>, Refusal>> + use<>, Refusal> {
+        _: Duration,
+    ) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<>, Refusal> {
         let (shard, tenant) = (&self.shard, credential.tenant);
         if shard.grants.is_push_maintenance() {
             return Err(MAINTENANCE);
@@ -182,7 +209,7 @@ impl Storage for StoreRole {
         self.check_room(tenant, parts.iter().map(|part| part.bytes.len() as u64).sum())?;
         let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, transaction, parts }));
         Ok(answer.map(|answer| match answer.map_err(refusal)? {
-            Answer::Produced(results) => Ok(results),
+            Answer::Produced(results) => Ok(results.into()),
             other => mismatch(other),
         }))
     }
@@ -241,9 +268,13 @@ impl Storage for StoreRole {
         _: &Credential,
         group: GroupId,
         queues: Option<Vec<QueueId>>,
-    ) -> Result<Vec<QueueOffsets>, Refusal> {
+    ) -> Result<Vec<StoredOffsets>, Refusal> {
         match run_job(&self.shard, GroupJob::Offsets(group, queues)).await? {
-            GroupOutcome::Offsets(offsets) => Ok(offsets),
+            GroupOutcome::Offsets(offsets) => Ok(offsets.into_iter().map(StoredOffsets::Cursors).collect()),
+            GroupOutcome::Adopted { offsets, indexed, .. } => {
+                let indexed = indexed.into_iter().map(StoredOffsets::Indexed);
+                Ok(offsets.into_iter().map(StoredOffsets::Cursors).chain(indexed).collect())
+            }
             other => mismatch(other),
         }
     }
@@ -255,9 +286,10 @@ impl Storage for StoreRole {
         }
     }
 
-    async fn stage_offsets(&self, _: &Credential, offsets: StagedOffsets) -> Result<Result<bool, Fenced>, Refusal> {
+    async fn stage_offsets(&self, _: &Credential, offsets: StagedOffsets) -> Result<Result<Staging, Fenced>, Refusal> {
         match run_job(&self.shard, GroupJob::Stage(offsets)).await? {
-            GroupOutcome::Staged(is_staged) => Ok(Ok(is_staged)),
+            GroupOutcome::Staged(true) => Ok(Ok(Staging::Stored)),
+            GroupOutcome::Staged(false) => Ok(Ok(Staging::NotOpen)),
             GroupOutcome::Fenced(fence) => Ok(Err(Fenced(fence))),
             other => mismatch(other),
         }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     groups::{ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupStep},
-    request::Answer,
+    request::{Answer, FacadeRule},
     store::Admin,
 };
 
@@ -41,7 +41,9 @@ impl ChangeOp {
 impl<T: Copy> Log<T> {
     pub(super) fn step_change(&mut self, key: OpKey, op: &ChangeOp) -> StepResult {
         if let GroupAction::Seek { .. } = op.change.action
-            && let Some(step) = self.yield_to_kafka(key, op.change.tenant, &op.change.group)
+            && let Some(step) = self
+                .yield_to_kafka(key, op.change.tenant, &op.change.group)
+                .or_else(|| self.follow_facades(key, op.change.tenant, &op.change.group, FacadeRule::Yield))
         {
             return step;
         }

@@ -144,6 +144,7 @@ impl<T: Copy> Log<T> {
                 jobs.iter().any(|job| matches!(job, Job::Create(rows) if rows.iter().any(|(ends, _)| ends == wait)))
             }
             Wait::Epochs(queue) => jobs.iter().any(|job| matches!(job, Job::Epochs(of, _) if of == queue)),
+            Wait::Adoption(group) => jobs.iter().any(|job| matches!(job, Job::Adoption(of, _) if of == group)),
             Wait::Scan(group) => {
                 self.groups.get(*group).is_some_and(|group| matches!(group.scan, Scan::Partitions | Scan::Cursors))
             }
@@ -178,6 +179,10 @@ impl<T: Copy> Log<T> {
             assert!(will_run, "nothing but its deadline will end {:?}", op.kind);
         }
         assert_eq!(deadlines, self.timers.deadlines(), "each deadline belongs to an operation");
+        assert!(
+            self.waitlists.fetches().all(|key| self.ops.get(key).is_some()),
+            "a fetch that ends leaves the waitlists"
+        );
         assert_eq!(in_line, self.lines.len(), "each batch in a line belongs to an operation");
     }
 

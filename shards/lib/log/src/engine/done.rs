@@ -10,6 +10,7 @@ use super::{
     operations::{OpKey, Wait},
 };
 use crate::{
+    kafka::groups::GroupOutcome,
     read::ReadAnswer,
     request::{Answer, Failure},
     store::{AdminOutcome, Done, JobId, Load, Loaded, StoreFailure},
@@ -69,6 +70,11 @@ impl<T: Copy> Log<T> {
                 self.epochs_begun(queue, &rows)
             }
             (Job::Epochs(queue, losses), Err(failure)) => self.epochs_not_begun(queue, losses, &failure),
+            (
+                Job::Adoption(group, committed_us),
+                Ok(Done::Admin(AdminOutcome::KafkaGroups(GroupOutcome::Adopted { changed, .. }))),
+            ) => self.adopted(group, committed_us, &changed),
+            (Job::Adoption(group, _), Err(failure)) => self.fail_all(&Wait::Adoption(group), &failure),
             (Job::NoteQueueMode(_), Ok(_)) => {}
             (Job::NoteQueueMode(queues), Err(_)) => self.queue_mode_not_noted(&queues),
             (Job::Clock, Ok(Done::Loaded(Loaded::Clock(now_us)))) => {

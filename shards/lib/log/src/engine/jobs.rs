@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     id::{PartitionId, QueueId},
-    kafka::epochs::SuspectedLoss,
+    kafka::{epochs::SuspectedLoss, groups::GroupId},
     key::KeyName,
     store::{Create, JobId, Load, Work},
 };
@@ -37,6 +37,8 @@ pub(super) enum Job {
     Admin(OpKey),
     Read(OpKey),
     Epochs(QueueId, Vec<SuspectedLoss>),
+    /// A group adopts its keys, which a facade has last written at this time.
+    Adoption(GroupId, i64),
     NoteQueueMode(Vec<QueueId>),
     Horizon,
     Clock,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 
-use super::{Log, StepResult, kind::Kind, operations::OpKey};
+use super::{Log, StepResult, facades::Facades, kind::Kind, operations::OpKey};
 use crate::{
     kafka::groups::{GroupId, GroupJob, GroupOutcome},
     request::{Answer, Failure},
@@ -17,15 +17,24 @@ use crate::{
 };
 
 /// The age at which the store is asked again, and at which operations wait for its answer.
-const REFRESH_US: u64 = 1_000_000;
-const STALE_US: u64 = 2_000_000;
+pub(super) const REFRESH_US: u64 = 1_000_000;
+pub(super) const STALE_US: u64 = 2_000_000;
 
 /// The maximum number of groups that are remembered.
-const GROUPS_MAX: usize = 100_000;
+pub(super) const GROUPS_MAX: usize = 100_000;
 
 /// Whether groups have Kafka members.
 #[derive(Debug, Default)]
-pub(super) struct KafkaMembers(HashMap<GroupId, Sighting>);
+pub(super) struct KafkaMembers {
+    on_listeners: HashMap<GroupId, Sighting>,
+    facades: Facades,
+}
+
+impl KafkaMembers {
+    pub(super) fn facades(&mut self) -> &mut Facades {
+        &mut self.facades
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Sighting {
@@ -39,7 +48,7 @@ impl<T: Copy> Log<T> {
     /// Checks that a group has no Kafka members. Returns what becomes of the operation if it cannot go on.
     pub(super) fn yield_to_kafka(&mut self, key: OpKey, tenant: TenantId, group: &Arc<str>) -> Option<StepResult> {
         let group = GroupId { tenant, name: Arc::clone(group) };
-        match self.kafka_members.0.get(&group).copied() {
+        match self.kafka_members.on_listeners.get(&group).copied() {
             // A refusal has to rest on something newer than the operation, because the members may have just left.
             Some(seen) if seen.has_members && seen.job > self.ops[key].last_job_before => {
                 Some(StepResult::Answer(Answer::Failed(Failure::KafkaMembers)))
@@ -59,7 +68,7 @@ impl<T: Copy> Log<T> {
 
     /// Notes whether a group has Kafka members, as of a job.
     pub(super) fn note_members(&mut self, group: GroupId, has_members: bool, job: JobId) {
-        let known = &mut self.kafka_members.0;
+        let known = &mut self.kafka_members.on_listeners;
         if known.len() >= GROUPS_MAX {
             known.clear();
         }
@@ -68,7 +77,7 @@ impl<T: Copy> Log<T> {
             self.wake_pops_of(&group);
         }
         if before.is_none_or(|seen| seen.job < job || has_members) {
-            self.kafka_members.0.insert(group, Sighting { has_members, job, at_us: self.mono_us });
+            self.kafka_members.on_listeners.insert(group, Sighting { has_members, job, at_us: self.mono_us });
         }
     }
 
@@ -84,7 +93,7 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn group_job_done(&mut self, key: OpKey, outcome: GroupOutcome) {
-        if let GroupOutcome::Written { changed, .. } = &outcome {
+        if let GroupOutcome::Written { changed, .. } | GroupOutcome::Adopted { changed, .. } = &outcome {
             for changed in changed {
                 self.group_changed(changed);
             }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     id::{PartitionId, QueueId},
-    kafka::transactions::TransactionalId,
+    kafka::{groups::GroupId, transactions::TransactionalId},
     request::Answer,
     segment::Format,
     store::{JobId, Load},
@@ -69,6 +69,7 @@ pub(super) enum Wait {
     CreatePartition(QueueId, Arc<str>),
     CreateGroup(QueueId, Arc<str>),
     Epochs(QueueId),
+    Adoption(GroupId),
     Scan(GroupSlot),
     Append(PartitionSlot),
     Lock(Lock),

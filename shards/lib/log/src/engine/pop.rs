@@ -22,7 +22,7 @@ use super::{
     targets::Targets,
 };
 use crate::{
-    request::{Answer, Conflation, PopRequest, Popped},
+    request::{Answer, Conflation, FacadeRule, PopRequest, Popped},
     store::Load,
 };
 
@@ -101,6 +101,11 @@ impl<T: Copy> Log<T> {
         {
             return step;
         }
+        if let Some(step) = self.follow_facades(key, pop.request.tenant, &pop.request.group, pop.request.facades) {
+            return step;
+        }
+        // Once is enough. A pop that has waited for a message must not wait for the store as well.
+        pop.request.facades = FacadeRule::Ignore;
         let one = match self.targets(key, pop) {
             Targets::Pending => return StepResult::Pending,
             Targets::Absent => return self.found_nothing(key, pop, None),

@@ -18,7 +18,10 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 
-use super::transactions::{StagedOffsets, UnstableOffsets};
+use super::{
+    group_json::TopicOffsets,
+    transactions::{StagedOffsets, UnstableOffsets},
+};
 use crate::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
@@ -53,8 +56,14 @@ pub enum GroupJob {
     },
     /// Writes a group, all or nothing: [`GroupOutcome::Written`] or [`GroupOutcome::Fenced`].
     Write(GroupWrite),
-    /// Reads a group's offsets in these queues, or in all: [`GroupOutcome::Offsets`].
+    /// Reads a group's offsets in these queues, or in all: [`GroupOutcome::Offsets`]. If it has
+    /// [keys](super::facade_keys), it adopts them first: [`GroupOutcome::Adopted`].
     Offsets(GroupId, Option<Vec<QueueId>>),
+    /// Turns a group's keys into cursors where they are the later commit: [`GroupOutcome::Adopted`], without offsets.
+    Adopt(GroupId),
+    /// Reads the later of a group's keys and cursors, in this queue or in all, and writes nothing:
+    /// [`GroupOutcome::Committed`].
+    Committed(GroupId, Option<QueueId>),
     /// Stages offsets: [`GroupOutcome::Staged`] or [`GroupOutcome::Fenced`].
     Stage(StagedOffsets),
     /// Finds where a group has staged offsets: [`GroupOutcome::Unstable`].
@@ -95,6 +104,17 @@ pub enum GroupOutcome {
     Fenced(i64),
     /// Offsets, by queue.
     Offsets(Vec<QueueOffsets>),
+    /// The group has adopted its keys.
+    Adopted {
+        /// The queues in which its cursors have changed.
+        changed: Vec<ChangedGroup>,
+        /// Its offsets in the queues where all of them are cursors now.
+        offsets: Vec<QueueOffsets>,
+        /// Those in the other queues. There some keys still count, because their partitions have no row.
+        indexed: Vec<TopicOffsets>,
+    },
+    /// The offsets that count, sorted by the names of their queues.
+    Committed(Vec<TopicOffsets>),
     /// Whether the offsets are staged. They are not if their transaction is no longer open.
     Staged(bool),
     /// Where the group has staged offsets.
@@ -105,6 +125,15 @@ pub enum GroupOutcome {
     Page(Vec<GroupId>),
     /// The live brokers of the cluster, with what is left of their leases.
     Nodes(Vec<NodeRow>),
+}
+
+/// What facades have done with a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FacadeUse {
+    /// Whether it has live members on one.
+    pub has_members: bool,
+    /// When the last of its offsets was written, if it has any keys.
+    pub committed_us: Option<i64>,
 }
 
 /// A broker in the registry.
@@ -228,8 +257,16 @@ impl CommittedOffset {
         Self { next: next.cast_signed(), leader_epoch: -1, metadata: String::new() }
     }
 
-    fn cursor(&self) -> u64 {
+    /// Where it puts the cursor.
+    #[must_use]
+    pub fn cursor(&self) -> u64 {
         self.next.max(0).cast_unsigned()
+    }
+
+    /// The cursor that stands for it in a partition.
+    #[must_use]
+    pub fn row(&self, partition: PartitionId) -> OffsetRow {
+        OffsetRow { partition, next: self.cursor(), note: self.note() }
     }
 
     /// The note that is stored with the cursor: `next:i64 leader_epoch:i32 metadata`, big endian.
@@ -250,6 +287,12 @@ pub struct OffsetRow {
 }
 
 impl OffsetRow {
+    /// The offset that Kafka's clients get.
+    #[must_use]
+    pub fn offset(&self) -> CommittedOffset {
+        self.committed().unwrap_or_else(|| CommittedOffset::bare(self.next))
+    }
+
     /// What a Kafka client has committed. `None` if the cursor was moved over HTTP.
     #[must_use]
     pub fn committed(&self) -> Option<CommittedOffset> {
@@ -270,6 +313,14 @@ pub struct QueueOffsets {
     pub ranges: Ranges,
     /// The cursors.
     pub cursors: Vec<OffsetRow>,
+}
+
+impl QueueOffsets {
+    /// None, in this queue.
+    #[must_use]
+    pub fn none(queue: QueueId) -> Self {
+        Self { queue, ranges: Ranges::default(), cursors: Vec::new() }
+    }
 }
 
 /// Partition indexes. As text they are ranges, such as `0-5,7-7,9-1023`.
@@ -333,7 +384,7 @@ impl GroupWrite {
                 has_changed |= match (write.partition, &write.offset) {
                     (None, Some(_)) => ranges.0.insert(index),
                     (Some(partition), Some(offset)) => {
-                        let row = OffsetRow { partition, next: offset.cursor(), note: offset.note() };
+                        let row = offset.row(partition);
                         let differs = cursors.get(&partition) != Some(&&row);
                         changes.moved.extend(differs.then_some(row));
                         differs

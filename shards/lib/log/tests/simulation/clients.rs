@@ -14,8 +14,8 @@ use queen_log::{
     placement::placement_of,
     record::{Record, Records},
     request::{
-        Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, ExtendRequest, FetchEntry, FetchRequest, PopRequest,
-        Popped, PushPart, PushPartResult, PushRequest, Pushed, Request, Scope, Start,
+        Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, ExtendRequest, FacadeRule, FetchEntry, FetchRequest,
+        PopRequest, Popped, PushPart, PushPartResult, PushRequest, Pushed, Request, Scope, Start,
     },
     row::QUEUE_MODE,
     segment::Packer,
@@ -511,6 +511,7 @@ impl World {
             start: GROUPS[group].1,
             conflation: None,
             yields_to_kafka: false,
+            facades: FacadeRule::Ignore,
         };
         let mut done = self.done.clone();
         done.retain(|(_, group), _| *group != MOVED);
@@ -738,6 +739,7 @@ impl World {
                         start,
                         conflation: None,
                         yields_to_kafka: false,
+                        facades: FacadeRule::Ignore,
                     };
                     let before = self.done.clone();
                     let broker = self.below(self.brokers.len() as u64) as usize;

@@ -9,8 +9,8 @@ use queen_log::{
     placement::placement_of,
     record::{Record, Records},
     request::{
-        Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, Failure, FetchEntry, FetchError, FetchRequest,
-        PopRequest, Popped, PushPart, PushRequest, Pushed, Request, Scope, Skipped, Start,
+        Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, FacadeRule, Failure, FetchEntry, FetchError,
+        FetchRequest, PopRequest, Popped, PushPart, PushRequest, Pushed, Request, Scope, Skipped, Start,
     },
     row::QUEUE_MODE,
     store::{Create, Done, JobId, Load, StoreFailure, Work},
@@ -257,6 +257,7 @@ pub fn pop(wait_ms: u64, auto_ack: bool) -> Request {
         start: Some(Start::All),
         conflation: None,
         yields_to_kafka: false,
+        facades: FacadeRule::Ignore,
     })
 }
 

@@ -67,6 +67,7 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.one_of_many_partitions().await;
     subject.groups().await;
     subject.kafka_groups().await;
+    subject.facade_keys().await;
     subject.kafka_transactions().await;
     subject.markers().await;
     subject.notes().await;
@@ -282,6 +283,35 @@ impl Subject<'_> {
         let delete = || GroupAction::Delete { registration: true };
         self.meter.admin(self.width, change(None, Some("other-7"), self.width, delete())).await;
         self.meter.admin(self.width, change(Some(&self.name), None, 1, delete())).await;
+    }
+
+    /// A group that a facade has committed for, from its first view to its deletion.
+    async fn facade_keys(&self) {
+        let run = async |job| self.meter.admin(self.width, Admin::KafkaGroups(Arc::new(job))).await;
+        let group = GroupId { tenant: TENANT, name: "facade".into() };
+        let keys = self.each(|row| {
+            let key = format!("qk:group:facade:{}:{}", self.name, row.name);
+            let value = if row.name.ends_with('1') { r#"{"offset":null}"# } else { r#"{"offset":1}"# };
+            KeyWrite {
+                tenant: TENANT,
+                name: KeyName { namespace: "queen-kafka".into(), key: key.into() },
+                expect: KeyExpectation::Any,
+                change: KeyChange::Put { value: value.as_bytes().into(), expiry: KeyExpiry::Never },
+            }
+        });
+        self.meter.work(self.width, Work::Bundles(vec![Bundle { keys, ..Bundle::default() }])).await;
+        let (after, limit) = (Place { queue: Arc::clone(&self.name), partition: 0 }, self.width as u32);
+        self.meter.read(self.width, Read::Positions(PositionsPage { tenant: TENANT, group: None, after, limit })).await;
+        self.meter.job(self.width, Job::Survey(SurveyPage { after: (self.queue(), 0), limit, measured: vec![] })).await;
+        let retain = Retain { queue: self.queue(), after: 0, age_us: None, consumed_age_us: Some(i64::MAX / 2), limit };
+        self.meter.admin(self.width, Admin::Retain(retain)).await;
+        self.meter.load(self.width, Load::FacadeUse(group.clone())).await;
+        run(GroupJob::Committed(group.clone(), Some(self.queue()))).await;
+        // Like a read of all offsets, it looks for the group on each queue of the tenant.
+        self.meter.admin(OTHERS, Admin::KafkaGroups(Arc::new(GroupJob::Adopt(group.clone())))).await;
+        let action = GroupAction::Delete { registration: true };
+        let change = GroupChange { tenant: TENANT, group: group.name, queue: Some(Arc::clone(&self.name)), action };
+        self.meter.admin(self.width, Admin::Group(GroupStep { change, after: None, limit: 1 })).await;
     }
 
     /// A commit for many partitions of one topic, and for as many topics.

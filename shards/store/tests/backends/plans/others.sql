@@ -22,6 +22,8 @@ INSERT INTO queen.dead_letter (id, partition_id, at_offset, group_name, transact
     SELECT queue, md5('partition2')::uuid, n, 'g', n::text::bytea, '', 0, '', us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.key_value (tenant, namespace, key, version, value, expires_us, updated_us)
     SELECT tenant, 'n', prefix || n, 1, '1', us * 2, us FROM other, unnest('{a,z}'::text[]) prefix ON CONFLICT DO NOTHING;
+INSERT INTO queen.key_value (tenant, namespace, key, version, value, updated_us)
+    SELECT tenant, 'queen-kafka', 'qk:group:other:gone:' || n, 1, '{"offset":1}', us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.receipt SELECT tenant, queue, us * 2 FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.trace (id, tenant, partition_id, hash, transaction_id, event, data, created_us)
     SELECT queue, tenant, partition, n, '', 'info', '', us FROM other ON CONFLICT DO NOTHING;

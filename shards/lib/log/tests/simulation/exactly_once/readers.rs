@@ -12,8 +12,8 @@ use queen_log::{
         request::{ConsumeEntry, ConsumeRequest, ConsumerState, PartitionBatches, PartitionError},
     },
     request::{
-        Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, FetchEntry, FetchError, FetchRequest, Fetched,
-        PopRequest, Popped, Request, Run, Scope, Slice, Start,
+        Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, FacadeRule, FetchEntry, FetchError, FetchRequest,
+        Fetched, PopRequest, Popped, Request, Run, Scope, Slice, Start,
     },
 };
 
@@ -130,6 +130,7 @@ impl Readers {
             start: Some(Start::All),
             conflation: None,
             yields_to_kafka: false,
+            facades: FacadeRule::Ignore,
         };
         let pending = Pending::Pop { group, acknowledged: self.acknowledged };
         self.pending.insert(scene.cluster.submit(at, Request::Pop(request)), pending);

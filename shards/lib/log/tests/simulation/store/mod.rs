@@ -277,6 +277,7 @@ impl Store {
                 log_start: self.partitions.get(partition).map_or(0, |row| row.log_start),
             },
             Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
+            Load::FacadeUse(_) => Loaded::FacadeUse(queen_log::kafka::groups::FacadeUse::default()),
             Load::Clock => Loaded::Clock(now_us),
             Load::RetentionQueues { after } => {
                 let retains = |options: &QueueOptions| {

@@ -1,0 +1,255 @@
+//! A group's offsets in whole queues: which of them count, and how keys become cursors.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+use queen_log::{
+    groups::{ChangedGroup, GroupAction, GroupChange, GroupStep},
+    id::{PartitionId, QueueId},
+    kafka::{
+        facade_keys::{group_key, group_offsets_prefix, topic_offsets_prefix},
+        group_json::{PartitionOffset, TopicOffsets},
+        groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, QueueOffsets},
+        request::{PARTITIONS_MAX, index_of},
+    },
+    options::Indexing,
+    row::QueueRow,
+};
+
+use super::{
+    Adoption, Partition, Tables,
+    keys::{self, OffsetKey},
+};
+
+/// The number of queues in a step that deletes a group.
+const STEP_QUEUES: u32 = 1000;
+
+/// A group's keys for one queue.
+pub(super) struct QueueKeys {
+    pub(super) queue: QueueRow,
+    pub(super) keys: Vec<OffsetKey>,
+}
+
+/// What an adoption has done.
+#[derive(Default)]
+pub(super) struct Adopted {
+    pub(super) changed: Vec<ChangedGroup>,
+    /// The offsets in those queues where keys still count, because their partitions have no row.
+    pub(super) indexed: Vec<TopicOffsets>,
+}
+
+/// A group's keys and cursors in one queue.
+struct Merge {
+    /// The partitions with a row, by index.
+    partitions: HashMap<u32, PartitionId>,
+    /// When the cursors have last moved, where there are keys.
+    moves: HashMap<PartitionId, i64>,
+    keys: Vec<OffsetKey>,
+    stored: QueueOffsets,
+}
+
+impl Merge {
+    /// Reads the cursors after the keys. The other way round, a tombstone and its cursor could be removed in between.
+    async fn read<T: Tables>(tables: &T, group: &GroupId, of: QueueKeys) -> Result<Self, T::Error> {
+        let QueueKeys { queue, keys } = of;
+        let job = GroupJob::Offsets(group.clone(), Some(vec![queue.id]));
+        let stored = stored(tables, &job).await?.pop().unwrap_or_else(|| QueueOffsets::none(queue.id));
+        let rows = tables.partitions(queue.id, 0, u32::MAX).await?;
+        let partitions: HashMap<_, _> = indexed(indexing(&queue, &rows), 0, &rows).collect();
+        let keyed: Vec<_> = keys.iter().filter_map(|key| partitions.get(&key.offset.index).copied()).collect();
+        let moves = if keyed.is_empty() { HashMap::new() } else { tables.moves(&group.name, &keyed).await? };
+        Ok(Self { partitions, moves, keys, stored })
+    }
+
+    /// The keys that count, with their partitions.
+    fn later_keys(&self) -> impl Iterator<Item = (&OffsetKey, Option<PartitionId>)> {
+        let placed = self.keys.iter().map(|key| (key, self.partitions.get(&key.offset.index).copied()));
+        placed.filter(|(key, partition)| key.is_later_than(partition.and_then(|id| self.moves.get(&id))))
+    }
+
+    /// The offsets that count, sorted by index.
+    fn offsets(&self) -> Vec<PartitionOffset> {
+        let cursors: HashMap<_, _> = self.stored.cursors.iter().map(|cursor| (cursor.partition, cursor)).collect();
+        let mut offsets: BTreeMap<_, _> =
+            self.stored.ranges.0.iter().map(|&index| (index, (CommittedOffset::bare(0), true))).collect();
+        for (&index, id) in &self.partitions {
+            offsets.extend(cursors.get(id).map(|cursor| (index, (cursor.offset(), true))));
+        }
+        for (OffsetKey { offset, .. }, _) in self.later_keys() {
+            let has_cursor = offsets.remove(&offset.index).is_some();
+            offsets.extend(offset.committed.clone().map(|committed| (offset.index, (committed, has_cursor))));
+        }
+        let offset = |(index, (CommittedOffset { next, leader_epoch, metadata }, has_cursor))| PartitionOffset {
+            index,
+            offset: next,
+            leader_epoch,
+            metadata,
+            has_cursor,
+        };
+        offsets.into_iter().map(offset).collect()
+    }
+
+    /// What turns the keys into cursors.
+    fn adoption(&self, group: &GroupId) -> Adoption {
+        let (mut moved, mut deleted) = (Vec::new(), Vec::new());
+        let mut ranges = self.stored.ranges.clone();
+        for (key, partition) in self.later_keys() {
+            match (&key.offset.committed, partition) {
+                (Some(offset), Some(partition)) => moved.push((offset.row(partition), key.written_us)),
+                (Some(_), None) => {}
+                (None, partition) => {
+                    deleted.extend(partition.map(|partition| (partition, key.written_us)));
+                    ranges.0.remove(&key.offset.index);
+                }
+            }
+        }
+        let (queue, ranges) = (self.stored.queue, (ranges != self.stored.ranges).then_some(ranges));
+        Adoption { queue, group: Arc::clone(&group.name), moved, deleted, ranges }
+    }
+}
+
+/// How a queue's partitions get their indexes. If that is not stored yet, their names decide, as in
+/// [`TopicRow::indexing`](queen_log::kafka::request::TopicRow::indexing).
+pub(super) fn indexing(queue: &QueueRow, partitions: &[Partition]) -> Indexing {
+    let is_numbered = || partitions.is_empty() || partitions.iter().any(|row| index_of(&row.name).is_some());
+    queue.options.topic.indexing.unwrap_or_else(|| if is_numbered() { Indexing::Numbered } else { Indexing::Ranked })
+}
+
+/// Those of some consecutive partitions that have an index. `rank` others come before them.
+pub(super) fn indexed(
+    indexing: Indexing,
+    rank: u64,
+    partitions: &[Partition],
+) -> impl Iterator<Item = (u32, PartitionId)> {
+    (rank..).zip(partitions).filter_map(move |(rank, partition)| {
+        let index = match indexing {
+            Indexing::Numbered => index_of(&partition.name),
+            Indexing::Ranked => u32::try_from(rank).ok().filter(|&index| index < PARTITIONS_MAX),
+        };
+        Some((index?, partition.id))
+    })
+}
+
+async fn stored<T: Tables>(tables: &T, job: &GroupJob) -> Result<Vec<QueueOffsets>, T::Error> {
+    let GroupOutcome::Offsets(offsets) = tables.group_job(job).await? else { unreachable!("the job reads offsets") };
+    Ok(offsets)
+}
+
+/// The queues on which a group is registered.
+async fn registrations<T: Tables>(tables: &T, group: &GroupId) -> Result<Vec<QueueId>, T::Error> {
+    let offsets = stored(tables, &GroupJob::Offsets(group.clone(), None)).await?;
+    Ok(offsets.iter().map(|offsets| offsets.queue).collect())
+}
+
+/// The keys with the prefix of a group, by queue. Those of deleted queues are left out.
+pub(super) async fn by_queue<T: Tables>(
+    tables: &T,
+    tenant: TenantId,
+    prefix: &str,
+) -> Result<Vec<QueueKeys>, T::Error> {
+    let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for key in keys::with_prefix(tables, tenant, prefix, OffsetKey::read).await? {
+        topics.entry(Arc::clone(&key.offset.topic)).or_default().push(key);
+    }
+    let mut queues = Vec::new();
+    for (topic, mut keys) in topics {
+        let Some(queue) = tables.queue_named(tenant, &topic).await? else { continue };
+        keys.retain(|key| key.offset.is_of(queue.id));
+        queues.extend((!keys.is_empty()).then_some(QueueKeys { queue, keys }));
+    }
+    Ok(queues)
+}
+
+/// The offsets of a group that count in a queue.
+pub(super) async fn in_queue<T: Tables>(
+    tables: &T,
+    group: &GroupId,
+    queue: QueueRow,
+) -> Result<Vec<PartitionOffset>, T::Error> {
+    let prefix = topic_offsets_prefix(&group.name, &queue.name);
+    let read = |row: &_| OffsetKey::read(row).filter(|key| key.offset.is_of(queue.id));
+    let keys = keys::with_prefix(tables, group.tenant, &prefix, read).await?;
+    Ok(Merge::read(tables, group, QueueKeys { queue, keys }).await?.offsets())
+}
+
+/// The offsets of a group that count, in one queue or in all.
+pub(super) async fn committed<T: Tables>(
+    tables: &T,
+    group: &GroupId,
+    queue: Option<QueueId>,
+) -> Result<Vec<TopicOffsets>, T::Error> {
+    let mut topics = Vec::new();
+    let mut ids = Vec::from_iter(queue);
+    if queue.is_none() {
+        let keyed = by_queue(tables, group.tenant, &group_offsets_prefix(&group.name)).await?;
+        ids = registrations(tables, group).await?;
+        for of in keyed {
+            let (id, name) = (of.queue.id, of.queue.name.to_string());
+            ids.retain(|&other| other != id);
+            topics.push(TopicOffsets { id, name, offsets: Merge::read(tables, group, of).await?.offsets() });
+        }
+    }
+    for id in ids {
+        let Some(queue) = tables.queue(id).await?.filter(|queue| queue.tenant == group.tenant) else { continue };
+        topics.push(TopicOffsets { id, name: queue.name.to_string(), offsets: in_queue(tables, group, queue).await? });
+    }
+    topics.retain(|topic| !topic.offsets.is_empty());
+    topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    Ok(topics)
+}
+
+/// Turns a group's keys into cursors where they are later. A tombstone goes with the cursor that it hides, and the group
+/// leaves a queue in which it has nothing else. Doing it again changes nothing.
+pub(super) async fn adopt<T: Tables>(tables: &T, group: &GroupId) -> Result<Adopted, T::Error> {
+    let queues = by_queue(tables, group.tenant, &group_offsets_prefix(&group.name)).await?;
+    let (mut adopted, mut has_left_queue) = (Adopted::default(), false);
+    let registered = registrations(tables, group).await?;
+    for of in queues {
+        let (id, name) = (of.queue.id, Arc::clone(&of.queue.name));
+        let merge = Merge::read(tables, group, of).await?;
+        let offsets = merge.offsets();
+        if offsets.is_empty() {
+            adopted.changed.extend(delete_cursors(tables, group, Some(name)).await?);
+            has_left_queue = true;
+        } else {
+            let adoption = merge.adoption(group);
+            let is_done = adoption.moved.is_empty() && adoption.deleted.is_empty() && adoption.ranges.is_none();
+            if !is_done || !registered.contains(&id) {
+                adopted.changed.extend(tables.adopt(&adoption).await?);
+            }
+            if merge.later_keys().any(|(key, partition)| partition.is_none() && !key.is_tombstone()) {
+                adopted.indexed.push(TopicOffsets { id, name: name.to_string(), offsets });
+            }
+        }
+        let tombstones = merge.keys.iter().filter(|key| key.is_tombstone());
+        keys::delete(tables, group.tenant, &tombstones.map(OffsetKey::deletion).collect::<Vec<_>>()).await?;
+    }
+    if has_left_queue
+        && registrations(tables, group).await?.is_empty()
+        && keys::named(tables, group.tenant, [group_key(&group.name)], |_| Some(())).await?.is_empty()
+    {
+        // A facade has deleted the whole group.
+        adopted.changed.extend(delete_cursors(tables, group, None).await?);
+    }
+    Ok(adopted)
+}
+
+/// Deletes a group from one queue, or altogether, and leaves its keys.
+async fn delete_cursors<T: Tables>(
+    tables: &T,
+    group: &GroupId,
+    queue: Option<Arc<str>>,
+) -> Result<Vec<ChangedGroup>, T::Error> {
+    let action = GroupAction::Delete { registration: true };
+    let change = GroupChange { tenant: group.tenant, group: Arc::clone(&group.name), queue, action };
+    let (mut step, mut changed) = (GroupStep { change, after: None, limit: STEP_QUEUES }, Vec::new());
+    loop {
+        let done = tables.change_group(&step).await?;
+        changed.extend(done.groups);
+        step.after = done.next;
+        if step.after.is_none() {
+            return Ok(changed);
+        }
+    }
+}
