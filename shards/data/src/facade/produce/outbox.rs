@@ -22,8 +22,12 @@ use queen_wire::durable::ITEMS_MAX;
 use super::{items::NamedBatch, windows::Windows};
 use crate::kafka::storage::{Credential, Refusal};
 
-/// The most pushes in flight for one topic. With fewer, each has more batches.
-const PUSHES_MAX: usize = 4;
+/// The most pushes in flight for one topic.
+const PUSHES_MAX: usize = 6;
+
+/// A push of this size leaves further partitions to the next one, if the topic may have another. Then one is built while
+/// Queen reads the second and stores the third.
+const OVERLAP_BYTES: usize = 256 * 1024;
 
 /// A batch on its way to Queen.
 pub(super) struct Batch {
@@ -192,6 +196,9 @@ impl Outbox {
     pub(super) fn take(&mut self, rules: Rules<'_>) -> Load {
         let mut load = Load::default();
         for _ in 0..self.ready.len() {
+            if load.bytes >= OVERLAP_BYTES && self.pushes + 1 < PUSHES_MAX {
+                break;
+            }
             let index = self.ready.pop_front().expect("just counted");
             let (line, start) = (self.lines.get_mut(&index).expect("it is ready"), load.batches.len());
             while let Some(batch) = line.waiting.pop_front() {
