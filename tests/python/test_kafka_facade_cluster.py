@@ -165,7 +165,7 @@ def test_a_stop_leaves_the_row_of_a_successor_alone(queen, start):
 @pytest.mark.full
 def test_a_stop_gives_up_on_the_registry_after_two_seconds(queen, start):
     node = start(1, **STALE)
-    wait_for_coordinator({1: node}).wire.close()
+    wait_for_coordinator({1: node})
     with queen.frozen():
         started = time.monotonic()
         assert node.stop() == 0

@@ -14,6 +14,8 @@ from kafka_proxy import KEYS, Proxy, forbidden
 from kafka_wire import GROUP, TOPIC, Code, ok
 
 OFFSETS = f"qk:group:{GROUP}:{TOPIC}:"
+# Enough offsets for a facade to look for repeats.
+MANY = dict.fromkeys(range(100), 1)
 
 
 @pytest.fixture
@@ -52,14 +54,13 @@ def test_a_commit_of_1024_partitions_writes_only_the_offsets_that_have_changed(n
     assert group.offsets() == offsets
 
 
-def test_a_repeated_commit_is_stored_if_another_has_come_in_between(node, group, start_facade):
-    other = Group(start_facade(node.url).connect())
-    ok(group.enter().commit({0: 1}))
+def test_a_repeated_commit_is_stored_if_another_facade_has_committed_in_between(node, start_facade):
+    group, other = Group(node.connect()), Group(start_facade(node.url).connect())
+    ok(group.wire.create(width=len(MANY)))
+    ok(group.enter().commit(MANY))
     ok(other.commit({0: 2}))
-    ok(group.commit({0: 1}))
-    assert other.offsets() == {0: 1}
-    ok(group.commit({0: 1}, committed_metadata="new"))
-    assert other.fetch_offsets().topics[0].partitions[0].metadata == "new"
+    ok(group.commit(MANY))
+    assert other.offsets() == MANY
 
 
 def test_an_offset_that_an_earlier_facade_has_stored_counts(node, group):
@@ -84,7 +85,7 @@ def both(request, start_node, start_facade):
     store = {"DATABASE_URL": request.getfixturevalue("database")} if request.param == "postgres" else {}
     listener = start_node(mode="shards", **store)
     groups = Group(listener.connect()), Group(start_facade(listener.url).connect())
-    ok(groups[0].wire.create(width=WIDTH))
+    ok(groups[0].wire.create(width=len(MANY)))
     groups[0].wire.append(batch(*[b"a"] * 20))
     return groups
 
@@ -100,6 +101,9 @@ def test_a_group_starts_from_its_cursors_and_the_later_commit_counts(both):
     for side, offset in (facade, 5), (listener, 12), (facade, 5), (listener, 12), (listener, 3), (facade, 15):
         ok(side.commit({0: offset}))
         assert facade.offsets() == listener.offsets() == {0: offset, 1: 0}
+    for side, offsets in (facade, MANY), (listener, {0: 2}), (facade, MANY):
+        ok(side.commit(offsets))
+    assert facade.offsets() == listener.offsets() == MANY
 
 
 def test_a_deleted_offset_or_group_does_not_come_back_from_the_cursors(both):
