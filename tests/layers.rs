@@ -265,6 +265,11 @@ fn kafkas_code_reaches_storage_through_its_interface_alone() {
 fn the_facade_reaches_no_store_and_nothing_of_the_broker_uses_it() {
     let (layers, mut found) = (layers_of(DATA), Vec::new());
     for_each_module(DATA, |file, module, source| {
+        // Parsing is slow, and all that the facade exports has one of these words in its name.
+        if module[0] != "facade" && !["acade", "QueenConfig", "StagingLimits"].iter().any(|word| source.contains(word))
+        {
+            return;
+        }
         for (line, path) in layers.paths(module, source) {
             let names = |banned: &str| banned.split("::").eq(path.iter().take(banned.split("::").count()));
             let banned: &[&str] = match module[0] {

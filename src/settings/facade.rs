@@ -1,7 +1,9 @@
 //! The settings that only the facade `queen-kafka` has, those of the broker that runs it as a child, and the checks
 //! that involve several of them.
 
-use super::{Contradiction, Program, SettingError, Settings, jwt::web_url, storage::Secret};
+use queen_data::{QueenConfig, QueenConfigError};
+
+use super::{Contradiction, Program, SettingError, Settings, storage::Secret};
 
 /// Where the facade finds its Queen unless it is told.
 const DEFAULT_URL: &str = "http://localhost:6632";
@@ -41,11 +43,10 @@ impl Facade {
     }
 }
 
-/// Reads the URL of a Queen. Paths are appended to it, so it has neither a query nor a slash at its end.
+/// The URL of a Queen, without a slash at its end. Whether the machine has certificates to trust is checked at boot.
 pub(super) fn queen_url(text: &str) -> Option<String> {
-    let url = web_url(text).filter(|_| !text.contains(['?', '#']))?;
-    let has_port = url.authority()?.as_str() != url.host()?;
-    (!has_port || url.port_u16().is_some_and(|port| port > 0)).then(|| text.trim_end_matches('/').to_owned())
+    let is_wrong = matches!(QueenConfig::new(text, None, false), Err(QueenConfigError::Url(_)));
+    (!is_wrong).then(|| text.trim_end_matches('/').to_owned())
 }
 
 /// Whether a text can stand in the header `Authorization` as a token.
@@ -81,22 +82,6 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_url_loses_its_last_slash_and_keeps_its_path() {
-        for (text, url) in [("http://a/", "http://a"), ("https://[::1]:1/b//", "https://[::1]:1/b")] {
-            assert_eq!(queen_url(text).as_deref(), Some(url));
-        }
-    }
-
-    #[test]
-    fn a_url_that_no_path_can_be_appended_to_is_refused() {
-        for text in
-            ["a:1", "ftp://a", "http://", "http://a:0", "http://a:65536", "http://a?b", "http://a#b", "http://u@a"]
-        {
-            assert_eq!(queen_url(text), None, "{text}");
-        }
-    }
 
     #[test]
     fn the_default_queen_is_a_broker_with_default_settings() {

@@ -7,15 +7,28 @@ import shutil
 import signal
 import struct
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from conftest import TIMEOUT_S, eventually, free_ports
 from credentials import certify
 from kafka_batches import batch
-from kafka_facade import facade_environment, facade_program, is_listening
+from kafka_facade import facade_environment, facade_program, is_listening, peak_memory_mib
 from kafka_groups import Group
-from kafka_wire import Code, Wire, fetched, metadata_request, ok, produce_request, produced, request
+from kafka_wire import (
+    Code,
+    Wire,
+    encode,
+    fetch_request,
+    fetched,
+    frame,
+    metadata_request,
+    ok,
+    produce_request,
+    produced,
+    request,
+)
 
 
 @pytest.fixture
@@ -68,8 +81,8 @@ def is_served(port):
 def test_an_executor_is_pinned_to_each_named_core_and_no_file_is_written(launch, io):
     cpus = [str(cpu) for cpu in sorted(os.sched_getaffinity(0))[:2]]
     process, port, folder = launch(facade_program(), QUEEN_IO=io, QUEEN_AUDIT_LOG="audit", QUEEN_DATA_DIR="data")
-    assert io == "auto" or "io: using epoll" in wait_for_log(folder, "serving clients")
-    wait_for_log(folder, "serving clients")
+    log = wait_for_log(folder, "serving clients")
+    assert io == "auto" or "io: using epoll" in log
     assert executor_cpus(process.pid) == sorted(cpus)
     wire = Wire(port)
     ok(wire.create())
@@ -194,6 +207,38 @@ def test_one_metadata_request_creates_at_most_100_topics(queen, start_facade):
     codes = [topic.error_code for topic in wire.ask(asked).topics]
     assert codes[100] == Code.LEADER_NOT_AVAILABLE and len(wire.topic_names()) <= 100
     eventually("all topics", lambda: not any(topic.error_code for topic in wire.ask(asked).topics))
+
+
+@pytest.mark.full
+def test_a_stop_ends_with_its_grace_period_if_queen_does_not_answer(queen, start_facade):
+    facade = start_facade(queen.url, QUEEN_SHUTDOWN_GRACE_MS="100", QUEEN_KAFKA_NODE_ID="1", QUEEN_TOKEN="a-token")
+    wire = facade.connect()
+    ok(wire.create())
+    wire.append(batch(b"a"))
+    with queen.frozen():
+        wire.send(produce_request({0: batch(b"b")}))
+        assert wire.stays_silent(1)
+        assert facade.stop() == 0
+    assert "grace period expired" in "".join(facade.log) and wire.gets_closed()
+
+
+@pytest.mark.full
+def test_many_large_requests_at_once_stay_within_the_memory_limit(launch):
+    process, port, folder = launch(shutil.which("prlimit"), "--data=500000000", facade_program())
+    wait_for_log(folder, "serving clients")
+    ok(Wire(port).create(width=8))
+    large = produce_request(dict.fromkeys(range(8), batch(os.urandom(1_000_000))))
+    payload = frame(encode(large))
+
+    def produce_and_fetch(_):
+        wire = Wire(port)
+        wire.socket.sendall(payload)
+        wire.receive_frame()
+        return fetched(wire.ask(fetch_request(dict.fromkeys(range(8), 0), partition_max_bytes=32 << 20)))
+
+    with ThreadPoolExecutor(40) as clients:
+        assert all(clients.map(produce_and_fetch, range(40)))
+    assert process.poll() is None and peak_memory_mib(process.pid) < 400
 
 
 @pytest.mark.full

@@ -92,6 +92,11 @@ impl Host for FacadeHost {
         self.backend().shards.is_stopping()
     }
 
+    /// With SASL, each connection has the tenant of its own token.
+    fn has_tenants(&self) -> bool {
+        !self.backend().config.kafka.sasl.is_empty()
+    }
+
     fn requests(&self) -> &Rc<RequestBudget> {
         self.backend().shards.requests()
     }

@@ -248,6 +248,14 @@ mod tests {
     }
 
     #[test]
+    fn without_mesh_and_store_every_cpu_of_the_quota_holds_a_shard() {
+        let all = Roles::plan_data(&available("0-5", None), None).unwrap();
+        assert_eq!((&*all.data, all.pin(5)), (&[0, 1, 2, 3, 4, 5][..], Some(5)));
+        let within_quota = Roles::plan_data(&available("0-5", Some(4)), None).unwrap();
+        assert_eq!((within_quota.data.len(), within_quota.pin(0)), (4, None));
+    }
+
+    #[test]
     fn from_four_on_mesh_and_store_have_a_core_each() {
         assert_eq!(plan("0-3", None, None, None), roles(&[0, 1], own(2), own(3)));
         assert_eq!(plan("2-9", None, None, None), roles(&[2, 3, 4, 5, 6, 7], own(8), own(9)));
