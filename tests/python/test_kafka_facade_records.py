@@ -86,7 +86,12 @@ def pipeline(wire, topic, batches):
 
 
 def test_a_batch_that_does_not_fit_one_push_is_too_large_and_the_others_are_stored(wire, topic):
-    batches = {0: zipped(bytes(BODY_BYTES_MAX)), 1: batch(b"a"), 2: zipped(*[b""] * (PUSH_ITEMS_MAX + 1)), 3: batch(b"b")}
+    batches = {
+        0: zipped(bytes(BODY_BYTES_MAX)),
+        1: batch(b"a"),
+        2: zipped(*[b""] * (PUSH_ITEMS_MAX + 1)),
+        3: batch(b"b"),
+    }
     answers = produced(wire.ask(produce_request(batches, topic)))
     assert [answers[index].error_code for index in range(4)] == [Code.MESSAGE_TOO_LARGE, 0, Code.MESSAGE_TOO_LARGE, 0]
     assert [wire.values(index, topic=topic) for index in range(4)] == [[], [b"a"], [], [b"b"]]
@@ -111,14 +116,18 @@ def test_batches_keep_their_order_behind_one_that_is_held_and_share_its_push(pro
     assert len(proxy.calls_of(key, PUSH)) < len(values)
 
 
-@pytest.mark.parametrize("end", ["close", "reset", "stop"])
-def test_batches_without_acks_that_wait_behind_a_push_outlast_their_connection(queen, proxy, start_facade, key, wire, topic, end):
+@pytest.mark.parametrize("end", ["close", "reset", pytest.param("stop", marks=pytest.mark.full)])
+def test_batches_without_acks_that_wait_behind_a_push_outlast_their_connection(
+    queen, proxy, start_facade, key, wire, topic, end
+):
     facade = start_facade(proxy.url, QUEEN_TOKEN=key.token)
     producer, values = facade.connect(), [b"%d" % number for number in range(8)]
     producer.append(batch(values[0]), topic=topic)
     with queen.frozen():
         # The facade reads one write at once, so it has all batches when it pushes the first.
-        producer.send(*(produce_request({0: zipped(value.ljust(BODY_BYTES_MAX // 2))}, topic, acks=0) for value in values[1:]))
+        producer.send(
+            *(produce_request({0: zipped(value.ljust(BODY_BYTES_MAX // 2))}, topic, acks=0) for value in values[1:])
+        )
         eventually("the first push", lambda: len(proxy.calls_of(key, PUSH)) > 1)
         if end == "stop":
             os.kill(facade.pid, signal.SIGTERM)
@@ -173,7 +182,9 @@ def test_a_queue_without_a_width_gets_that_of_its_key(queen, proxy, facade, wire
     name = new_name()
     queue_id = queen.call("POST", "configure", {"queue": name})["queueId"]
     other_id = queue_id[:-12] + "0" * 12
-    put(queen, f"qk:topiccfg:{name}", {"qid": queue_id if is_its_own else other_id, "set": {}, "at": 1, "partitions": 3})
+    put(
+        queen, f"qk:topiccfg:{name}", {"qid": queue_id if is_its_own else other_id, "set": {}, "at": 1, "partitions": 3}
+    )
     width = 3 if is_its_own else DEFAULT_WIDTH
     # Those who may not read the key, or not configure, decide nothing.
     assert facade.connect(proxy.issue(PRODUCE, READ).token).width(name) == DEFAULT_WIDTH
@@ -206,7 +217,9 @@ def test_an_idle_consumer_of_many_partitions_makes_no_calls_and_wakes_for_a_new_
     ok(wire.create(name, width))
     idle = fetch_request(dict.fromkeys(range(width), 0), name, max_wait_ms=20)
     ok(wire.ask(idle))
-    eventually("the long poll", lambda: [call for call in proxy.calls_of(key, FETCH) if b'"maxWaitMs":30000' in call.body])
+    eventually(
+        "the long poll", lambda: [call for call in proxy.calls_of(key, FETCH) if b'"maxWaitMs":30000' in call.body]
+    )
     before = len(proxy.calls_of(key))
     for _ in range(5):
         ok(wire.ask(idle))
@@ -216,6 +229,7 @@ def test_an_idle_consumer_of_many_partitions_makes_no_calls_and_wakes_for_a_new_
     assert [index for index, one in fetched(wire.receive_soon()).items() if one.records] == [width - 1]
 
 
+@pytest.mark.full
 def test_a_fetch_reads_more_partitions_than_one_call_takes(queen, wire):
     name, width = new_name(), 1030
     queen.call("POST", "push", {"items": [{"queue": name, "partition": str(n), "payload": n} for n in range(width)]})
@@ -274,15 +288,30 @@ def test_an_older_queen_serves_topics_by_polling_and_the_log_says_once_what_it_l
     records = [Record(b"%d" % n, b"key", (("h", b"v"),), TIME_MS + 10 * n) for n in range(9)]
     wire.append(batch(*records))
     assert wire.records() == records
-    assert [ok(wire.offset(time_ms)).offset for time_ms in (EARLIEST, LATEST, TIME_MS + 35, TIME_MS + 99)] == [0, 9, 4, -1]
-    assert [wire.fetch(*at).error_code for at in ((10, 0), (0, 1), (1, 1))] == [Code.OFFSET_OUT_OF_RANGE, 0, Code.OFFSET_OUT_OF_RANGE]
+    assert [ok(wire.offset(time_ms)).offset for time_ms in (EARLIEST, LATEST, TIME_MS + 35, TIME_MS + 99)] == [
+        0,
+        9,
+        4,
+        -1,
+    ]
+    assert [wire.fetch(*at).error_code for at in ((10, 0), (0, 1), (1, 1))] == [
+        Code.OFFSET_OUT_OF_RANGE,
+        0,
+        Code.OFFSET_OUT_OF_RANGE,
+    ]
     assert [delete_records(wire, 1).error_code for _ in range(2)] == [Code.TOPIC_AUTHORIZATION_FAILED] * 2
     older.push("a", partition="room", queue="named")
-    assert (wire.topic_names(), wire.width("named"), wire.values(topic="named")) == (sorted([TOPIC, "named"]), 1, [b'"a"'])
+    assert (wire.topic_names(), wire.width("named"), wire.values(topic="named")) == (
+        sorted([TOPIC, "named"]),
+        1,
+        [b'"a"'],
+    )
     ok(wire.delete())
     assert wire.produce(batch(b"a")).error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
     assert older.facade.stop() == 0
-    assert [sum(text in line for line in older.log) for text in ("polls for records", "bisects", "DeleteRecords is refused")] == [1] * 3
+    assert [
+        sum(text in line for line in older.log) for text in ("polls for records", "bisects", "DeleteRecords is refused")
+    ] == [1] * 3
 
 
 @pytest.mark.full

@@ -1,7 +1,7 @@
 //! Reads records, watermarks and offsets by time, all with `POST /api/v1/fetch`.
 //!
-//! A read never waits. The consumers of a topic share one watch of its watermarks, and then read only the partitions that
-//! have something new.
+//! A read never waits. The consumers of a topic share one watch of its watermarks, and then read only the partitions
+//! that have something new.
 
 mod render;
 

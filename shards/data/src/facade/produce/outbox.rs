@@ -1,8 +1,8 @@
 //! The batches of one topic that wait for a push.
 //!
-//! Two pushes in flight have no order. So the batches of a partition stand in line, and those that come while it has a push
-//! in flight share its next one. A batch is judged by its producer's window when it leaves the line. All before it are
-//! settled then, or in the same push.
+//! Two pushes in flight have no order. So the batches of a partition stand in line, and those that come while it has a
+//! push in flight share its next one. A batch is judged by its producer's window when it leaves the line. All before it
+//! are settled then, or in the same push.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -25,8 +25,8 @@ use crate::kafka::storage::{Credential, Refusal};
 /// The most pushes in flight for one topic.
 const PUSHES_MAX: usize = 6;
 
-/// A push of this size leaves further partitions to the next one, if the topic may have another. Then one is built while
-/// Queen reads the second and stores the third.
+/// A push of this size leaves further partitions to the next one, if the topic may have another. Then one is built
+/// while Queen reads the second and stores the third.
 const OVERLAP_BYTES: usize = 256 * 1024;
 
 /// A batch on its way to Queen.

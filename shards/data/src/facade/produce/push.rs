@@ -1,7 +1,7 @@
 //! Sends the batches of an executor's outboxes to Queen, and answers them.
 //!
-//! A body is only built when there is room to send it, and one at a time. So a batch that waits takes no more memory than its
-//! request has been charged, however well it is compressed.
+//! A body is only built when there is room to send it, and one at a time. So a batch that waits takes no more memory
+//! than its request has been charged, however well it is compressed.
 
 use std::{
     borrow::Cow,
@@ -243,8 +243,8 @@ fn fail(batches: Vec<Batch>, failure: &Failure) {
     }
 }
 
-/// Keeps the batches of a throttled push for another try, unless their clients expect the answer before that. Returns the
-/// pause of their partitions, if any is kept.
+/// Keeps the batches of a throttled push for another try, unless their clients expect the answer before that. Returns
+/// the pause of their partitions, if any is kept.
 fn hold(
     backend: &Backend,
     topic: QueueId,

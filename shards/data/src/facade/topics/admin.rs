@@ -142,8 +142,8 @@ async fn configure_older(
     declared::write(backend, credential, &queue.name, queue.id, &options).await.map(|()| true)
 }
 
-/// Stores what a queue gets at its first contact with Kafka. Returns `false` if the queue is gone, or the credential may
-/// not do that. Its view then assumes the same.
+/// Stores what a queue gets at its first contact with Kafka. Returns `false` if the queue is gone, or the credential
+/// may not do that. Its view then assumes the same.
 pub(super) async fn store_first_contact(
     backend: &Backend,
     credential: &Credential,

@@ -86,8 +86,8 @@ impl Backend {
         remember(&self.topics.lacks, (credential.clone(), right), self.shards.now_ms() + LACK_MS);
     }
 
-    /// Whether a credential may store what a queue gets at its first contact with Kafka. One that cannot read keys would
-    /// put the default in the place of a width that was declared.
+    /// Whether a credential may store what a queue gets at its first contact with Kafka. One that cannot read keys
+    /// would put the default in the place of a width that was declared.
     fn may_settle(&self, credential: &Credential) -> bool {
         ![Right::UseKeys, Right::Configure].into_iter().any(|right| self.lacks_right(credential, right))
     }
@@ -140,8 +140,8 @@ pub(super) async fn refresh(
     Ok(backend.look_at_view(&shared.0, |view| view.update(seen)))
 }
 
-/// Looks at the view of the topic whose records are being written or read. `None` if this executor has none of that very
-/// topic.
+/// Looks at the view of the topic whose records are being written or read. `None` if this executor has none of that
+/// very topic.
 pub(super) fn look_at<T>(
     backend: &Backend,
     credential: &Credential,

@@ -92,8 +92,8 @@ impl Description {
 fn note_age(backend: &Backend) {
     backend.queen.lacks(
         "topics",
-        "the facade polls for records; widths and configs are only in qk:topiccfg keys, and a credential that cannot read \
-         them gets the default width; a producer may bring a deleted topic back",
+        "the facade polls for records; widths and configs are only in qk:topiccfg keys, and a credential that cannot \
+         read them gets the default width; a producer may bring a deleted topic back",
     );
 }
 

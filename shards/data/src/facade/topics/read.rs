@@ -1,7 +1,8 @@
 //! Brings the view of a topic up to date.
 //!
-//! A queue that HTTP's clients have made has neither a width nor an indexing, until the listener stores them at its first
-//! contact. The keys of producers and consumers may not do that. For them, a view assumes what would have been stored.
+//! A queue that HTTP's clients have made has neither a width nor an indexing, until the listener stores them at its
+//! first contact. The keys of producers and consumers may not do that. For them, a view assumes what would have been
+//! stored.
 
 use std::{sync::Arc, time::Duration};
 
@@ -45,8 +46,8 @@ enum Found {
     Changed,
 }
 
-/// Reads a topic into its view, or removes the view if there is no such topic. Queen answers after `wait` at the latest,
-/// or as soon as something in `scope` differs from the view.
+/// Reads a topic into its view, or removes the view if there is no such topic. Queen answers after `wait` at the
+/// latest, or as soon as something in `scope` differs from the view.
 pub(super) async fn read(backend: &Backend, key: &Key, scope: Scope, mut wait: Duration) -> Result<(), Refusal> {
     for _ in 0..ATTEMPTS_MAX {
         let (revision, known) = backend.look_at_view(key, |view| (view.revision, view.source.clone())).unzip();

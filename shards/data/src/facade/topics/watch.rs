@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The long polls of an executor for topics that are being consumed, and for the others.
-const WATERMARK_POLLS_MAX: usize = 256;
+const WATERMARK_POLLS_MAX: usize = 896;
 const METADATA_POLLS_MAX: usize = 64;
 
 /// How often a topic without a long poll is asked for its watermarks, and for the rest.
@@ -102,7 +102,8 @@ pub(in crate::facade) async fn wait_for_watermarks(
     Ok(backend.look_at_view(&key, |view| view.update(seen)))
 }
 
-/// Waits until the view is no longer at the version `seen`, or for [`WAIT_MAX`]. Returns `false` if the topic has to be polled.
+/// Waits until the view is no longer at the version `seen`, or for [`WAIT_MAX`]. Returns `false` if the topic has to be
+/// polled.
 async fn long_poll(backend: &Backend, key: &Key, scope: Scope, seen: u64) -> Result<bool, Refusal> {
     let Some((version, has_tag)) = backend.look_at_view(key, |view| (view.version, view.source.tag.is_some())) else {
         return read(backend, key, scope, Duration::ZERO).await.map(|()| true);
