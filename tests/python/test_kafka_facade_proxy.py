@@ -246,7 +246,7 @@ def test_keys_without_an_identity_run_a_group_each_and_the_log_warns(proxy, faca
     members = [Group(facade.connect(key.token), name).enter() for key in keys]
     for member in members:
         ok(member.heartbeat())
-    assert TWO_CREDENTIALS in facade.wait_for_log(name)
+    eventually("the warning", lambda: any(TWO_CREDENTIALS in line and name in line for line in facade.log))
 
 
 def test_all_passwords_are_one_tenant_at_a_broker_that_checks_none(queen, start_facade):
@@ -373,9 +373,9 @@ def test_a_key_without_consume_neither_reads_nor_disturbs_a_key_that_has_it(prox
         assert {answer.error_code for answer in answers} == {NO_TOPIC}
     intruder = Group(wire)
     intruder.member_id, intruder.generation = member.member_id, member.generation
-    assert intruder.codes() | {intruder.fetch_offsets().error_code, wire.ask(request("ListGroups")).error_code} == {
-        NO_GROUP
-    }
+    calls = intruder.sync, intruder.heartbeat, intruder.leave, intruder.delete_offset, intruder.delete, intruder.join
+    answers = intruder.commit({0: 0}), intruder.fetch_offsets(), *(call() for call in calls)
+    assert {answer.error_code for answer in answers} == {NO_GROUP}
     writer.append(batch(b"second"))
     assert values(ok(fetched(reader.receive())[0]).records) == [b"second"]
     ok(member.heartbeat())
@@ -400,10 +400,12 @@ def test_metadata_gets_29_and_lists_nothing(facade, owner):
     facade.wait_for_log("The tenant is frozen")
 
 
-def test_offsets_get_30_and_the_sentence_is_in_the_log(facade, owner):
+def test_offsets_and_groups_get_30_and_the_sentence_is_in_the_log(facade, owner):
     member, sentence = Group(facade.connect(owner.token)).enter(), f"No grant for {new_name()}"
-    with owner.answered(forbidden(sentence), KEYS):
-        assert (member.commit({0: 1}).error_code, member.fetch_offsets().error_code) == (NO_GROUP, NO_GROUP)
+    with owner.answered(forbidden(sentence)):
+        listed = member.wire.ask(request("ListGroups"))
+        answers = member.commit({0: 1}), member.fetch_offsets(), Group(member.wire, "other").describe(), listed
+    assert {answer.error_code for answer in answers} == {NO_GROUP}
     facade.wait_for_log(sentence)
 
 
@@ -465,7 +467,7 @@ def test_throttled_metadata_has_a_pause_and_what_was_last_known(facade, owner):
 
 def test_a_throttled_commit_is_retriable_and_has_no_pause(facade, owner):
     member = Group(facade.connect(owner.token)).enter()
-    with owner.answered(throttled(7), KEYS):
+    with owner.answered(throttled(7)):
         member.send_commit({0: 1})
         commit = member.wire.receive()
         offsets = member.wire.ask(request("OffsetFetch", groups=[{"group_id": GROUP, "topics": None}]))

@@ -3,6 +3,8 @@
 //! A label has the type of a tenant's id, but means nothing outside the process. Two tenants must never get one label,
 //! whereas a tenant with two only loses the sharing. So an answer counts only if it is about the very token that asked.
 
+use std::sync::LazyLock;
+
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use queen_ids::TenantId;
 use ring::digest::{Context, SHA256};
@@ -11,6 +13,9 @@ use serde_json::Value;
 
 use super::QUEUES;
 use crate::facade::queen::{Answer, Call, Caller, Queen};
+
+/// Labels appear in the log. Without this, a guessed token could be checked against one.
+static SALT: LazyLock<[u8; 16]> = LazyLock::new(queen_runtime::random::bytes);
 
 /// Whose a token is.
 #[derive(Clone)]
@@ -105,6 +110,7 @@ pub(super) fn anonymous_label(server_name: Option<&str>) -> TenantId {
 /// Each label has the server name in it, because a proxy may send each name to a Queen of its own.
 fn label(parts: &[&str], server_name: Option<&str>) -> TenantId {
     let mut digest = Context::new(&SHA256);
+    digest.update(&*SALT);
     for part in parts.iter().chain(&server_name) {
         digest.update(&part.len().to_le_bytes());
         digest.update(part.as_bytes());

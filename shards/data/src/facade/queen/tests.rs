@@ -95,9 +95,10 @@ fn a_read_is_sent_again_if_its_connection_is_lost_but_a_write_is_not() {
             server.answer(OK).await
         })
         .await;
-        // The write takes a new connection if the machine has stood still.
+        // So it is young enough for a write however slow the machine is.
+        queen.idle.borrow_mut()[0].used += TIMEOUT;
         let lose = async {
-            select(pin!(peer.read()), pin!(server.request())).await;
+            peer.read().await;
             drop(peer);
         };
         assert_eq!((read, join(status(&queen, write()), lose).await.0), (Ok(200), Err(Cause::Unavailable)));

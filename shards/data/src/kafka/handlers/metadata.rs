@@ -247,8 +247,11 @@ async fn named_topics<'a, H: Host>(
     remove_repeats(&mut topics, reference);
     let creations_left =
         (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(H::Storage::AUTO_CREATIONS_MAX));
-    for_each(topics, async |topic| {
-        find_or_create(call, &reference(&topic), creations_left.as_ref()).await.map_err(|error| ResponseTopic {
+    let found = for_each(topics, async |topic| (find(call, &reference(&topic)).await, topic)).await;
+    // A second pass, so that the first topics of the request are the ones that are created.
+    for_each(found, async |(found, topic)| {
+        let created = create_if_missing(call, &reference(&topic), found, creations_left.as_ref()).await;
+        created.map_err(|error| ResponseTopic {
             error_code: error.code,
             name: topic.name.map(Into::into),
             topic_id: topic.topic_id,
@@ -258,16 +261,23 @@ async fn named_topics<'a, H: Host>(
     .await
 }
 
-async fn find_or_create(
+async fn find(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<TopicRow, KafkaError> {
+    let copy = match call.topic(topic, Freshness::Confirmed).await {
+        // A throttled client goes on with what is known.
+        Err(error) if error.code == ErrorCode::LEADER_NOT_AVAILABLE && call.throttle_time_ms() > 0 => {
+            call.topic(topic, Freshness::Cached).await
+        }
+        found => found,
+    };
+    Ok(copy?.get().row.clone())
+}
+
+async fn create_if_missing(
     call: Call<'_, impl Host>,
     topic: &TopicRef,
+    found: Result<TopicRow, KafkaError>,
     creations_left: Option<&Cell<usize>>,
 ) -> Result<TopicRow, KafkaError> {
-    let mut found = call.topic(topic, Freshness::Confirmed).await;
-    if call.throttle_time_ms() > 0 && found.as_ref().is_err_and(|error| error.code == ErrorCode::LEADER_NOT_AVAILABLE) {
-        // A throttled client goes on with what is known.
-        found = call.topic(topic, Freshness::Cached).await;
-    }
     if let (Err(error), TopicRef::Name(name)) = (&found, topic)
         && error.code == topic.unknown()
         && !is_internal(name)
@@ -282,7 +292,7 @@ async fn find_or_create(
                 if create_topics::create(call, name, options).await?.is_some() {
                     call.kafka.topics.note_default_width(name);
                 }
-                found = call.topic(topic, Freshness::Cached).await;
+                return Ok(call.topic(topic, Freshness::Cached).await?.get().row.clone());
             }
             Some(_) => call.warn(
                 "did not create a Kafka topic",
@@ -291,5 +301,5 @@ async fn find_or_create(
             None => {}
         }
     }
-    Ok(found?.get().row.clone())
+    found
 }
