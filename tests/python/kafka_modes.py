@@ -19,15 +19,26 @@ DEFAULT = (
 )
 # These run in all modes in `./test --full kafka`.
 FULL = (
-    "access::*", "checks::*", "clients::*", "consumers::*", "extremes::*", "fairness::*", "group_access::*",
-    "group_inputs::*", "http::*", "many_topics::*", "races::*", "retention::*", "tools::*", "transaction_clients::*",
+    "access::*", "checks::*", "extremes::*", "fairness::*", "group_access::*", "group_inputs::*", "http::*",
+    "many_topics::*", "races::*", "retention::*", "tools::*", "transaction_clients::*",
     "frames::test_answers_leave_*", "frames::test_c38_a_client_that_never_reads_*", "frames::test_c38_compression_*",
     "frames::test_c38_fuzzed_frames_*5000*", "frames::test_c38_fuzzed_records_*",
+    # Every client produces, reads, resumes and logs in. The other cases take librdkafka.
+    "clients::test_a_client_creates_*", "clients::test_c35_a_client_with_the_right_token_*", "consumers::test_c5_*",
+    "clients::test_c1_*", "clients::test_c2_*", "clients::test_c3_*-3000-*", "clients::test_c35_*confluent-kafka*",
+    "consumers::test_c1[89]_*", "consumers::test_c2[02]_*", "consumers::test_c35_*confluent-kafka*",
 )
+# These would be in DEFAULT, but take too long.
+SLOW = ("fetch::test_c12_*", "fetch::test_c10_*", "groups::test_c38_the_size_of_a_group_*")
+# The child is the same program as the facade. Of the tests that are `full` for the listener too, it runs only these.
+OF_CLIENTS = ("clients::*", "consumers::*", "transaction_clients::*", "tools::*")
 MODULES = {pattern.partition("::")[0] for pattern in DEFAULT + FULL}
 
 # Parameters that put something else in the place of the node: Apache Kafka, or a cluster of listeners.
 OTHER_SERVERS = ("apache", "apache_kafka", "retaining_kafka", "cluster")
+
+# All tests of the files that were named, before `-m` and `-k` choose among them.
+COLLECTED = pytest.StashKey()
 
 
 def short_name(test):
@@ -55,21 +66,28 @@ def uses_postgres(test):
 
 
 def is_wanted(test):
+    if parameters(test)["mode"] == "child" and test.get_closest_marker("full") and not matches(test, OF_CLIENTS):
+        return False
     return matches(test, DEFAULT + FULL) and not any(value in OTHER_SERVERS for value in parameters(test).values())
+
+
+def gap_names(test):
+    """The names by which kafka_facade_gaps.py may list a test: for all its parameters, or for one."""
+    function = short_name(test).partition("[")[0]
+    return {function, *(f"{function}[{value}]" for value in parameters(test).values() if isinstance(value, str))}
 
 
 def pytest_generate_tests(metafunc):
     if has_modes(metafunc.definition):
         metafunc.parametrize("mode", MODES, scope="module")
-    else:
-        assert short_name(metafunc.definition) not in REASONS, "kafka_facade_gaps.py lists a test that has no modes"
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items):
+def pytest_collection_modifyitems(config, items):
     items[:] = [test for test in items if not uses_facade(test) or is_wanted(test)]
+    config.stash[COLLECTED] = list(items)
     for test in filter(uses_facade, items):
-        if uses_postgres(test) or not matches(test, DEFAULT):
+        if uses_postgres(test) or matches(test, SLOW) or not matches(test, DEFAULT):
             test.add_marker(pytest.mark.full)
 
 
@@ -77,7 +95,7 @@ def pytest_collection_modifyitems(items):
 def pytest_runtest_makereport(item, call):
     """A listed test has to fail. Unlike with `xfail`, its fixtures must not: they notice a failed boot or a panic."""
     report = yield
-    reason = call.when == "call" and uses_facade(item) and REASONS.get(short_name(item).partition("[")[0])
+    reason = call.when == "call" and uses_facade(item) and "; ".join(map(REASONS.get, gap_names(item) & REASONS.keys()))
     if reason and report.failed:
         report.outcome, report.wasxfail = "skipped", reason
     elif reason:

@@ -139,16 +139,23 @@ def test_a_second_login_changes_neither_tenant_nor_user(node):
         assert wire.gets_closed()
 
 
+def test_metadata_and_init_producer_id_say_what_a_role_may_do(node):
+    ok(node.connect(OPERATOR).create())
+    for role, allowed in OPERATIONS.items():
+        wire = node.connect(token(role=role))
+        assert ok(wire.describe(include_topic_authorized_operations=True)).authorized_operations == allowed
+        assert (wire.ask(request("InitProducerId", transactional_id=None)).error_code == 0) == (WRITE in allowed)
+
+
 @pytest.mark.parametrize("role", OPERATIONS)
-def test_c35_a_role_may_do_what_metadata_says_and_no_more(node, role):
+def test_c35_a_role_may_do_what_metadata_says_and_no_more(node, role, mode):
     ok(node.connect(OPERATOR).create())
     wire, allowed = node.connect(token(role=role)), OPERATIONS[role]
     ok(wire.ask(request("DescribeCluster")))
-    assert ok(wire.describe(include_topic_authorized_operations=True)).authorized_operations == allowed
     assert wire.topic_names() == ([TOPIC] if DESCRIBE_CONFIGS in allowed else [])
-    assert (wire.ask(request("InitProducerId", transactional_id=None)).error_code == 0) == (WRITE in allowed)
     implicit = wire.describe("implicit", create=True)
-    assert implicit.error_code == (0 if WRITE in allowed else Code.UNKNOWN_TOPIC_OR_PARTITION)
+    refusal = Code.UNKNOWN_TOPIC_OR_PARTITION if mode == "shards" else Code.TOPIC_AUTHORIZATION_FAILED
+    assert implicit.error_code == (0 if WRITE in allowed else refusal)
     for operation, answer in [
         (DESCRIBE_CONFIGS, wire.describe_configs()),
         (WRITE, wire.produce(batch(b"a"))),

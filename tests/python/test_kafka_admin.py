@@ -112,12 +112,14 @@ def test_acls_are_disabled_in_the_words_of_kafka(wire):
         assert wire.ask(request("CreateAcls", version, creations=[])).results == []
 
 
-def test_the_log_directory_has_the_size_of_each_partition_and_no_address(store, start_node):
+def test_the_log_directory_has_the_size_of_each_partition_and_no_address(store, start_node, mode):
+    # A facade stores values as base64.
+    size = 1100 if mode == "shards" else 1400
     wire = start_node(**store).connect()
     ok(wire.create(width=2))
     wire.append(batch(os.urandom(1000)))
     for version in VERSIONS["DescribeLogDirs"]:
-        assert log_sizes(wire, version=version) == {0: pytest.approx(1100, abs=100), 1: 0}
+        assert log_sizes(wire, version=version) == {0: pytest.approx(size, abs=100), 1: 0}
     [directory] = wire.ask(request("DescribeLogDirs", topics=None)).results
     assert directory.log_dir.isalpha()
 
@@ -140,7 +142,7 @@ def test_no_partition_needs_an_election(wire):
         assert answer.replica_election_results[0].partition_result[0].error_code == Code.ELECTION_NOT_NEEDED
 
 
-def test_transactions_that_are_off_and_share_groups_are_refused_for_good(start_node):
+def test_transactions_that_are_off_are_refused_for_good(start_node):
     node = start_node(QUEEN_STORE_FEATURES="none")
     wire = node.connect()
     group = Group(wire)
@@ -149,6 +151,9 @@ def test_transactions_that_are_off_and_share_groups_are_refused_for_good(start_n
     producer_id = wire.ask(request("InitProducerId", transactional_id="a"))
     for answer in producer_id, group.coordinator(key_type=TRANSACTION_KEY):
         assert answer.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+
+
+def test_share_groups_are_refused_for_good(group):
     assert group.coordinator(key_type=SHARE_KEY).error_code == Code.INVALID_REQUEST
 
 

@@ -253,6 +253,10 @@ def test_small_and_large_batches_of_a_connection_keep_their_order(node, wire):
     wire.send(*(produce_request({0: batch(value, attributes=GZIP)}) for value in values))
     assert [ok(produced(wire.receive())[0]).base_offset for _ in values] == list(range(12))
     assert wire.values() == values
+
+
+def test_the_time_of_the_checks_is_a_metric(node, wire):
+    wire.append(batch(bytes(300_000), attributes=GZIP))
     assert node.metric("queen_kafka_check_seconds_total") > 0
 
 

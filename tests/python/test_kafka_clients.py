@@ -47,11 +47,13 @@ def test_c2_a_default_producer_fills_a_new_topic_and_a_consumer_gets_each_record
 @with_clients("kcat", "confluent-kafka", "kafka-clients")
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("count", [3000, pytest.param(100_000, marks=pytest.mark.full)])
-def test_c3_compressed_batches_stay_compressed_and_both_protocols_read_them(start_node, name, codec, count):
+def test_c3_compressed_batches_stay_compressed_and_both_protocols_read_them(start_node, name, codec, count, mode):
     node = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS=str(WIDTH))
     wire, records = node.connect(), sample(count)
     check_round_trip(Client(name, node, codec=codec), wire, records)
-    assert CODECS[codec] in {batch.compression_type for batch in MemoryRecords(wire.fetch().records)}
+    # A facade makes batches of its own.
+    sent_codec = CODECS[codec] if mode == "shards" else 0
+    assert sent_codec in {batch.compression_type for batch in MemoryRecords(wire.fetch().records)}
     popped = [tuple(base64.b64decode(data[field]).decode() for field in "kv") for data in node.pop_data(count)]
     assert sorted(popped) == records
     assert node.stored_bytes() < sum(len(value) for _, value in records)

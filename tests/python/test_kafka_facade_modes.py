@@ -1,24 +1,22 @@
 """The lists of kafka_modes.py and kafka_facade_gaps.py name tests that exist."""
 
-import importlib
-from fnmatch import fnmatchcase
+from pathlib import Path
 
+import pytest
 from kafka_facade_gaps import REASONS
-from kafka_modes import DEFAULT, FULL, MODULES
+from kafka_modes import COLLECTED, DEFAULT, FULL, SLOW, gap_names, matches, short_name, uses_facade
 
 
-def shared_tests():
-    modules = {module: importlib.import_module(f"test_kafka_{module}") for module in MODULES}
-    return [f"{module}::{name}" for module in modules for name in vars(modules[module]) if name.startswith("test_")]
-
-
-def test_each_pattern_matches_a_test():
-    tests = shared_tests()
-    # What follows the first star may be a parameter.
-    prefixes = (pattern.partition("*")[0] for pattern in DEFAULT + FULL)
-    assert [prefix for prefix in prefixes if not any(test.startswith(prefix) for test in tests)] == []
-
-
-def test_each_gap_names_a_test_that_runs_against_the_facade():
-    running = {test for test in shared_tests() if any(fnmatchcase(test, pattern) for pattern in DEFAULT + FULL)}
-    assert REASONS.keys() - running == set()
+@pytest.mark.parametrize("entries, names", [
+    pytest.param(DEFAULT + FULL + SLOW, lambda entry, test: matches(test, [entry]), id="patterns"),
+    pytest.param(REASONS, lambda entry, test: entry in gap_names(test), id="gaps"),
+])
+def test_each_entry_names_a_test_that_runs_against_the_facade(pytestconfig, entries, names):
+    """Only the files of this run are looked into. Both `./test` and `--full kafka` have all."""
+    collected = pytestconfig.stash[COLLECTED]
+    modules = {short_name(test).partition("::")[0] for test in collected}
+    tests = list(filter(uses_facade, collected))
+    for entry in entries:
+        module = entry.partition("::")[0]
+        assert Path(__file__).with_name(f"test_kafka_{module}.py").exists(), entry
+        assert module not in modules or any(names(entry, test) for test in tests), entry

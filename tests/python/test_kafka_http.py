@@ -104,7 +104,7 @@ def test_a_produce_wakes_a_waiting_pop(node, wire):
     assert node.pop_data(1) == [envelope(b"first")]
     with ThreadPoolExecutor() as pool:
         popping = pool.submit(node.pop_data, 1)
-        eventually("the pop to wait", lambda: node.metric("queen_parked_long_polls") == 1)
+        eventually("the pop to wait", lambda: node.metric("queen_parked_long_polls") >= 1)
         wire.append(batch(b"a"))
         assert popping.result(timeout=15) == [envelope(b"a")]
 

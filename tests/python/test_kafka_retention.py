@@ -133,9 +133,16 @@ def test_fetches_and_searches_begin_at_a_start_inside_a_batch(any_wire):
     assert start_of(any_wire, topic) == 2
     assert any_wire.fetch(1, topic=topic).error_code == Code.OFFSET_OUT_OF_RANGE
     answer = ok(any_wire.fetch(2, topic=topic))
-    assert (answer.log_start_offset, [offset for offset, _ in decode(answer.records)]) == (2, list(range(7)))
+    assert (answer.log_start_offset, [offset for offset, _ in decode(answer.records)][-5:]) == (2, list(range(2, 7)))
     for from_ms, offset in (0, 2), (25, 3), (40, 5), (60, 6), (70, -1):
         assert ok(any_wire.offset(TIME_MS + from_ms, topic=topic)).offset == offset, from_ms
+
+
+def test_a_start_inside_a_batch_leaves_the_batch_whole(any_wire):
+    topic = create(any_wire)
+    append_with_times(any_wire, topic)
+    delete_below(any_wire, topic, [(0, 2)])
+    assert [offset for offset, _ in decode(ok(any_wire.fetch(2, topic=topic)).records)] == list(range(7))
 
 
 def test_the_largest_time_is_not_that_of_a_deleted_record(wire):
@@ -259,7 +266,7 @@ def test_a_size_limit_of_an_older_release_removes_nothing_until_it_is_set_again(
     # That is how an older broker writes the options.
     run_sql(node, store, """UPDATE @queue SET retains = false, options = replace(options, '"retention_bytes":1,', '')""")
     node.restart()
-    [line] = eventually("the warning", lambda: [line for line in node.log if "retention.bytes" in line])
+    [line] = eventually("the warning", lambda: [line for line in node.log if "retention.bytes" in line and "WARN" in line])
     assert f"topic={TOPIC}" in line.replace('"', "") and "set it again" in line
 
     wire = node.connect()
