@@ -93,6 +93,7 @@ fn roles_and_routes_have_the_documented_access_levels() {
         ("POST", "/api/v1/transaction", Access::ReadWrite),
         ("POST", "/api/v1/configure", Access::ReadWrite),
         ("DELETE", "/api/v1/resources/queues/:queue", Access::Admin),
+        ("POST", "/api/v1/resources/queues/:queue/log-start", Access::Admin),
         ("POST", "/api/v1/system/ephemeral", Access::Admin),
         ("PUT", "/api/v1/system/ephemeral/quota/:tenant", Access::Admin),
         ("PUT", "/api/v1/system/features", Access::Admin),

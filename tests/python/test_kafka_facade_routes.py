@@ -101,7 +101,7 @@ def good(response):
 
 def refusal(response):
     status, body = response
-    return status, body.get("code")
+    return status, body["code"] if status >= 400 else None
 
 
 def ends(changes):

@@ -8,7 +8,7 @@ use crate::common::{Broker, Database, request};
 
 const NUMBERS: [&str; 6] = ["0", "-1", "9223372036854775807", "-9223372036854775808", "18446744073709551615", "1e30"];
 const TIMES: [&str; 4] = ["0001-01-01T00:00:00Z", "9999-12-31T23:59:59Z", "+275760-09-13T00:00:00Z", "1969-12-31"];
-const NUMBERED_OPTIONS: [&str; 16] = [
+const NUMBERED_OPTIONS: [&str; 18] = [
     "leaseTime",
     "retryLimit",
     "deliveryLimit",
@@ -25,6 +25,8 @@ const NUMBERED_OPTIONS: [&str; 16] = [
     "maxSize",
     "retryDelay",
     "retentionSinkHoldMaxSeconds",
+    "kafkaWidth",
+    "kafkaFirstWidth",
 ];
 
 /// Requests with fields that a column or an index might not accept: method, target and body.
@@ -63,6 +65,13 @@ impl Requests {
             body[field] = json!(text);
             self.post("/api/v1/configure", body);
         }
+        let configs = json!({ "leader.replication.throttled.replicas": text });
+        self.post("/api/v1/configure", json!({ "queue": "configured", "kafkaConfigs": configs }));
+        self.post("/api/v1/fetch", json!({ "watch": { "queue": text, "since": text } }));
+        self.post(
+            "/api/v1/resources/queues/q/log-start",
+            json!({ "partitions": [{ "partition": text, "offset": 0 }] }),
+        );
         for field in ["partitionId", "transactionId", "leaseId", "error", "status", "consumerGroup"] {
             let mut ack = json!({ "partitionId": "00000000-0000-0000-0000-000000000001", "transactionId": "t" });
             ack[field] = json!(text);
@@ -115,6 +124,10 @@ impl Requests {
     fn add_number(&mut self, digits: &str) {
         let number: Value = serde_json::from_str(digits).expect("a number");
         self.post("/api/v1/fetch", json!({ "entries": [{ "queue": "q", "offset": number }] }));
+        self.post("/api/v1/push", json!({ "items": [{ "queue": "q", "payload": 1, "kafkaTimestamp": number }] }));
+        self.post("/api/v1/fetch", json!({ "entries": [{ "queue": "q", "atTimestamp": number }] }));
+        let start = json!({ "partition": "Default", "offset": number });
+        self.post("/api/v1/resources/queues/q/log-start", json!({ "partitions": [start] }));
         self.post("/api/v1/partitions/changed", json!({ "entries": [{ "queue": "q", "limit": number }] }));
         self.post("/api/v1/partitions/changed", json!({ "entries": [{ "queue": "q", "after": digits }] }));
         self.post("/api/v1/lease/00000000-0000-0000-0000-000000000001/extend", json!({ "seconds": number }));

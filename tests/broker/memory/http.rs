@@ -9,7 +9,7 @@ use crate::common::{Response, request};
 const HOLE: &str = "@";
 
 /// Members that a body gets although they are optional: without them it would be refused early, or wait long.
-const USUAL: [&str; 4] = ["queue", "payload", "timeout", "ttlSeconds"];
+const USUAL: [&str; 6] = ["queue", "payload", "timeout", "ttlSeconds", "entries", "offset"];
 
 /// Room for a path and a query in a request's head.
 const TARGET_BYTES: usize = 15_000;

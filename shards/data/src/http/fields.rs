@@ -489,8 +489,13 @@ pub(crate) const CHANGED: &[Field] = &[required(
 /// The query of the durable listing.
 pub(crate) const DURABLE_QUEUES: &[Field] = &[
     field("stats", Kind::Text, "`cached` leaves out what would have to be counted."),
-    field("view", Kind::Word(&["topic"]), "Shows them as Kafka's topics, sorted by name, and counts no messages."),
-    field("id", Kind::Text, "With `view`: only the queue with this id."),
+    field(
+        "view",
+        Kind::Word(&["topic", "offsets", "groups"]),
+        "Shows what Kafka's clients see, and counts no messages: the topics, a group's offsets in them, or the groups.",
+    ),
+    field("id", Kind::Text, "With `view=topic` or `view=offsets`: only the queue with this id."),
+    field("group", Kind::Text, "With `view=offsets`: whose offsets. With `view=groups`: only this group."),
 ];
 
 /// The query of a durable depth.

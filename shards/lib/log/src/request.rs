@@ -193,6 +193,19 @@ pub struct PopRequest {
     pub conflation: Option<bool>,
     /// Whether to refuse it if the group has Kafka members.
     pub yields_to_kafka: bool,
+    /// What it makes of a facade's group of the same name.
+    pub facades: FacadeRule,
+}
+
+/// What a pop makes of a group that Kafka's clients use through a facade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FacadeRule {
+    /// Nothing.
+    Ignore,
+    /// It goes on from the group's last commit.
+    Follow,
+    /// The same, but it is refused while the group has members.
+    Yield,
 }
 
 /// Where a pop takes messages from.

@@ -11,6 +11,7 @@ mod delete;
 mod fetch;
 mod group_changes;
 mod groups;
+mod kafka_groups;
 mod keys;
 mod lease;
 mod letters;

@@ -5,6 +5,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_log::{
     kafka::{
+        group_json,
         request::{TopicRow, TopicWait},
         topic_json::{PartitionSize, PartitionSizes, TopicChanges, TopicJson, TopicList, View},
         topic_tag::{TaggedTopicRequest, TopicTag},
@@ -44,7 +45,9 @@ impl Edge {
                 let read = Read::Topics { tenant, id: parse_optional_id("id", once("id")?.as_deref())? };
                 self.serve_from_store(call, Request::Read(read), Plan::Topics)
             }
-            (Route::DurableQueues, _) => Err(invalid("`view` must be `topic`")),
+            (Route::DurableQueues, "offsets") => self.read_kafka_groups(call, group_json::View::Offsets),
+            (Route::DurableQueues, "groups") => self.read_kafka_groups(call, group_json::View::Groups),
+            (Route::DurableQueues, _) => Err(invalid("`view` must be `topic`, `offsets` or `groups`")),
             (_, "topic") => {
                 let max_wait_ms = once("maxWaitMs")?.map_or(Ok(0), |text| text.parse::<u64>());
                 let max_wait_ms = max_wait_ms.map_err(|_| invalid("`maxWaitMs` must be a whole number from 0 on"))?;

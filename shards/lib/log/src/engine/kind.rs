@@ -81,6 +81,8 @@ pub(super) struct PopOp {
     pub(super) refreshed: bool,
     /// Whether the groups of its queue were read again since the pop came.
     pub(super) has_read_groups: bool,
+    /// Whether its group has [followed](super::facades) what facades had committed when the pop came.
+    pub(super) has_followed_facades: bool,
     /// Whether it waited before its queue or partition existed. If so, all messages are newer than the pop.
     pub(super) awaited_creation: bool,
     /// Whether it is in the waiting list of its only group.

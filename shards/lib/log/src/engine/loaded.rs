@@ -83,9 +83,7 @@ impl<T: Copy> Log<T> {
             (Load::KafkaMembers(group), Loaded::KafkaMembers(any)) => {
                 self.note_members(group.clone(), any, self.jobs.current())
             }
-            (Load::FacadeUse(group), Loaded::FacadeUse(used)) => {
-                self.kafka_members.facades().note_read(group, used, self.jobs.current(), self.mono_us);
-            }
+            (Load::FacadeUse(group), Loaded::FacadeUse(used)) => self.facade_use_read(group, used),
             (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
             (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
         }

@@ -39,6 +39,7 @@ mod damage;
 mod dedup;
 mod deliveries;
 mod done;
+mod facades;
 mod fetch;
 mod first_read;
 mod forget;

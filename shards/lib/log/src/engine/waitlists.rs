@@ -107,6 +107,11 @@ impl Waitlists {
 
 #[cfg(feature = "invariants")]
 impl Waitlists {
+    /// The fetches in its lists, as often as they are there.
+    pub(super) fn fetches(&self) -> impl Iterator<Item = OpKey> {
+        self.fetches.values().flatten().copied()
+    }
+
     pub(super) fn contains(&self, key: OpKey) -> bool {
         [&self.for_creation, &self.for_store].into_iter().chain(self.fetches.values()).any(|list| list.contains(&key))
     }

@@ -555,6 +555,7 @@ impl World {
         let max_wait_ms = if self.chance(50) { 3000 } else { 0 };
         let request = FetchRequest {
             tenant: TENANT,
+            missing_is_empty: entry.offset < 2,
             entries: vec![entry],
             max_bytes: 1000,
             max_wait_ms,
