@@ -230,6 +230,7 @@ def test_members_outlive_an_outage_that_costs_all_facades_their_leases(queen, st
     ok(member.commit({0: 2}))
 
 
+@pytest.mark.full
 def test_groups_of_one_name_in_two_tenants_have_the_same_owner_and_share_nothing(start_node, start_facade):
     queen = start_node(mode="http", **{name: value for name, value in SASL.items() if "KAFKA" not in name})
     settings = PATIENT | {"QUEEN_KAFKA_SASL": "plain", "QUEEN_TOKEN": token(role="admin")}
