@@ -7,7 +7,7 @@ use std::sync::{
 
 use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
-use queen_kafka::{cluster::Address, registry::View};
+use queen_kafka::registry::{Duplicate, View};
 
 use super::KafkaConfig;
 use crate::net::requests::Turns;
@@ -30,7 +30,7 @@ pub(crate) struct KafkaShared {
     /// Whether the log has the hint about the default number of partitions.
     pub(super) has_hinted_at_width: AtomicBool,
     /// Another live broker with this one's node id. The node stops if there is one.
-    pub(crate) duplicate: OnceLock<Address>,
+    pub(crate) duplicate: OnceLock<Duplicate>,
 }
 
 impl KafkaShared {
