@@ -13,7 +13,9 @@ use std::{
 };
 
 use queen_data::{ChildPhase, ChildStatus, Node};
-use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process_group, set_child_subreaper, test_kill_process_group, waitpgid,
+};
 
 use super::{backoff::Backoff, launch::Launch, output::Output};
 
@@ -45,6 +47,9 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn run(self) {
+        // The facade's orphans come to the broker, which reaps them. The first process of a container may never do so, and
+        // their group would then never be empty. Without this, a stop is only slower.
+        let _ = set_child_subreaper(Some(getpid()));
         let mut status = ChildStatus::default();
         self.enter(&mut status, ChildPhase::Starting);
         if let Ok(Event::Start) = self.inbox.recv() {
@@ -157,7 +162,6 @@ impl Group {
 
     fn is_empty_by(self, deadline: Instant) -> bool {
         loop {
-            // A broker that is the first process of its container inherits the orphans.
             while let Ok(Some(_)) = waitpgid(self.0, WaitOptions::NOHANG) {}
             let is_empty = test_kill_process_group(self.0).is_err();
             if is_empty || Instant::now() >= deadline {

@@ -9,6 +9,7 @@ import socket
 import ssl
 import subprocess
 import time
+import urllib.parse
 import urllib.request
 from pathlib import Path
 
@@ -145,7 +146,7 @@ def test_a_child_takes_the_certificate_of_its_broker_only_at_the_bound_address(t
 
 def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_broker(start_script, tmp_path):
     withheld = dict.fromkeys([
-        "PG_PASSWORD", "JWT_SECRET", "JWT_SECRET_PREVIOUS", "QUEEN_SYNC_SECRET", "QUEEN_SYNC_SECRET_PREVIOUS",
+        "JWT_SECRET", "JWT_SECRET_PREVIOUS", "QUEEN_SYNC_SECRET", "QUEEN_SYNC_SECRET_PREVIOUS",
         "QUEEN_ENCRYPTION_KEY", "QUEEN_ENCRYPTION_KEY_PREVIOUS", "QUEEN_ENCRYPTION_KEYS", "QUEEN_REMBUS_PIN",
     ])
     withheld = {name: f"{SECRET}-{number}" for number, name in enumerate(withheld)}
@@ -167,6 +168,16 @@ def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_br
     # The shell has its script open, and the output that it has put aside.
     files = {os.readlink(link) for link in Path(f"/proc/{pid}/fd").iterdir()} - {str(tmp_path / "child.sh")}
     assert files <= {"/dev/null", os.readlink(f"/proc/{pid}/fd/1")}
+
+
+@pytest.mark.full
+def test_a_child_gets_neither_the_url_nor_the_password_of_the_database(start_script, database):
+    url = urllib.parse.urlsplit(database)
+    parts = {"PG_HOST": url.hostname, "PG_PORT": str(url.port), "PG_USER": url.username, "PG_DATABASE": url.path[1:]}
+    for settings in {"DATABASE_URL": database}, {**parts, "PG_PASSWORD": url.password or SECRET}:
+        node = start_script(f'echo "it has [$DATABASE_URL$PG_PASSWORD]"; {STAY}', **settings)
+        assert "it has []" in logged(node, "it has")
+        assert node.stop() == 0
 
 
 def test_mistakes_are_refused_at_boot_and_by_the_check_of_the_settings(tmp_path):

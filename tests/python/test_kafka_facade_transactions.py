@@ -180,8 +180,13 @@ def test_a_transaction_has_200_partitions_and_62_offsets(start_brokers):
         assert producer.add_partitions(*range(200)) == [0] * 200
         producer.send(b"a")
         ok(producer.add_group(group))
-        for partition in *range(62), 0:
-            ok(producer.stage(group, 1, partition=partition))
+        offsets = [{"partition_index": partition, "committed_offset": 1} for partition in range(62)]
+        [topic] = brokers.wires[0].ask(request(
+            "TxnOffsetCommit", transactional_id=producer.name, producer_id=producer.id, producer_epoch=producer.epoch,
+            group_id=group.name, generation_id=-1, topics=[{"name": TOPIC, "partitions": offsets}],
+        )).topics
+        assert {one.error_code for one in topic.partitions} == {0}
+        ok(producer.stage(group, 1))
 
     fill()
     assert producer.add_partitions(200) == [Code.INVALID_TXN_STATE]
@@ -326,11 +331,14 @@ class Application:
         settings = {
             "bootstrap.servers": address, "reconnect.backoff.ms": 10, "reconnect.backoff.max.ms": 50,
             "retry.backoff.ms": 10, "log_level": 0,
+            # When it bootstraps again, librdkafka 2.16 keeps a group's old coordinator, and waits for that for ever.
+            "metadata.recovery.strategy": "none",
         }
         self._consumer = confluent_kafka.Consumer({**settings, "group.id": "copy"})
         self._group = self._consumer.consumer_group_metadata()
         self._consumer.close()
         self._producer = confluent_kafka.Producer({**settings, "transactional.id": "copy", "linger.ms": 0})
+        self._producer.list_topics(TOPIC, TIMEOUT_S)
         self._producer.init_transactions(TIMEOUT_S)
 
     def run(self, number, commits):
