@@ -225,8 +225,22 @@ def test_a_call_that_gets_no_answer_ends_after_10_s_with_a_code_that_clients_ret
     wire, started = facade.connect(owner.token), time.monotonic()
     with owner.answered(None, PUSH):
         refused = wire.produce(batch(b"lost"))
-    assert refused.error_code == Code.NOT_ENOUGH_REPLICAS and "within 10 s" in refused.error_message
+    assert refused.error_code == Code.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+    assert "within 10 s" in refused.error_message
     assert time.monotonic() - started >= 10
+
+
+def test_metadata_has_the_topics_that_were_last_known_while_queen_is_away(facade, owner):
+    wire = facade.connect(owner.token)
+    known = ok(wire.describe())
+    with owner.answered(Answer(502, PAGE)):
+        topic, other = wire.ask(metadata_request([TOPIC, "other"])).topics
+        assert (ok(topic).topic_id, len(topic.partitions)) == (known.topic_id, 1)
+        assert other.error_code == Code.LEADER_NOT_AVAILABLE
+    ok(facade.connect(owner.token).delete())
+    assert wire.describe().error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+    with owner.answered(Answer(502, PAGE)):
+        assert wire.describe().error_code == Code.LEADER_NOT_AVAILABLE
 
 
 # Identities

@@ -4,10 +4,11 @@ use std::{collections::HashMap, rc::Rc, sync::Arc, time::Duration};
 
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
+use queen_kafka::topic::StoredOffsets;
 use queen_log::{
     id::{PartitionId, QueueId},
     kafka::{
-        groups::{GroupId, GroupWrite, NodeRow, Presence, QueueOffsets, TakenGroup, Takeover},
+        groups::{GroupId, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},
         request::{ConsumeEntry, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow, TopicUpdate},
         time::TimeTarget,
         transactions::{
@@ -22,14 +23,15 @@ use queen_log::{
 
 use super::{Backend, access, fetch, groups, produce, registry, topics, transactions};
 use crate::kafka::storage::{
-    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, PerPartition, Refusal, Storage, TimedOffset,
-    TopicList,
+    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Staging,
+    Storage, TimedOffset, TopicList,
 };
 
 /// A Queen behind its public routes, as one executor reaches it.
 pub(super) struct HttpStorage(pub(super) Rc<Backend>);
 
 impl Storage for HttpStorage {
+    const AUTO_CREATIONS_MAX: usize = 100;
     const KEEPS_MEMBERS: bool = false;
     const CHECKS_RIGHTS: bool = true;
     const OFFSETS_NEED_ROWS: bool = false;
@@ -74,6 +76,14 @@ impl Storage for HttpStorage {
 
     async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal> {
         topics::list_topics(&self.0, credential).await
+    }
+
+    fn last_topic(&self, credential: &Credential, name: &Arc<str>) -> Option<TopicUpdate> {
+        topics::last_topic(&self.0, credential, name)
+    }
+
+    fn last_topics(&self, tenant: TenantId) -> Option<TopicList> {
+        topics::last_topics(&self.0, tenant)
     }
 
     async fn create_topic(
@@ -122,8 +132,8 @@ impl Storage for HttpStorage {
         access::anonymous(&self.0, server_name)
     }
 
-    async fn authenticate(&self, token: &str, server_name: Option<&str>) -> Result<Bearer, Refusal> {
-        access::authenticate(&self.0, token, server_name).await
+    async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal> {
+        access::authenticate(&self.0, login).await
     }
 
     async fn is_still_valid(&self, credential: &Credential) -> bool {
@@ -188,7 +198,7 @@ impl Storage for HttpStorage {
         credential: &Credential,
         group: GroupId,
         queues: Option<Vec<QueueId>>,
-    ) -> Result<Vec<QueueOffsets>, Refusal> {
+    ) -> Result<Vec<StoredOffsets>, Refusal> {
         groups::offsets(&self.0, credential, group, queues).await
     }
 
@@ -200,20 +210,8 @@ impl Storage for HttpStorage {
         &self,
         credential: &Credential,
         offsets: StagedOffsets,
-    ) -> Result<Result<bool, Fenced>, Refusal> {
+    ) -> Result<Result<Staging, Fenced>, Refusal> {
         transactions::stage_offsets(&self.0, credential, offsets).await
-    }
-
-    async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal> {
-        groups::has_snapshot(&self.0, credential, group).await
-    }
-
-    async fn unattended_groups(
-        &self,
-        after: Option<GroupId>,
-        or_taken_by: Option<Arc<str>>,
-    ) -> Result<Vec<GroupId>, Refusal> {
-        groups::unattended_groups(&self.0, after, or_taken_by).await
     }
 
     async fn take_group(

@@ -273,6 +273,11 @@ pub(crate) trait Storage: 'static {
     /// All queues that existed at the time of the call.
     async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal>;
 
+    /// All of a topic as this credential has last seen it, if storage still has that without asking anybody.
+    fn last_topic(&self, _credential: &Credential, _name: &Arc<str>) -> Option<TopicUpdate> {
+        None
+    }
+
     /// What [`list_topics`](Self::list_topics) has last returned for this tenant, if storage may be throttled and still
     /// has that.
     fn last_topics(&self, _tenant: TenantId) -> Option<TopicList> {
@@ -286,6 +291,11 @@ pub(crate) trait Storage: 'static {
         name: &str,
         options: QueueOptions,
     ) -> Result<Option<QueueId>, Refusal>;
+
+    /// The width that a facade has given this very queue in a key, unless its options show that anyway.
+    async fn facade_width(&self, _queue: &QueueRow) -> Result<Option<u32>, Refusal> {
+        Ok(None)
+    }
 
     /// Changes the options of this very queue. Returns `false` if it has been deleted, or the patch does not fit.
     async fn configure_topic(

@@ -211,6 +211,10 @@ pub(super) async fn list_topics(backend: &Rc<Backend>, credential: &Credential) 
     Ok(Box::new(rows) as Box<dyn Deref<Target = [TopicRow]>>)
 }
 
+pub(super) fn last_topic(backend: &Rc<Backend>, credential: &Credential, name: &Arc<str>) -> Option<TopicUpdate> {
+    backend.look_at_view(&(credential.clone(), Arc::clone(name)), |view| view.update(0))
+}
+
 pub(super) fn last_topics(backend: &Rc<Backend>, tenant: TenantId) -> Option<TopicList> {
     Some(Box::new(Rc::clone(backend.topics.last_lists.borrow_mut().get(&tenant)?)))
 }

@@ -8,7 +8,7 @@ use queen_kafka::{
     access::{Resource, operations},
     cluster::Cluster,
     config::with_retention_ms,
-    topic::{NAME_BYTES_MAX, TopicRef, check_name, is_internal, topic_id, width},
+    topic::{NAME_BYTES_MAX, Topic, TopicRef, check_name, is_internal, topic_id, width},
 };
 use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_runtime as rt;
@@ -247,7 +247,8 @@ async fn named_topics<'a, H: Host>(
     remove_repeats(&mut topics, reference);
     let creations_left =
         (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(H::Storage::AUTO_CREATIONS_MAX));
-    let found = for_each(topics, async |topic| (find(call, &reference(&topic)).await, topic)).await;
+    let was_refused = Cell::new(false);
+    let found = for_each(topics, async |topic| (find(call, &reference(&topic), &was_refused).await, topic)).await;
     // A second pass, so that the first topics of the request are the ones that are created.
     for_each(found, async |(found, topic)| {
         let created = create_if_missing(call, &reference(&topic), found, creations_left.as_ref()).await;
@@ -261,15 +262,27 @@ async fn named_topics<'a, H: Host>(
     .await
 }
 
-async fn find(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<TopicRow, KafkaError> {
-    let copy = match call.topic(topic, Freshness::Confirmed).await {
-        // A throttled client goes on with what is known.
-        Err(error) if error.code == ErrorCode::LEADER_NOT_AVAILABLE && call.throttle_time_ms() > 0 => {
-            call.topic(topic, Freshness::Cached).await
+/// While storage is away or throttled, a client goes on with what it was last told. Otherwise its own cache would expire,
+/// and it would report the topic as unknown. After the first refusal, the request does not wait for more of them.
+async fn find(call: Call<'_, impl Host>, topic: &TopicRef, was_refused: &Cell<bool>) -> Result<TopicRow, KafkaError> {
+    let last_known = || match topic {
+        TopicRef::Name(name) if call.api == Api::Metadata => {
+            let update = call.storage().last_topic(&call.credential(), name)?;
+            Some(Topic::new(update, call.kafka.config.default_partitions).row)
         }
-        found => found,
+        _ => None,
     };
-    Ok(copy?.get().row.clone())
+    if let Some(row) = was_refused.get().then(last_known).flatten() {
+        return Ok(row);
+    }
+    match call.topic(topic, Freshness::Confirmed).await {
+        Ok(copy) => Ok(copy.get().row.clone()),
+        Err(error) if error.code == ErrorCode::LEADER_NOT_AVAILABLE => {
+            was_refused.set(true);
+            last_known().ok_or(error)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn create_if_missing(
