@@ -33,6 +33,8 @@ pub(super) fn end_with_broker() -> Result<bool, ParentError> {
     // Either the broker has ended before the signal was set, or QUEEN_KAFKA_BIN is a script that stands between them.
     if getppid() != Some(broker) {
         watch(broker)?;
+        // Such a script ends at SIGTERM, while this process still has to stop in order.
+        set_parent_process_death_signal(None).map_err(io::Error::from)?;
     }
     Ok(true)
 }

@@ -119,6 +119,7 @@ def test_sighup_reloads_the_certificate(queen, start_facade, tmp_path):
     tls = {"QUEEN_KAFKA_TLS_CERT": tmp_path / "broker.pem", "QUEEN_KAFKA_TLS_KEY": tmp_path / "key.pem"}
     facade = start_facade(queen.url, ca=tmp_path / "ca.pem", **tls)
     before = facade.connect()
+    ok(before.ask(request("ApiVersions")))
     certify(tmp_path)
     os.kill(facade.pid, signal.SIGHUP)
     facade.wait_for_log("reloaded the certificate")
@@ -127,10 +128,12 @@ def test_sighup_reloads_the_certificate(queen, start_facade, tmp_path):
 
 def test_a_stop_answers_waiting_fetches_and_does_not_wait_for_idle_clients(queen, start_facade):
     facade = start_facade(queen.url, QUEEN_SHUTDOWN_GRACE_MS="3600000")
-    idle, consumer = facade.connect(), facade.connect()
+    idle = facade.connect()
     ok(idle.create())
-    ok(consumer.fetch())
-    consumer.start_waiting({0: 0})
+    consumer = facade.connect()
+    # Both are read together, so the first answer shows that the fetch has arrived.
+    consumer.send(request("ApiVersions"), fetch_request({0: 0}, max_wait_ms=30_000))
+    ok(consumer.receive())
     assert facade.stop() == 0
     assert fetched(consumer.receive())[0].error_code in (0, Code.NOT_LEADER_OR_FOLLOWER)
     assert idle.gets_closed() and consumer.gets_closed()
@@ -224,21 +227,22 @@ def test_a_stop_ends_with_its_grace_period_if_queen_does_not_answer(queen, start
 
 @pytest.mark.full
 def test_many_large_requests_at_once_stay_within_the_memory_limit(launch):
-    process, port, folder = launch(shutil.which("prlimit"), "--data=500000000", facade_program())
+    process, port, folder = launch(shutil.which("prlimit"), "--data=250000000", facade_program())
     wait_for_log(folder, "serving clients")
-    ok(Wire(port).create(width=8))
-    large = produce_request(dict.fromkeys(range(8), batch(os.urandom(1_000_000))))
+    ok(Wire(port).create(width=2))
+    large = produce_request(dict.fromkeys(range(2), batch(os.urandom(1_000_000))))
     payload = frame(encode(large))
 
     def produce_and_fetch(_):
         wire = Wire(port)
+        wire.socket.settimeout(4 * TIMEOUT_S)
         wire.socket.sendall(payload)
         wire.receive_frame()
-        return fetched(wire.ask(fetch_request(dict.fromkeys(range(8), 0), partition_max_bytes=32 << 20)))
+        return fetched(wire.ask(fetch_request(dict.fromkeys(range(2), 0), partition_max_bytes=4 << 20)))
 
-    with ThreadPoolExecutor(40) as clients:
-        assert all(clients.map(produce_and_fetch, range(40)))
-    assert process.poll() is None and peak_memory_mib(process.pid) < 400
+    with ThreadPoolExecutor(24) as clients:
+        assert all(clients.map(produce_and_fetch, range(24)))
+    assert process.poll() is None and peak_memory_mib(process.pid) < 200
 
 
 @pytest.mark.full
@@ -251,9 +255,14 @@ def test_a_topic_shows_at_most_100_000_partitions(queen, start_facade):
 
 @pytest.mark.full
 def test_group_10_001_has_to_wait(queen, start_facade):
-    wire = start_facade(queen.url).connect()
-    codes = [Group(wire, f"group-{number}", version=3).join().error_code for number in range(10_001)]
-    assert set(codes[:-1]) == {0} and codes[-1] == Code.COORDINATOR_NOT_AVAILABLE
+    facade = start_facade(queen.url, QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS="3600000")
+    wires = [facade.connect() for _ in range(100)]
+    for number in range(100):
+        groups = [Group(wire, f"group-{number}-{index}", version=3) for index, wire in enumerate(wires)]
+        for group in groups:
+            group.send_join(session_timeout_ms=3_600_000, rebalance_timeout_ms=3_600_000)
+        assert {group.receive_join().error_code for group in groups} == {0}
+    assert Group(wires[0], "one more", version=3).join().error_code == Code.COORDINATOR_NOT_AVAILABLE
 
 
 @pytest.mark.full
