@@ -194,6 +194,8 @@ def test_the_later_commit_counts_on_both_sides_also_after_a_rewind(shared, name)
     for side, offset in (listener, 1), (facade, 4), (listener, 1), (facade, 4), (facade, 2), (listener, 0), (facade, 5):
         team.commit(side, {0: offset, 7: 0})
         assert (team.lags()["0"], len(team.rows()), facade.offsets()) == (5 - offset, 1, {0: offset, 7: 0})
+        depth = team.node.call("GET", f"resources/queues/{team.topic}/depth?group={quote(team.name)}")
+        assert depth["pending"] == 10 - offset
     assert listener.offsets() == {0: 5, 7: 0}
 
 

@@ -16,6 +16,7 @@ use queen_log::{
         groups::GroupId,
     },
     options::Indexing,
+    read::Depth,
     retention::Retain,
     row::{GroupRow, QueueRow},
 };
@@ -212,6 +213,30 @@ pub(crate) async fn read<T: Tables>(tables: &T, page: &PositionsPage) -> Result<
         positions.rows.sort_by(|one, other| (&one.place, &one.group).cmp(&(&other.place, &other.group)));
     }
     Ok(positions)
+}
+
+/// Corrects the backlog of a group in a queue, if it has keys there.
+pub(crate) async fn depth<T: Tables>(
+    tables: &T,
+    queue: &QueueRow,
+    group: &str,
+    depth: &mut Depth,
+) -> Result<(), T::Error> {
+    let prefix = facade_keys::topic_offsets_prefix(group, &queue.name);
+    if !keys::any(tables, queue.tenant, &prefix).await? {
+        return Ok(());
+    }
+    let partitions = tables.partitions(queue.id, 0, u32::MAX).await?;
+    let Some(overlay) = overlays(tables, queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
+    // A group that does not exist has everything before it.
+    let keyed = overlay.partitions.into_iter().filter(|(_, keyed)| *keyed != Keyed::Unread);
+    let lags = tables.lags(&Vec::from_iter(keyed.map(|(id, keyed)| (id, keyed.offset().unwrap_or(0))))).await?;
+    let by_cursors: HashMap<_, _> = depth.pending.drain(..).collect();
+    depth.pending.extend(partitions.into_iter().filter_map(|Partition { id, name, .. }| {
+        let pending = lags.get(&id).map(|lag| lag.pending).or_else(|| by_cursors.get(&name).copied())?;
+        (pending > 0).then_some((name, pending))
+    }));
+    Ok(())
 }
 
 /// Corrects what a survey has found of the groups that have keys.

@@ -264,7 +264,11 @@ async fn depth(session: &Session, queue: &QueueRow, group: Option<&str>) -> Resu
         }
     };
     let pending = rows.iter().map(|row| Ok((text(row, 0)?, count(row, 1)?))).collect::<Result<_, QueryError>>()?;
-    Ok(Depth { pending, conflation })
+    let mut depth = Depth { pending, conflation };
+    if let Some(group) = group {
+        positions::depth(&Schema(session), queue, group, &mut depth).await?;
+    }
+    Ok(depth)
 }
 
 fn lag(row: &Row) -> Result<PartitionLag, QueryError> {

@@ -15,6 +15,8 @@ use std::{
 
 use queen_contracts::store::DiskUsage;
 use queen_log::{
+    bundle::{Bundle, KeyChange, KeyWrite},
+    kafka::facade_keys,
     kafka::transactions::{RowWrite, TransactionJob, TransactionState},
     store::{Admin, Create, Work},
 };
@@ -247,6 +249,9 @@ pub(super) fn has_room_to_spare(connection: &Connection, bytes: usize) -> Result
     Ok(pages <= SPARE_PAGES && pages + SPARE_PAGES / 2 <= free)
 }
 
+/// The largest value that counts as an offset on a full disk. It has room for Kafka's longest metadata.
+const OFFSET_BYTES_MAX: usize = 8 * 1024;
+
 /// The error text for jobs that failed because the disk is full.
 pub(super) fn full_disk_reason() -> Box<str> {
     DISK_FULL.into()
@@ -279,7 +284,7 @@ fn spare_pages(job: &Job) -> u64 {
             return ENDING_PAGES;
         }
         Job::Log(Work::Commit(_)) => true,
-        Job::Log(Work::Bundles(bundles)) => bundles::appended_bytes(bundles) > 0,
+        Job::Log(Work::Bundles(bundles)) => bundles.iter().any(adds_data_for_clients),
         Job::Log(Work::Create(creates)) => creates.iter().any(|create| !matches!(create, Create::Group { .. })),
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
         Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
@@ -289,7 +294,16 @@ fn spare_pages(job: &Job) -> u64 {
     if adds_data { 0 } else { SPARE_PAGES }
 }
 
-/// The same for a transaction's row. A transaction that has only offsets records what was consumed.
+/// Whether a bundle has messages or values. The keys of a facade's commit record what was consumed, as cursors do.
+fn adds_data_for_clients(bundle: &Bundle) -> bool {
+    let is_data = |KeyWrite { name, change, .. }: &KeyWrite| match change {
+        KeyChange::Put { value, .. } => !facade_keys::is_of_group(name) || value.len() > OFFSET_BYTES_MAX,
+        KeyChange::Keep | KeyChange::Delete => false,
+    };
+    !bundle.appends.is_empty() || bundle.keys.iter().any(is_data)
+}
+
+/// The same as [`spare_pages`] for a transaction's row. A transaction that has only offsets records what was consumed.
 fn spare_pages_of_row(RowWrite { expect, row, .. }: &RowWrite) -> u64 {
     match row.state {
         TransactionState::Ending(_) | TransactionState::Ended(_) => ENDING_PAGES,
@@ -326,8 +340,10 @@ mod tests {
 
     use queen_ids::TenantId;
     use queen_log::{
+        bundle::{KeyExpectation, KeyExpiry},
         id::Uuid,
         kafka::transactions::{Decision, ProducerEpoch, TransactionRow, TransactionalId},
+        key::KeyName,
         store::{Append, Batch},
     };
 
@@ -375,6 +391,22 @@ mod tests {
         };
         let write = RowWrite { id: TransactionalId { tenant: TenantId::DEFAULT, name: "t".into() }, expect: None, row };
         Work::Admin(Admin::KafkaTransactions(Arc::new(TransactionJob::Write(vec![write]))))
+    }
+
+    #[test]
+    fn on_a_full_disk_a_facade_may_commit_offsets_and_write_nothing_else() {
+        let pages = |namespace: &str, key: &str, bytes| {
+            let write = KeyWrite {
+                tenant: TenantId::DEFAULT,
+                name: KeyName { namespace: namespace.into(), key: key.into() },
+                expect: KeyExpectation::Any,
+                change: KeyChange::Put { value: vec![b'1'; bytes].into(), expiry: KeyExpiry::Never },
+            };
+            spare_pages(&Job::Log(Work::Bundles(vec![Bundle { keys: vec![write], ..Bundle::default() }])))
+        };
+        assert_eq!(pages("queen-kafka", "qk:group:g:t:0", 5000), SPARE_PAGES);
+        assert_eq!(pages("queen-kafka", "qk:group:g:t:0", 50_000), 0);
+        assert_eq!((pages("other", "qk:group:g:t:0", 1), pages("queen-kafka", "qk:topiccfg:t", 1)), (0, 0));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i
         }
         Read::Depth { tenant, queue, group } => {
             ReadAnswer::Depth(match columns::queue_named(connection, *tenant, queue)? {
-                Some(row) => Some(depth(connection, &row, group.as_deref())?),
+                Some(row) => Some(depth(connection, &row, group.as_deref(), now_us)?),
                 None => None,
             })
         }
@@ -165,7 +165,7 @@ fn partitions(connection: &Connection, queue: &QueueRow, now_us: i64) -> Result<
         .collect()
 }
 
-fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>) -> Result<Depth> {
+fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>, now_us: i64) -> Result<Depth> {
     let row = |row: &Row<'_>| Ok((columns::text(row, 0)?, columns::count(row, 1)?));
     let Some(group) = group else {
         let pending = connection
@@ -197,7 +197,9 @@ fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>) -> Resu
         )?
         .query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?
         .collect::<Result<_>>()?;
-    Ok(Depth { pending, conflation })
+    let mut depth = Depth { pending, conflation };
+    with_tables(connection, now_us, async |file| positions::depth(file, queue, group, &mut depth).await)?;
+    Ok(depth)
 }
 
 fn lags(

@@ -117,6 +117,7 @@ on_both! {
         configuring_a_topic_neither_brings_it_back_nor_changes_its_successor,
         retention_keeps_the_tails_back_to_a_snapshot,
         a_commit_that_changes_nothing_writes_nothing,
+        a_group_that_has_moved_to_a_facade_is_not_idle,
     };
     kafka_members::{
         a_snapshot_stays_until_it_is_replaced_or_removed,

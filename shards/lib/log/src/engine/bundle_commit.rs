@@ -87,7 +87,7 @@ impl<T: Copy> Log<T> {
             }
             let (own, rest) = versions.split_at(member.keys.len());
             versions = rest;
-            self.kafka_members.facades().note_written(&member.keys, self.jobs.last());
+            self.keys_written(&member.keys);
             self.letters_removed(&member.letters);
             self.unlock(member.locks);
             if let Some(Kind::Transaction(tx)) = self.ops.get_mut(member.op).map(|op| &mut op.kind) {

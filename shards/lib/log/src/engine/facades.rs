@@ -3,7 +3,7 @@
 //! A facade commits to [keys](crate::kafka::facade_keys), and a pop needs cursors. So a pop waits until its group has
 //! adopted the keys. What a facade writes through this broker counts at once, through another one within two seconds.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
@@ -54,34 +54,49 @@ impl Facades {
         *self.0.entry(group.clone()).or_default()
     }
 
-    /// Notes what a job has read of a group.
-    pub(super) fn note_read(&mut self, group: &GroupId, used: FacadeUse, job: JobId, mono_us: u64) {
-        if let Some(known) = self.0.get_mut(group) {
-            (known.used, known.read_by, known.read_us) = (used, job, mono_us);
-        }
-    }
-
-    /// Notes keys that were written when `job` was the last one.
-    pub(super) fn note_written(&mut self, keys: &[KeyWrite], job: JobId) {
-        // A commit has many keys of one group, and one of them is enough.
-        let mut noted = None;
-        for KeyWrite { tenant, name, change, .. } in keys.iter().filter(|key| &*key.name.namespace == NAMESPACE) {
-            let prefix = split_offset_key(&name.key).map(|parts| parts.group_prefix);
-            let group = match change {
-                KeyChange::Put { value, .. } if prefix.is_none() => Live::read(&name.key, value).map(|live| live.name),
-                KeyChange::Put { value, .. } if prefix != noted => Offset::read(&name.key, value).map(|of| of.group),
-                _ => None,
-            };
-            let Some(name) = group else { continue };
-            noted = prefix;
-            if let Some(known) = self.0.get_mut(&GroupId { tenant: *tenant, name }) {
-                known.outdated_by = job;
-            }
-        }
+    /// Whether a group had members when it was last read or written.
+    pub(super) fn has_members(&self, tenant: TenantId, name: &Arc<str>) -> bool {
+        self.0.get(&GroupId { tenant, name: Arc::clone(name) }).is_some_and(|known| known.used.has_members)
     }
 }
 
 impl<T: Copy> Log<T> {
+    /// Notes what the store has said of a group.
+    pub(super) fn facade_use_read(&mut self, group: &GroupId, used: FacadeUse) {
+        let Some(known) = self.kafka_members.facades().0.get_mut(group) else { return };
+        let had_members = mem::replace(&mut known.used, used).has_members;
+        (known.read_by, known.read_us) = (self.jobs.current(), self.mono_us);
+        if used.has_members && !had_members {
+            self.wake_pops_of(group);
+        }
+    }
+
+    /// Notes the groups whose offsets or members are among some keys that were written.
+    pub(super) fn keys_written(&mut self, keys: &[KeyWrite]) {
+        // A commit has many keys of one group, and one of them is enough.
+        let mut noted = None;
+        for KeyWrite { tenant, name, change, .. } in keys.iter().filter(|key| &*key.name.namespace == NAMESPACE) {
+            let prefix = split_offset_key(&name.key).map(|parts| parts.group_prefix);
+            let written = match change {
+                KeyChange::Put { value, .. } if prefix.is_none() => {
+                    Live::read(&name.key, value).map(|live| (live.name, live.presence.members > 0))
+                }
+                KeyChange::Put { value, .. } if prefix != noted => {
+                    Offset::read(&name.key, value).map(|offset| (offset.group, false))
+                }
+                _ => None,
+            };
+            let Some((name, has_members)) = written else { continue };
+            noted = prefix;
+            let group = GroupId { tenant: *tenant, name };
+            let Some(known) = self.kafka_members.facades().0.get_mut(&group) else { continue };
+            known.outdated_by = self.jobs.last();
+            if has_members && !mem::replace(&mut known.used.has_members, true) {
+                self.wake_pops_of(&group);
+            }
+        }
+    }
+
     /// Applies a rule to a group. Returns what becomes of the operation if it cannot go on.
     pub(super) fn follow_facades(
         &mut self,
@@ -90,9 +105,6 @@ impl<T: Copy> Log<T> {
         group: &Arc<str>,
         rule: FacadeRule,
     ) -> Option<StepResult> {
-        if rule == FacadeRule::Ignore {
-            return None;
-        }
         let group = GroupId { tenant, name: Arc::clone(group) };
         let (known, came_after) = (self.kafka_members.facades().known(&group), self.ops[key].last_job_before);
         // Without other brokers, every write comes by here.

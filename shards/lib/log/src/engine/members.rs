@@ -82,7 +82,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Wakes the waiting pops of a group in all queues, so that they are refused.
-    fn wake_pops_of(&mut self, id: &GroupId) {
+    pub(super) fn wake_pops_of(&mut self, id: &GroupId) {
         let of_group = self
             .groups
             .iter()

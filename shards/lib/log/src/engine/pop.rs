@@ -69,6 +69,7 @@ impl PopOp {
             linger_until_us: None,
             refreshed: false,
             has_read_groups: false,
+            has_followed_facades: false,
             awaited_creation: false,
             listed: false,
             conflation: Conflation::No,
@@ -101,11 +102,15 @@ impl<T: Copy> Log<T> {
         {
             return step;
         }
-        if let Some(step) = self.follow_facades(key, pop.request.tenant, &pop.request.group, pop.request.facades) {
+        // A pop that has waited for a message must not wait for the store as well, unless it may have to be refused.
+        let PopRequest { tenant, group, facades, .. } = &pop.request;
+        if *facades != FacadeRule::Ignore
+            && (!pop.has_followed_facades || self.kafka_members.facades().has_members(*tenant, group))
+            && let Some(step) = self.follow_facades(key, *tenant, group, *facades)
+        {
             return step;
         }
-        // Once is enough. A pop that has waited for a message must not wait for the store as well.
-        pop.request.facades = FacadeRule::Ignore;
+        pop.has_followed_facades = true;
         let one = match self.targets(key, pop) {
             Targets::Pending => return StepResult::Pending,
             Targets::Absent => return self.found_nothing(key, pop, None),

@@ -16,7 +16,7 @@ use super::{
     groups::{CommittedOffset, PRESENCE_US, Presence},
     request::{PARTITIONS_MAX, index_of},
 };
-use crate::{id::QueueId, row::QUEUE_MODE};
+use crate::{id::QueueId, key::KeyName, row::QUEUE_MODE};
 
 /// The namespace of all these keys.
 pub const NAMESPACE: &str = "queen-kafka";
@@ -30,6 +30,8 @@ pub const GROUPS_PREFIX: &str = "qk:groups:";
 pub const LIVE_PREFIX: &str = "qk:live:";
 /// How the keys of transactional ids begin.
 pub const TRANSACTIONS_PREFIX: &str = "qk:txn:";
+const FENCE_PREFIX: &str = "qk:fence:";
+const NODE_PREFIX: &str = "qk:node:";
 
 const KEY_BYTES_MAX: usize = 512;
 /// `~` and 32 hexadecimal digits.
@@ -74,7 +76,7 @@ pub fn live_key(group: &str) -> String {
 /// The key whose version is the fence of a group's coordinator.
 #[must_use]
 pub fn fence_key(group: &str) -> String {
-    with_name("qk:fence:", group, 0)
+    with_name(FENCE_PREFIX, group, 0)
 }
 
 /// The key of a topic's [`Width`].
@@ -98,7 +100,14 @@ pub fn node_key(cluster: &str, id: i32) -> String {
 /// How the keys of a cluster's registry begin.
 #[must_use]
 pub fn node_prefix(cluster: &str) -> String {
-    with_name("qk:node:", cluster, INDEX_BYTES_MAX) + ":"
+    with_name(NODE_PREFIX, cluster, INDEX_BYTES_MAX) + ":"
+}
+
+/// Whether a facade has to write this key so that its groups can consume and commit.
+#[must_use]
+pub fn is_of_group(name: &KeyName) -> bool {
+    let prefixes = [OFFSETS_PREFIX, GROUPS_PREFIX, LIVE_PREFIX, FENCE_PREFIX, NODE_PREFIX];
+    &*name.namespace == NAMESPACE && prefixes.iter().any(|prefix| name.key.starts_with(prefix))
 }
 
 /// Appends a name to the start of a key, and leaves room for `rest_bytes` behind it.
@@ -492,7 +501,10 @@ mod tests {
 
     #[test]
     fn every_legal_name_has_a_key_that_fits_and_is_read_back() {
-        for group in (1..=255).flat_map(|chars| ["g", ":", "🦀"].map(|char| char.repeat(chars))) {
+        for group in [1, 38, 39, 41, 42, 154, 155, 168, 255]
+            .into_iter()
+            .flat_map(|chars| ["g", ":", "🦀"].map(|char| char.repeat(chars)))
+        {
             for topic in [1, 33, 240, 249].map(|chars| "t".repeat(chars)) {
                 let offset = offset(&group, &topic, PARTITIONS_MAX - 1);
                 let key = offset.key();

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use queen_log::{
+    bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     kafka::groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
+    key::KeyName,
     retention::Retain,
     row::PartitionRow,
-    store::{Admin, AdminOutcome, Append, Batch, Load, Loaded},
+    store::{Admin, AdminOutcome, Append, Batch, Load, Loaded, Work},
 };
 
 use crate::rig::{Rig, TENANT, append};
@@ -63,6 +65,28 @@ pub async fn a_commit_that_changes_nothing_writes_nothing(rig: &Rig) {
         GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() }
     );
     assert_eq!(rig.cursor_now(partition.id, "g").await, Some(first));
+}
+
+pub async fn a_group_that_has_moved_to_a_facade_is_not_idle(rig: &Rig) {
+    let is_idle = async || {
+        let job = GroupJob::Idle { after: None, with_offsets_us: Some(3_600_000_000), without_offsets_us: 0 };
+        rig.admin(Admin::KafkaGroups(Arc::new(job))).await != AdminOutcome::KafkaGroups(GroupOutcome::Page(Vec::new()))
+    };
+    let put = async |key: &str, value: &str| {
+        let name = KeyName { namespace: "queen-kafka".into(), key: key.into() };
+        let change = KeyChange::Put { value: value.as_bytes().into(), expiry: KeyExpiry::Never };
+        let keys = vec![KeyWrite { tenant: TENANT, name, expect: KeyExpectation::Any, change }];
+        rig.run(Work::Bundles(vec![Bundle { keys, ..Bundle::default() }])).await.expect("it is written");
+    };
+    commit(rig, &rig.partition("q").await, 1, 5).await;
+    rig.sql("UPDATE @kafka_group SET written_us = 1");
+    assert!(is_idle().await);
+    put("qk:group:g:q:0", r#"{"offset":6}"#).await;
+    assert!(!is_idle().await, "it commits");
+    rig.sql("UPDATE @key_value SET updated_us = 2");
+    assert!(is_idle().await);
+    put("qk:live:g", r#"{"v":1,"members":1,"state":"Stable","freshMs":3600000}"#).await;
+    assert!(!is_idle().await, "it has members");
 }
 
 /// A commit that was on its way when its coordinator lost the group.
