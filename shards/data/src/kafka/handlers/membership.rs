@@ -7,7 +7,10 @@ use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
 use super::{Call, Host, Reply};
-use crate::kafka::groups::{GroupAnswer, GroupRequest};
+use crate::kafka::{
+    groups::{GroupAnswer, GroupRequest},
+    storage::Storage,
+};
 
 /// The first version of LeaveGroup that names several members.
 const BATCHED_LEAVE_VERSION: i16 = 3;
@@ -38,8 +41,8 @@ fn park<'c>(
     }))
 }
 
-pub(super) fn serve_join<'c>(
-    call: Call<'c, impl Host>,
+pub(super) fn serve_join<'c, H: Host>(
+    call: Call<'c, H>,
     request: &join_group::Request<'_>,
     client_id: Option<&str>,
 ) -> Reply<'c> {
@@ -50,6 +53,9 @@ pub(super) fn serve_join<'c>(
         return Reply::Now(call.frame(&refusal(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)));
     }
     report_session_timeout(call, request);
+    if H::Storage::CHECKS_RIGHTS && call.own_group(request.group_id).is_ok() {
+        call.storage().note_group(&call.credential(), request.group_id);
+    }
     let protocols =
         request.protocols.iter().map(|protocol| (protocol.name.to_owned(), Bytes::copy_from_slice(protocol.metadata)));
     let join = Join {

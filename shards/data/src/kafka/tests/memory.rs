@@ -15,6 +15,7 @@ use bytes::Bytes;
 use queen_auth::Roles;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
+use queen_kafka::topic::StoredOffsets;
 use queen_log::{
     id::{PartitionId, QueueId, Uuid},
     kafka::{
@@ -36,8 +37,8 @@ use queen_log::{
 };
 
 use crate::kafka::storage::{
-    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Storage,
-    TimedOffset, TopicList,
+    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Staging,
+    Storage, TimedOffset, TopicList,
 };
 
 /// Clones share their content, also across threads.
@@ -466,7 +467,7 @@ impl Storage for Memory {
         credential: &Credential,
         group: GroupId,
         queues: Option<Vec<QueueId>>,
-    ) -> Result<Vec<QueueOffsets>, Refusal> {
+    ) -> Result<Vec<StoredOffsets>, Refusal> {
         let mut offsets = self
             .begin("offsets", credential)?
             .groups
@@ -474,7 +475,7 @@ impl Storage for Memory {
             .map(|group| group.offsets.clone())
             .unwrap_or_default();
         offsets.retain(|offsets| queues.as_ref().is_none_or(|queues| queues.contains(&offsets.queue)));
-        Ok(offsets)
+        Ok(offsets.into_iter().map(StoredOffsets::Cursors).collect())
     }
 
     async fn unstable_offsets(&self, credential: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal> {
@@ -487,7 +488,7 @@ impl Storage for Memory {
         &self,
         credential: &Credential,
         offsets: StagedOffsets,
-    ) -> Result<Result<bool, Fenced>, Refusal> {
+    ) -> Result<Result<Staging, Fenced>, Refusal> {
         let state = &mut *self.begin("stage_offsets", credential)?;
         let id = TransactionalId { tenant: credential.tenant, name: Arc::clone(&offsets.id) };
         let row = state.transactions.get_mut(&id).expect("the handler has read it");
@@ -496,7 +497,7 @@ impl Storage for Memory {
         }
         let is_open = (row.serial, row.state) == (offsets.serial, TransactionState::Open);
         state.staged.extend(is_open.then_some(offsets));
-        Ok(Ok(is_open))
+        Ok(Ok(if is_open { Staging::Stored } else { Staging::NotOpen }))
     }
 
     async fn has_snapshot(&self, credential: &Credential, group: GroupId) -> Result<bool, Refusal> {
