@@ -19,7 +19,7 @@ use super::lines::{Budget, Lines};
 const TARGET: &str = "queen-kafka";
 
 /// How long the last lines are awaited. A process that has left the facade's group may keep the pipe open for ever.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The writing end of the pipe.
 pub(super) struct Output {

@@ -18,6 +18,7 @@ from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from credentials import SECRET, certify, token
 from kafka_batches import batch
 from kafka_facade import address_settings, facade_program, is_listening, peak_memory_mib
+from kafka_groups import Group
 from kafka_keys import keys
 from kafka_node import HttpNode
 from kafka_wire import Code, Wire, ok, produce_request, produced
@@ -123,7 +124,7 @@ class TlsBroker(Broker):
             return json.load(response)
 
 
-@pytest.mark.parametrize("is_explicit", [False, True])
+@pytest.mark.parametrize("is_explicit", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_a_child_takes_the_certificate_of_its_broker_only_at_the_bound_address(tmp_path, is_explicit):
     (other := tmp_path / "other").mkdir()
     certify(tmp_path)
@@ -155,7 +156,7 @@ def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_br
         "QUEEN_TOKEN": "its-own", "QUEEN_KAFKA_DEFAULT_PARTITIONS": "7", "ANY_OTHER": "two words",
         "QUEEN_KAFKA_TLS_CERT": str(tmp_path / "broker.pem"), "QUEEN_KAFKA_TLS_KEY": str(tmp_path / "key.pem"),
     }
-    node = start_script(f"echo ready; {STAY}", **withheld, **passed)
+    node = start_script(f"echo ready; {STAY.removesuffix('2>/dev/null')}", **withheld, **passed)
     logged(node, "queen-kafka: ready")
     pid = node.child_pid()
     text = Path(f"/proc/{pid}/environ").read_text()
@@ -165,9 +166,8 @@ def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_br
 
     assert os.getpgid(pid) == pid
     assert os.sched_getaffinity(pid) == os.sched_getaffinity(0)
-    # The shell has its script open, and the output that it has put aside.
     files = {os.readlink(link) for link in Path(f"/proc/{pid}/fd").iterdir()} - {str(tmp_path / "child.sh")}
-    assert files <= {"/dev/null", os.readlink(f"/proc/{pid}/fd/1")}
+    assert files == {"/dev/null", os.readlink(f"/proc/{pid}/fd/1")}
 
 
 @pytest.mark.full
@@ -200,7 +200,10 @@ def test_mistakes_are_refused_at_boot_and_by_the_check_of_the_settings(tmp_path)
             assert ended.returncode == 2 and re.search(message, ended.stderr) and STARTED not in ended.stderr
 
 
-@pytest.mark.parametrize("access", [{}, {"QUEEN_TOKEN": token(role="admin")}, {"QUEEN_KAFKA_SASL": "plain"}])
+@pytest.mark.parametrize(
+    "access",
+    [{}, {"QUEEN_TOKEN": token(role="admin")}, pytest.param({"QUEEN_KAFKA_SASL": "plain"}, marks=pytest.mark.full)],
+)
 def test_a_child_without_any_token_for_a_broker_that_needs_one_is_a_warning(start_script, access):
     node = start_script(STAY, JWT_ENABLED="true", JWT_SECRET=SECRET, **access)
     logged(node, STARTED)
@@ -215,6 +218,7 @@ def test_a_broker_without_queen_kafka_runs_its_own_executable_even_after_that_is
         shutil.copy(os.environ["QUEEN_BIN"], program)
     node = start_node(mode="child", program=program)
     assert f"bin={program.resolve()} " in logged(node, STARTED)
+    logged(node, "kafka: serving clients")
     program.unlink()
     program.write_text("another release")
 
@@ -324,7 +328,9 @@ def test_a_stop_does_not_wait_for_long_polls_and_keeps_what_was_acknowledged(sta
 
 def test_a_child_in_a_cluster_hands_its_id_back_before_its_broker_stops(start_node):
     node = start_node(mode="child", QUEEN_KAFKA_NODE_ID="1", QUEEN_TOKEN="any", QUEEN_KAFKA_CLUSTER_TTL_MS="120000")
-    eventually("its row", lambda: keys(node, "qk:node:"))
+    group = Group(node.connect())
+    eventually("its place in the cluster", lambda: group.coordinator().error_code == 0)
+    assert keys(node, "qk:node:")
     assert node.stop() == 0
     broker = HttpNode(node._data_dir)
     try:

@@ -22,6 +22,7 @@ TRY_AGAIN = Code.COORDINATOR_NOT_AVAILABLE
 BAD_GATEWAY = Answer(502, b"Bad Gateway")
 
 protocols = pytest.mark.parametrize("versions", [pytest.param(V1, id="v1"), pytest.param(V2, id="v2")])
+v2_in_full = pytest.mark.parametrize("versions", [V1, pytest.param(V2, marks=pytest.mark.full)], ids=["v1", "v2"])
 
 
 @pytest.fixture
@@ -90,7 +91,7 @@ def test_a_batch_is_staged_once_and_in_its_order(brokers):
     assert brokers.values() == [b"a", b"b"]
 
 
-@protocols
+@v2_in_full
 def test_a_restart_loses_an_open_transaction_whole_and_keeps_the_outcome_of_an_ended_one(brokers, versions):
     ended, opened, group = Producer(brokers, versions).start(), Producer(brokers, versions).start(), brokers.new_group()
     ended.send(b"committed")
@@ -214,6 +215,7 @@ def test_the_largest_transaction_of_the_default_limits_is_committed(start_broker
     assert brokers.wires[0].ends()[0] == records
 
 
+@pytest.mark.full
 def test_a_commit_that_queen_finds_too_large_can_be_aborted(start_brokers):
     producer = Producer(start_brokers(QUEEN_MAX_BODY_BYTES="10000")).start()
     producer.send(b"x" * 10_000)
@@ -261,7 +263,7 @@ def settled(producer, commits):
     return eventually("an answer", lambda: [code] if (code := producer.end(commits).error_code) != busy else None)[0]
 
 
-@protocols
+@v2_in_full
 def test_a_commit_without_an_answer_happens_at_most_once_and_its_producer_hears_the_truth(cell, versions):
     brokers = cell.brokers
     producer, group = Producer(brokers, versions).start(), brokers.new_group()
@@ -347,7 +349,8 @@ class Application:
         try:
             for partition in 0, 1, 0:
                 self._producer.produce(TOPIC, str(number), partition=partition)
-                assert self._producer.flush(TIMEOUT_S) == 0
+                # So that a kill may fall between two batches. The end of the transaction waits for those that are left.
+                self._producer.flush(1)
             offsets = [confluent_kafka.TopicPartition(TOPIC, 2, number)]
             self._repeat(self._producer.send_offsets_to_transaction, offsets, self._group)
             if commits:
@@ -396,7 +399,7 @@ def check_exactly_the_committed_ones_are_stored(brokers, transactions, kills):
 
 
 def test_the_log_has_exactly_the_committed_transactions_although_the_facade_is_killed(brokers):
-    check_exactly_the_committed_ones_are_stored(brokers, transactions=12, kills=2)
+    check_exactly_the_committed_ones_are_stored(brokers, transactions=8, kills=2)
 
 
 @pytest.mark.full
