@@ -30,21 +30,22 @@ class Load:
 
     def __init__(self, node, first, is_idempotent):
         self.first, self.acknowledged, self.errors, self.stopping = first, [], [], threading.Event()
-        self._producer = Producer({
+        self._config = {
             "bootstrap.servers": node.address, "enable.idempotence": is_idempotent, "batch.num.messages": 20,
             "retry.backoff.max.ms": 200, "error_cb": self._note_error,
-        })
+        }
 
     def run(self):
-        sent = 0
+        # It ends with this call. Otherwise it would go on dialling a port that a later test may get.
+        producer, sent = Producer(self._config), 0
         while not self.stopping.is_set():
-            if len(self._producer) < 1000:
+            if len(producer) < 1000:
                 for number in range(self.first + sent, self.first + sent + 10):
-                    self._producer.produce(TOPIC, str(number), partition=number % WIDTH, on_delivery=self._note)
+                    producer.produce(TOPIC, str(number), partition=number % WIDTH, on_delivery=self._note)
                 sent += 10
             self.stopping.wait(0.01)
-            self._producer.poll(0)
-        self._producer.flush(TIMEOUT_S)
+            producer.poll(0)
+        producer.flush(TIMEOUT_S)
         assert (self.errors, len(self.acknowledged)) == ([], sent)
 
     def wait_for_progress(self):
