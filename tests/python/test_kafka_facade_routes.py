@@ -250,7 +250,7 @@ def test_a_tag_is_good_at_any_broker(one, other, pool):
         assert (changes["complete"], ends(changes)) == (True, {0: 1, 1: 2})
 
 
-@pytest.mark.parametrize("born", ["1023", "named"])
+@pytest.mark.parametrize("born", ["1023", pytest.param("named", marks=pytest.mark.full)])
 def test_a_fetch_waits_for_partitions_without_rows(one, other, pool, born):
     one.create()
     entries = [{"partition": name, "offset": 0} for name in [*range(1023), born]]
@@ -361,6 +361,7 @@ def test_only_an_administrator_moves_starts_and_only_those_of_its_own_queue(one)
     assert good(Client(one.node, one.queue, token(role="read-only")).topic())["partitions"] == shown["partitions"]
 
 
+@pytest.mark.full
 def test_a_transaction_takes_50_000_items_and_64_operations_on_keys(one):
     items = [one.item(number % 8) for number in range(50_000)]
     put = {"op": "put", "ns": "queen-kafka", "value": 1, "forever": True}
