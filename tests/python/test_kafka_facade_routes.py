@@ -383,6 +383,13 @@ def test_a_tenant_without_a_grant_and_without_room_still_commits_offsets(one):
     assert refusal(Client(one.node, "new", tenant.bearer).configure({"ifAbsent": True})) == refusal(tenant.push())
 
 
+def test_an_unknown_view_gets_the_usual_answer_as_in_the_releases(one):
+    good(one.configure())
+    for route, member in [("resources/queues", "queues"), (f"resources/queues/{one.queue}", "name")]:
+        answer = good(one.send("GET", f"{route}?view=summary"))
+        assert member in answer and "view" not in answer
+
+
 def test_wrong_members_are_named_and_change_nothing(one):
     entry, some_id = {"queue": one.queue, "offset": 0}, str(uuid.uuid4())
     for (status, body), named in [
@@ -401,7 +408,6 @@ def test_wrong_members_are_named_and_change_nothing(one):
         (one.send("POST", "fetch", {"entries": [entry, {"queue": "q", "atTimestamp": 1}]}), "atTimestamp"),
         (one.send("POST", "fetch", {"entries": [entry] * 1025}), "1024"),
         (one.topic("&maxWaitMs=-1"), "maxWaitMs"),
-        (one.send("GET", "resources/queues?view=bytes"), "view"),
         (one.move_starts({"partitionId": "7", "offset": 0}), "partitionId"),
         (one.move_starts({"offset": 0}), "partition"),
     ]:

@@ -69,8 +69,9 @@ impl Edge {
         };
         if matches!(call.frame.route, Route::DurableQueues | Route::DurableQueue)
             && let Some(view) = once("view")?
+            && let Some(outcome) = self.read_view(call, &view)?
         {
-            return self.read_view(call, &view);
+            return Ok(outcome);
         }
         let (read, plan) = match call.frame.route {
             Route::DurableQueues => {

@@ -35,20 +35,20 @@ use crate::{
 pub(super) struct TopicPlan(TaggedTopicRequest);
 
 impl Edge {
-    /// GET resources/queues or resources/queues/:queue, with a `view`.
-    pub(super) fn read_view(self: &Rc<Self>, call: &Call<'_>, view: &str) -> Result<HandlerOutcome, ApiError> {
+    /// GET resources/queues or resources/queues/:queue, with a `view`. `None` for an unknown one: all releases then give the
+    /// usual answer, which names no view.
+    pub(super) fn read_view(self: &Rc<Self>, call: &Call<'_>, view: &str) -> Result<Option<HandlerOutcome>, ApiError> {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
         let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
         let invalid = |message| ApiError::new(Code::BadRequest, message);
-        match (call.frame.route, view) {
+        let outcome = match (call.frame.route, view) {
             (Route::DurableQueues, "topic") => {
                 let read = Read::Topics { tenant, id: parse_optional_id("id", once("id")?.as_deref())? };
                 self.serve_from_store(call, Request::Read(read), Plan::Topics)
             }
             (Route::DurableQueues, "offsets") => self.read_kafka_groups(call, group_json::View::Offsets),
             (Route::DurableQueues, "groups") => self.read_kafka_groups(call, group_json::View::Groups),
-            (Route::DurableQueues, _) => Err(invalid("`view` must be `topic`, `offsets` or `groups`")),
-            (_, "topic") => {
+            (Route::DurableQueue, "topic") => {
                 let max_wait_ms = once("maxWaitMs")?.map_or(Ok(0), |text| text.parse::<u64>());
                 let max_wait_ms = max_wait_ms.map_err(|_| invalid("`maxWaitMs` must be a whole number from 0 on"))?;
                 let request = TaggedTopicRequest {
@@ -60,9 +60,10 @@ impl Edge {
                 };
                 self.serve_topic(call, request, Route::WaitingQueue)
             }
-            (_, "bytes") => self.partition_sizes(call),
-            _ => Err(invalid("`view` must be `topic` or `bytes`")),
-        }
+            (Route::DurableQueue, "bytes") => self.partition_sizes(call),
+            _ => return Ok(None),
+        };
+        outcome.map(Some)
     }
 
     /// POST fetch with a `watch`.
