@@ -17,7 +17,7 @@ from kafka_node import Node, new_name
 from kafka_wire import Code, ok
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgres"])
+@pytest.fixture(scope="module", params=["sqlite", pytest.param("postgres", marks=pytest.mark.full)])
 def shared(request):
     """A broker with a listener and a facade in front of it. Each test has a topic and a group of its own there."""
     script, settings = Path(__file__).parent.parent / "postgres", {"RETENTION_INTERVAL_MS": "200"}
@@ -57,7 +57,7 @@ class Team:
         live = {"v": 1, "members": 2, "state": "Stable", "protocolType": "consumer", "freshMs": 3_600_000}
         put(self.node, f"qk:live:{self.name}", live | members)
 
-    def keys(self):
+    def stored_keys(self):
         return [key for key in keys(self.node, "qk:") if self.name in key]
 
     def commit(self, side, offsets, **fields):
@@ -128,7 +128,9 @@ def test_members_count_while_their_key_is_fresh(team):
 
 def test_the_metrics_count_the_later_of_key_and_cursor_once(shared):
     # More partitions than a page of the survey has.
-    team = Team(*shared, partitions=range(110), messages=1)
+    team = Team(*shared, partitions=())
+    items = [{"queue": team.topic, "partition": str(index), "payload": 0} for index in range(110)]
+    team.node.call("POST", "push", {"items": items})
     team.commit(team.listener, {0: 1, 1: 1, 109: 0})
     team.put(1, 0)
     team.put(2, 1)
@@ -173,8 +175,8 @@ def test_the_listener_takes_offsets_over_and_leaves_the_keys(team):
     assert ok(team.listener.describe()).group_state == "Empty"
     [topic] = ok(team.listener.fetch_offsets()).topics
     assert [(one.committed_offset, one.metadata) for one in topic.partitions] == [(3, "é\0"), (9, "no row")]
-    assert team.keys() == [team.key(0), team.key(7)]
-    team.node.call("POST", "kv", [{"op": "delete", "ns": NAMESPACE, "key": key} for key in team.keys()])
+    assert team.stored_keys() == [team.key(0), team.key(7)]
+    team.node.call("POST", "kv", [{"op": "delete", "ns": NAMESPACE, "key": key} for key in team.stored_keys()])
     assert team.listener.offsets() == {0: 3}
 
 
@@ -226,7 +228,7 @@ def test_what_is_deleted_does_not_come_back(team, deleter):
         assert (team.rows(), team.facade.offsets()) == ([], {})
         assert team.name not in team.listener.wire.group_names() + team.facade.wire.group_names()
         assert team.listener.offsets() == {}
-    assert (team.keys(), team.listener.delete().error_code) == ([], Code.GROUP_ID_NOT_FOUND)
+    assert (team.stored_keys(), team.listener.delete().error_code) == ([], Code.GROUP_ID_NOT_FOUND)
 
 
 def test_http_deletes_a_group_from_one_queue(team):

@@ -23,7 +23,7 @@ use crate::{
     kafka::{
         convert::Conversion,
         epochs::SuspectedLoss,
-        groups::{GroupId, GroupJob, GroupOutcome},
+        groups::{FacadeUse, GroupId, GroupJob, GroupOutcome},
         transactions::{AbortedRange, TransactionJob, TransactionOutcome, Visibility},
     },
     key::{KeyName, KeyRange, KeyRow},
@@ -164,6 +164,8 @@ pub enum Load {
     Receipt(TenantId, Receipt),
     /// Whether a group has live Kafka members: [`Loaded::KafkaMembers`].
     KafkaMembers(GroupId),
+    /// What facades have done with a group: [`Loaded::FacadeUse`].
+    FacadeUse(GroupId),
     /// The store's time: [`Loaded::Clock`].
     Clock,
     /// A [page](crate::retention::QUEUES_PER_PAGE) of the queues of all tenants that have retention configured, ordered
@@ -236,6 +238,8 @@ pub enum Loaded {
     Receipt(bool),
     /// Whether the group has any.
     KafkaMembers(bool),
+    /// What facades have done with the group.
+    FacadeUse(FacadeUse),
     /// Microseconds since 1970.
     Clock(i64),
     /// What has changed.

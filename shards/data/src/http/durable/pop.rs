@@ -4,7 +4,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_log::{
     id::Uuid,
-    request::{Conflation, PopRequest, Popped, Request, Scope, Start},
+    request::{Conflation, FacadeRule, PopRequest, Popped, Request, Scope, Start},
     row::QUEUE_MODE,
 };
 use queen_wire::{
@@ -127,6 +127,11 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
         }),
         conflation: query.conflation,
         yields_to_kafka: query.group.is_some() && !query.takeover,
+        facades: match query.group {
+            None => FacadeRule::Ignore,
+            Some(_) if query.takeover => FacadeRule::Follow,
+            Some(_) => FacadeRule::Yield,
+        },
     };
     Ok((pop, plan))
 }
