@@ -172,6 +172,29 @@ fn a_password_changes_nothing_else_of_a_connection_string() {
 }
 
 #[test]
+fn a_key_of_a_facade_has_one_spelling_and_keeps_its_meaning() {
+    run(
+        queen_fuzz::facade_key,
+        &[
+            b"qk:group:a%20b:orders:7\n{\"offset\":41,\"metadata\":\"m\",\"ts\":1}",
+            b"qk:groups:a%C3%A9\n{\"pt\":\"consumer\",\"ts\":1}",
+            b"qk:live:g\n{\"v\":1,\"members\":2,\"state\":\"Stable\",\"generation\":3,\"freshMs\":45000}",
+            b"qk:topiccfg:t\n{\"qid\":\"0190a0b0-0000-7000-8000-000000000000\",\"partitions\":8}",
+        ],
+        &[b"%", b"%3A", b"~", b":", b"null", b"-2", b"\xc3\xa9"],
+    );
+}
+
+#[test]
+fn any_output_of_a_child_gives_short_and_plain_lines() {
+    run(
+        queen_fuzz::child_output,
+        &[b"\x1b[1;31ma\x1b[0m\tb\r\n\x1b]0;title\x07c\n", &[0xff; 5000]],
+        &[b"\x1b", b"\x1b[", b"\x1b]", b"\xc2\x9b", b"\n"],
+    );
+}
+
+#[test]
 fn counts_of_expired_leases_keep_their_meaning_when_they_are_stored_again() {
     run(
         queen_fuzz::expiries,

@@ -4,8 +4,8 @@
 //! `output` brings its lines into the broker's log. `serve` holds the [`Child`].
 
 mod backoff;
+mod budget;
 mod launch;
-mod lines;
 mod output;
 mod supervisor;
 

@@ -10,10 +10,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_wire::terminal::Lines;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing::Level;
 
-use super::lines::{Budget, Lines};
+use super::budget::Budget;
 
 /// The target of the facade's lines.
 const TARGET: &str = "queen-kafka";

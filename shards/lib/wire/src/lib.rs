@@ -32,5 +32,6 @@ pub mod pem;
 pub mod response;
 mod scan;
 pub mod target;
+pub mod terminal;
 pub mod time;
 pub mod websocket;

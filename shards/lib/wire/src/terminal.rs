@@ -1,14 +1,7 @@
-//! Cuts what a process writes into clean, short lines, and limits how many of them are logged. It has no clock.
+//! Cuts what a process writes for a terminal into short lines of plain text.
 
-use std::{
-    mem,
-    time::{Duration, Instant},
-};
-
-const LINE_BYTES_MAX: usize = 4096;
-
-const WINDOW: Duration = Duration::from_secs(10);
-const WINDOW_LINES_MAX: u64 = 200;
+/// The size at which a line is cut.
+pub const LINE_BYTES_MAX: usize = 4096;
 
 const ESC: u8 = 0x1b;
 const BEL: u8 = 0x07;
@@ -30,14 +23,14 @@ enum Place {
 
 /// The line that is being written. It never holds more than [`LINE_BYTES_MAX`].
 #[derive(Default)]
-pub(super) struct Lines {
+pub struct Lines {
     line: Vec<u8>,
     place: Place,
 }
 
 impl Lines {
     /// Takes a byte, and returns the line that it completes, unless that is blank. A long line is complete when it is cut.
-    pub(super) fn push(&mut self, byte: u8) -> Option<String> {
+    pub fn push(&mut self, byte: u8) -> Option<String> {
         self.place = match (self.place, byte) {
             (_, b'\n') => return self.end(Place::Text),
             (Place::Excess, _) => Place::Excess,
@@ -62,32 +55,6 @@ impl Lines {
         // A byte that is not UTF-8 has become three.
         line.truncate(line.floor_char_boundary(LINE_BYTES_MAX));
         (!line.trim().is_empty()).then_some(line)
-    }
-}
-
-/// Counts the lines of a window of time, which begins with its first line.
-#[derive(Default)]
-pub(super) struct Budget {
-    window_end: Option<Instant>,
-    lines: u64,
-}
-
-impl Budget {
-    /// When the window is over, if one has begun. [`close`](Self::close) it then.
-    pub(super) fn window_end(&self) -> Option<Instant> {
-        self.window_end
-    }
-
-    /// Counts a line, and says whether it may be logged.
-    pub(super) fn admits(&mut self, now: Instant) -> bool {
-        self.window_end.get_or_insert(now + WINDOW);
-        self.lines += 1;
-        self.lines <= WINDOW_LINES_MAX
-    }
-
-    /// Ends the window, and returns how many of its lines were not admitted.
-    pub(super) fn close(&mut self) -> u64 {
-        mem::take(self).lines.saturating_sub(WINDOW_LINES_MAX)
     }
 }
 
@@ -116,30 +83,5 @@ mod tests {
         let long = "x".repeat(3 * LINE_BYTES_MAX);
         assert_eq!(lines_of(long.as_bytes()), [&long[..LINE_BYTES_MAX]]);
         assert_eq!(lines_of(format!("{long}\nnext\n").as_bytes()), [&long[..LINE_BYTES_MAX], "next"]);
-    }
-
-    #[test]
-    fn any_bytes_give_short_lines_without_control_characters() {
-        let mut random = 1_u32;
-        let mut byte = || {
-            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            random.to_be_bytes()[0]
-        };
-        let mut bytes: Vec<u8> = (0..100_000).map(|_| byte()).collect();
-        bytes.push(b'\n');
-        bytes.extend([0xff; LINE_BYTES_MAX]);
-        let lines = lines_of(&bytes);
-        assert!(lines.len() > 100);
-        assert!(lines.iter().all(|line| line.len() <= LINE_BYTES_MAX && !line.contains(char::is_control)));
-    }
-
-    #[test]
-    fn a_window_admits_two_hundred_lines_and_counts_the_rest() {
-        let (mut budget, start) = (Budget::default(), Instant::now());
-        let admitted = (0..207).filter(|&line| budget.admits(start + Duration::from_millis(line))).count();
-        assert_eq!((admitted, budget.window_end()), (200, Some(start + Duration::from_secs(10))));
-        assert_eq!((budget.close(), budget.window_end()), (7, None));
-        assert!(budget.admits(start + WINDOW));
-        assert_eq!(budget.close(), 0);
     }
 }
