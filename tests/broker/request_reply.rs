@@ -221,6 +221,7 @@ fn a_job_is_redelivered_when_its_worker_disconnects() {
         send_exchange(&mut first, &json!({ "pop": pop_of(&queue) }));
         eventually("a waiting worker", || (broker.parked() == 1).then_some(()));
         disconnect(first, how);
+        wait_until_idle(&broker);
         send_request(&mut requester, &queue, &json!("work"), 30_000);
         // The worker disconnects with a leased job. The next one gets it when the lease expires.
         let leased = json!({ "pop": { "queue": queue, "wait": true, "timeout": 30_000 } });
@@ -407,6 +408,9 @@ fn a_stop_answers_every_open_request() {
 
 const OPEN: usize = 10_000;
 
+/// Fewer than a lane has credits, so that no request is refused while one shard waits for its core.
+const SENT_AT_ONCE: usize = 500;
+
 /// Upper limit for the memory of an open request with its connection, in bytes: that of a parked pop, and the message.
 const BYTES_EACH_MAX: u64 = 2 * 4096;
 
@@ -420,8 +424,11 @@ fn ten_thousand_open_requests_all_get_their_replies() {
     for (number, requester) in requesters.iter_mut().enumerate() {
         // Eight queues, so that each shard owns some. By default a queue holds at most 10,000 messages.
         send_request(requester, &format!("many-{}", number % 8), &json!(number), 300_000);
+        let sent = number + 1;
+        if sent % SENT_AT_ONCE == 0 || sent == open {
+            eventually("every open request", || (broker.open_requests() == sent as u64).then_some(()));
+        }
     }
-    eventually("every open request", || (broker.open_requests() == open as u64).then_some(()));
     let each = (broker.resident_bytes() - resident_before) / open as u64;
     println!("{open} open requests: {each} bytes of resident memory each, connection and message included");
     assert!(each <= BYTES_EACH_MAX, "an open request costs {each} bytes");

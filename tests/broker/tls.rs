@@ -147,7 +147,7 @@ fn a_client_that_stalls_its_handshake_is_disconnected() {
         eventually("the end of the connection", || stalled.is_closed_by_peer().then_some(()));
     }
     broker.assert_alive();
-    assert_eq!(broker.connections(), 1, "only the connection that reads the status");
+    eventually("only the connection that reads the status", || (broker.connections() == 1).then_some(()));
     assert_eq!(broker.counter("queen_tls_handshakes_failed_total"), 3);
 }
 

@@ -385,7 +385,8 @@ async def test_15_publications_come_after_reactive_and_not_to_their_publisher(br
 
     publisher = await Listener().connect(url(broker, "publisher"))
     await listener.subscribe(news)
-    await publisher.component.publish("news", 1)
+    # The ack says that the broker has routed it.
+    await publisher.component.publish("news", 1, qos=ACKED)
     await listener.reactive()
     await publisher.component.publish("news", 2)
     await eventually_async("a publication", lambda: heard)
