@@ -11,7 +11,7 @@ use tokio_postgres::types::Type;
 use super::{
     aborted,
     columns::Columns,
-    commit::insert_segments,
+    commit::{insert_segments, types_with_segments},
     lookup::segment_at,
     session::{QueryError, Session, Sql},
     values::{Id, get},
@@ -19,7 +19,7 @@ use super::{
 
 /// Returns the segments that were written, and the time.
 macro_rules! append_segments {
-    ($($visibility:literal: $($type:expr),+)?) => {
+    ($($visibility:literal)?) => {
         Sql {
             text: concat!(
                 "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us)
@@ -27,26 +27,12 @@ macro_rules! append_segments {
                 insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11" $(, $visibility)?),
                 "partition_id, stamp_us, (SELECT now_us FROM clock)"
             ),
-            types: &[
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::INT8_ARRAY,
-                $($($type,)+)?
-            ],
+            types: types_with_segments!([], [] $(, $visibility)?),
         }
     };
 }
 const APPEND: Sql = append_segments!();
-const APPEND_WITH_VISIBILITY: Sql =
-    append_segments!("$12, $13, $14": Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY);
+const APPEND_WITH_VISIBILITY: Sql = append_segments!("$12, $13, $14");
 
 /// Returns those segments of a batch that are stored, and the time in any case.
 const MARKED: Sql = Sql {

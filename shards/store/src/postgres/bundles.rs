@@ -30,7 +30,7 @@ use super::{
     columns::Columns,
     commit::{
         BundleOutcomes, Outcome, cursor_place, insert_cursors, insert_letters, insert_segments, lock_cursors,
-        update_cursors, wanted_cursors,
+        types_with_segments, update_cursors, wanted_cursors,
     },
     keys::newest_key,
     locks::Locks,
@@ -108,7 +108,7 @@ const OPEN: Sql = Sql {
 };
 /// Parameters: 1 lane, 2 batch; 3-13 appends; 14-16 the visibility behind them, if any has one.
 macro_rules! append_segments {
-    ($($visibility:literal: $($type:expr),+)?) => {
+    ($($visibility:literal)?) => {
         Sql {
             text: concat!(
                 "WITH ",
@@ -117,28 +117,12 @@ macro_rules! append_segments {
                 insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
                 "1"
             ),
-            types: &[
-                Type::UUID,
-                Type::INT8,
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::INT8_ARRAY,
-                $($($type,)+)?
-            ],
+            types: types_with_segments!([UUID, INT8], [] $(, $visibility)?),
         }
     };
 }
 const APPEND: Sql = append_segments!();
-const APPEND_WITH_VISIBILITY: Sql =
-    append_segments!("$14, $15, $16": Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY);
+const APPEND_WITH_VISIBILITY: Sql = append_segments!("$14, $15, $16");
 /// Parameters: 1 lane, 2 batch; 3-17 cursors.
 const CURSORS: Sql = Sql {
     text: concat!(

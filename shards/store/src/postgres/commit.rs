@@ -81,6 +81,32 @@ macro_rules! insert_segments {
 }
 pub(super) use insert_segments;
 
+/// The parameter types of a statement with `insert_segments!`: `before`, the segments' columns, `after`, and those of the
+/// visibility if the statement names parameters for it.
+macro_rules! types_with_segments {
+    ([$($before:ident),*], [$($after:ident),*], $visibility:literal) => {
+        types_with_segments!([$($before),*], [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY])
+    };
+    ([$($before:ident),*], [$($after:ident),*]) => {
+        &[
+            $(Type::$before,)*
+            Type::UUID_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::BYTEA_ARRAY,
+            Type::BYTEA_ARRAY,
+            Type::BYTEA_ARRAY,
+            Type::INT8_ARRAY,
+            $(Type::$after,)*
+        ]
+    };
+}
+pub(super) use types_with_segments;
+
 /// The present place (`ctid`) of the cursor that a row `w` names, or null.
 macro_rules! cursor_place {
     () => {
@@ -210,7 +236,7 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
 /// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the
 /// appends, if any has one. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
-    ($($visibility:literal: $($type:expr),+)?) => {
+    ($($visibility:literal)?) => {
         Sql {
             text: concat!(
                 "WITH ",
@@ -250,56 +276,23 @@ macro_rules! commit_batch {
 ",
                 outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
             ),
-            types: &[
-                Type::UUID,
-                Type::INT8,
-                // Appends.
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::INT8_ARRAY,
-                // Cursors.
-                Type::UUID_ARRAY,
-                Type::TEXT_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::INT8_ARRAY,
-                Type::BYTEA_ARRAY,
-                // Dead letters.
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::UUID_ARRAY,
-                Type::INT8_ARRAY,
-                Type::TEXT_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY,
-                Type::INT8_ARRAY,
-                Type::BYTEA_ARRAY,
-                $($($type,)+)?
-            ],
+            types: types_with_segments!(
+                [UUID, INT8],
+                [
+                    // Cursors.
+                    UUID_ARRAY, TEXT_ARRAY, INT8_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, INT8_ARRAY, UUID_ARRAY,
+                    INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, BYTEA_ARRAY,
+                    // Dead letters.
+                    UUID_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, TEXT_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, INT8_ARRAY,
+                    BYTEA_ARRAY
+                ]
+                $(, $visibility)?
+            ),
         }
     };
 }
 const COMMIT: Sql = commit_batch!();
-const COMMIT_WITH_VISIBILITY: Sql =
-    commit_batch!("$39, $40, $41": Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY);
+const COMMIT_WITH_VISIBILITY: Sql = commit_batch!("$39, $40, $41");
 
 /// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-17 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {

@@ -189,7 +189,7 @@ pub(super) fn partition(row: &Row, at: usize) -> Result<PartitionRow, QueryError
     })
 }
 
-/// From three columns, of which the first is null if there is none.
+/// Reads a visibility from three columns. `None` if the first is null.
 pub(super) fn visibility(row: &Row, at: usize) -> Result<Option<Visibility>, QueryError> {
     let Some(stable) = get::<Option<i64>>(row, at)?.map(i64::cast_unsigned) else { return Ok(None) };
     Ok(Some(Visibility { stable, data_end: count(row, at + 1)?, aborted_end: count(row, at + 2)? }))

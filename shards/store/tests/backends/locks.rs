@@ -1,6 +1,6 @@
 //! Tests of the locks that commits take for keys in PostgreSQL, also beside an older broker.
 
-use std::{io::Write as _, process::Child, time::Duration};
+use std::{io::Write as _, process::Child};
 
 use queen_log::{
     bundle::{Bundle, BundlePart, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
@@ -8,7 +8,6 @@ use queen_log::{
     key::KeyName,
     store::{Done, Work},
 };
-use queen_runtime as rt;
 use queen_store::{Job, JobOutput};
 
 use crate::{
@@ -41,13 +40,7 @@ async fn written(rig: &Rig, job: u64) -> Result<(), BundlePart> {
 
 /// Waits until this many sessions match a condition.
 pub async fn until_sessions(rig: &Rig, count: u64, condition: &str) {
-    for _ in 0..3000 {
-        if rig.count(&format!("{SESSIONS} AND {condition}")) == count {
-            return;
-        }
-        rt::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("there are not {count} sessions with {condition}");
+    rig.until_count(&format!("{SESSIONS} AND {condition}"), count).await;
 }
 
 /// Another client, in a transaction that stays open.

@@ -15,7 +15,7 @@ use queen_log::{
         Work,
     },
 };
-use queen_runtime::{Executor, ExecutorOptions};
+use queen_runtime::{self as rt, Executor, ExecutorOptions};
 use queen_store::{Database, DatabaseConfig, DatabaseInit, Job, JobOutput};
 
 use crate::cluster::{TestDatabase, config_for};
@@ -159,6 +159,17 @@ impl Rig {
     /// The number that a query returns on a separate connection.
     pub fn count(&self, sql: &str) -> u64 {
         (self.run_sql)(&sql.replace('@', self.schema)).parse().expect("a number")
+    }
+
+    /// Waits until a query returns this number.
+    pub async fn until_count(&self, sql: &str, count: u64) {
+        for _ in 0..3000 {
+            if self.count(sql) == count {
+                return;
+            }
+            rt::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("{sql} does not return {count}");
     }
 
     /// Creates a queue with default options.

@@ -1,6 +1,6 @@
 //! Every kind of job, each with the number of rows that it is about.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
@@ -25,7 +25,6 @@ use queen_log::{
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
 };
-use queen_runtime as rt;
 use queen_store::{Job, JobOutput, SurveyPage};
 
 use super::{OTHERS, meter::Meter};
@@ -453,9 +452,7 @@ impl Subject<'_> {
         // An index also has the dead versions of the partitions' rows, one for each change above.
         meter.admin(2 * self.width, Admin::Delete { tenant: TENANT, name: Arc::clone(&self.name) }).await;
         // Housekeeping follows by itself, and its statements count for the next job.
-        while rig.count("SELECT count(*) FROM @dropped_partition WHERE dropped_us = 0") > 0 {
-            rt::sleep(Duration::from_millis(10)).await;
-        }
+        rig.until_count("SELECT count(*) FROM @dropped_partition WHERE dropped_us = 0", 0).await;
         rig.sql("DELETE FROM @dropped_partition");
         meter.admin(self.width, Admin::Prune { limit: 1 }).await;
     }

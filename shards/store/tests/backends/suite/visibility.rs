@@ -1,7 +1,5 @@
 //! What Kafka's transactions leave in a partition: the visibility behind its segments, and aborted ranges.
 
-use std::time::Duration;
-
 use queen_log::{
     bundle::Bundle,
     groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
@@ -13,7 +11,6 @@ use queen_log::{
     summary::SummaryPage,
     trace::Page,
 };
-use queen_runtime as rt;
 use queen_store::{Job, JobOutput, SurveyPage};
 
 use super::{
@@ -90,9 +87,7 @@ pub async fn aborted_ranges_come_in_pages_and_go_below_the_start_and_with_their_
     let (left, log_start) = ranges(rig, &partition, 0).await;
     assert_eq!((left[0].last, left.len(), log_start), (1200, 800, 1200));
     rig.admin(Admin::Delete { tenant: TENANT, name: "q".into() }).await;
-    while rig.count("SELECT (SELECT count(*) FROM @aborted_range) + (SELECT count(*) FROM @segment)") > 0 {
-        rt::sleep(Duration::from_millis(10)).await;
-    }
+    rig.until_count("SELECT (SELECT count(*) FROM @aborted_range) + (SELECT count(*) FROM @segment)", 0).await;
     assert_eq!(ranges(rig, &partition, 0).await, (Vec::new(), 0));
     if rig.schema.is_empty() {
         assert_eq!(rig.count("SELECT count(*) FROM segment_visibility"), 0);

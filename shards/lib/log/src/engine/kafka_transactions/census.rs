@@ -208,7 +208,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Takes the store's counts, except for the ids of which this broker knows better.
+    /// Takes the store's counts, and corrects them for the ids whose rows are newer here.
     fn recount(&mut self, counts: Vec<(TenantId, u64)>, oldest_started_us: i64, listed: &[(TransactionalId, i64)]) {
         let (rows, census) = (&self.kafka_transactions.rows, &mut self.kafka_transactions.census);
         let listed = listed.iter().map(|(id, _)| (id.clone(), oldest_started_us)).collect();

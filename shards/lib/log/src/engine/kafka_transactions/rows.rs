@@ -115,8 +115,8 @@ impl Rows {
         Some(&mut write.row).filter(|row| row.state == TransactionState::Open)
     }
 
-    /// The ids of which this broker may know more than a read of the store that began at this time. Each has its cached
-    /// row, or `None` if that is being written.
+    /// The ids whose rows may have changed since this time, when a read of the store began. Each has its cached row, or
+    /// `None` if that is being written.
     pub(super) fn newer_than(&self, at_us: u64) -> impl Iterator<Item = (&TransactionalId, Option<&TransactionRow>)> {
         self.entries.iter().filter_map(move |(id, entry)| match (entry.job, &entry.known) {
             (Some(RowJob::Write(_)), _) => Some((id, None)),
