@@ -143,6 +143,7 @@ fn a_database_in_latin1_that_has_the_schema_goes_on_and_names_outside_it_get_400
     let latin1 = in_latin1(&database);
     latin1.sql(&database.dump("queen"));
     let broker = start(&latin1);
+    broker.wait_for_log("LATIN1");
     assert!(broker.log().lines().any(|line| line.contains("WARN") && line.contains("LATIN1")), "{}", broker.log());
     let mut client = broker.connect();
     assert_eq!(push(&mut client, "größe").status, 201);

@@ -41,7 +41,7 @@ fn any_server_certificate_is_accepted_without_a_root_certificate_in_the_settings
         let settings = [("DATABASE_URL", &*database.url), ("PG_SSLMODE", mode), ("PG_SSLROOTCERT", &certificate)];
         let broker = Broker::start_unhealthy(&settings);
         eventually("a degraded broker", || (broker.connect().health() == "degraded").then_some(()));
-        assert!(broker.log().contains("certificate"), "{mode}");
+        broker.wait_for_log("certificate");
     }
 }
 

@@ -22,6 +22,7 @@ fn a_revoked_privilege_is_a_store_error_until_it_is_granted_again() {
         assert_unavailable(&push(&mut client, "q"));
     }
     assert!(broker.counter("queen_store_errors_total{kind=\"rights\"}") > 0);
+    broker.wait_for_log("(42501)");
     let log = broker.log();
     assert_eq!(log.matches("(42501)").count(), 1, "logged once, not for every request: {log}");
     database.sql(&format!("GRANT INSERT ON queen.segment TO {}", app.name));

@@ -21,7 +21,7 @@ fn a_database_that_is_read_only_for_a_while_is_used_again_afterwards() {
     until_readiness(&broker, 503);
     assert_unavailable(&push(&mut client, "new"));
     assert_eq!(client.get("/readyz?for=durable").status, 503);
-    assert!(broker.log().contains("read-only"), "{}", broker.log());
+    broker.wait_for_log("read-only");
     database.sql(&format!("BEGIN READ WRITE; ALTER DATABASE {name} RESET default_transaction_read_only; COMMIT"));
     until_readiness(&broker, 200);
     assert_eq!(push(&mut client, "q").status, 201);

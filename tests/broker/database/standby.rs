@@ -147,7 +147,7 @@ fn a_former_primary_that_keeps_running_is_left_and_never_used_again() {
     standby.stop("fast");
     until_readiness(&broker, 503);
     assert_eq!(broker.connect().get("/api/v1/kv/n/k").status, 503);
-    assert!(broker.log().contains("former primary"), "{}", broker.log());
+    broker.wait_for_log("former primary");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use rustls::{
 use tempfile::TempDir;
 
 use super::{own_server::OwnServer, port_of, push, refused, refused_start, relay::Relay};
-use crate::common::{Broker, Certificates, Database, eventually};
+use crate::common::{Broker, Certificates, Database};
 
 fn assert_works(url: &str) {
     assert_works_with(&[("DATABASE_URL", url)]);
@@ -26,15 +26,15 @@ fn assert_works(url: &str) {
 
 fn assert_works_with(settings: &[(&str, &str)]) {
     let broker = Broker::start_unhealthy(settings);
-    assert!(broker.log().contains("connected to PostgreSQL"), "{settings:?}: {}", broker.log());
+    broker.wait_for_log("connected to PostgreSQL");
     broker.wait_until_healthy();
     assert_eq!(push(&mut broker.connect(), "q").status, 201);
 }
 
 fn assert_fails_with(url: &str, reason: &str) {
     let broker = Broker::start_unhealthy(&[("DATABASE_URL", url)]);
-    eventually("the failure", || broker.log().contains("is unavailable").then_some(()));
-    assert!(broker.log().contains(reason), "{url}: {}", broker.log());
+    broker.wait_for_log("is unavailable");
+    broker.wait_for_log(reason);
 }
 
 #[test]

@@ -237,7 +237,7 @@ fn an_older_broker_is_accepted_if_allowed_but_is_no_member() {
     peer.send(&Message::Heartbeat);
     wait_for_stats(&broker, "the peer", |stats| stats["servers_alive"] == 1 && stats["messages_received"] == 1);
     assert_eq!(members(&broker), ["queen-1"]);
-    assert!(broker.log().contains("can be captured and replayed"));
+    broker.wait_for_log("can be captured and replayed");
     let other = queen_wire::mesh::Secret::new("another").expect("a secret");
     let mut peer = Peer::connect(port);
     peer.send_frame(&queen_wire::mesh::Dialer::legacy_handshake(Some(&other), "older", &[3; 16]));

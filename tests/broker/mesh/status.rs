@@ -127,7 +127,7 @@ fn without_a_secret_the_log_warns_that_peers_are_not_authenticated() {
     let cluster = Cluster::start_without_waiting(2, &[]);
     for broker in &cluster.brokers {
         wait_for_stats(broker, "the peer", |stats| stats["servers_alive"] == 1 && stats["authenticated"] == false);
-        assert!(broker.log().contains("WITHOUT QUEEN_SYNC_SECRET"), "{}", broker.log());
+        broker.wait_for_log("WITHOUT QUEEN_SYNC_SECRET");
         assert_eq!(members(broker).len(), 1, "each broker is its only member");
     }
 }

@@ -41,7 +41,7 @@ fn a_push_at_one_broker_immediately_wakes_a_pop_at_another() {
     delays.sort_unstable();
     // Without the mesh the next poll of the store would be several hundred milliseconds away. The target of 5 ms is
     // checked by perf/mesh.
-    assert!(delays[2] < Duration::from_millis(50), "{delays:?}");
+    assert!(delays[2] < Duration::from_millis(200), "{delays:?}");
 }
 
 #[test]

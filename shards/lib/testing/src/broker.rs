@@ -82,6 +82,14 @@ impl Broker {
         lines(&self.log, 0)
     }
 
+    /// Waits until its log has this text. A line is written some time after what it reports.
+    ///
+    /// # Panics
+    /// If the text does not appear.
+    pub fn wait_for_log(&self, text: &str) {
+        eventually(&format!("{text:?} in the log"), || self.log().contains(text).then_some(()));
+    }
+
     /// The id of its process.
     pub fn pid(&self) -> Pid {
         self.process.pid()
