@@ -127,6 +127,26 @@ fn a_stop_does_not_wait_for_idle_connections() {
 }
 
 #[test]
+fn a_client_that_a_stop_wakes_is_answered_on_its_idle_connection() {
+    // The connection stays open only for a moment, which a busy machine may miss.
+    eventually("a stop that answers the request", || {
+        let mut broker = Broker::start(&[LONG_GRACE]);
+        let (mut idle, mut waiting) = (broker.connect(), broker.connect());
+        waiting.send_pop("queue=waiting&wait=true&timeout=300000");
+        eventually("a waiting pop", || (broker.parked() == 1).then_some(()));
+        std::thread::sleep(Duration::from_millis(400));
+        broker.signal(Signal::TERM);
+        assert!(waiting.popped().is_empty());
+        std::thread::sleep(Duration::from_millis(100));
+        idle.try_send(request("GET", "/status", &[], b"")).ok()?;
+        let response = idle.try_response().ok()?;
+        assert_eq!((response.status, response.header("connection")), (200, Some("close")));
+        assert_eq!(broker.wait().code(), Some(0));
+        Some(())
+    });
+}
+
+#[test]
 fn a_stop_finishes_requests_in_flight() {
     let mut broker = Broker::start(&[LONG_GRACE]);
     let body = json!({ "queue": "q", "messages": [{ "payload": 1 }] }).to_string();

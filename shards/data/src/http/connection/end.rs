@@ -11,8 +11,9 @@ use queen_wire::http::Phase;
 
 use super::Connection;
 
-/// A node that is stopping closes connections that have been idle for this long. It keeps those that were opened or
-/// used more recently, because their clients may have sent a request already.
+/// A node that is stopping closes connections that have been idle for this long, because until then their clients may
+/// have sent a request. The time before the stop does not count: a client whose waiting pop is answered by the stop
+/// sends its next request at once, on any connection that it has.
 pub(super) const SHUTDOWN_IDLE_MS: Millis = 250;
 
 /// How long a client may go on sending after the last response.

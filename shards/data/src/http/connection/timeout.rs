@@ -33,6 +33,8 @@ pub(super) struct Timer {
     pub(super) activity: Activity,
     /// When the activity began.
     since_ms: Millis,
+    /// Whether the connection has been idle since the node began to stop.
+    has_idled_in_stop: bool,
     /// Bytes of buffered responses that the socket has accepted since then.
     pub(super) written_bytes: u64,
     /// Wakes the connection's task once the timeout has expired.
@@ -43,7 +45,14 @@ pub(super) struct Timer {
 impl Timer {
     pub(super) fn new(edge: &Edge) -> Self {
         let (slot_key, slot) = edge.timeouts.add_slot();
-        Self { activity: Activity::Idle, since_ms: edge.now_ms(), written_bytes: 0, slot, slot_key }
+        Self {
+            activity: Activity::Idle,
+            since_ms: edge.now_ms(),
+            has_idled_in_stop: false,
+            written_bytes: 0,
+            slot,
+            slot_key,
+        }
     }
 
     /// Wakes the connection's task only if the node is stopping.
@@ -78,7 +87,12 @@ impl Connection {
         let is_handshaking = self.stream.is_handshaking();
         let is_idle = activity == Activity::Idle || is_handshaking;
         let timeout_ms = match activity {
-            _ if is_idle && self.closes_when_idle() => SHUTDOWN_IDLE_MS,
+            _ if is_idle && self.closes_when_idle() => {
+                if !std::mem::replace(&mut self.timer.has_idled_in_stop, true) && self.late.is_none() {
+                    self.timer.since_ms = now_ms;
+                }
+                SHUTDOWN_IDLE_MS
+            }
             Activity::Idle | Activity::Write | Activity::Serving => config.idle_timeout_ms,
             Activity::Request => {
                 let received = match self.input.decoder.phase() {
