@@ -15,10 +15,13 @@ const CREDENTIALS_MIN: usize = 2048;
 const VERDICT_MS: u64 = 60_000;
 const EXTENSION_MS: u64 = 5_000;
 
+/// Somebody who waits for a verdict.
+type Asker<V> = Sender<Result<V, Refusal>>;
+
 /// Only a yes is remembered, so that a key works as soon as it is granted, and wrong passwords push nothing out.
 pub(super) struct Verdicts<V> {
     granted: RefCell<Recent<Credential, (V, u64), CREDENTIALS_MIN>>,
-    asking: RefCell<HashMap<Credential, Vec<Sender<Result<V, Refusal>>>>>,
+    asking: RefCell<HashMap<Credential, Vec<Asker<V>>>>,
 }
 
 impl<V> Default for Verdicts<V> {
