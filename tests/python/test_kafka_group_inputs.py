@@ -3,6 +3,7 @@
 import struct
 
 import pytest
+from conftest import TIMEOUT_S
 from credentials import token
 from kafka_batches import batch
 from kafka_group_servers import new_group, servers
@@ -151,6 +152,8 @@ def test_an_offset_fetch_for_many_wide_topics_is_answered(server, topics):
 @pytest.mark.full
 def test_a_group_commits_and_fetches_all_offsets_of_260_wide_topics(store, start_node):
     group, names = Group(start_node(**store).connect()), topic_names(260)
+    # A facade writes a key for each offset.
+    group.wire.socket.settimeout(5 * TIMEOUT_S)
     for first in range(0, len(names), 100):
         topics = [new_topic(name, 1024) for name in names[first:first + 100]]
         assert not any(topic.error_code for topic in group.wire.ask(request("CreateTopics", topics=topics)).topics)
