@@ -54,6 +54,17 @@ def test_a_commit_of_1024_partitions_writes_only_the_offsets_that_have_changed(n
     assert group.offsets() == offsets
 
 
+@pytest.mark.parametrize("scope", ["", f"/queues/{TOPIC}"])
+def test_a_repeated_commit_is_stored_if_an_operator_has_deleted_the_offsets_in_between(node, scope):
+    group = Group(node.connect())
+    ok(group.wire.create(width=len(MANY)))
+    ok(group.enter().commit(MANY))
+    node.call("DELETE", f"consumer-groups/{GROUP}{scope}")
+    assert (versions(node), group.wire.group_names()) == ({}, [GROUP])
+    ok(group.commit(MANY))
+    assert group.offsets() == MANY
+
+
 def test_a_repeated_commit_is_stored_if_another_facade_has_committed_in_between(node, start_facade):
     group, other = Group(node.connect()), Group(start_facade(node.url).connect())
     ok(group.wire.create(width=len(MANY)))

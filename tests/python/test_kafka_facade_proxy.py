@@ -479,6 +479,15 @@ def test_throttled_metadata_has_a_pause_and_what_was_last_known(facade, owner):
     assert wire.ask(metadata_request(None)).throttle_time_ms == 0
 
 
+def test_a_throttled_list_that_was_never_read_does_not_say_that_there_are_no_topics(proxy, facade):
+    key = proxy.issue()
+    wire = facade.connect(key.token)
+    with key.answered(throttled(7)):
+        answer = wire.ask(metadata_request(None))
+    assert (answer.throttle_time_ms, answer.brokers, answer.topics) == (7000, [], [])
+    assert wire.ask(metadata_request(None)).brokers
+
+
 def test_a_throttled_commit_is_retriable_and_has_no_pause(facade, owner):
     member = Group(facade.connect(owner.token)).enter()
     with owner.answered(throttled(7)):

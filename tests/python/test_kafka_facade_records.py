@@ -13,7 +13,7 @@ from kafka_batches import GZIP, TIME_MS, Record, batch, decode, encode_record
 from kafka_facade import Facade
 from kafka_keys import keys, put
 from kafka_node import HttpNode, new_name
-from kafka_proxy import CONFIGURE, CONSUME, FETCH, PRODUCE, PUSH, READ, Proxy, error, throttled
+from kafka_proxy import ADMIN, CONFIGURE, CONSUME, FETCH, PRODUCE, PUSH, READ, Proxy, error, throttled
 from kafka_transactions import COMMITTED, Brokers, Producer, consume
 from kafka_wire import (
     EARLIEST,
@@ -327,3 +327,14 @@ def test_queen_may_be_upgraded_under_a_facade_and_takes_its_widths_and_configs_o
     wire = older.connect()
     assert (wire.append(batch(b"c")), wire.values()) == (2, [b"a", b"b", b"c"])
     assert ok(delete_records(wire, 1)).low_watermark == 1
+
+
+@pytest.mark.full
+def test_an_administrator_is_told_if_an_older_queen_could_not_keep_the_width_of_a_new_topic(start_node, start_facade):
+    queen = start_node(mode="http", program=os.environ["QUEEN_BEFORE_FACADE_BIN"], QUEEN_TENANCY_HEADER="true")
+    with Proxy(queen.url) as proxy:
+        facade = start_facade(proxy.url, QUEEN_KAFKA_SASL="plain", QUEEN_KAFKA_DEFAULT_PARTITIONS="6")
+        wire = facade.connect(proxy.issue(ADMIN, READ).token)
+        ok(wire.create("usual", width=6))
+        refused = wire.create(width=3)
+        assert refused.error_code == Code.TOPIC_AUTHORIZATION_FAILED and "consume" in refused.error_message

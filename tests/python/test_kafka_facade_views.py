@@ -5,6 +5,7 @@ import subprocess
 import tempfile
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
@@ -153,6 +154,14 @@ def test_partitions_with_other_names_count_by_rank(shared):
     assert team.listener.offsets() == {1: 4}
 
 
+def test_a_key_without_a_queue_id_does_not_outlive_its_topic(team):
+    team.put(0, 3)
+    assert team.facade.offsets() == {0: 3}
+    team.node.call("DELETE", f"resources/queues/{team.topic}")
+    team.node.push(*range(5), queue=team.topic)
+    assert (team.rows(), team.facade.offsets(), team.listener.offsets()) == ([], {}, {})
+
+
 def test_bad_keys_and_those_of_a_deleted_topic_count_for_nothing(team):
     values = [None, "5", [5], {}, {"offset": "5"}, {"offset": 1e30}, {"offset": 1, "qid": 7}]
     values.append({"offset": 1, "qid": "00000000-0000-0000-0000-000000000001"})
@@ -210,6 +219,16 @@ def test_an_http_consumer_and_a_facade_go_on_where_the_other_has_stopped(team):
     assert team.pop() == [3, 4]
     team.seek(1)
     assert (team.facade.offsets(), team.lags()["0"]) == ({0: 1}, 4)
+
+
+def test_a_rewind_through_a_facade_wakes_a_waiting_pop(team):
+    team.commit(team.facade, {0: 5})
+    assert team.pop() == []
+    with ThreadPoolExecutor() as pool:
+        popping = pool.submit(team.pop, query="&wait=true")
+        eventually("the pop to wait", lambda: team.node.metric("queen_parked_long_polls") >= 1)
+        team.commit(team.facade, {0: 3})
+        assert popping.result() == [3, 4]
 
 
 @pytest.mark.parametrize("deleter", ["listener", "facade", "http"])

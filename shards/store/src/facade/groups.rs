@@ -199,18 +199,20 @@ pub(crate) async fn change<T: Tables>(tables: &T, step: &GroupStep) -> Result<Gr
         None => group_offsets_prefix(&change.group),
     };
     let deletion = |row: &KeyRow| Some((Arc::clone(&row.key), row.version));
-    let mut deleted = keys::with_prefix(tables, tenant, &prefix, deletion).await?;
+    let deleted = keys::with_prefix(tables, tenant, &prefix, deletion).await?;
     let offsets = deleted.len() as u64;
-    if change.deletes_group() {
-        // As on the listener, a group stays listed while it has members.
-        let has_members = live(tables, tenant, Some(&change.group)).await?.iter().any(|live| live.presence.members > 0);
-        let names = [facade_keys::group_key(&change.group), facade_keys::live_key(&change.group)];
-        deleted.extend(keys::named(tables, tenant, names.into_iter().filter(|_| !has_members), deletion).await?);
-    }
     keys::delete(tables, tenant, &deleted).await?;
+    // A group with members stays listed by its live key. Their coordinator misses the group's own key at its next write,
+    // and then no longer takes their offsets for stored.
+    let has_members = live(tables, tenant, Some(&change.group)).await?.iter().any(|live| live.presence.members > 0);
+    let own_key = (change.deletes_group() || has_members).then(|| facade_keys::group_key(&change.group));
+    let live_key = (change.deletes_group() && !has_members).then(|| facade_keys::live_key(&change.group));
+    let others = keys::named(tables, tenant, own_key.into_iter().chain(live_key), deletion).await?;
+    keys::delete(tables, tenant, &others).await?;
+    let has_found_group = offsets > 0 || change.deletes_group() && !others.is_empty();
     let mut changed = tables.change_group(step).await?;
     // A partition may have both.
     changed.cursors = changed.cursors.max(offsets);
-    changed.registrations = changed.registrations.max((*registration && !deleted.is_empty()).into());
+    changed.registrations = changed.registrations.max((*registration && has_found_group).into());
     Ok(changed)
 }

@@ -6,6 +6,7 @@ use queen_ids::TenantId;
 use queen_log::{
     kafka::facade_keys::{NAMESPACE, Offset},
     key::{KeyName, KeyRange, KeyRow},
+    row::QueueRow,
     store::Loaded,
 };
 
@@ -36,6 +37,11 @@ impl OffsetKey {
     /// Whether it counts instead of a cursor that has last moved at this time, if there is one.
     pub(super) fn is_later_than(&self, moved_us: Option<&i64>) -> bool {
         moved_us.is_none_or(|&moved_us| self.written_us > moved_us)
+    }
+
+    /// Whether it is about this very queue. One that names no id may be left from an earlier queue of the same name.
+    pub(super) fn is_of(&self, queue: &QueueRow) -> bool {
+        self.offset.queue.map_or(self.written_us >= queue.created_us, |id| id == queue.id)
     }
 
     pub(super) fn is_tombstone(&self) -> bool {

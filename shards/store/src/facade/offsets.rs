@@ -155,7 +155,7 @@ pub(super) async fn by_queue<T: Tables>(
     let mut queues = Vec::new();
     for (topic, mut keys) in topics {
         let Some(queue) = tables.queue_named(tenant, &topic).await? else { continue };
-        keys.retain(|key| key.offset.is_of(queue.id));
+        keys.retain(|key| key.is_of(&queue));
         queues.extend((!keys.is_empty()).then_some(QueueKeys { queue, keys }));
     }
     Ok(queues)
@@ -168,7 +168,7 @@ pub(super) async fn in_queue<T: Tables>(
     queue: QueueRow,
 ) -> Result<Vec<PartitionOffset>, T::Error> {
     let prefix = topic_offsets_prefix(&group.name, &queue.name);
-    let read = |row: &_| OffsetKey::read(row).filter(|key| key.offset.is_of(queue.id));
+    let read = |row: &_| OffsetKey::read(row).filter(|key| key.is_of(&queue));
     let keys = keys::with_prefix(tables, group.tenant, &prefix, read).await?;
     Ok(Merge::read(tables, group, QueueKeys { queue, keys }).await?.offsets())
 }

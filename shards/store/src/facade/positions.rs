@@ -97,8 +97,7 @@ async fn overlays<T: Tables>(
 ) -> Result<Vec<Overlay>, T::Error> {
     let indexes = indexes(tables, queue, partitions).await?;
     let ids: Vec<_> = partitions.iter().map(|partition| partition.id).collect();
-    let read =
-        |row: &_| OffsetKey::read(row).filter(|key| key.offset.topic == queue.name && key.offset.is_of(queue.id));
+    let read = |row: &_| OffsetKey::read(row).filter(|key| key.offset.topic == queue.name && key.is_of(queue));
     let mut overlays = Vec::new();
     for prefix in prefixes {
         let mut name = None;

@@ -91,9 +91,16 @@ pub(in crate::facade) async fn create_topic(
         return Ok(None);
     };
     let has_stored_width = QueueOptions::from(created.options).topic.partitions.is_some();
+    let has_only_defaults =
+        partitions == Some(backend.config.kafka.default_partitions.of_new()) && options.topic.configs.is_empty();
     match declared::write(backend, credential, name, created.queue_id, &options).await {
         // An older Queen has nothing but the key.
         Err(refusal) if !has_stored_width && refusal.cause != Cause::Forbidden => Err(refusal),
+        Err(_) if !has_stored_width && !has_only_defaults => Err(Refusal::new(
+            Cause::Forbidden,
+            "The topic is created, but without its partitions and configs: this release of Queen keeps them in the key \
+             qk:topiccfg, which needs the scope consume",
+        )),
         _ => Ok(Some(created.queue_id)),
     }
 }

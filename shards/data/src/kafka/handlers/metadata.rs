@@ -61,7 +61,9 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
             rt::yield_now().await;
         }
     }
-    let brokers = cluster.nodes().iter().map(|node| Broker {
+    // A response without brokers is no statement about topics. Clients keep what they know, and ask again.
+    let nodes = if matches!(found, Found::All(Listed { is_unknown: true, .. })) { &[] } else { cluster.nodes() };
+    let brokers = nodes.iter().map(|node| Broker {
         node_id: node.id,
         host: node.address.host.as_str().into(),
         port: node.address.port.into(),
@@ -168,6 +170,8 @@ impl<'a> Found<'a> {
 pub(super) struct Listed {
     rows: Option<TopicList>,
     is_shown: Vec<bool>,
+    /// Whether it is empty only because the client is throttled.
+    is_unknown: bool,
 }
 
 impl Listed {
@@ -219,7 +223,9 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
     let rows = match call.kafka.topics.list(&call.credential()).await {
         Err(refusal @ Refusal { cause: Cause::Throttled { pause_ms }, .. }) if call.api == Api::Metadata => {
             call.note_throttle(&refusal);
-            let Some(rows) = list_while_throttled(call, pause_ms).await else { return Ok(Listed::default()) };
+            let Some(rows) = list_while_throttled(call, pause_ms).await else {
+                return Ok(Listed { is_unknown: true, ..Listed::default() });
+            };
             rows
         }
         rows => rows?,
@@ -232,7 +238,7 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
             format_args!("{hidden} have names that Kafka does not allow"),
         );
     }
-    Ok(Listed { rows: Some(rows), is_shown })
+    Ok(Listed { rows: Some(rows), is_shown, is_unknown: false })
 }
 
 async fn named_topics<'a, H: Host>(
