@@ -254,6 +254,8 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     let data_dir = DataDir::open(&settings.process.data_dir)?;
     let server_id = identity::server_id(settings.mesh.server_id.as_deref(), data_dir.path())?;
     let [tls, kafka_tls] = load_tls(&settings)?;
+    // That of a child is only checked. The child reads it itself.
+    let kafka_tls = kafka_tls.filter(|_| settings.kafka.enabled);
     let certificates: Vec<_> = tls.iter().chain(&kafka_tls).cloned().collect();
     certificates.iter().for_each(|tls| tls.log_expiry());
     let hang_up = move || {

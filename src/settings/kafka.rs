@@ -74,7 +74,8 @@ impl Kafka {
     /// The files of the certificate and its key, if there is a port that speaks TLS.
     #[must_use]
     pub fn tls(&self) -> Option<(PathBuf, PathBuf)> {
-        self.enabled.then_some((self.tls_certificate.as_ref()?.into(), self.tls_key.as_ref()?.into()))
+        (self.enabled || self.embedded)
+            .then_some((self.tls_certificate.as_ref()?.into(), self.tls_key.as_ref()?.into()))
     }
 }
 

@@ -187,6 +187,7 @@ def test_mistakes_are_refused_at_boot_and_by_the_check_of_the_settings(tmp_path)
         ({"QUEEN_KAFKA_BIN": tmp_path}, "QUEEN_KAFKA_BIN: .* is not a file"),
         ({"QUEEN_KAFKA_BIN": plain}, "QUEEN_KAFKA_BIN: .* is not executable"),
         ({"QUEEN_KAFKA_ADVERTISED_ADDR": ""}, "QUEEN_KAFKA_ADVERTISED_ADDR"),
+        ({"QUEEN_KAFKA_TLS_CERT": tmp_path / "missing", "QUEEN_KAFKA_TLS_KEY": plain}, "QUEEN_KAFKA_TLS_CERT"),
     ]:
         environment = {
             "PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": tmp_path / "data",

@@ -273,3 +273,9 @@ def test_half_a_frame_is_given_30_seconds_and_an_idle_connection_more(queen, sta
     stalled.socket.sendall(struct.pack(">i", 100) + b"half")
     assert stalled.stays_silent(25) and stalled.gets_closed(TIMEOUT_S)
     assert idle.broker_ids() == [0]
+
+
+def test_the_log_names_a_url_that_leads_past_the_routes(start_node, start_facade):
+    facade = start_facade(start_node(mode="http").url + "/api/v1")
+    assert facade.connect().describe().error_code
+    facade.wait_for_log("has to end before /api/v1")

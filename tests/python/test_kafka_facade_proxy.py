@@ -488,6 +488,19 @@ def test_a_throttled_list_that_was_never_read_does_not_say_that_there_are_no_top
     assert wire.ask(metadata_request(None)).brokers
 
 
+def test_administration_waits_for_a_short_throttle_and_is_told_of_a_long_one(facade, owner):
+    wire = facade.connect(owner.token)
+    for path, ask in [
+        (CONFIGURE, lambda: wire.create("new", 1)),
+        (CONFIGURE, lambda: wire.grow(2)),
+        (FETCH, lambda: wire.offset(0)),
+    ]:
+        with owner.answered(throttled(0.1), path, times=2):
+            ok(ask())
+    with owner.answered(throttled(7), CONFIGURE):
+        assert wire.create("other", 1).error_code == Code.THROTTLING_QUOTA_EXCEEDED
+
+
 def test_a_throttled_commit_is_retriable_and_has_no_pause(facade, owner):
     member = Group(facade.connect(owner.token)).enter()
     with owner.answered(throttled(7)):

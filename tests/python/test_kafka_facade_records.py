@@ -242,6 +242,12 @@ def test_a_fetch_reads_more_partitions_than_one_call_takes(queen, wire):
     assert [[record.value for _, record in decode(answers[n].records)] for n in (0, 1024)] == [[b"0"], [b"1024"]]
 
 
+def test_a_search_by_time_passes_records_without_a_timestamp(wire, topic):
+    for time_ms in -1, TIME_MS:
+        wire.append(batch(Record(b"a", time_ms=time_ms)), topic=topic)
+    assert [ok(wire.offset(time_ms, topic=topic)).offset for time_ms in (0, TIME_MS, TIME_MS + 1)] == [1, 1, -1]
+
+
 def test_a_consumer_gets_past_the_markers_and_aborted_records_of_a_listener(start_node, start_facade):
     node = start_node(mode="shards")
     ok(node.connect().create(width=1))

@@ -153,6 +153,18 @@ def test_a_transaction_beyond_its_bytes_or_records_can_only_be_aborted(start_bro
         check_only_an_abort_is_left(producer)
 
 
+@pytest.mark.parametrize("counted", [0, 1])
+def test_after_a_limit_a_producer_goes_on_whether_or_not_it_counts_the_refused_batch(start_brokers, counted):
+    producer = Producer(start_brokers(QUEEN_KAFKA_TXN_MAX_RECORDS="1")).start()
+    producer.send(b"aborted")
+    assert producer.produce(b"refused").error_code == Code.MESSAGE_TOO_LARGE
+    producer.finish(commits=False)
+    assert producer.add_partitions(0) == [0]
+    ok(producer.produce(b"next", in_flight=counted))
+    producer.finish()
+    assert producer.brokers.values() == [b"next"]
+
+
 def test_open_transactions_share_a_number_and_a_budget_and_a_timeout_returns_both(start_brokers):
     limits = {"MAX_BYTES": "2000", "MAX_STAGED_BYTES": "3000", "MAX_OPEN": "2", "MAX_TIMEOUT_MS": "60000"}
     brokers = start_brokers(**{f"QUEEN_KAFKA_TXN_{name}": value for name, value in limits.items()})
@@ -294,6 +306,18 @@ def test_a_commit_without_an_answer_happens_at_most_once_and_its_producer_hears_
     assert not arrive()
     assert brokers.values() == [b"only the answer is lost", b"overtaken by its repeat"]
     assert committed_offset(brokers, group) == 2
+
+
+def test_a_commit_of_a_killed_facade_cannot_arrive_after_its_offsets_were_read_as_stable(cell):
+    producer, group = Producer(cell.brokers).start(), cell.brokers.new_group()
+    producer.send(b"late")
+    producer.send_offset(group, 1)
+    arrive = cell.delay_commit(producer)
+    cell.facade.restart()
+    cell.brokers.reconnect()
+    assert committed_offset(cell.brokers, group) == -1
+    assert not arrive()
+    check_only_an_abort_is_left(producer)
 
 
 def test_a_403_is_final_and_a_429_delays_the_commit(cell):

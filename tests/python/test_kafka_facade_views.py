@@ -5,7 +5,6 @@ import subprocess
 import tempfile
 import urllib.error
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
@@ -219,16 +218,6 @@ def test_an_http_consumer_and_a_facade_go_on_where_the_other_has_stopped(team):
     assert team.pop() == [3, 4]
     team.seek(1)
     assert (team.facade.offsets(), team.lags()["0"]) == ({0: 1}, 4)
-
-
-def test_a_rewind_through_a_facade_wakes_a_waiting_pop(team):
-    team.commit(team.facade, {0: 5})
-    assert team.pop() == []
-    with ThreadPoolExecutor() as pool:
-        popping = pool.submit(team.pop, query="&wait=true")
-        eventually("the pop to wait", lambda: team.node.metric("queen_parked_long_polls") >= 1)
-        team.commit(team.facade, {0: 3})
-        assert popping.result() == [3, 4]
 
 
 @pytest.mark.parametrize("deleter", ["listener", "facade", "http"])

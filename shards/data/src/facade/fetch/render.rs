@@ -70,6 +70,9 @@ impl Entry<'_> {
     }
 }
 
+/// Room for the header of a batch, the fields of one record, and a marker.
+const FRAMING_BYTES: usize = 256;
+
 /// What a consumer asks of a partition.
 pub(super) struct Wanted {
     pub(super) offset: u64,
@@ -100,7 +103,10 @@ pub(super) fn render(
 ) -> PartitionBatches {
     let (watermarks, bytes_max) = (entry.watermarks(), wanted.max_bytes.min(room.bytes));
     let payload_bytes: usize = entry.records.iter().map(|message| message.payload.get().len()).sum();
-    let mut out = Vec::with_capacity(payload_bytes.min(bytes_max));
+    // The first record may exceed the limit. A buffer that grows for its last bytes would take twice its size.
+    let first_bytes = entry.records.first().filter(|_| room.is_untouched).map_or(0, |first| first.payload.get().len());
+    let capacity = payload_bytes.min(bytes_max.max(first_bytes));
+    let mut out = Vec::with_capacity(if capacity == 0 { 0 } else { capacity + FRAMING_BYTES });
     let (mut next, mut is_whole) = (wanted.offset, true);
     let follows = |one: &Message<'_>, other: &Message<'_>| one.offset + 1 == other.offset && one.ts == other.ts;
     for run in entry.records.chunk_by(follows) {

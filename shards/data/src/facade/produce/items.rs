@@ -10,7 +10,7 @@ use queen_log::kafka::{
     request::PartitionError,
 };
 use queen_runtime as rt;
-use queen_wire::json::write::{append_string, append_u64};
+use queen_wire::json::write::{append_string, member};
 
 /// Up to these sizes, plain and compressed batches are converted in some 200 µs. Little may decompress to much.
 const QUICK_PLAIN_BYTES: usize = 384 * 1024;
@@ -60,9 +60,8 @@ impl NamedBatch {
             out.extend_from_slice(&head);
             envelope::write(out, &record);
             // For searches by time, Queen only needs the latest of a partition's items.
-            if let (0, Ok(time_ms)) = (index, u64::try_from(batch.time_max_ms())) {
-                out.extend_from_slice(br#","kafkaTimestamp":"#);
-                append_u64(out, time_ms);
+            if index == 0 {
+                member(out, "kafkaTimestamp").signed(batch.time_max_ms());
             }
             out.push(b'}');
             record_bytes += record.content_bytes();

@@ -31,7 +31,6 @@ use crate::{
     facade::{
         Backend,
         queen::{Answer, Call},
-        topics::is_queue_missing,
     },
     kafka::storage::{Cause, Refusal},
 };
@@ -211,7 +210,7 @@ fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pushed, Refusal> {
     }
     match answer.status {
         413 => return Ok(Pushed::TooLarge),
-        _ if is_queue_missing(answer) => return Ok(Pushed::QueueIsGone),
+        _ if answer.is_queue_missing() => return Ok(Pushed::QueueIsGone),
         _ if !answer.is_success() => return Err(answer.unexpected()),
         _ => {}
     }

@@ -91,6 +91,12 @@ impl Answer {
         if self.is_success() { Ok(self) } else { Err(self.unexpected()) }
     }
 
+    /// Whether it says that there is no such queue. Any other 404 may come from a proxy that has lost its way.
+    pub(in crate::facade) fn is_queue_missing(&self) -> bool {
+        self.status == 404
+            && self.code().map_or_else(|| self.sentence().contains("Queue not found"), |code| code == "queue_not_found")
+    }
+
     /// The refusal for a status that the caller has no use for.
     pub(in crate::facade) fn unexpected(&self) -> Refusal {
         Refusal::new(Cause::Unavailable, format!("Queen has answered {}: {}", self.status, self.sentence()))

@@ -25,6 +25,7 @@ use std::{
     time::Duration,
 };
 
+use hyper::Method;
 use queen_ids::TenantId;
 use queen_runtime as rt;
 
@@ -92,6 +93,10 @@ impl Queen {
         let answer = self.send(caller, &call).await?;
         if let (401, Some(token)) = (answer.status, &credential.token) {
             self.config.notices.doubt(token);
+        }
+        if answer.status == 404 && call.method == Method::GET && !answer.is_queue_missing() {
+            let detail = format!("QUEEN_URL is {}, and has to end before /api/v1", self.config.url());
+            self.config.notices.warn(&format!("Queen does not know the route {}", call.route()), &detail);
         }
         let Some(refusal) = self.refusal(caller, &answer) else { return Ok(answer) };
         if refusal.cause == Cause::Forbidden {

@@ -15,7 +15,7 @@ use queen_log::{
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{QUEUES, Right, declared, is_queue_missing, topic};
+use super::{QUEUES, Right, declared, topic};
 use crate::{
     facade::{
         Backend,
@@ -68,7 +68,7 @@ async fn configure(
 ) -> Result<Option<Configured>, Refusal> {
     (conditions["queue"], conditions["options"]) = (name.into(), options_of(patch).into());
     let answer = backend.queen.call(credential, Call::post_json("/api/v1/configure", &conditions)).await?;
-    if answer.status == 409 || is_queue_missing(&answer) { Ok(None) } else { answer.success()?.json().map(Some) }
+    if answer.status == 409 || answer.is_queue_missing() { Ok(None) } else { answer.success()?.json().map(Some) }
 }
 
 pub(in crate::facade) async fn create_topic(
@@ -207,7 +207,7 @@ pub(in crate::facade) async fn delete_records(
     let body = json!({"ifQueueId": queue.id.to_string(), "partitions": partitions});
     let call = Call::post_json(format!("{QUEUES}/{}/log-start", escaped(&queue.name)), &body).repeatable();
     let answer = backend.queen.call(credential, call).await?;
-    if is_queue_missing(&answer) {
+    if answer.is_queue_missing() {
         return Ok(Vec::new());
     }
     if answer.code().as_deref() == Some("no_such_route") {
@@ -239,7 +239,7 @@ pub(in crate::facade) async fn partition_bytes(
 ) -> Result<HashMap<u32, u64>, Refusal> {
     let call = Call::get(format!("{QUEUES}/{}?view=bytes", escaped(&topic.queue.name)));
     let answer = backend.queen.call(credential, call).await?;
-    if is_queue_missing(&answer) {
+    if answer.is_queue_missing() {
         return Ok(HashMap::new());
     }
     let Ok(PartitionSizes { partitions, .. }) = answer.success()?.json() else {

@@ -37,10 +37,7 @@ use self::{
     views::{Key, Views},
     watch::LongPolls,
 };
-use super::{
-    Backend,
-    queen::{Answer, Call},
-};
+use super::{Backend, queen::Call};
 use crate::{
     kafka::storage::{Credential, Refusal, TopicList},
     net::shared_reads::SharedReads,
@@ -103,12 +100,6 @@ fn remember<K: Eq + std::hash::Hash, V>(map: &RefCell<HashMap<K, V>>, key: K, va
         map.clear();
     }
     map.insert(key, value);
-}
-
-/// Whether an answer says that there is no such queue. Any other 404 may come from a proxy that has lost its way.
-pub(super) fn is_queue_missing(answer: &Answer) -> bool {
-    answer.status == 404
-        && answer.code().map_or_else(|| answer.sentence().contains("Queue not found"), |code| code == "queue_not_found")
 }
 
 pub(super) async fn topic(

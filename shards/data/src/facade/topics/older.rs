@@ -19,7 +19,7 @@ use queen_log::{
 use serde::Deserialize;
 
 use super::{
-    QUEUES, declared, is_queue_missing,
+    QUEUES, declared,
     read::{apply, assume_width},
     views::{Key, Partition, Reading, Source},
 };
@@ -99,7 +99,7 @@ fn note_age(backend: &Backend) {
 
 async fn describe(backend: &Backend, credential: &Credential, name: &str) -> Result<Option<Description>, Refusal> {
     let answer = backend.queen.call(credential, Call::get(format!("{QUEUES}/{}", escaped(name)))).await?;
-    if is_queue_missing(&answer) { Ok(None) } else { answer.success()?.json().map(Some) }
+    if answer.is_queue_missing() { Ok(None) } else { answer.success()?.json().map(Some) }
 }
 
 /// The topic in the description of a queue. It keeps the indexing that it is `known` with.

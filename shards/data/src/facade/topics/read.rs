@@ -14,7 +14,7 @@ use queen_log::{
 use serde_json::json;
 
 use super::{
-    QUEUES, admin, declared, is_queue_missing, older, read_rows, remember,
+    QUEUES, admin, declared, older, read_rows, remember,
     views::{Key, Partition, Reading, Source},
 };
 use crate::{
@@ -81,7 +81,7 @@ async fn attempt(
     wait: Duration,
 ) -> Result<Found, Refusal> {
     let answer = ask(backend, key, known.as_ref(), scope, wait).await?;
-    if is_queue_missing(&answer) {
+    if answer.is_queue_missing() {
         return Ok(Found::Nothing);
     }
     let answer = answer.success()?;

@@ -74,7 +74,13 @@ impl Batches {
         for part in &self.parts {
             results.push(match self.stage_one(state, sequences, credential, part).await {
                 Ok(is_duplicate) => Ok(BatchOffsets { base: BatchOffsets::UNKNOWN_BASE, log_start: 0, is_duplicate }),
-                Err(Rejection::Batch(error)) => Err(error),
+                Err(Rejection::Batch(error)) => {
+                    // After its abort, one client counts the refused batches and another does not.
+                    if state.is_doomed() {
+                        sequences.windows.clear();
+                    }
+                    Err(error)
+                }
                 Err(Rejection::Queen(refusal)) => return Err(refusal),
             });
         }

@@ -14,12 +14,14 @@
 //! | `state` | keeps the row of an id in step with its key |
 //! | `batches` | checks a producer's batches, and stages them |
 //! | `stage` | holds the records and offsets of a transaction, within the limits |
+//! | `predecessor` | stops the commits that an earlier process has left on their way |
 //! | `calls`, `key` | call Queen, and give the key its value |
 
 mod batches;
 mod calls;
 mod key;
 mod owner;
+mod predecessor;
 mod stage;
 mod state;
 
@@ -140,9 +142,10 @@ pub(super) async fn stage_offsets(
 
 pub(super) async fn unstable_offsets(
     backend: &Rc<Backend>,
-    _: &Credential,
+    credential: &Credential,
     group: GroupId,
 ) -> Result<UnstableOffsets, Refusal> {
+    predecessor::stop_commits(backend, credential).await?;
     if backend.shards.facade().staging.is_unused() {
         return Ok(UnstableOffsets::new());
     }

@@ -21,6 +21,7 @@ use queen_runtime::{self as rt, Notify};
 
 use super::{
     batches::{Batches, Sequences},
+    predecessor::Settled,
     state::IdState,
 };
 use crate::{
@@ -47,6 +48,7 @@ pub(super) enum Job {
     Write(Box<RowWrite>, Reply<TransactionAnswer>),
     Batches(Batches, Reply<PerPartition<BatchOffsets>>),
     Offsets(StagedOffsets, Reply<Staging>),
+    StopCommit(Reply<()>),
 }
 
 impl Job {
@@ -55,6 +57,7 @@ impl Job {
             Self::Read(reply) | Self::Write(_, reply) => reply.is_canceled(),
             Self::Batches(_, reply) => reply.is_canceled(),
             Self::Offsets(_, reply) => reply.is_canceled(),
+            Self::StopCommit(reply) => reply.is_canceled(),
         }
     }
 }
@@ -74,6 +77,7 @@ pub(in crate::facade) struct Transactions {
     mailboxes: RefCell<HashMap<TransactionalId, Rc<Mailbox>>>,
     /// Those with staged offsets. A job changes this when it is done, so a commit's offsets are in Queen by then.
     unstable: RefCell<HashMap<TransactionalId, Vec<Unstable>>>,
+    pub(super) settled: Settled,
 }
 
 impl Transactions {
@@ -137,5 +141,6 @@ async fn serve(state: &mut IdState, sequences: &mut Sequences, credential: &Cred
         Job::Write(write, reply) => drop(reply.send(state.write(credential, write.expect, write.row).await)),
         Job::Batches(batches, reply) => drop(reply.send(batches.stage(state, sequences, credential).await)),
         Job::Offsets(offsets, reply) => drop(reply.send(Ok(state.stage_offsets(offsets)))),
+        Job::StopCommit(reply) => drop(reply.send(state.stop_commit(credential).await)),
     }
 }

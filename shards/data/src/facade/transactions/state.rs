@@ -104,6 +104,17 @@ impl IdState {
         Err(contended())
     }
 
+    /// Writes the key of a doomed transaction again, which stops a commit that another process has sent for it.
+    pub(super) async fn stop_commit(&mut self, credential: &Credential) -> Result<(), Refusal> {
+        for _ in 0..READS_MAX {
+            let TransactionAnswer::Doomed(row) = self.read(credential).await? else { return Ok(()) };
+            if self.store(credential, row).await? {
+                return Ok(());
+            }
+        }
+        Err(contended())
+    }
+
     /// Ends a transaction whose time is over. If Queen is away, its memory is freed all the same, and the next read ends it.
     pub(super) async fn sweep(&mut self) {
         if let Some(credential) =

@@ -20,7 +20,8 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
         let error = grown.await.err().unwrap_or_default();
         ResponseTopic { name: topic.name.into(), error_code: error.code, error_message: error.message }
     });
-    Response { throttle_time_ms: 0, results: results.await }
+    let results = results.await;
+    Response { throttle_time_ms: call.throttle_time_ms(), results }
 }
 
 fn grow(call: Call<'_, impl Host>, topic: &RequestTopic<'_>, copy: &TopicCopy) -> Result<OptionsPatch, KafkaError> {

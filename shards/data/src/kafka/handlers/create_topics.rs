@@ -27,7 +27,8 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
             ..ResponseTopic::default()
         })
     });
-    Response { throttle_time_ms: 0, topics: topics.await }
+    let topics = topics.await;
+    Response { throttle_time_ms: call.throttle_time_ms(), topics }
 }
 
 async fn create_topic<'a>(
@@ -38,7 +39,8 @@ async fn create_topic<'a>(
     let name = topic.name;
     check_name(name)?;
     let exists = || KafkaError::new(ErrorCode::TOPIC_ALREADY_EXISTS, format_args!("Topic '{name}' already exists."));
-    let found = call.kafka.topics.row(&call.credential(), &TopicRef::Name(name.into())).await;
+    let found =
+        call.unthrottled(async || call.kafka.topics.row(&call.credential(), &TopicRef::Name(name.into())).await).await;
     if found.map_err(|refusal| call.refused(refusal))?.is_some() {
         return Err(exists());
     }
@@ -74,7 +76,9 @@ pub(super) async fn create(
     name: &str,
     options: QueueOptions,
 ) -> Result<Option<QueueId>, KafkaError> {
-    call.storage().create_topic(&call.credential(), name, options).await.map_err(|refusal| call.refused(refusal))
+    call.unthrottled(async || call.storage().create_topic(&call.credential(), name, options.clone()).await)
+        .await
+        .map_err(|refusal| call.refused(refusal))
 }
 
 /// The options of a new topic. Any replication factor is accepted, because replication is up to the database.

@@ -64,7 +64,8 @@ async fn delete(
     let mut changes = Vec::new();
     for starts in starts.chunks(PARTITIONS_PER_CALL) {
         let deletion = RecordDeletion { queue: (&topic.get().row.queue).into(), starts: starts.to_vec() };
-        let deleted = call.storage().delete_records(&call.credential(), deletion).await;
+        let deleted =
+            call.unthrottled(async || call.storage().delete_records(&call.credential(), deletion.clone()).await).await;
         changes.extend(deleted.map_err(|refusal| call.refused(refusal).code)?);
     }
     Ok(wanted.into_iter().map(|start| start?.map_or(Ok(0), |start| reached(&changes, start))).collect())

@@ -32,13 +32,15 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         }
         response
     });
-    Response { throttle_time_ms: 0, responses: responses.await }
+    let responses = responses.await;
+    Response { throttle_time_ms: call.throttle_time_ms(), responses }
 }
 
 async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
-    let found = call.kafka.topics.row(&call.credential(), topic).await;
+    let found = call.unthrottled(async || call.kafka.topics.row(&call.credential(), topic).await).await;
     let row = found.map_err(|refusal| call.refused(refusal))?.ok_or_else(|| topic.unknown())?;
-    let deleted = call.storage().delete_topic(&call.credential(), row.name.clone()).await;
+    let deleted =
+        call.unthrottled(async || call.storage().delete_topic(&call.credential(), row.name.clone()).await).await;
     let has_deleted = deleted.map_err(|refusal| call.refused(refusal))?;
     call.kafka.topics.forget(&call.credential(), &row);
     if has_deleted { Ok(row) } else { Err(topic.unknown().into()) }

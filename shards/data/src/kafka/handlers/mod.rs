@@ -34,6 +34,7 @@ mod offset_fetch;
 mod produce;
 mod rights;
 mod sasl;
+mod throttled;
 mod transaction;
 mod txn_offset_commit;
 
@@ -300,7 +301,7 @@ impl<'c, H: Host> Call<'c, H> {
     /// Finds a topic, if the client may make this kind of request.
     async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
         self.authorize()?;
-        let found = self.kafka.topics.find(&self.credential(), topic, freshness).await;
+        let found = self.unthrottled(async || self.kafka.topics.find(&self.credential(), topic, freshness).await).await;
         found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown().into())
     }
 
@@ -332,8 +333,9 @@ impl<'c, H: Host> Call<'c, H> {
                 return Ok(());
             }
             patch.topic.based_on = Some(Box::new(queue.options.clone()));
-            let configured = self.storage().configure_topic(&self.credential(), queue, patch).await;
-            if configured.map_err(|refusal| self.refused(refusal))? {
+            let configure =
+                async || self.storage().configure_topic(&self.credential(), queue.clone(), patch.clone()).await;
+            if self.unthrottled(configure).await.map_err(|refusal| self.refused(refusal))? {
                 self.audit(name, ErrorCode::NONE);
                 return self.topic(&topic, Freshness::Confirmed).await.map(drop);
             }
@@ -390,6 +392,7 @@ impl<'c, H: Host> Call<'c, H> {
             (_, Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch | Api::DescribeProducers) => {
                 ErrorCode::NOT_LEADER_OR_FOLLOWER
             }
+            (Cause::Throttled { .. }, _) => self.quota_code().unwrap_or(ErrorCode::LEADER_NOT_AVAILABLE),
             _ => ErrorCode::LEADER_NOT_AVAILABLE,
         };
         KafkaError::new(code, refusal.message)
@@ -455,12 +458,7 @@ fn check_change(call: Call<'_, impl Host>, place: usize, is_repeated: bool) -> R
         return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));
     }
     if place >= CHANGES_MAX {
-        // Clients that know this code send the rest again.
-        let knows_quota = matches!(
-            (call.api, call.version),
-            (Api::CreateTopics, 6..) | (Api::DeleteTopics, 5..) | (Api::CreatePartitions, 3..)
-        );
-        let code = if knows_quota { ErrorCode::THROTTLING_QUOTA_EXCEEDED } else { ErrorCode::REQUEST_TIMED_OUT };
+        let code = call.quota_code().unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
         return Err(KafkaError::new(
             code,
             format_args!("A request changes at most {CHANGES_MAX} topics; send this one again"),

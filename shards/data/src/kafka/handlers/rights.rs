@@ -37,10 +37,10 @@ impl<H: Host> Call<'_, H> {
 
     /// Asks, and keeps the answer for [`check_consent`](Self::check_consent).
     pub(super) async fn ask_for_consent(self) {
-        let denial =
-            self.storage().may_consume(&self.credential()).await.err().map(|refusal| {
-                if reads_records(self.api) { self.refused(refusal) } else { refusal_code(refusal).into() }
-            });
+        let consent = self.unthrottled(async || self.storage().may_consume(&self.credential()).await).await;
+        let denial = consent
+            .err()
+            .map(|refusal| if reads_records(self.api) { self.refused(refusal) } else { refusal_code(refusal).into() });
         self.client.denial.replace(denial);
     }
 

@@ -90,10 +90,8 @@ impl<T: Copy> Log<T> {
             noted = prefix;
             let group = GroupId { tenant: *tenant, name };
             let Some(known) = self.kafka_members.facades().0.get_mut(&group) else { continue };
-            let was_current = known.read_by > mem::replace(&mut known.outdated_by, self.jobs.last());
-            // A commit may move the group back, which gives its waiting pops messages.
-            let has_moved = prefix.is_some() && was_current;
-            if has_moved || has_members && !mem::replace(&mut known.used.has_members, true) {
+            known.outdated_by = self.jobs.last();
+            if has_members && !mem::replace(&mut known.used.has_members, true) {
                 self.wake_pops_of(&group);
             }
         }
