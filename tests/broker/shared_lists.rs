@@ -24,7 +24,7 @@ fn start() -> (Broker, String) {
         ("QUEEN_KAFKA_ADDR", &address),
         ("QUEEN_KAFKA_ADVERTISED_ADDR", &address),
         ("QUEEN_KAFKA_DEFAULT_PARTITIONS", "1"),
-        ("RUST_LOG", "info,queen_data::shard::store::shared_reads=debug"),
+        ("RUST_LOG", "info,queen_data::net::shared_reads=debug"),
     ]);
     (broker, address)
 }
