@@ -43,7 +43,7 @@ const RECHECK_MS: u64 = 1_000;
 /// The longest user name in a log line.
 const USER_BYTES_MAX: usize = 100;
 
-/// The number of group ids of which an executor knows at least who runs them.
+/// An executor remembers who runs a group for at least this many group ids.
 const GROUPS_MIN: usize = 4096;
 
 /// What an executor knows of credentials.
@@ -103,7 +103,7 @@ pub(super) async fn may_consume(backend: &Rc<Backend>, credential: &Credential) 
     if last.is_some() { Ok(()) } else { answer.await }
 }
 
-/// Warns if two credentials of which Queen has not said whose they are run one group id.
+/// Warns if two credentials run one group id, and Queen has not said whose they are.
 pub(super) fn note_group(backend: &Rc<Backend>, credential: &Credential, name: &str) {
     let (label, server_name) = (credential.tenant, credential.server_name.as_deref());
     if credential.token.as_ref().is_none_or(|token| own_label(token, server_name) != label) {
