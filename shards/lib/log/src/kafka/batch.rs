@@ -352,6 +352,8 @@ impl<'a> BatchWriter<'a> {
         }
         let fields = &mut self.record;
         fields.clear();
+        // With room for its numbers. A buffer that grows for the last of them would take twice the record's size.
+        fields.reserve(record.content_bytes() + 64);
         fields.push(0);
         put_zigzag(fields, record.time_ms.wrapping_sub(self.base_time_ms));
         put_zigzag(fields, i64::from(self.count));
