@@ -572,8 +572,8 @@ fn a_rembus_router_sends_only_frames_whatever_it_gets() {
 }
 
 #[test]
-fn the_features_to_turn_on_are_those_that_serde_json_reads() {
-    let seeds: [&[u8]; 2] = [br#"{"enable":["kafka-transactions"]}"#, br#" { "enable" : [ "\u0061" , "b" ] } "#];
+fn the_features_to_turn_on_or_off_are_those_that_serde_json_reads() {
+    let seeds: [&[u8]; 2] = [br#"{"enable":["kafka-transactions"]}"#, br#" { "disable" : [ "\u0061" , "b" ] } "#];
     run(queen_fuzz::features_body, &seeds, &[JSON_WORDS, &[&b"\"enable\":[],"[..], b"\"c\","]].concat());
 }
 

@@ -28,8 +28,7 @@ REFUSED = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 
 
 def is_on(node):
-    [feature] = node.call("GET", ROUTE)["features"]
-    assert feature["name"] == FEATURE
+    [feature] = [feature for feature in node.call("GET", ROUTE)["features"] if feature["name"] == FEATURE]
     return feature["enabled"]
 
 
@@ -53,7 +52,7 @@ def logged(node, text):
 def test_a_feature_is_turned_on_once_for_good_and_works_at_once(start_node, store):
     node = start_node(**OFF, **store)
     assert not is_on(node) and init_producer(node) == REFUSED
-    assert node.get("/status")["features"] == {FEATURE: False}
+    assert node.get("/status")["features"] == {FEATURE: False, "bodiesApart": False}
     assert "curl -X PUT" in logged(node, f"the store feature {FEATURE} is off")[0]
     assert put(node, {"enable": []})[0] == 200 and not is_on(node)
     # The second broker can only be told by the database.
@@ -75,6 +74,8 @@ def test_wrong_requests_and_settings_name_their_fault(start_node, boot_error):
     for body, fault in [
         ({"enable": [FEATURE, "kafka-transaction"]}, f"this broker knows {FEATURE}"),
         ({"disable": [FEATURE]}, "cannot be turned off"),
+        ({"enable": [FEATURE], "disable": ["bodiesApart"]}, "without `enable`"),
+        ({"disable": ["bodies"]}, "`disable` has unknown features"),
         ({"enable": FEATURE}, "must be an array"),
         ({}, "`enable` is missing"),
         (b"{", "not valid JSON"),

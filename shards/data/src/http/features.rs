@@ -1,9 +1,12 @@
-//! The handler that lists the features of the store and turns them on.
+//! The handler that lists the features of the store and turns them on or off.
 
-use std::rc::Rc;
+use std::{borrow::Cow, rc::Rc};
 
 use queen_contracts::{ControlAsk, Feature, Features};
-use queen_wire::{body::parse_features, json::write::member};
+use queen_wire::{
+    body::{FeatureChange, parse_features},
+    json::write::member,
+};
 
 use crate::{
     http::{
@@ -16,10 +19,10 @@ use crate::{
 };
 
 impl Edge {
-    /// Lists the features that this broker knows, after turning on those in the body of a PUT.
+    /// Lists the features that this broker knows, after the change in the body of a PUT.
     pub(crate) fn features(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let ask = match call.frame.route {
-            Route::EnableFeatures => ControlAsk::Enable(features_in_body(call)?),
+            Route::EnableFeatures => change_in_body(call)?,
             _ => ControlAsk::Load,
         };
         self.ask_control(call, ask, |control, _| {
@@ -28,6 +31,7 @@ impl Edge {
                     value.object(|body| {
                         member(body, "name").plain(feature.name());
                         member(body, "enabled").boolean(control.features.contains(feature));
+                        member(body, "disabling").boolean(control.leaving.contains(feature));
                         member(body, "description").text(feature.description());
                     });
                 });
@@ -36,10 +40,23 @@ impl Edge {
     }
 }
 
-fn features_in_body(call: &Call<'_>) -> Result<Features, ApiError> {
-    let names = parse_features(call.request.body, call).map_err(|error| ApiError::bad_request(&error))?;
+fn change_in_body(call: &Call<'_>) -> Result<ControlAsk, ApiError> {
+    match parse_features(call.request.body, call).map_err(|error| ApiError::bad_request(&error))? {
+        FeatureChange::Enable(names) => known("enable", names).map(ControlAsk::Enable),
+        FeatureChange::Disable(names) => {
+            let features = known("disable", names)?;
+            if let Some(lasting) = features.iter().find(|feature| !feature.is_reversible()) {
+                let message = format!("The feature {} cannot be turned off, so nothing was changed", lasting.name());
+                return Err(ApiError::new(Code::BadRequest, message));
+            }
+            Ok(ControlAsk::Disable(features))
+        }
+    }
+}
+
+fn known(field: &str, names: Vec<Cow<'_, str>>) -> Result<Features, ApiError> {
     Features::of_names(names).map_err(|unknown| {
-        let message = format!("`enable` has unknown features ({unknown}): this broker knows {}", Features::ALL);
+        let message = format!("`{field}` has unknown features ({unknown}): this broker knows {}", Features::ALL);
         ApiError::new(Code::BadRequest, message)
     })
 }

@@ -632,8 +632,10 @@ pub(crate) const READY: &[Field] =
 pub(crate) const SWITCH: &[Field] = &[required("enabled", Kind::Boolean, "Whether it is on from now on.")];
 
 /// The body that turns features on.
-pub(crate) const FEATURES: &[Field] =
-    &[required("enable", Kind::Texts, "The names of the features to turn on. All others stay as they are.")];
+pub(crate) const FEATURES: &[Field] = &[
+    field("enable", Kind::Texts, "The names of the features to turn on. All others stay as they are."),
+    field("disable", Kind::Texts, "The names of the features to turn off. A request has either this or `enable`."),
+];
 
 /// The body of a tenant's grant.
 pub(crate) const GRANT: &[Field] = &[

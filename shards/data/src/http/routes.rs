@@ -377,11 +377,12 @@ routes! {
         200 r#"{"popMaintenanceMode":true}"#;
     /// Lists the features of the store that this broker knows, and says which are on.
     Features "features" Read ["/api/v1/system/features"] Admin System =>
-        200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"description":"Kafka producers with a transactional.id"}]}"#;
-    /// Turns features of the store on for all brokers, and for good. Older brokers refuse the store from then on. While one
-    /// is connected, the answer is 409 `older_broker`.
+        200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
+    /// Turns features of the store on or off for all brokers. Older brokers refuse a store that has one. While such a broker is
+    /// connected, the answer is 409 `older_broker`. Only `bodiesApart` can be turned off. It is `disabling`, and stays
+    /// `enabled`, until all messages are back in their rows.
     EnableFeatures "features_enable" Put ["/api/v1/system/features"] Admin System body FEATURES =>
-        200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"description":"Kafka producers with a transactional.id"}]}"#;
+        200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
     /// Shows the maintenance switches in the form of queen-engine's report about shared state.
     SharedState "shared_state" Read ["/api/v1/system/shared-state"] Admin System =>
         200 r#"{"enabled":false,"reason":"single_node_segments_broker","maintenance_mode":false,"pop_maintenance_mode":false}"#;

@@ -21,6 +21,8 @@ pub struct Control {
     pub durable_limits: HashMap<TenantId, DurableLimits>,
     /// The features of the store that are on.
     pub features: Features,
+    /// Those of them that are being turned off. They stay on until the store is rid of their data.
+    pub leaving: Features,
 }
 
 impl Default for Control {
@@ -33,6 +35,7 @@ impl Default for Control {
             grants: HashMap::new(),
             durable_limits: HashMap::new(),
             features: Features::NONE,
+            leaving: Features::NONE,
         }
     }
 }
@@ -119,8 +122,10 @@ pub enum ControlAsk {
     Load,
     /// Read only the features, which costs less.
     LoadFeatures,
-    /// Turn these features on, unless a broker that does not know them is connected.
+    /// Turn these features on, unless a broker that does not know them is connected. Those that were leaving stay.
     Enable(Features),
+    /// Begin to turn these [reversible](crate::Feature::is_reversible) features off.
+    Disable(Features),
     /// Set a switch.
     Set(Switch, bool),
     /// Give a tenant this grant, in place of an earlier one.

@@ -1,26 +1,32 @@
 //! The features of a store: kinds of data that an older broker would misread or damage.
 //!
 //! A store lists the features that are on. A broker that does not know one of them refuses the store, so a feature is
-//! only turned on when no such broker is left, and it is never turned off.
+//! only turned on when no such broker is left. It can be turned off only if the store can get rid of that data.
 
-use std::{fmt, ops::BitOr};
+use std::{
+    fmt,
+    ops::{BitAnd, BitOr},
+};
 
 /// A feature of a store. New ones go to the end: brokers tell each other what they know by a count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// Kafka's transactions. Partitions then hold markers, and records that are aborted or still open.
     KafkaTransactions,
+    /// Large bodies of segments lie outside their rows: in files beside SQLite, or in tables of their own on PostgreSQL.
+    BodiesApart,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 1] = [Self::KafkaTransactions];
+    pub const ALL: [Self; 2] = [Self::KafkaTransactions, Self::BodiesApart];
 
     /// Its name in the store, in settings and in the API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::KafkaTransactions => "kafka-transactions",
+            Self::BodiesApart => "bodiesApart",
         }
     }
 
@@ -29,6 +35,16 @@ impl Feature {
     pub fn description(self) -> &'static str {
         match self {
             Self::KafkaTransactions => "Kafka producers with a transactional.id",
+            Self::BodiesApart => "Large writes are stored beside the database's rows, which is faster",
+        }
+    }
+
+    /// Whether it can be turned off again.
+    #[must_use]
+    pub fn is_reversible(self) -> bool {
+        match self {
+            Self::KafkaTransactions => false,
+            Self::BodiesApart => true,
         }
     }
 
@@ -41,8 +57,9 @@ impl Feature {
     /// Tells an operator how to turn it on.
     #[must_use]
     pub fn remedy(self) -> String {
+        let for_good = if self.is_reversible() { "" } else { " for good" };
         format!(
-            "once every broker is upgraded, turn it on for good with: curl -X PUT \
+            "once every broker is upgraded, turn it on{for_good} with: curl -X PUT \
              http://BROKER:PORT/api/v1/system/features -d '{{\"enable\":[\"{}\"]}}'",
             self.name()
         )
@@ -115,6 +132,14 @@ impl BitOr for Features {
 
     fn bitor(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+}
+
+impl BitAnd for Features {
+    type Output = Self;
+
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
     }
 }
 

@@ -172,10 +172,11 @@ impl ControlState {
         }
     }
 
-    /// Queues a read of the features alone, unless the role is busy with switches and grants, which bring them too.
+    /// Queues a read of the features, unless the role is busy with switches and grants, which bring them too.
     pub(super) fn reload_features(&mut self, database: &Database) {
         if self.jobs.is_empty() {
-            self.enqueue(None, ControlAsk::LoadFeatures, database);
+            let ask = if self.control.leaving.is_empty() { ControlAsk::LoadFeatures } else { ControlAsk::Load };
+            self.enqueue(None, ask, database);
         }
     }
 
@@ -195,7 +196,8 @@ impl ControlState {
             }
             Ok(JobOutput::Features(features)) => {
                 if features != self.control.features {
-                    self.update(Control { features, ..Control::clone(&self.control) }, port);
+                    let leaving = self.control.leaving & features;
+                    self.update(Control { features, leaving, ..Control::clone(&self.control) }, port);
                 }
                 self.answer(false)
             }

@@ -1,9 +1,9 @@
 //! Follows the features of the store. While one is off, any broker on a shared database may turn it on, so they are read
-//! every second. The log says which are off, and when that changes.
+//! every second. So they are while one is being turned off. The log says which are off, and when that changes.
 
 use std::time::{Duration, Instant};
 
-use queen_contracts::Features;
+use queen_contracts::{Control, Features};
 
 use super::control::ControlState;
 use crate::database::Database;
@@ -26,13 +26,14 @@ impl FeatureWatch {
 
     /// Logs changes, and has the features read if that is due. Returns when it is due next.
     pub(super) fn turn(&mut self, control: &mut ControlState, database: &Database) -> Option<Instant> {
-        let on = control.known()?.features;
+        let &Control { features: on, leaving, .. } = control.known()?;
         match self.seen.replace(on) {
             None => self.log_start(on),
             Some(before) if before != on => tracing::info!(features = %on, "the features of the store have changed"),
             Some(_) => {}
         }
-        if on == Features::ALL || !database.is_shared() {
+        let may_be_turned_on = on != Features::ALL && database.is_shared();
+        if !may_be_turned_on && leaving.is_empty() {
             return None;
         }
         let now = Instant::now();

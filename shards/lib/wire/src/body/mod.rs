@@ -27,7 +27,7 @@ pub use configure::{ConfigureBody, Options, Policy, WindowBuffer, parse_configur
 pub use control::{DurableLimitsBody, GrantBody, parse_durable_limits, parse_grant, parse_switch};
 pub use error::BodyError;
 pub use exchange::{ExchangeBody, ExchangePush, parse_exchange};
-pub use features::parse_features;
+pub use features::{FeatureChange, parse_features};
 pub use push::{PushBody, Span, parse_push};
 pub use request::{RequestBody, parse_request};
 
