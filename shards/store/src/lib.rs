@@ -6,6 +6,7 @@
 //! Nothing in the role blocks. Open the store from a thread that is not pinned to a core, since new threads inherit the
 //! pinning.
 
+mod bodies;
 mod database;
 mod error;
 mod facade;
@@ -23,6 +24,7 @@ mod survey;
 mod traces;
 mod transaction_row;
 
+pub use bodies::Reference;
 pub use database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, Outcome};
 pub use error::StoreError;
 pub use migration::SchemaVersion;
