@@ -50,9 +50,9 @@ const VALUES: [u8; 256] = {
     values
 };
 
-/// The size of the pool from which random digits are copied, each time from a random offset. It exceeds the window of
-/// common compressors.
-const POOL_BYTES: usize = 256 * 1024;
+/// The size of the pool from which random digits are copied, in order and round and round. No segment of the broker and no
+/// batch of a client is that large, so none has the same digits twice.
+const POOL_BYTES: usize = 4 << 20;
 
 /// The identity of a message. It is unique within a run, and among all runs at one broker as long as their `run`
 /// differs.
@@ -79,7 +79,8 @@ pub fn run_of(bits: u64) -> u32 {
 /// Renders payloads.
 pub struct PayloadWriter {
     pool: Vec<u8>,
-    random: Random,
+    /// Where the next random digits begin in the pool.
+    at: usize,
     incompressible: f64,
 }
 
@@ -88,8 +89,11 @@ impl PayloadWriter {
     /// compress.
     #[must_use]
     pub fn new(mut random: Random, incompressible: f64) -> Self {
-        let pool = (0..POOL_BYTES).map(|_| DIGITS[random.below(64)]).collect();
-        Self { pool, random, incompressible }
+        let mut pool = vec![0; POOL_BYTES];
+        for digits in pool.chunks_mut(u64::BITS as usize / 6) {
+            encode(random.next_u64(), digits);
+        }
+        Self { pool, at: 0, incompressible }
     }
 
     /// Appends a payload of exactly `bytes` bytes, which must be at least [`BYTES_MIN`].
@@ -116,9 +120,9 @@ impl PayloadWriter {
         out.reserve(filler_bytes + CHECKSUM_DIGITS + 1);
         out.resize(out.len() + filler_bytes - random_bytes, b'x');
         while random_bytes > 0 {
-            let piece = random_bytes.min(POOL_BYTES / 2);
-            let at = self.random.below(POOL_BYTES - piece);
-            out.extend_from_slice(&self.pool[at..at + piece]);
+            let piece = random_bytes.min(POOL_BYTES - self.at);
+            out.extend_from_slice(&self.pool[self.at..][..piece]);
+            self.at = (self.at + piece) % POOL_BYTES;
             random_bytes -= piece;
         }
         let mut checksum = [0; CHECKSUM_DIGITS];
@@ -232,6 +236,17 @@ mod tests {
             let letters = random.iter().filter(|&&byte| byte == b'x').count();
             assert!(letters <= random_bytes / 16, "{letters} of {random_bytes} bytes");
             assert_eq!(parse(&payload), Ok(HEADER));
+        }
+    }
+
+    #[test]
+    fn a_megabyte_of_random_filler_repeats_nothing_that_a_compressor_could_find() {
+        let (mut writer, mut seen) = (PayloadWriter::new(Random::new(1, 0), 1.0), std::collections::HashSet::new());
+        for _ in 0..1_000 {
+            let mut payload = Vec::new();
+            writer.append(&HEADER, BYTES_MIN + 1_000, &mut payload);
+            let filler = &payload[1 + HEADER_BYTES..][..1_000];
+            assert!(filler.chunks(20).all(|piece| seen.insert(piece.to_vec())));
         }
     }
 

@@ -44,6 +44,8 @@ pub struct Plan {
     pub size: Size,
     /// The share of a payload's filler that does not compress, 0 to 1.
     pub incompressible: f64,
+    /// The configs that Kafka's topics are created with.
+    pub topic_configs: TopicConfigs,
     /// How `request-reply` and `churn` make a round trip.
     pub style: Style,
     /// Makes payloads, arrivals and choices the same in every run.
@@ -171,6 +173,10 @@ pub enum Size {
     /// The sizes in a file, used one after the other. Each line has a size in bytes.
     File(PathBuf),
 }
+
+/// Names and values of a Kafka topic's configs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicConfigs(pub Vec<(String, String)>);
 
 /// The requests that make up a round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -41,6 +41,7 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
         prefill: 1_000,
         size: Size::Fixed(128),
         incompressible: 0.5,
+        topic_configs: loadgen::plan::TopicConfigs::default(),
         style: Style::PushPop,
         seed: 1,
         cpus: Vec::new(),

@@ -86,14 +86,18 @@ class Contest:
             return None
         return dataclasses.replace(self, sides=sides, limits=limits, placements=placements)
 
-    def with_baseline(self):
-        """The same load on the new build, on the baseline, and on the baseline again; None if no side is `queen`."""
+    def with_baseline(self, store="postgres"):
+        """The same load on the new build, on the baseline, and on the baseline again; None if no side is `queen`.
+        Durable queues are in `store`."""
         ours = next((side for side in self.sides if side.name == "queen"), None)
         if ours is None:
             return None
+        ours = dataclasses.replace(ours, store=ours.store and store)
         older = [dataclasses.replace(ours, name=name, server="baseline") for name in ("baseline", "baseline again")]
         limit = Limit("bytes_each" if self.parked else "cpu_us", 1.03, "baseline", "baseline again")
-        return dataclasses.replace(self, sides=(ours, *older), limits=(limit,))
+        # Durable requests wait for commits, so they can get slower without costing more.
+        limits = (limit, dataclasses.replace(limit, metric="interval_us")) if ours.store else (limit,)
+        return dataclasses.replace(self, sides=(ours, *older), limits=limits)
 
 
 def queen(*load, name="queen", data_cpus="0"):

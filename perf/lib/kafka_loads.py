@@ -12,6 +12,7 @@ import re
 import signal
 import subprocess
 import tempfile
+import threading
 import time
 
 from .apache_kafka import java
@@ -23,12 +24,17 @@ PARTITIONS = 8
 WIDE_PARTITIONS = 1024
 GROUP_MEMBERS = 50
 CLIENT_MAX_S = 180
+WARM_UP_S = 0.5
 # Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is many times as large as any.
 HOT_RECORDS = 100_000
 COLD_RECORDS = 5_000_000
 # What ProducerPerformance sends for each second of a measurement, by the size of a record.
 JAVA_RECORDS_PER_S = {100: 150_000, 1000: 30_000}
 JSON_LINES = 10_000
+# The row with retention: its rate in records of 1 KB, how long they are kept, and the seconds before and of the measurement.
+RETENTION_RECORDS_PER_S = 50_000
+RETENTION_MS = 10_000
+RETENTION_LEAD_S, RETENTION_MEASURED_S = 120, 60
 TRANSACTION_RECORDS = 100
 TRANSACTION_PARTITIONS = 4
 # A p99 needs some hundreds of commits, so these measurements are this many times as long as the others.
@@ -92,9 +98,24 @@ class Loads:
     def produce(self, server, size_bytes, flags, partitions=PARTITIONS):
         """Produces with loadgen, which leaves most of the CPU time to the server."""
         arguments = f"push --size {size_bytes} --partitions {partitions} --spread turns {flags}"
-        report = self._loadgen(server, arguments, self.seconds)
-        latencies = {f"{name}_ms": report["latency_us"][name] / 1e3 for name in ("p50", "p99", "p999")}
-        return reported_throughput(report, size_bytes) | latencies
+        store_thread = Meter(server.store_thread_s, WARM_UP_S, self.seconds)
+        report = self._loadgen(server, arguments, self.seconds, meter=store_thread)
+        figures = reported_throughput(report, size_bytes) | reported_latencies(report)
+        if store_thread.per_s is not None:
+            figures["store_us_per_kb"] = store_thread.per_s * 1e3 / figures["mb_per_s"]
+        return figures
+
+    def produce_with_retention(self, server):
+        """Writes at a fixed rate for minutes, while retention removes what was written. Only the end counts."""
+        arguments = f"push --size 1000 --partitions {PARTITIONS} --spread turns --batch 256 --connections 4 --depth 5"
+        arguments += f" --rate {RETENTION_RECORDS_PER_S} --arrivals constant"
+        wal = Meter(server.wal_bytes, RETENTION_LEAD_S, RETENTION_MEASURED_S, at_the_end=server.disk_bytes)
+        configs = [f"retention.ms={RETENTION_MS}"]
+        report = self._loadgen(server, arguments, RETENTION_MEASURED_S, RETENTION_LEAD_S, configs, wal)
+        figures = reported_throughput(report, 1000) | reported_latencies(report) | {"disk_mb": wal.last / 1e6}
+        if wal.per_s is not None:
+            figures["wal_per_byte"] = wal.per_s / 1e6 / figures["mb_per_s"]
+        return figures
 
     @functools.cached_property
     def json_file(self):
@@ -230,12 +251,46 @@ class Loads:
             kcat(server, f"-P -t {topic} -X batch.size=262144 -X sticky.partitioning.linger.ms=0 -X linger.ms=20", lines)
         return topic
 
-    def _loadgen(self, server, arguments, seconds):
-        arguments += f" --target kafka://{server.address} --duration {seconds * 1e3:.0f}ms --warmup 500ms"
+    def _loadgen(self, server, arguments, seconds, warm_up_s=WARM_UP_S, topic_configs=(), meter=None):
+        arguments += f" --target kafka://{server.address} --duration {seconds * 1e3:.0f}ms --warmup {warm_up_s * 1e3:.0f}ms"
+        arguments += " --incompressible 1"
+        if configs := [*server.topic_configs, *topic_configs]:
+            arguments += f" --topic-configs {','.join(configs)}"
         arguments += f" --server-pid {','.join(map(str, server.pids))} --quiet --json - --plot {os.devnull}"
         if server.postgres:
             arguments += f" --postgres-pid {server.postgres.server.pid}"
-        return json.loads(run([str(self.loadgen), *arguments.split()]))
+        with meter or contextlib.nullcontext():
+            return json.loads(run([str(self.loadgen), *arguments.split()], timeout_s=warm_up_s + seconds + CLIENT_MAX_S))
+
+
+class Meter(threading.Thread):
+    """Reads a counter at both ends of a load's measured part: `per_s` is its rate, or None if there is no such counter.
+    `last` is what `at_the_end` returned, while the load's topic was still there."""
+
+    def __init__(self, read, lead_s, measured_s, at_the_end=lambda: None):
+        super().__init__(daemon=True)
+        self.read, self.lead_s, self.measured_s, self.at_the_end = read, lead_s, measured_s, at_the_end
+        self.per_s = self.last = None
+        self.is_over = threading.Event()
+
+    def run(self):
+        # The load begins and ends a little later than these times.
+        if self.is_over.wait(self.lead_s):
+            return
+        started_s, before = time.monotonic(), self.read()
+        if self.is_over.wait(self.measured_s):
+            return
+        if before is not None:
+            elapsed_s = time.monotonic() - started_s
+            self.per_s = (self.read() - before) / elapsed_s
+        self.last = self.at_the_end()
+
+    def __enter__(self):
+        self.start()
+
+    def __exit__(self, *_):
+        self.is_over.set()
+        self.join()
 
 
 def consume(server, topic, records):
@@ -265,6 +320,10 @@ def reported_throughput(report, size_bytes):
     return throughput(report["rate_per_s"], size_bytes, cpu_us)
 
 
+def reported_latencies(report):
+    return {f"{name}_ms": report["latency_us"][name] / 1e3 for name in ("p50", "p99", "p999")}
+
+
 def throughput(records_per_s, size_bytes, cpu_us):
     return {"records_per_s": records_per_s, "mb_per_s": records_per_s * size_bytes / 1e6, "cpu_us": cpu_us}
 
@@ -273,12 +332,12 @@ def kcat(server, arguments, lines=b""):
     run(["kcat", "-b", server.address, *arguments.split()], lines)
 
 
-def run(command, stdin=b""):
+def run(command, stdin=b"", timeout_s=CLIENT_MAX_S):
     """Runs a client to its end and returns its output."""
     try:
-        done = subprocess.run(command, input=stdin, capture_output=True, timeout=CLIENT_MAX_S)
+        done = subprocess.run(command, input=stdin, capture_output=True, timeout=timeout_s)
     except subprocess.TimeoutExpired:
-        raise Failed(f"{' '.join(command)} did not end within {CLIENT_MAX_S} s") from None
+        raise Failed(f"{' '.join(command)} did not end within {timeout_s:.0f} s") from None
     if done.returncode != 0:
         raise Failed(f"{' '.join(command)} failed:\n{done.stderr[-2000:].decode(errors='replace')}")
     return done.stdout

@@ -1,5 +1,6 @@
 """The report of perf/kafka: a table for each row, and the goals that the broker has to reach."""
 
+from .kafka_goals import GOALS as STORAGE_GOALS
 from .kafka_loads import IDLE_CROWD
 from .kafka_servers import BASELINES, FACADES, KAFKAS, QUEENS
 from .numbers import Ratio, median
@@ -13,6 +14,9 @@ HEADINGS = {
     "commit_p99_ms": "commit p99 (ms)",
     "cpu_us": "CPU per record (µs)",
     "check_us": "checking, per record (µs)",
+    "store_us_per_kb": "store role's thread, per KB (µs)",
+    "wal_per_byte": "bytes of WAL per byte",
+    "disk_mb": "disk at the end (MB)",
     "p50_ms": "p50 (ms)",
     "p99_ms": "p99 (ms)",
     "p999_ms": "p99.9 (ms)",
@@ -46,6 +50,7 @@ FACADE_IDLE_PERCENT_MAX = 1
 FACADE_FIGURES = ("records_per_s", "transactions_per_s", "cpu_us", "memory_mb")
 FACADE_TEXT = "Ratios are the facade's over the listener's on the same database. Its CPU time and memory include its broker's."
 NOT_FOR_FACADES = {
+    "retention": "its 50 MB/s may be more than a facade takes",
     "half-load": "the rate comes from the other servers, and may be more than a facade takes",
     "consume-cold": "its 5 GB take too long to write through a facade",
 }
@@ -67,8 +72,8 @@ def markdown(result, titles):
         f"`{result['command']}` at {result['commit']}, on {machine_text(result['machine'])}.",
         "",
         "Medians of the rounds. Ratios are ours over Kafka's in the same round, with their range in brackets.",
-        "CPU time and memory include the database. `kafka` is the only server that acknowledges before it syncs.",
-        "Half of each record from loadgen is one repeated letter, which the broker compresses and Kafka does not.",
+        "CPU time and memory include the database. Only `kafka` and `cached-*` acknowledge before they sync.",
+        "Records from loadgen are random characters, which the broker's compression leaves as they are.",
     ]
     has_facade = any(name in FACADES for name in result["rows"].get("start", {}))
     for row, servers in result["rows"].items():
@@ -84,6 +89,8 @@ def markdown(result, titles):
         lines += ["", "## The facade", "", FACADE_TEXT, "", *table(["row", "figure", "goal", *FACADES], facade_rows(result["rows"]))]
     if costs := list(check_costs(result["rows"])):
         lines += ["", "## Checking every batch", "", CHECKS_TEXT, "", *table(CHECKS_HEADINGS, costs)]
+    if storage := list(storage_goals(result["rows"])):
+        lines += ["", "## Goals of the storage", "", *table(["server", "row", "figure", "goal", "measured"], storage)]
     lines += ["", "## Goals", "", *table(["row", "figure", "goal", *QUEENS], goals(result["rows"]))]
     return "\n".join(lines) + "\n"
 
@@ -105,6 +112,17 @@ def goals(rows):
                 yield [row, HEADINGS[name], f"adds less than {IDLE_PERCENT_MAX} to {broker}", *verdicts]
         verdicts = (idle_verdict(rows[row].get(queen, []), "crowd_percent", "alone_percent", IDLE_CROWD) for queen in QUEENS)
         yield [row, HEADINGS["crowd_percent"], f"each adds less than {IDLE_PERCENT_MAX} to an unused broker", *verdicts]
+
+
+def storage_goals(rows):
+    """Yields the cells of each goal of the storage whose row and server were measured."""
+    for goal in STORAGE_GOALS:
+        servers = rows.get(goal.row, {})
+        if goal.server in servers:
+            ours = column(servers[goal.server], goal.figure)
+            ratio = Ratio.of(ours, column(servers.get(goal.over, []), goal.figure) if goal.over else [1] * len(ours))
+            measured = verdict(ratio, goal.is_reached(ratio.median)) if ratio else "not measured"
+            yield [goal.server, goal.row, HEADINGS[goal.figure], str(goal), measured]
 
 
 def facade_rows(rows):

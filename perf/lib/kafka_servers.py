@@ -21,6 +21,16 @@ FACADES = ("facade-sqlite", "facade-postgres")
 KAFKAS = ("kafka", "kafka-fsync")
 # An older build of the broker, on the same databases.
 BASELINES = ("baseline-sqlite", "baseline-postgres")
+# The broker with write caching on every topic.
+CACHED = ("cached-sqlite", "cached-postgres")
+# The broker with a core for its store role, so that the CPU time of that thread can be read.
+SPLIT = ("split-sqlite", "split-postgres")
+# The broker with all bodies in their rows.
+INLINE = ("inline-sqlite", "inline-postgres")
+VARIANT_SETTINGS = {
+    "split": {"QUEEN_DATA_CPUS": "0", "QUEEN_STORE_CPU": "1"},
+    "inline": {"QUEEN_STORE_FEATURES": "kafka-transactions"},
+}
 
 # A server has settled when it uses less than this share of a core.
 QUIET_CORE_SHARE = 0.2
@@ -39,6 +49,7 @@ class Server:
     """What all servers have in common. Subclasses set `name`, `port`, `child` and `directory`."""
 
     postgres = None
+    topic_configs = ()
 
     @property
     def pids(self):
@@ -60,6 +71,23 @@ class Server:
     def facade_cpu_s(self):
         """The same of the facade alone, or None if there is none."""
         return None
+
+    def store_thread_s(self):
+        """The CPU time of the store role so far, or None if it has no thread of its own."""
+        return None
+
+    def wal_bytes(self):
+        """What PostgreSQL has written to its write-ahead log so far, or None if there is none."""
+        return self.postgres and int(self.postgres.run("SELECT pg_current_wal_insert_lsn() - '0/0'"))
+
+    def disk_bytes(self):
+        """The space that its files take."""
+        total = 0
+        for directory, _, names in os.walk(self.directory):
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):
+                    total += os.lstat(os.path.join(directory, name)).st_blocks * 512
+        return total
 
     def check_s(self):
         """The time spent on checking the records of batches so far, or None if the server does not tell."""
@@ -130,6 +158,8 @@ class Kafka(Server):
         self.directory = running.enter_context(tempfile.TemporaryDirectory())
         # By default the files of a deleted topic are removed a minute later, during another server's turn.
         properties = {"log.dirs": self.directory, "log.segment.delete.delay.ms": 100}
+        # As often as the broker does. The default is longer than the row with retention.
+        properties["log.retention.check.interval.ms"] = 60_000
         if name == "kafka-fsync":
             properties["log.flush.interval.messages"] = 1
         self.child = running.enter_context(ApacheKafka(properties))
@@ -152,7 +182,10 @@ class Queen(Server):
             "QUEEN_KAFKA_ADDR": self.address,
             "QUEEN_KAFKA_ADVERTISED_ADDR": self.address,
             "LOG_LEVEL": "info",
+            **VARIANT_SETTINGS.get(name.partition("-")[0], {}),
         }
+        if name in CACHED:
+            self.topic_configs = ("write.caching=true",)
         if name.endswith("-postgres"):
             self.postgres = Postgres()
             running.callback(self.postgres.stop)
@@ -164,6 +197,13 @@ class Queen(Server):
     def _start(self):
         self.child = listening(Child(self.name, [self.binary], environment(**self.settings)))
         self.child.wait_until(lambda: answers(self.port))
+
+    def store_thread_s(self):
+        for thread in pathlib.Path(f"/proc/{self.child.pid}/task").iterdir():
+            with contextlib.suppress(OSError):
+                if (thread / "comm").read_text() == "queen-store\n":
+                    return int((thread / "schedstat").read_text().split()[0]) / 1e9
+        return None
 
     def check_s(self):
         with urllib.request.urlopen(f"http://{HOST}:{self.settings['PORT']}/metrics/prometheus", timeout=60) as page:

@@ -57,6 +57,7 @@ class Baseline(unittest.TestCase):
     def test_the_limit_is_on_cpu_or_on_the_memory_of_parked_pops(self):
         metrics = {name: [limit.metric for limit in self.contests[name].limits] for name in BASELINE_CONTESTS}
         self.assertEqual(metrics.pop("parked"), ["bytes_each"])
+        self.assertEqual(metrics.pop("durable-batches"), ["cpu_us", "interval_us"])
         self.assertEqual(set(map(tuple, metrics.values())), {("cpu_us",)})
 
     def test_contests_without_the_broker_or_within_it_are_left_out(self):

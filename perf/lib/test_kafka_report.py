@@ -2,7 +2,7 @@
 
 import unittest
 
-from .kafka_report import check_costs, facade_rows, goals
+from .kafka_report import check_costs, facade_rows, goals, storage_goals
 
 
 def verdicts(row, servers):
@@ -15,6 +15,20 @@ class Goals(unittest.TestCase):
         rates = {"queen-sqlite": 100, "kafka": 100, "kafka-fsync": 51}
         servers = {name: [{"records_per_s": rate}] for name, rate in rates.items()}
         self.assertEqual(verdicts("produce-1k", servers)[:2], ["reached", "**not reached**"])
+
+    def test_a_goal_of_the_storage_is_a_ratio_to_its_own_side_or_a_figure(self):
+        rates = {"queen-sqlite": 90, "kafka": 100, "kafka-fsync": 30}
+        servers = {name: [{"records_per_s": rate}] for name, rate in rates.items()}
+        servers["split-sqlite"] = [{"store_us_per_kb": 0.3}]
+        self.assertEqual(
+            [(cells[3], cells[4].rpartition(": ")[2]) for cells in storage_goals({"produce-1k": servers})],
+            [
+                ("at least 3 × kafka-fsync", "reached"),
+                ("at least 1 × kafka", "**not reached**"),
+                ("at least 0.7 × bare-file", "not measured"),
+                ("at most 0.3", "reached"),
+            ],
+        )
 
     def test_transactions_are_only_compared_with_kafka_with_fsync(self):
         figures = {"queen-sqlite": (200, 9), "kafka": (900, 1), "kafka-fsync": (100, 9)}

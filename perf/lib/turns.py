@@ -5,12 +5,14 @@ import dataclasses
 import json
 import pathlib
 import re
+import shutil
 import subprocess
 import threading
 
 from .broker import exchange, record_answers, start_broker, start_floor
 from .children import HOST, Failed
 from .contests import PINNED
+from .neighbours import Neighbour
 from .numbers import median
 from .place import ROOT
 
@@ -40,6 +42,8 @@ class Tools:
     scratch: pathlib.Path
     # An older build of the broker.
     baseline: pathlib.Path = None
+    # The neighbour in durable contests.
+    beside: str = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -96,7 +100,12 @@ class Turns:
         report = directory / f"{side.name}.json"
         with contextlib.ExitStack() as undo:
             database = undo.enter_context(self.tools.peers.database()) if side.store == "postgres" else None
-            server = undo.enter_context(self.server(side, placement, directory, database))
+            undo.callback(shutil.rmtree, directory / f"data-{side.name}", ignore_errors=True)
+            neighbour = Neighbour(self.tools.beside, self.tools.loadgen) if side.store and self.tools.beside else None
+            settings = (database or {}) | neighbour.settings() if neighbour else database
+            server = undo.enter_context(self.server(side, placement, directory, settings))
+            if neighbour:
+                undo.enter_context(neighbour.running())
             if side.script:
                 return self.run_wrk(server, placement, side.script)
             if contest.parked:

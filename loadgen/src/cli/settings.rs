@@ -13,7 +13,7 @@ use super::{
     target,
     words::{AllowedFailures, Keyword, Rate, Share, as_flag},
 };
-use crate::plan::{Arrivals, DriverKind, Pacing, Plan, Scenario, Size, Spread, Style};
+use crate::plan::{Arrivals, DriverKind, Pacing, Plan, Scenario, Size, Spread, Style, TopicConfigs};
 
 /// Everything that a flag or a key of a TOML file can set. What is not set has a default.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
@@ -103,6 +103,10 @@ pub struct Settings {
     #[arg(long, value_name = "SHARE")]
     #[serde(deserialize_with = "as_flag")]
     pub incompressible: Option<Share>,
+    /// Configs of Kafka's topics, such as write.caching=true,retention.ms=10000 [default: none]
+    #[arg(long, value_name = "LIST")]
+    #[serde(deserialize_with = "as_flag")]
+    pub topic_configs: Option<TopicConfigs>,
     /// Requests of a round trip: push-pop or verbs (request and exchange) [default: push-pop]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
@@ -170,6 +174,7 @@ impl Settings {
             prefill: self.prefill.or(base.prefill),
             size: self.size.or(base.size),
             incompressible: self.incompressible.or(base.incompressible),
+            topic_configs: self.topic_configs.or(base.topic_configs),
             style: self.style.or(base.style),
             seed: self.seed.or(base.seed),
             cpus: self.cpus.or(base.cpus),
@@ -225,6 +230,7 @@ impl Settings {
             prefill: self.prefill.unwrap_or(if scenario == Scenario::DurablePop { 100_000 } else { 0 }),
             size: self.size.clone().unwrap_or(Size::Fixed(256)),
             incompressible: self.incompressible.map_or(0.5, |Share(share)| share),
+            topic_configs: self.topic_configs.clone().unwrap_or_default(),
             style: self.style.unwrap_or(Style::PushPop),
             seed: self.seed.unwrap_or(1),
             cpus: self.cpus.iter().flat_map(CpuList::iter).collect(),

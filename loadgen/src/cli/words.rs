@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt::Display, path::PathBuf, str::FromStr};
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-use crate::plan::{Arrivals, DriverKind, Scenario, Size, Spread, Style};
+use crate::plan::{Arrivals, DriverKind, Scenario, Size, Spread, Style, TopicConfigs};
 
 /// The text of a value is invalid. The message completes a sentence that has named the flag.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -194,6 +194,16 @@ impl FromStr for Size {
                 _ => Err(ParseError(format!("the range {text} runs backwards: put the smaller size first"))),
             },
         }
+    }
+}
+
+impl FromStr for TopicConfigs {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let pair = |config: &str| config.split_once('=').map(|(name, value)| (name.trim().into(), value.trim().into()));
+        let configs: Option<_> = text.split(',').map(pair).collect();
+        configs.map(Self).ok_or_else(|| ParseError("configs are NAME=VALUE, separated by commas".into()))
     }
 }
 

@@ -15,6 +15,7 @@ use queen_wire::kafka::{
 };
 
 use super::{AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source};
+use crate::plan::TopicConfigs;
 
 /// Timeouts and sizes are the defaults of Apache Kafka and its Java client.
 const TIMEOUT_MS: i32 = 30_000;
@@ -51,6 +52,7 @@ pub(super) struct Kafka {
     offsets: Vec<i64>,
     /// The record batches of the push that is being encoded.
     batches: Batch,
+    topic_configs: TopicConfigs,
 }
 
 impl Kafka {
@@ -136,9 +138,17 @@ impl Driver for Kafka {
         self.send(&api_versions::Request::default(), 0, out)
     }
 
+    fn set_topic_configs(&mut self, configs: &TopicConfigs) {
+        self.topic_configs.clone_from(configs);
+    }
+
     fn declare(&mut self, name: &str, partitions: usize, _overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
         let num_partitions = partitions as i32;
-        let topic = create_topics::RequestTopic { name, num_partitions, replication_factor: 1, ..Default::default() };
+        let TopicConfigs(configs) = self.topic_configs.clone();
+        let configs =
+            configs.iter().map(|(name, value)| create_topics::RequestConfig { name, value: Some(value) }).collect();
+        let topic =
+            create_topics::RequestTopic { name, num_partitions, replication_factor: 1, configs, ..Default::default() };
         self.send(&create_topics::Request { topics: vec![topic], ..Default::default() }, 0, out)
     }
 

@@ -15,7 +15,7 @@ mod redis;
 mod rembus;
 mod scan;
 
-use crate::plan::{DriverKind, Style, Target};
+use crate::plan::{DriverKind, Style, Target, TopicConfigs};
 
 /// The client side of a protocol on one connection.
 pub trait Driver {
@@ -25,6 +25,9 @@ pub trait Driver {
 
     /// Appends a request that any broker of this protocol answers. It shows whether the target speaks the protocol.
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount;
+
+    /// Gives these configs to the topics that it declares from now on. Only Kafka has any.
+    fn set_topic_configs(&mut self, _configs: &TopicConfigs) {}
 
     /// Appends the request that creates a queue, if the protocol has one.
     fn declare(&mut self, queue: &str, partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount;

@@ -281,6 +281,9 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
             "only durable queues support a push to several partitions: use durable-push, or --across 1".into(),
         );
     }
+    if !plan.topic_configs.0.is_empty() && plan.driver != DriverKind::Kafka {
+        return refuse("only Kafka has topic configs: use a kafka:// target, or leave out --topic-configs".into());
+    }
     if !(0.0..=1.0).contains(&plan.incompressible) {
         return refuse(format!("the incompressible share is {}, but must be from 0 to 1", plan.incompressible));
     }

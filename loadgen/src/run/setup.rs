@@ -25,6 +25,7 @@ pub(super) fn prepare(plan: &Plan, flows: &[impl AsRef<Flow>]) -> Result<(), Run
     let mut control = Control::open(plan)?;
     control.handshake()?;
     control.ask(|driver, out| driver.probe(out))?;
+    control.driver.set_topic_configs(&plan.topic_configs);
     for flow in flows.iter().map(AsRef::as_ref).filter(|flow| flow.is_declared()) {
         for queue in &flow.queues {
             control.ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
