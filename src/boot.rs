@@ -22,7 +22,7 @@ use queen_fabric::{
 };
 
 use crate::{
-    audit, auth,
+    audit, auth, backup,
     checks::{self, CheckError},
     child::Binary,
     cli,
@@ -127,6 +127,7 @@ pub fn run(arguments: Vec<OsString>) -> Exit {
             read_settings(kafka.as_ref()).map(|settings| with_log(settings, prepare, serve::run))
         }
         Ok(cli::Command::CheckConfig { kafka }) => read_settings(kafka.as_ref()).map(check_config),
+        Ok(cli::Command::Backup { to }) => read_settings(None).map(|settings| backup::run(&settings, &to)),
         Ok(cli::Command::Help) => Ok(print(&cli::help())),
         Ok(cli::Command::HelpMarkdown) => Ok(print(&settings::markdown(Program::Broker))),
         Ok(cli::Command::Version) => Ok(print(&cli::version(Program::Broker))),

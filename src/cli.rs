@@ -5,7 +5,7 @@
 
 use std::{
     ffi::{OsStr, OsString},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use clap::{Arg, ArgAction, ArgMatches, error::ErrorKind, value_parser};
@@ -26,6 +26,11 @@ pub enum Command {
         /// `--kafka`
         kafka: Option<KafkaFlag>,
     },
+    /// Copy the embedded store.
+    Backup {
+        /// The directory for the copy.
+        to: PathBuf,
+    },
     /// Print the usage and all settings.
     Help,
     /// Print the table of settings for the reference.
@@ -43,6 +48,9 @@ pub enum UsageError {
     /// `--kafka` has no value, or is repeated.
     #[error("--kafka takes one address, as in --kafka localhost:9092")]
     KafkaCount,
+    /// `backup` has no directory, or more than that.
+    #[error("backup takes one directory, as in: queen backup /backups/queen")]
+    Backup,
     /// `--kafka` has a wrong value.
     #[error(transparent)]
     Kafka(#[from] BadKafkaFlag),
@@ -96,7 +104,22 @@ fn matches(arguments: &[OsString]) -> Result<ArgMatches, UsageError> {
 /// # Errors
 /// The first argument that is unknown, or a wrong `--kafka`.
 pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Command, UsageError> {
-    let matches = matches(&arguments.collect::<Vec<_>>())?;
+    match arguments.collect::<Vec<_>>().as_slice() {
+        [command, rest @ ..] if command == "backup" => parse_backup(rest),
+        flags => parse_flags(flags),
+    }
+}
+
+fn parse_backup(arguments: &[OsString]) -> Result<Command, UsageError> {
+    match arguments {
+        _ if arguments.iter().any(|flag| flag == "--help" || flag == "-h") => Ok(Command::Help),
+        [to] if !to.is_empty() && !to.as_encoded_bytes().starts_with(b"-") => Ok(Command::Backup { to: to.into() }),
+        _ => Err(UsageError::Backup),
+    }
+}
+
+fn parse_flags(arguments: &[OsString]) -> Result<Command, UsageError> {
+    let matches = matches(arguments)?;
     let kafka =
         matches.get_one::<OsString>("kafka").map(|text| KafkaFlag::parse(&text.to_string_lossy())).transpose()?;
     let texts = [("help", Command::Help), ("help-markdown", Command::HelpMarkdown), ("version", Command::Version)];
@@ -115,7 +138,7 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Command, Usage
 pub fn parse_for_facade(arguments: Vec<OsString>) -> Result<Command, UsageError> {
     match arguments.iter().find(|argument| argument.to_string_lossy().starts_with("--kafka")) {
         Some(flag) => Err(UsageError::Unknown(flag.clone())),
-        None => parse(arguments.into_iter()),
+        None => parse_flags(&arguments),
     }
 }
 
@@ -135,7 +158,10 @@ queen {version}: a message broker, one pinned executor per core
 
 Usage: queen [--kafka HOST:PORT] [--check-config | --help | --version]
        queen kafka [--check-config | --help | --version]
+       queen backup DIR
 
+  backup DIR       copy the embedded store in QUEEN_DATA_DIR to DIR, also while a broker serves. An
+                   earlier backup in DIR is brought up to date
   kafka            run the facade queen-kafka instead of the broker
   --kafka HOST:PORT
                    serve Kafka's clients too, which reach this broker at HOST:PORT. The port is open
@@ -244,6 +270,16 @@ mod tests {
             let (found, arguments) = program(line.iter().map(OsString::from));
             assert_eq!((found, arguments.len()), (expected, rest), "{line:?}");
         }
+    }
+
+    #[test]
+    fn backup_takes_one_directory() {
+        assert_eq!(parsed(&["backup", "a b"]), Ok(Command::Backup { to: "a b".into() }));
+        assert_eq!(parsed(&["backup", "--help"]), Ok(Command::Help));
+        for arguments in [&["backup"][..], &["backup", ""], &["backup", "a", "b"], &["backup", "--all"]] {
+            assert_eq!(parsed(arguments), Err(UsageError::Backup));
+        }
+        assert_eq!(parse_for_facade(vec!["backup".into(), "a".into()]), Err(UsageError::Unknown("backup".into())));
     }
 
     #[test]

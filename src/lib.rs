@@ -2,12 +2,13 @@
 //!
 //! `boot` reads the settings and checks the machine, as `facade` does for its program, and `memory` fits the budgets to
 //! it. `log` and `audit` write what happens. `serve` puts the roles on their cores, and `child` supervises the facade.
-//! `auth` sets up the verification of tokens, and `jwks` fetches keys for it.
+//! `auth` sets up the verification of tokens, and `jwks` fetches keys for it. `backup` is the command of that name.
 //!
 //! This is a library so that both programs are compiled once.
 
 mod audit;
 mod auth;
+mod backup;
 mod boot;
 mod checks;
 mod child;

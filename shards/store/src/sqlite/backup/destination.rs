@@ -1,0 +1,132 @@
+//! The directory of a backup. A new backup is gathered in a folder of it, and takes the old one's place only when whole.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, DirBuilder, File, TryLockError},
+    io::{self, Read as _, Write as _},
+    os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
+    path::{Path, PathBuf},
+};
+
+use super::{BackupError, cannot};
+use crate::sqlite::{
+    DATABASE_FILE,
+    bodies::directory::{BODIES_DIRECTORY, Directory},
+};
+
+/// Marks a directory as a backup, and has the path of the data directory. A backup that writes there locks it.
+const MARK_FILE: &str = "queen.backup";
+
+/// The folder in which the new backup is gathered.
+const STAGE_DIRECTORY: &str = "incomplete";
+
+/// What an empty file system has.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// A directory that this process may write a backup to. What was not published is removed with it.
+pub(super) struct Destination {
+    path: PathBuf,
+    stage: PathBuf,
+    files: Directory,
+    staged_files: Directory,
+    /// Keeps the lock.
+    _mark: File,
+}
+
+impl Destination {
+    /// Takes a directory that is new, empty, or has nothing but an earlier backup of `data_dir`.
+    pub(super) fn open(path: &Path, data_dir: &Path) -> Result<Self, BackupError> {
+        // It will hold all messages.
+        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(cannot("create", path))?;
+        // An absolute path, so that SQLite never takes it for a URI.
+        let path = &path.canonicalize().map_err(cannot("read", path))?;
+        let data_dir = data_dir.canonicalize().map_err(cannot("read", data_dir))?;
+        check_entries(path)?;
+        let mark = lock_mark(path, &data_dir)?;
+        let stage = path.join(STAGE_DIRECTORY);
+        match fs::remove_dir_all(&stage) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot("remove", &stage)(error)),
+            _ => fs::create_dir(&stage).map_err(cannot("create", &stage))?,
+        }
+        let (files, staged_files) = (Directory::of(path), Directory::of(&stage));
+        Ok(Self { path: path.clone(), stage, files, staged_files, _mark: mark })
+    }
+
+    /// The files of the earlier backup.
+    pub(super) fn files(&self) -> &Directory {
+        &self.files
+    }
+
+    /// Where new files go.
+    pub(super) fn staged_files(&self) -> &Directory {
+        &self.staged_files
+    }
+
+    /// Where the new database goes.
+    pub(super) fn staged_database(&self) -> PathBuf {
+        self.stage.join(DATABASE_FILE)
+    }
+
+    /// Puts the new backup in place: its files, then the database that names them. Then removes the files that it does
+    /// not need.
+    pub(super) fn publish(self, is_needed: impl Fn(u64) -> bool) -> Result<(), BackupError> {
+        let publish = || {
+            File::open(self.staged_database())?.sync_all()?;
+            fs::create_dir_all(self.files.path())?;
+            for number in self.staged_files.numbers()? {
+                fs::rename(self.staged_files.path_of(number), self.files.path_of(number))?;
+            }
+            self.files.sync()?;
+            fs::rename(self.staged_database(), self.path.join(DATABASE_FILE))?;
+            for directory in self.path.ancestors().take(2) {
+                File::open(directory)?.sync_all()?;
+            }
+            let mut stale = self.files.numbers()?.into_iter().filter(|&number| !is_needed(number));
+            stale.try_for_each(|number| self.files.remove(number))
+        };
+        publish().map_err(cannot("complete the backup in", &self.path))
+    }
+}
+
+impl Drop for Destination {
+    fn drop(&mut self) {
+        // The next backup tries again.
+        let _ = fs::remove_dir_all(&self.stage);
+    }
+}
+
+/// Refuses a directory with anything that a backup has not put there, such as the files of a broker that has used it.
+fn check_entries(path: &Path) -> Result<(), BackupError> {
+    let names = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+    let names: Vec<_> = names.map_err(cannot("read", path))?;
+    let is_backup = names.iter().any(|name| name == MARK_FILE);
+    let of_backup = [MARK_FILE, STAGE_DIRECTORY, DATABASE_FILE, BODIES_DIRECTORY].map(OsStr::new);
+    match names.iter().find(|&name| name != LOST_AND_FOUND && !(is_backup && of_backup.contains(&name.as_os_str()))) {
+        Some(name) => {
+            let reason = format!("has {name:?}, which no backup has put there");
+            Err(BackupError::Destination { path: path.to_owned(), reason })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Locks the mark. Writes it if it is new, and otherwise checks that it names the same data directory.
+fn lock_mark(path: &Path, data_dir: &Path) -> Result<File, BackupError> {
+    let mark_path = path.join(MARK_FILE);
+    let mark = File::options().read(true).append(true).create(true).open(&mark_path);
+    let mut mark = mark.map_err(cannot("write", &mark_path))?;
+    mark.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => BackupError::Busy(path.to_owned()),
+        TryLockError::Error(error) => cannot("lock", &mark_path)(error),
+    })?;
+    let mut earlier = Vec::new();
+    mark.read_to_end(&mut earlier).map_err(cannot("read", &mark_path))?;
+    let earlier = Path::new(OsStr::from_bytes(&earlier));
+    if earlier.as_os_str().is_empty() {
+        mark.write_all(data_dir.as_os_str().as_bytes()).map_err(cannot("write", &mark_path))?;
+    } else if earlier != data_dir {
+        let reason = format!("has a backup of another data directory, {earlier:?}");
+        return Err(BackupError::Destination { path: path.to_owned(), reason });
+    }
+    Ok(mark)
+}

@@ -1,0 +1,163 @@
+"""`queen backup DIR` copies the embedded store while a broker serves, and a broker starts on the copy."""
+
+import concurrent.futures
+import contextlib
+import fcntl
+import os
+import random
+import shutil
+import subprocess
+import threading
+
+import pytest
+from conftest import TIMEOUT_S, eventually
+from kafka_batches import batch
+from kafka_node import Node
+
+# Large enough to go into a file.
+VALUE_BYTES = 400_000
+
+
+def value(number):
+    return random.Random(number).randbytes(VALUE_BYTES)
+
+
+def back_up(data_dir, to, **settings):
+    environment = {"QUEEN_DATA_DIR": str(data_dir), **settings}
+    command = [os.environ["QUEEN_BIN"], "backup", to]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+
+
+def backed_up(data_dir, to):
+    done = back_up(data_dir, to)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@contextlib.contextmanager
+def serving(data_dir):
+    node = Node(data_dir)
+    try:
+        yield node
+    finally:
+        node.kill()
+        print("".join(node.log))
+
+
+@contextlib.contextmanager
+def restored(backup):
+    """A broker on a copy of the backup."""
+    copy = shutil.copytree(backup, backup.with_name("restored"))
+    with serving(copy) as node:
+        yield node
+    shutil.rmtree(copy)
+
+
+def files(directory):
+    return sorted(path.name for path in directory.glob("bodies/*"))
+
+
+@pytest.fixture
+def data(tmp_path):
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def source(data):
+    """A connection to a broker that has three values in a file."""
+    with serving(data) as node:
+        wire = node.connect()
+        wire.create()
+        for number in range(3):
+            wire.append(batch(value(number)))
+        assert files(data)
+        yield node, wire
+
+
+def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(source, data, tmp_path):
+    node, wire = source
+    node.push({"over": "http"}, queue="other")
+    acknowledged, is_over = [0, 1, 2], threading.Event()
+
+    def produce():
+        while not is_over.is_set() and len(acknowledged) < 100:
+            acknowledged.append(wire.append(batch(value(len(acknowledged)))))
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        producer = pool.submit(produce)
+        eventually("a busy producer", lambda: len(acknowledged) > 5 or producer.done())
+        before = len(acknowledged)
+        try:
+            backed_up(data, tmp_path / "backup")
+        finally:
+            is_over.set()
+        producer.result()
+    with restored(tmp_path / "backup") as copy:
+        again = copy.connect()
+        values = again.values()
+        assert len(values) >= before and values == [value(number) for number in range(len(values))]
+        assert copy.push("next", queue="other") == 1
+        assert again.append(batch(value(0))) == len(values)
+        assert again.values() == [*values, value(0)]
+
+
+def test_a_repeated_backup_copies_only_what_has_changed_and_drops_what_is_gone(source, data, tmp_path):
+    node, wire = source
+    backup = tmp_path / "backup"
+    assert "files: 1 copied" in backed_up(data, backup)
+    assert "files: 0 copied (0 bytes), 1 unchanged" in backed_up(data, backup)
+    wire.append(batch(value(3)))
+    # Killed, so the last commits are in the write-ahead log alone.
+    node.kill()
+    assert "files: 1 copied" in backed_up(data, backup)
+    with restored(backup) as copy:
+        assert copy.connect().values() == [value(number) for number in range(4)]
+    node.restart()
+    node.connect().delete()
+    eventually("a backup without files", lambda: backed_up(data, backup) and not files(backup))
+    assert sorted(os.listdir(backup)) == ["bodies", "queen.backup", "queen.db"]
+
+
+def test_a_file_of_the_same_name_from_an_earlier_store_is_replaced(source, data, tmp_path):
+    source[0].kill()
+    backed_up(data, tmp_path / "backup")
+    shutil.rmtree(data)
+    with serving(data) as node:
+        wire = node.connect()
+        wire.create()
+        wire.append(batch(value(7)))
+        assert "files: 1 copied" in backed_up(data, tmp_path / "backup")
+    with restored(tmp_path / "backup") as copy:
+        assert copy.connect().values() == [value(7)]
+
+
+def test_a_failed_backup_leaves_the_earlier_one_whole(source, data, tmp_path):
+    node, wire = source
+    backup = tmp_path / "backup"
+    backed_up(data, backup)
+    wire.append(batch(value(3)))
+    node.kill()
+    os.truncate(data / "bodies" / files(backup)[0], 3 * VALUE_BYTES)
+    failed = back_up(data, backup)
+    assert failed.returncode == 1 and "shorter than the database says" in failed.stderr
+    with restored(backup) as copy:
+        assert copy.connect().values() == [value(number) for number in range(3)]
+
+
+def test_a_backup_refuses_what_it_would_destroy_or_miss(source, data, tmp_path):
+    backup, used, other = tmp_path / "backup", tmp_path / "used", tmp_path / "other"
+    backed_up(data, backup)
+    with serving(shutil.copytree(backup, used)), serving(other):
+        pass
+    for refused, fault in [
+        (back_up(tmp_path / "none", tmp_path / "new"), "has no queen.db"),
+        (back_up(data, data), "which no backup has put there"),
+        (back_up(data, used), "which no backup has put there"),
+        (back_up(other, backup), "has a backup of another data directory"),
+        (back_up(data, tmp_path / "new", PG_HOST=str(tmp_path)), "pg_basebackup"),
+    ]:
+        assert refused.returncode == 2 and fault in refused.stderr, refused.stderr
+    assert not (tmp_path / "new").exists()
+    with open(backup / "queen.backup") as mark:
+        fcntl.flock(mark, fcntl.LOCK_EX)
+        assert "another backup is writing" in back_up(data, backup).stderr
