@@ -5,12 +5,11 @@
 //! so one deadline per shard for all of its connections costs less than one per connection.
 
 use std::{
-    rc::{Rc, Weak},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
-use crate::{local::Local, timers::TimerKey};
+use crate::backend::Timer;
 
 /// A point in time to wait for, alone or together with other things. It can be moved at any time.
 #[derive(Default)]
@@ -21,28 +20,18 @@ pub struct Deadline {
 
 /// A timer of the executor that will wake the task. Disarmed on drop.
 struct ArmedTimer {
-    local: Weak<Local>,
-    key: TimerKey,
+    _timer: Timer,
+    at: Instant,
     waker: Waker,
 }
 
 impl ArmedTimer {
     fn new(at: Instant, waker: &Waker) -> Self {
-        let local = Local::here();
-        let key = local.timers.borrow_mut().arm(at, waker.clone());
-        Self { local: Rc::downgrade(&local), key, waker: waker.clone() }
+        Self { _timer: Timer::new(at, waker), at, waker: waker.clone() }
     }
 
     fn is_for(&self, at: Instant, waker: &Waker) -> bool {
-        self.key.0 == at && self.waker.will_wake(waker)
-    }
-}
-
-impl Drop for ArmedTimer {
-    fn drop(&mut self) {
-        if let Some(local) = self.local.upgrade() {
-            local.timers.borrow_mut().disarm(self.key);
-        }
+        self.at == at && self.waker.will_wake(waker)
     }
 }
 

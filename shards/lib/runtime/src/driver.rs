@@ -1,4 +1,4 @@
-//! Which driver the executors of this process use, and why one got no ring.
+//! Which runtime and which driver the executors of this process use, and why one got no ring.
 
 use std::{fmt, fs, io, sync::OnceLock};
 
@@ -11,6 +11,41 @@ static CHOICE: OnceLock<DriverChoice> = OnceLock::new();
 
 /// Set by the first executor that falls back to epoll.
 static FALLBACK_CAUSE: OnceLock<NoRing> = OnceLock::new();
+
+/// What executors, timers and sockets are built on. [`RUNTIME`](crate::RUNTIME) is the one of this build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Runtime {
+    /// This crate's own.
+    Native,
+    /// glommio, with the feature of that name.
+    Glommio,
+}
+
+impl Runtime {
+    /// Whether it can run without io_uring.
+    #[must_use]
+    pub fn has_epoll(self) -> bool {
+        self == Self::Native
+    }
+
+    /// What follows a version or a driver to name the runtime: nothing for the default one.
+    #[must_use]
+    pub fn suffix(self) -> &'static str {
+        match self {
+            Self::Native => "",
+            Self::Glommio => " on glommio",
+        }
+    }
+}
+
+impl fmt::Display for Runtime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Native => "native",
+            Self::Glommio => "glommio",
+        })
+    }
+}
 
 /// What an executor waits for events with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +65,7 @@ impl fmt::Display for Driver {
 /// The driver that a user asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DriverChoice {
-    /// io_uring. From the first executor on that gets no ring, epoll.
+    /// io_uring. From the first executor on that gets no ring, epoll, if the runtime has it.
     #[default]
     Auto,
     /// This one, or no executor.
@@ -55,6 +90,16 @@ impl fmt::Display for DriverChoice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(Self::NAMES.iter().find(|(_, choice)| choice == self).expect("every choice has a name").0)
     }
+}
+
+/// When the kernel delivers completions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RingForm {
+    /// When the thread asks for them, if the kernel can do that: from Linux 6.1 on.
+    #[default]
+    Newest,
+    /// At once, which interrupts the thread. Available from Linux 5.13 on.
+    Interrupting,
 }
 
 /// Why no ring can be had, with the remedy.
@@ -125,9 +170,10 @@ pub fn fallback_cause() -> Option<&'static NoRing> {
     FALLBACK_CAUSE.get()
 }
 
-/// Switches this process to epoll because a ring was refused with `error`. Returns the error if io_uring was demanded.
+/// Switches this process to epoll because a ring was refused with `error`. Returns the error if io_uring was demanded,
+/// or the runtime has nothing else.
 pub(crate) fn fall_back(error: io::Error) -> io::Result<()> {
-    if CHOICE.get().is_some_and(|&choice| choice != DriverChoice::Auto) {
+    if !crate::RUNTIME.has_epoll() || CHOICE.get().is_some_and(|&choice| choice != DriverChoice::Auto) {
         return Err(error);
     }
     FALLBACK_CAUSE.get_or_init(|| NoRing::of(error));

@@ -12,7 +12,10 @@ use std::{
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-use crate::{driver::Driver, local::Local, ring::RingForm};
+use crate::{
+    backend,
+    driver::{Driver, RingForm},
+};
 
 /// Why an executor gave no result.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +40,7 @@ pub struct ExecutorOptions {
     pub spin: Duration,
     /// Its driver. `None` takes the one of the process, see [`choose_driver`](crate::choose_driver).
     pub driver: Option<Driver>,
-    /// The form of its ring, if it has one.
+    /// The form of its ring, if it has one. glommio ignores this and the next.
     pub ring: RingForm,
     /// Whether the kernel counts its sleep as waiting for a disk, as kernels before 6.15 always do. Some machines run
     /// an idle core at a higher clock then.
@@ -65,11 +68,10 @@ impl Executor {
     {
         let (start_sender, started) = mpsc::sync_channel(1);
         let body = move || {
-            let local = pin_to(options.cpu).and_then(|()| Local::install(&options)).map_err(ExecutorError::Start)?;
+            pin_to(options.cpu).map_err(ExecutorError::Start)?;
+            let executor = backend::Executor::new(&options).map_err(ExecutorError::Start)?;
             start_sender.send(()).expect("the spawner waits for this");
-            let output = local.run(async move { make_future().await }, options.spin).map_err(ExecutorError::Driver);
-            local.shut_down();
-            output
+            executor.run(async move { make_future().await }).map_err(ExecutorError::Driver)
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(body).map_err(ExecutorError::Start)?;
         let handle = JoinHandle(thread);
@@ -107,7 +109,7 @@ impl<T: Send + 'static> JoinHandle<T> {
 
 /// A task on the executor where it was spawned, and a future of its output. Dropping it cancels the task.
 #[must_use = "dropping a task cancels it: detach() lets it run"]
-pub struct Task<T>(async_task::Task<T>);
+pub struct Task<T>(backend::Task<T>);
 
 impl<T> Task<T> {
     /// Lets the task run to its end on its own.
@@ -136,5 +138,18 @@ impl<T> Future for Task<T> {
 ///
 /// When called outside an executor. The same goes for everything else in this crate that needs one.
 pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
-    Task(Local::here().spawn(future))
+    Task(backend::spawn(future))
+}
+
+/// Lets all other ready tasks run, and the executor check its sockets and timers once. Long computations have to call
+/// this now and then: nothing else interrupts a task, or tasks that keep waking each other.
+pub async fn yield_now() {
+    backend::yield_now().await;
+}
+
+/// Defers the current task to the end of this turn, when the other ready tasks have run. Returns false if there is
+/// nothing to wait for, because no other task is ready or the turn is at its end.
+#[must_use]
+pub fn defer_to_turn_end(cx: &Context<'_>) -> bool {
+    backend::defer_to_turn_end(cx)
 }

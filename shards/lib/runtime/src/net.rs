@@ -11,19 +11,16 @@ use std::{
 
 use rustix::{
     io::Errno,
-    net::{
-        AddressFamily, RecvFlags, SendAncillaryBuffer, SendFlags, SocketAddrUnix, SocketFlags, SocketType, ipproto,
-        sockopt,
-    },
+    net::{AddressFamily, SendFlags, SocketAddrUnix, SocketFlags, SocketType, ipproto, sockopt},
 };
 
-use crate::{local, source::Source};
+use crate::backend::{Source, Stream};
 
 /// Connections that may wait in the kernel to be accepted. The kernel limits this to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
 /// Writing to a peer that is gone is an error, not a signal.
-const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
+pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
 /// Accepts connections for one shard. Every shard has one on the same address; the kernel spreads new connections over
 /// them (`SO_REUSEPORT`).
@@ -127,12 +124,12 @@ pub(crate) fn plain_socket(address: SocketAddr) -> io::Result<OwnedFd> {
 ///
 /// Reads go straight into the caller's buffer. So a connection that waits for bytes holds no buffer, and a shard can
 /// read all of its connections into one scratch buffer.
-pub struct TcpStream(Source);
+pub struct TcpStream(Stream);
 
 impl TcpStream {
     fn new(socket: OwnedFd) -> io::Result<Self> {
         sockopt::set_tcp_nodelay(&socket, true)?;
-        Ok(Self(Source::new(socket)))
+        Ok(Self(Stream::new(socket)))
     }
 
     /// Connects to `address`, with nodelay set.
@@ -141,15 +138,8 @@ impl TcpStream {
     ///
     /// When `socket`, `connect` or `setsockopt` fails.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let socket = plain_socket(address)?;
-        match rustix::net::connect(&socket, &address) {
-            Ok(()) => return Self::new(socket),
-            Err(Errno::INPROGRESS) => {}
-            Err(error) => return Err(error.into()),
-        }
-        let stream = Self::new(socket)?;
-        std::future::poll_fn(|cx| stream.0.poll_writable(cx)).await;
-        sockopt::socket_error(stream.0.as_fd())??;
+        let stream = Self(Stream::connect(address).await?);
+        stream.set_nodelay(true)?;
         Ok(stream)
     }
 
@@ -159,7 +149,7 @@ impl TcpStream {
     ///
     /// When the executor takes no more descriptors.
     pub fn from_fd(fd: OwnedFd) -> io::Result<Self> {
-        Ok(Self(Source::new(fd)))
+        Ok(Self(Stream::new(fd)))
     }
 
     /// Releases the connection without closing it, for another executor.
@@ -175,21 +165,17 @@ impl TcpStream {
     ///
     /// When `recv` fails.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let wanted = buffer.len();
-        self.0.poll_read(cx, wanted, |fd| Ok(rustix::net::recv(fd, &mut *buffer, RecvFlags::DONTWAIT)?.0))
+        self.0.poll_read(cx, buffer)
     }
 
     /// Whether a read may find something, including the end of the stream. Checks what the kernel knows at this moment.
     #[must_use]
     pub fn may_read_now(&self) -> bool {
-        self.0.may_read() || {
-            local::poll_events_now();
-            self.0.may_read()
-        }
+        self.0.may_read_now()
     }
 
     /// Ready once the peer has closed its side or the connection has failed, even if there is something left to read.
-    /// Until then every event of the connection wakes the task.
+    /// Until then the task may be woken for nothing.
     pub fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.0.poll_ended(cx)
     }
@@ -197,10 +183,7 @@ impl TcpStream {
     /// Whether the peer has closed its side or the connection has failed, as far as the kernel knows at this moment.
     #[must_use]
     pub fn has_ended_now(&self) -> bool {
-        self.0.has_ended() || {
-            local::poll_events_now();
-            self.0.has_ended()
-        }
+        self.0.has_ended_now()
     }
 
     /// Writes as much of `bytes` as the socket takes. Pending when it takes nothing.
@@ -209,7 +192,7 @@ impl TcpStream {
     ///
     /// When `send` fails.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, |fd| rustix::net::send(fd, bytes, SEND))
+        self.0.poll_write(cx, bytes)
     }
 
     /// [`poll_write`](Self::poll_write) for several slices in one system call.
@@ -218,7 +201,7 @@ impl TcpStream {
     ///
     /// When `sendmsg` fails.
     pub fn poll_write_vectored(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, |fd| rustix::net::sendmsg(fd, slices, &mut SendAncillaryBuffer::default(), SEND))
+        self.0.poll_write_vectored(cx, slices)
     }
 
     /// Sets whether small writes are sent at once.
@@ -317,7 +300,7 @@ impl AsFd for TcpStream {
 }
 
 /// A connection to a unix-domain socket. Closed on drop.
-pub struct UnixStream(Source);
+pub struct UnixStream(Stream);
 
 impl UnixStream {
     /// Connects to the socket at `path`.
@@ -329,7 +312,7 @@ impl UnixStream {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
         rustix::net::connect(&socket, &SocketAddrUnix::new(path)?)?;
-        Ok(Self(Source::new(socket)))
+        Ok(Self(Stream::new(socket)))
     }
 
     /// Like [`TcpStream::poll_read`].
@@ -338,8 +321,7 @@ impl UnixStream {
     ///
     /// When `recv` fails.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let wanted = buffer.len();
-        self.0.poll_read(cx, wanted, |fd| Ok(rustix::net::recv(fd, &mut *buffer, RecvFlags::DONTWAIT)?.0))
+        self.0.poll_read(cx, buffer)
     }
 
     /// Like [`TcpStream::poll_write`].
@@ -348,7 +330,7 @@ impl UnixStream {
     ///
     /// When `send` fails.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, |fd| rustix::net::send(fd, bytes, SEND))
+        self.0.poll_write(cx, bytes)
     }
 }
 

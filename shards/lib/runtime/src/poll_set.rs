@@ -22,7 +22,7 @@ use rustix::{
     time::Timespec,
 };
 
-use crate::source::Source;
+use crate::backend::Source;
 
 /// The maximum number of members that one call reports.
 const EVENTS_MAX: usize = 512;

@@ -16,7 +16,7 @@ use rustix::time::{
     timerfd_settime,
 };
 
-use crate::source::Source;
+use crate::backend::Source;
 
 const NS_PER_S: u64 = 1_000_000_000;
 

@@ -12,10 +12,11 @@ use std::{collections::VecDeque, io, task::Waker};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 use rustix::io::Errno;
 
-use crate::{
+use super::{
     poller::Sleep,
     watches::{EVENTS, NO_WATCH, Watch, Watches},
 };
+use crate::driver::RingForm;
 
 /// Requests that fit into the ring before they have to be submitted.
 const SUBMISSIONS_MAX: u32 = 256;
@@ -26,16 +27,6 @@ const COMPLETIONS_MAX: u32 = 4_096;
 /// The maximum amount of memory that the kernel counts as locked for a ring, in bytes: an entry of 64 and an index of 4
 /// for each submission, 16 for each completion, and two pages that are partly filled.
 pub const RING_LOCKED_BYTES: u64 = SUBMISSIONS_MAX as u64 * (64 + 4) + COMPLETIONS_MAX as u64 * 16 + 2 * 4096;
-
-/// When the kernel delivers completions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RingForm {
-    /// When the thread asks for them, if the kernel can do that: from Linux 6.1 on.
-    #[default]
-    Newest,
-    /// At once, which interrupts the thread. Available from Linux 5.13 on.
-    Interrupting,
-}
 
 /// The form that rings have on this kernel.
 ///

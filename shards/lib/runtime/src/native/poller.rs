@@ -7,12 +7,14 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    driver::{self, Driver},
+use super::{
     epoll::Epoll,
-    executor::ExecutorOptions,
     ring::Ring,
     watches::{Watch, Watches},
+};
+use crate::{
+    driver::{self, Driver},
+    executor::ExecutorOptions,
 };
 
 /// How long a turn may sleep.

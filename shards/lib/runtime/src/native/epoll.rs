@@ -18,7 +18,7 @@ use rustix::{
     time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
 };
 
-use crate::{
+use super::{
     poller::Sleep,
     watches::{EVENTS, NO_WATCH, Watch, Watches},
 };

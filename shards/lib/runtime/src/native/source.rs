@@ -9,7 +9,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use crate::{local::Local, watches::Watch};
+use super::{local::Local, watches::Watch};
 
 /// A descriptor that is polled for as long as this exists. Closed on drop.
 pub(crate) struct Source {

@@ -2,9 +2,35 @@
 
 use std::{
     collections::BTreeMap,
+    rc::{Rc, Weak},
     task::Waker,
     time::{Duration, Instant},
 };
+
+use super::local::Local;
+
+/// A timer of this thread's executor. Disarmed on drop.
+pub(crate) struct Timer {
+    local: Weak<Local>,
+    key: TimerKey,
+}
+
+impl Timer {
+    /// Arms a timer that wakes `waker` once `at` has come.
+    pub(crate) fn new(at: Instant, waker: &Waker) -> Self {
+        let local = Local::here();
+        let key = local.timers.borrow_mut().arm(at, waker.clone());
+        Self { local: Rc::downgrade(&local), key }
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        if let Some(local) = self.local.upgrade() {
+            local.timers.borrow_mut().disarm(self.key);
+        }
+    }
+}
 
 /// Identifies an armed timer: its time, and a number that tells it from others of the same time.
 pub(crate) type TimerKey = (Instant, u64);

@@ -21,12 +21,12 @@ use async_task::Runnable;
 use rustix::event::{EventfdFlags, eventfd};
 use slab::Slab;
 
-use crate::{
-    executor::ExecutorOptions,
+use super::{
     poller::{Poller, Sleep},
     timers::Timers,
     watches::Watch,
 };
+use crate::executor::ExecutorOptions;
 
 thread_local! {
     /// This thread's executor.
@@ -278,9 +278,8 @@ impl Drop for Registration {
     }
 }
 
-/// Lets all other ready tasks run, and the executor check its sockets and timers once. Long computations have to call
-/// this now and then: nothing else interrupts a task, or tasks that keep waking each other.
-pub async fn yield_now() {
+/// See [`crate::yield_now`].
+pub(crate) async fn yield_now() {
     let mut yielded = false;
     std::future::poll_fn(|cx: &mut Context<'_>| {
         if std::mem::replace(&mut yielded, true) {
@@ -292,10 +291,8 @@ pub async fn yield_now() {
     .await;
 }
 
-/// Defers the current task to the end of this turn, when the other ready tasks have run. Returns false if there is
-/// nothing to wait for, because no other task is ready or the turn is at its end.
-#[must_use]
-pub fn defer_to_turn_end(cx: &Context<'_>) -> bool {
+/// See [`crate::defer_to_turn_end`].
+pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {
     Local::with(|local| local.defer(cx.waker())).unwrap_or(false)
 }
 

@@ -1,0 +1,28 @@
+//! The runtime on glommio: its executor, its reactor with three rings, its timers, its streams, and its way to wake a
+//! task from another thread. What is added here are the promises of this crate that glommio does not make.
+//!
+//! ```text
+//! executor   glommio's executor, set up for the broker
+//! tasks      glommio's tasks: none keeps the reactor waiting, and none outlives its executor
+//! timer      glommio's timers
+//! stream     glommio's streams
+//! source     any other descriptor that a task waits to read
+//! ```
+
+mod executor;
+mod source;
+mod stream;
+mod tasks;
+mod timer;
+
+pub(crate) use executor::Executor;
+pub use executor::{RING_LOCKED_BYTES, ring_form};
+pub(crate) use source::Source;
+pub(crate) use stream::Stream;
+pub(crate) use tasks::{Task, defer_to_turn_end, spawn, yield_now};
+pub(crate) use timer::Timer;
+
+use crate::driver::Runtime;
+
+/// The runtime of this build.
+pub const RUNTIME: Runtime = Runtime::Glommio;

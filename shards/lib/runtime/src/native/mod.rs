@@ -1,0 +1,59 @@
+//! The runtime of our own, and the default. Each executor has an io_uring, or an epoll instance where io_uring is
+//! forbidden.
+//!
+//! ```text
+//! local      one thread's executor: ready tasks, its turns, wakes from other threads
+//! poller     watches descriptors, and lets the thread sleep: by ring or by epoll, as the driver says
+//! watches    which descriptors are ready, and who waits for them
+//! timers     the armed timers, by time
+//! source     a polled descriptor
+//! stream     a connected socket
+//! ```
+
+mod epoll;
+mod local;
+mod poller;
+mod ring;
+mod source;
+mod stream;
+mod timers;
+mod watches;
+
+use std::{io, rc::Rc, time::Duration};
+
+pub(crate) use async_task::Task;
+use local::Local;
+pub(crate) use local::{defer_to_turn_end, yield_now};
+pub use ring::{RING_LOCKED_BYTES, ring_form};
+pub(crate) use source::Source;
+pub(crate) use stream::Stream;
+pub(crate) use timers::Timer;
+
+use crate::{driver::Runtime, executor::ExecutorOptions};
+
+/// The runtime of this build.
+pub const RUNTIME: Runtime = Runtime::Native;
+
+/// This thread's executor, before it runs.
+pub(crate) struct Executor {
+    local: Rc<Local>,
+    spin: Duration,
+}
+
+impl Executor {
+    pub(crate) fn new(options: &ExecutorOptions) -> io::Result<Self> {
+        Ok(Self { local: Local::install(options)?, spin: options.spin })
+    }
+
+    /// Runs `future` until it ends, and then cancels the tasks that are left.
+    pub(crate) fn run<T: 'static>(self, future: impl Future<Output = T> + 'static) -> io::Result<T> {
+        let output = self.local.run(future, self.spin);
+        self.local.shut_down();
+        output
+    }
+}
+
+/// See [`crate::spawn_local`].
+pub(crate) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    Local::here().spawn(future)
+}
