@@ -46,7 +46,7 @@ impl DataDir {
     /// See [`DataDirError`].
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let unusable = |source| DataDirError::Unusable { path: path.to_owned(), source };
-        fs::create_dir_all(path).map_err(unusable)?;
+        create_durably(path).map_err(unusable)?;
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
@@ -70,6 +70,20 @@ impl DataDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Creates a directory and its parents, and syncs their names. Otherwise a power failure could take a new one away, with
+/// all that is in it.
+fn create_durably(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    // A process that was killed may have created the last one, and not synced it.
+    let unsynced = path.ancestors().take_while(|directory| !directory.exists()).count().max(1);
+    fs::create_dir_all(&path)?;
+    for parent in path.ancestors().skip(1).take(unsynced) {
+        // This user may not be allowed to read it, and some file systems cannot sync a directory.
+        let _best_effort = File::open(parent).and_then(|parent| parent.sync_all());
+    }
+    Ok(())
 }
 
 /// Writes this process's id to the lock file.
