@@ -207,6 +207,7 @@ pub fn log_start(settings: &mut Settings) {
         version = env!("CARGO_PKG_VERSION"),
         commit = option_env!("QUEEN_COMMIT"),
         pid = std::process::id(),
+        runtime = %queen_runtime::RUNTIME,
         "{} starts",
         settings.program
     );

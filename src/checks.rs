@@ -4,7 +4,7 @@
 
 use std::io;
 
-use queen_runtime::{Driver, DriverChoice, NoRing, RING_LOCKED_BYTES};
+use queen_runtime::{Driver, DriverChoice, NoRing, RING_LOCKED_BYTES, RUNTIME};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors that are not available for connections: the log, the store's files, peers, a margin for `accept`.
@@ -19,6 +19,14 @@ pub enum CheckError {
     /// io_uring is demanded, and cannot be had.
     #[error("QUEEN_IO=io_uring, but {0}; or set QUEEN_IO=auto, which falls back to epoll")]
     NoRing(NoRing),
+    /// The runtime of this build needs io_uring, and it cannot be had.
+    #[error("this build runs on {RUNTIME}, which needs io_uring, but {0}; or use the default build, which has epoll")]
+    RuntimeNeedsRing(NoRing),
+    /// epoll is demanded of a runtime that does not have it.
+    #[error(
+        "QUEEN_IO=epoll, but this build runs on {RUNTIME}, which needs io_uring: unset it, or use the default build"
+    )]
+    NoEpoll,
     /// Too little memory may be locked for the rings of all executors.
     #[error(
         "{limit_kib} KiB of locked memory is too little for io_uring: {executors} executors need {needed_kib} KiB, besides what other processes of this user have locked: run `ulimit -l {raised_kib}` as root (LimitMEMLOCK={raised_kib}K in a systemd unit, `docker run --ulimit memlock={raised_bytes}`)",
@@ -65,15 +73,18 @@ pub fn raise_open_files() -> u64 {
 /// Checks that executors can start on this machine with the chosen driver.
 ///
 /// # Errors
-/// [`CheckError::NoRing`].
+/// When the driver cannot be had, or the runtime does not have it.
 pub fn driver(choice: DriverChoice) -> Result<(), CheckError> {
-    if choice != DriverChoice::Only(Driver::IoUring) {
-        return Ok(());
-    }
+    let no_ring = match (choice, RUNTIME.has_epoll()) {
+        (DriverChoice::Only(Driver::IoUring), true) => CheckError::NoRing,
+        (_, true) => return Ok(()),
+        (DriverChoice::Only(Driver::Epoll), false) => return Err(CheckError::NoEpoll),
+        (_, false) => CheckError::RuntimeNeedsRing,
+    };
     match queen_runtime::ring_form().map_err(NoRing::of) {
         // Executors will not start either. By then it is known how much memory they need.
         Ok(_) | Err(NoRing::LockedMemory) => Ok(()),
-        Err(cause) => Err(CheckError::NoRing(cause)),
+        Err(cause) => Err(no_ring(cause)),
     }
 }
 
@@ -82,11 +93,12 @@ pub fn driver(choice: DriverChoice) -> Result<(), CheckError> {
 #[must_use]
 pub fn locked_memory(error: &io::Error, executors: usize) -> Option<CheckError> {
     let limit_bytes = getrlimit(Resource::Memlock).current?;
-    (error.kind() == io::ErrorKind::OutOfMemory).then(|| too_little_locked(limit_bytes / 1024, executors))
+    (error.kind() == io::ErrorKind::OutOfMemory)
+        .then(|| too_little_locked(limit_bytes / 1024, executors, RING_LOCKED_BYTES))
 }
 
-fn too_little_locked(limit_kib: u64, executors: usize) -> CheckError {
-    let needed_kib = (RING_LOCKED_BYTES * executors as u64).div_ceil(1024);
+fn too_little_locked(limit_kib: u64, executors: usize, bytes_each: u64) -> CheckError {
+    let needed_kib = (bytes_each * executors as u64).div_ceil(1024);
     // If the limit is enough for this process, others have used it up.
     let raised_kib = if limit_kib < needed_kib { needed_kib } else { limit_kib + needed_kib };
     CheckError::LockedMemory { limit_kib, executors, needed_kib, raised_kib }
@@ -124,13 +136,13 @@ mod tests {
     /// A limit of 64 KiB of locked memory used to be reported as "Cannot allocate memory".
     #[test]
     fn too_little_locked_memory_names_the_limit_and_what_is_needed() {
-        let text = too_little_locked(64, 3).to_string();
+        let text = too_little_locked(64, 3, 89 * 1024).to_string();
         for part in
             ["64 KiB of locked memory", "need 267 KiB", "`ulimit -l 267`", "LimitMEMLOCK=267K", "memlock=273408`"]
         {
             assert!(text.contains(part), "{part} is missing in: {text}");
         }
-        let text = too_little_locked(8192, 3).to_string();
+        let text = too_little_locked(8192, 3, 89 * 1024).to_string();
         assert!(text.contains("`ulimit -l 8459`"), "others have locked the rest: {text}");
     }
 

@@ -146,7 +146,7 @@ pub fn parse_for_facade(arguments: Vec<OsString>) -> Result<Command, UsageError>
 #[must_use]
 pub fn version(program: Program) -> String {
     let commit = option_env!("QUEEN_COMMIT").map(|commit| format!(" ({commit})")).unwrap_or_default();
-    format!("{program} {}{commit}\n", env!("CARGO_PKG_VERSION"))
+    format!("{program} {}{commit}{}\n", env!("CARGO_PKG_VERSION"), queen_runtime::RUNTIME.suffix())
 }
 
 /// What `--help` prints.

@@ -54,6 +54,6 @@ pub(super) fn log_driver() {
         (None, Driver::IoUring) if rt::ring_form().is_ok_and(|form| form == RingForm::Interrupting) => tracing::warn!(
             "io_uring: this kernel is older than Linux 6.1; completions interrupt the shards and cost more CPU"
         ),
-        (None, driver) => tracing::info!("io: using {driver}"),
+        (None, driver) => tracing::info!("io: using {driver}{}", rt::RUNTIME.suffix()),
     }
 }

@@ -51,7 +51,8 @@ fn version_prints_the_version_and_in_a_checkout_the_commit() {
     let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists();
     assert!(option_env!("QUEEN_COMMIT").is_some() || !is_checkout, "the build knows no commit");
     let commit = option_env!("QUEEN_COMMIT").map(|commit| format!(" ({commit})")).unwrap_or_default();
-    assert_eq!(text(&output.stdout), format!("queen {}{commit}\n", env!("CARGO_PKG_VERSION")));
+    let runtime = queen_runtime::RUNTIME.suffix();
+    assert_eq!(text(&output.stdout), format!("queen {}{commit}{runtime}\n", env!("CARGO_PKG_VERSION")));
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! The broker where io_uring is forbidden: `QUEEN_IO`, and the fallback to epoll.
+//! The broker where io_uring is forbidden: `QUEEN_IO`, the fallback to epoll, and a runtime without it.
 
 use std::process::{Command, Stdio};
 
+use queen_runtime::RUNTIME;
 use queen_testing::Broker;
 use serde_json::Value;
 
@@ -55,15 +56,40 @@ fn without_a_filter_the_broker_takes_io_uring_if_this_machine_has_it() {
     assert_eq!(warnings.is_empty(), has_ring, "{warnings:?}");
 }
 
+/// Expects that the broker does not start, and returns its log.
+fn refused(mut command: Command, io: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    command.env_clear().envs([PATH, ("PORT", "0"), ("QUEEN_IO", io)]);
+    let output = command.env("QUEEN_DATA_DIR", directory.path()).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
 #[test]
 fn a_broker_that_is_set_to_io_uring_does_not_start_without_it() {
+    let remedy = if RUNTIME.has_epoll() { "QUEEN_IO=auto" } else { "the default build" };
     for how in [&[][..], &["--only", "enter"]] {
-        let directory = tempfile::tempdir().unwrap();
-        let mut command = filtered(how);
-        command.env_clear().envs([PATH, ("PORT", "0"), ("QUEEN_IO", "io_uring")]);
-        let output = command.env("QUEEN_DATA_DIR", directory.path()).output().unwrap();
-        assert_eq!(output.status.code(), Some(1));
-        let log = String::from_utf8_lossy(&output.stderr);
-        assert!(log.contains("io_uring_") && log.contains("QUEEN_IO=auto"), "{log}");
+        let log = refused(filtered(how), "io_uring");
+        assert!(log.contains("io_uring_") && log.contains(remedy), "{log}");
+    }
+}
+
+#[test]
+fn the_log_and_the_status_name_the_runtime() {
+    let broker = super::common::Broker::start(&[]);
+    assert_eq!(broker.connect().get("/status").json()["runtime"], RUNTIME.to_string());
+    broker.wait_for_log(&format!("runtime={RUNTIME}"));
+}
+
+#[test]
+#[ignore = "for the build on glommio: ./test --full glommio"]
+fn on_glommio_the_broker_does_not_start_without_io_uring_and_says_why() {
+    for (how, io, cause) in [
+        (&[][..], "auto", "io_uring_"),
+        (&["--answer", "ENOSYS"], "auto", "io_uring_"),
+        (&["--answer", "KILL"], "epoll", "QUEEN_IO=epoll"),
+    ] {
+        let log = refused(filtered(how), io);
+        assert!(log.contains("runs on glommio") && log.contains(cause) && log.contains("the default build"), "{log}");
     }
 }

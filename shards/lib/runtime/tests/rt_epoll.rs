@@ -1,5 +1,8 @@
 //! The runtime on epoll.
 
+// glommio has no driver for epoll.
+#![cfg(not(feature = "glommio"))]
+
 use queen_runtime::{Driver, ExecutorOptions, RingForm};
 
 #[path = "rt/cases.rs"]

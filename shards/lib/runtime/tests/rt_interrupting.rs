@@ -1,5 +1,8 @@
 //! The runtime on the ring of older kernels.
 
+// glommio has only one form of the ring.
+#![cfg(not(feature = "glommio"))]
+
 use queen_runtime::{ExecutorOptions, RingForm};
 
 #[path = "rt/cases.rs"]

@@ -21,6 +21,7 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report, transac
         member(body, "engine").plain(ENGINE);
         member(body, "version").text(node.version);
         member(body, "io").plain(queen_runtime::driver().to_string());
+        member(body, "runtime").plain(queen_runtime::RUNTIME.to_string());
         member(body, "bootEpoch").plain(format!("{:016x}", node.boot_epoch));
         member(body, "uptimeSeconds").number(node.boot.elapsed().as_secs());
         member(body, "connections").number(sum(|shard| shard.connections));

@@ -1,4 +1,4 @@
-//! glommio's executor, set up for the broker.
+//! glommio's executor, set up for the broker. It looks for work before it sleeps only if it is pinned.
 
 use std::{io, panic, time::Duration};
 
@@ -7,6 +7,7 @@ use io_uring::IoUring;
 use rustix::{
     io::Errno,
     process::{Resource, getrlimit},
+    thread,
 };
 
 use super::tasks;
@@ -59,7 +60,12 @@ impl Executor {
             .ring_depth(RING_DEPTH)
             // The buffer is for files, which the broker does not open through glommio. The default would lock 10 MiB.
             .io_memory(0);
-        Ok(Self(builder.make()?))
+        // glommio starts a thread for calls that block, which would have this thread's name.
+        let name = thread::name()?;
+        thread::set_name(c"glommio-blocks")?;
+        let made = builder.make();
+        thread::set_name(&name)?;
+        Ok(Self(made?))
     }
 
     /// Runs `future` until it ends, and then cancels the tasks that are left.

@@ -1,4 +1,4 @@
-//! Tests of the runtime. Compiled once for each form of the ring, and once for epoll.
+//! Tests of the runtime. Compiled once for each form of the ring, once for epoll, and once for glommio.
 
 use std::{
     cell::Cell,
@@ -11,11 +11,14 @@ use std::{
 };
 
 use queen_runtime::{
-    Deadline, Executor, ExecutorError, ExecutorOptions, Notify, TcpListener, TcpStream, reserve_port, sleep,
-    spawn_local, yield_now,
+    Deadline, Executor, ExecutorError, ExecutorOptions, Notify, TcpListener, TcpStream, defer_to_turn_end,
+    reserve_port, sleep, spawn_local, timeout, yield_now,
 };
 
 use super::OPTIONS;
+
+/// How long a test waits for what has to happen.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn run<F: Future<Output = T> + 'static, T: Send + 'static>(body: impl FnOnce() -> F + Send + 'static) -> T {
     Executor::spawn("test", OPTIONS, body).unwrap().join().unwrap()
@@ -350,5 +353,99 @@ fn a_port_that_only_listeners_use_cannot_be_reserved() {
         let address = listener.local_addr().unwrap();
         assert_eq!(reserve_port(address).map(|_| ()).unwrap_err().kind(), ErrorKind::AddrInUse);
         drop(listener);
+    });
+}
+
+#[test]
+fn a_task_that_keeps_waking_itself_lets_timers_be_served() {
+    run(|| async {
+        let _busy = spawn_local(poll_fn(|cx| {
+            cx.waker().wake_by_ref();
+            Poll::<()>::Pending
+        }));
+        sleep(Duration::from_millis(1)).await;
+    });
+}
+
+#[test]
+fn a_deferred_task_runs_after_those_that_were_ready_and_is_not_deferred_again() {
+    run(|| async {
+        let has_run = Rc::new(Cell::new(false));
+        let other = Rc::clone(&has_run);
+        spawn_local(async move { other.set(true) }).detach();
+        let mut polls = 0;
+        poll_fn(|cx| {
+            polls += 1;
+            if defer_to_turn_end(cx) { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+        assert_eq!((polls, has_run.get()), (2, true));
+    });
+}
+
+/// Both ends of a new connection.
+async fn connect(listener: &TcpListener) -> (TcpStream, TcpStream) {
+    let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    (client, listener.accept().await.unwrap())
+}
+
+#[test]
+fn a_connection_to_a_port_without_a_listener_is_refused() {
+    run(|| async {
+        let reserved = reserve_port(loopback()).unwrap();
+        let error = TcpStream::connect(reserved.address()).await.map(drop).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+    });
+}
+
+#[test]
+fn a_connection_that_arrives_while_an_accept_is_cancelled_is_still_there() {
+    run(|| async {
+        let listener = TcpListener::bind(loopback()).unwrap();
+        assert!(timeout(Duration::from_millis(1), listener.accept()).await.is_none());
+        let _client = StdStream::connect(listener.local_addr().unwrap()).unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        while listener.accept_now().unwrap().is_none() {
+            assert!(Instant::now() < deadline, "the connection is lost");
+            yield_now().await;
+        }
+    });
+}
+
+#[test]
+fn the_end_of_a_peer_is_noticed_behind_unread_bytes() {
+    run(|| async {
+        let (mut client, mut server) = connect(&TcpListener::bind(loopback()).unwrap()).await;
+        assert!(!server.may_read_now());
+        assert_eq!(poll_fn(|cx| client.poll_write(cx, b"ab")).await.unwrap(), 2);
+        assert_eq!(read(&mut server, &mut [0]).await.unwrap(), 1);
+        assert!(server.may_read_now() && !server.has_ended_now());
+        spawn_local(async move { drop(client) }).detach();
+        poll_fn(|cx| server.poll_ended(cx)).await;
+        assert!(server.has_ended_now());
+    });
+}
+
+#[test]
+fn a_write_of_several_slices_waits_for_room() {
+    run(|| async {
+        let (mut client, mut server) = connect(&TcpListener::bind(loopback()).unwrap()).await;
+        let bytes = vec![7; 64 * 1024];
+        let slices = [IoSlice::new(&[]), IoSlice::new(&bytes), IoSlice::new(&bytes)];
+        let mut sent = 0;
+        while let Poll::Ready(n) = poll_fn(|cx| Poll::Ready(client.poll_write_vectored(cx, &slices))).await {
+            sent += n.unwrap();
+        }
+        let received = spawn_local(async move {
+            let (mut buffer, mut received) = (vec![0; 64 * 1024], 0);
+            while let n @ 1.. = read(&mut server, &mut buffer).await.unwrap() {
+                received += n;
+            }
+            received
+        });
+        let last = poll_fn(|cx| client.poll_write_vectored(cx, &slices)).await.unwrap();
+        drop(client);
+        assert!(last > 0);
+        assert_eq!(received.await, sent + last);
     });
 }
