@@ -195,6 +195,15 @@ fn any_output_of_a_child_gives_short_and_plain_lines() {
 }
 
 #[test]
+fn references_to_bodies_keep_their_meaning_when_they_are_stored_again() {
+    run(
+        queen_fuzz::reference,
+        &[b"\x02\x02\xac\x02\x80\x20checksum", b"\x01\x02\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01checksum"],
+        &[b"\0", b"\x80", b"\xff\xff\xff\xff"],
+    );
+}
+
+#[test]
 fn counts_of_expired_leases_keep_their_meaning_when_they_are_stored_again() {
     run(
         queen_fuzz::expiries,
