@@ -1,4 +1,4 @@
-//! Topic configs: the names that Apache Kafka 4.1 knows, their valid values, and what they mean for a queue.
+//! Topic configs: the names that Apache Kafka 4.1 knows and `write.caching`, their valid values, and what they mean for a queue.
 //!
 //! All of them are accepted and kept, because applications declare their topics with them. Only some have an effect.
 
@@ -174,6 +174,13 @@ const RETENTION_MS: Definition = Definition::enforced(
     "-1",
     "How long records are kept after they were stored, rounded up to seconds. -1 keeps them for ever.",
 );
+/// Redpanda's name. Apache Kafka has no such config, because it always works this way.
+const WRITE_CACHING: Definition = Definition::enforced(
+    options::WRITE_CACHING,
+    Kind::Boolean,
+    "false",
+    "Whether records are acknowledged before the disk has them. A power failure or a crash of the database then loses the newest.",
+);
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -211,6 +218,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("segment.jitter.ms", Kind::Long(0)),
     Definition::kept("segment.ms", Kind::Long(1)),
     Definition::kept("unclean.leader.election.enable", Kind::Boolean).or("false"),
+    WRITE_CACHING,
 ];
 
 fn invalid(message: impl std::fmt::Display) -> KafkaError {
@@ -231,7 +239,9 @@ pub fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<(),
             kind.expected()
         )));
     }
-    configs.insert(name.to_owned(), value.to_owned());
+    // The log and the stores compare it with `true`.
+    let value = if name == WRITE_CACHING.name { value.to_ascii_lowercase() } else { value.to_owned() };
+    configs.insert(name.to_owned(), value);
     Ok(())
 }
 

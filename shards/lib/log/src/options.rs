@@ -13,6 +13,8 @@ pub const LEASE_IMPLICIT_S: i64 = 60;
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
 /// The topic config for [`QueueOptions::retention_bytes`].
 pub const RETENTION_BYTES: &str = "retention.bytes";
+/// The topic config for [`QueueOptions::write_caching`]. It is the only place of that option, and older brokers keep it.
+pub const WRITE_CACHING: &str = "write.caching";
 
 /// A queue's options, in the units of the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +78,9 @@ pub struct TopicOptions {
     pub indexing: Option<Indexing>,
     /// Whether HTTP's consumers get the values of Kafka's records instead of envelopes.
     pub plain_payloads: bool,
+    /// Whether [`WRITE_CACHING`] was on, and has been turned off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub had_write_caching: bool,
     /// Whether an earlier release has created or configured the queue. Kafka's clients may then know it with a width that
     /// was not stored.
     #[serde(skip)]
@@ -189,6 +194,18 @@ impl QueueOptions {
         self.topic.configs.get(RETENTION_BYTES).filter(|_| self.retention_bytes == 0)?.parse().ok()
     }
 
+    /// Whether its messages and cursors may be acknowledged before the disk has them.
+    #[must_use]
+    pub fn write_caching(&self) -> bool {
+        self.topic.configs.get(WRITE_CACHING).is_some_and(|value| value == "true")
+    }
+
+    /// Whether it has write caching, or ever had. A partition may not have been used since a restart lost such writes.
+    #[must_use]
+    pub fn may_have_cached_writes(&self) -> bool {
+        self.topic.had_write_caching || self.write_caching()
+    }
+
     /// Whether messages that exceed the retry limit are kept as dead letters.
     #[must_use]
     pub fn keeps_dead_letters(&self) -> bool {
@@ -295,10 +312,12 @@ impl OptionsPatch {
     #[must_use]
     pub fn apply(self, options: &QueueOptions, namespace: &str, task: &str) -> (QueueOptions, String, String) {
         let (default, had_size_limit) = (QueueOptions::default(), options.retention_bytes > 0);
+        let may_have_cached_writes = options.may_have_cached_writes();
         let (mut options, mut namespace, mut task) = if self.replace {
             // Kafka's clients rely on the other options of a topic, which older clients of HTTP do not know.
-            let topic = Arc::new(TopicOptions { plain_payloads: false, ..(*options.topic).clone() });
-            (QueueOptions { topic, ..default.clone() }, String::new(), String::new())
+            let mut topic = TopicOptions { plain_payloads: false, ..(*options.topic).clone() };
+            topic.configs.remove(WRITE_CACHING);
+            (QueueOptions { topic: Arc::new(topic), ..default.clone() }, String::new(), String::new())
         } else {
             (options.clone(), namespace.to_owned(), task.to_owned())
         };
@@ -330,6 +349,7 @@ impl OptionsPatch {
         self.retention_sink_hold.apply(&mut options.retention_sink_hold, default.retention_sink_hold);
         self.retention_sink_hold_max_s.apply(&mut options.retention_sink_hold_max_s, default.retention_sink_hold_max_s);
         self.topic.apply(Arc::make_mut(&mut options.topic));
+        Arc::make_mut(&mut options.topic).had_write_caching = may_have_cached_writes && !options.write_caching();
         (options, namespace, task)
     }
 }
@@ -349,6 +369,22 @@ mod tests {
     fn a_name_without_dots_is_its_own_namespace() {
         assert_eq!(namespace_and_task("a.b.c"), ("a", "b"));
         assert_eq!(namespace_and_task("orders"), ("orders", ""));
+    }
+
+    #[test]
+    fn a_queue_remembers_that_it_had_write_caching() {
+        let set = |value: Option<&str>| {
+            let configs = vec![(WRITE_CACHING.to_owned(), value.map(str::to_owned))];
+            OptionsPatch::from(TopicPatch { configs, ..TopicPatch::default() })
+        };
+        let on = set(Some("true")).apply(&QueueOptions::default(), "", "").0;
+        assert!(on.write_caching() && !QueueOptions::default().may_have_cached_writes());
+        let replace = OptionsPatch { replace: true, ..OptionsPatch::default() };
+        for turn_off in [set(Some("false")), set(None), replace.clone()] {
+            let off = turn_off.apply(&on, "", "").0;
+            let later = replace.clone().apply(&off, "", "").0;
+            assert!(!off.write_caching() && off.may_have_cached_writes() && later.may_have_cached_writes());
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use queen_log::{
     id::PartitionId,
     kafka::transactions::AbortedRange,
-    store::{ABORTED_PER_PAGE, Append, Loaded},
+    store::{ABORTED_PER_PAGE, Append, Batch, Loaded},
 };
 use tokio_postgres::{
     Row,
@@ -14,6 +14,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    caching,
     columns::Columns,
     lookup::segment_at,
     session::{QueryError, Session, Sql},
@@ -64,14 +65,16 @@ pub(super) fn columns<'a>(appends: impl Iterator<Item = &'a Append> + Clone) -> 
     Some(columns)
 }
 
-/// Runs a statement that inserts these segments, and stores their ranges in the same commit. Returns the statement's rows.
+/// Runs a statement that writes a batch, and stores their ranges in the same commit. Returns the statement's rows.
 pub(super) async fn commit_with(
     session: &Session,
     sql: &Sql,
     parameters: &[&(dyn ToSql + Sync)],
-    appends: &[Append],
+    batch: &Batch,
 ) -> Result<Vec<Row>, QueryError> {
-    let Some(ranges) = columns(appends.iter()) else { return session.query(sql, parameters).await };
+    let Some(ranges) = columns(batch.appends.iter()) else {
+        return caching::commit(session, sql, parameters, batch).await;
+    };
     Ok(session.transaction(&[(sql, parameters), (&STORE, &ranges.after(&[]))]).await?.swap_remove(0))
 }
 

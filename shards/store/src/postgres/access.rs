@@ -7,6 +7,7 @@
 
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
+use queen_log::kafka::epochs::Restart;
 use queen_runtime::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_rustls::rustls::ClientConfig;
@@ -16,6 +17,7 @@ use super::{
     dial::{Address, ConnectError, Dialled, Login},
     faults::Faults,
     primary::{Identity, Primary},
+    restarts,
     search::{self, Wanted},
     session::Session,
     settings::{self, FoundSettings, MARK, RESTORED, STARTED_US},
@@ -64,6 +66,7 @@ pub(super) struct Candidate {
     pub(super) session: Rc<Session>,
     pub(super) address: Address,
     pub(super) identity: Identity,
+    pub(super) restart: Restart,
 }
 
 /// What a new connection reads first.
@@ -134,10 +137,11 @@ impl Access {
         }
         let begin = (!is_own).then(|| found.for_transactions(options));
         let prepares = self.config.named_statements.unwrap_or(is_own);
-        let session = Rc::new(Session::new(client, cut, Rc::clone(&self.faults), prepares, begin));
+        let mut session = Session::new(client, cut, Rc::clone(&self.faults), prepares, begin);
         let identity = self.primary.identify(&session, found.started_us).await?;
+        let restart = restarts::check(&mut session).await?;
         task.detach();
-        Ok(Candidate { session, address, identity })
+        Ok(Candidate { session: Rc::new(session), address, identity, restart })
     }
 
     /// Logs in with as many startup options as the other side takes.

@@ -1,6 +1,6 @@
 //! Stores the [leader epochs](queen_log::kafka::epochs) of partitions that have lost messages, and lists them.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use queen_log::{
     id::{PartitionId, QueueId},
@@ -24,10 +24,10 @@ const STORED: Sql = Sql {
     text: concat!(
         "SELECT ",
         partition_columns!(),
-        ", (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM ",
-        partition_from!(partition_by_id!("$1"))
+        ", (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL ",
+        partition_from!(partition_by_id!("w.id"))
     ),
-    types: &[Type::UUID],
+    types: &[Type::UUID_ARRAY],
 };
 const CUT: Sql = Sql {
     text: concat!(
@@ -39,10 +39,13 @@ const CUT: Sql = Sql {
     ),
     types: &[Type::UUID, Type::INT8],
 };
+/// Returns the partitions whose epochs were still `before`.
 const REPLACE: Sql = Sql {
-    text: "UPDATE queen.partition SET leader_epochs = $3, changed_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8
-        WHERE id = $1 AND leader_epochs IS NOT DISTINCT FROM $2 RETURNING 1",
-    types: &[Type::UUID, Type::TEXT, Type::TEXT],
+    text: "UPDATE queen.partition p
+        SET leader_epochs = w.after, changed_us = (extract(epoch FROM clock_timestamp()) * 1000000)::int8
+        FROM unnest($1::uuid[], $2::text[], $3::text[]) AS w(id, before, after)
+        WHERE p.id BETWEEN w.id AND w.id AND p.leader_epochs IS NOT DISTINCT FROM w.before RETURNING p.id",
+    types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::TEXT_ARRAY],
 };
 /// The partitions of the queues `$1` that have epochs: the place of the queue in `$1`, their names and their ranks.
 const OF_TOPICS: Sql = Sql {
@@ -65,34 +68,57 @@ pub(super) async fn begin(
     let creates =
         losses.iter().map(|(id, loss)| Create::Partition { id: *id, queue, name: Arc::clone(&loss.partition) });
     let created = create::create(session, &creates.collect::<Vec<_>>()).await?;
-    let mut rows = Vec::new();
+    // Sorted, so that all brokers lock the rows in one order.
+    let mut left = BTreeMap::<PartitionId, Vec<&SuspectedLoss>>::new();
     for ((_, loss), created) in losses.iter().zip(created) {
         if let Created::Partition(row) = created {
-            rows.extend(begin_in(session, Id(row.id), loss).await?);
+            left.entry(row.id).or_default().push(loss);
         }
+    }
+    let mut rows = Vec::new();
+    // If another broker changes some epochs meanwhile, this reads them again.
+    while !left.is_empty() {
+        let stored = session.query(&STORED, &[&left.keys().copied().map(Id).collect::<Vec<_>>()]).await?;
+        let (mut changed, mut ids, mut before, mut after) = (BTreeMap::new(), Vec::new(), Vec::new(), Vec::new());
+        for stored in &stored {
+            let (row, now_us) = (values::partition(stored, 0)?, get(stored, values::PARTITION_COLUMNS)?);
+            let epochs = epochs_after(session, &row, &left[&row.id], now_us).await?;
+            if epochs == row.epochs {
+                rows.push(row);
+                continue;
+            }
+            ids.push(Id(row.id));
+            before.push(get::<Option<&str>>(stored, 10)?);
+            after.push(epochs.to_text());
+            changed.insert(row.id, PartitionRow { epochs, ..row });
+        }
+        if !changed.is_empty() {
+            for replaced in session.query(&REPLACE, &[&ids, &before, &after]).await? {
+                rows.extend(changed.remove(&values::id(&replaced, 0)?));
+            }
+        }
+        left.retain(|id, _| changed.contains_key(id));
     }
     Ok(rows)
 }
 
-/// If another broker changes the epochs meanwhile, this reads them again.
-async fn begin_in(session: &Session, id: Id, loss: &SuspectedLoss) -> Result<Option<PartitionRow>, QueryError> {
-    loop {
-        let Some(stored) = session.query(&STORED, &[&id]).await?.pop() else { return Ok(None) };
-        let (row, text, now_us) = (
-            values::partition(&stored, 0)?,
-            get::<Option<&str>>(&stored, 10)?,
-            get(&stored, values::PARTITION_COLUMNS)?,
-        );
+/// The epochs of a partition after these losses.
+async fn epochs_after(
+    session: &Session,
+    row: &PartitionRow,
+    losses: &[&SuspectedLoss],
+    now_us: i64,
+) -> Result<LeaderEpochs, QueryError> {
+    let mut epochs = row.epochs.clone();
+    for loss in losses {
         let mut cuts = Vec::new();
         for end in &loss.ends {
-            let cut = session.query(&CUT, &[&id, &end.stamp_us]).await?.pop().expect("it returns one row");
+            let cut = session.query(&CUT, &[&Id(row.id), &end.stamp_us]).await?.pop().expect("it returns one row");
             cuts.push(Cut { offset: count(&cut, 0)?, next_stamp_us: get(&cut, 1)? });
         }
-        let Some(epochs) = loss.epochs_after(&row.epochs, &cuts, now_us) else { return Ok(Some(row)) };
-        if !session.query(&REPLACE, &[&id, &text, &epochs.to_text()]).await?.is_empty() {
-            return Ok(Some(PartitionRow { epochs, ..row }));
-        }
+        epochs = loss.epochs_after(&epochs, row.next, &cuts, now_us).unwrap_or(epochs);
     }
+    Ok(epochs)
 }
 
 /// Fills in the epochs of these topics.

@@ -6,6 +6,8 @@ use std::{
     rc::{Rc, Weak},
 };
 
+use queen_log::kafka::epochs::Restart;
+
 use super::{
     access::Candidate,
     dial::{Address, ConnectError},
@@ -77,6 +79,8 @@ pub(super) struct Primary {
     location: Cell<Option<Location>>,
     sessions: RefCell<Vec<(Address, Weak<Session>)>>,
     failovers: Cell<u64>,
+    /// `None` until the first connection.
+    restart: Cell<Option<Restart>>,
     /// Whether a search is repeating its attempts at silent addresses. One at a time does.
     pub(super) is_redialling: Cell<bool>,
 }
@@ -90,9 +94,14 @@ impl Primary {
         self.location.get()
     }
 
-    /// How often another server has taken the primary's place. Each may lack commits that the one before had shown.
+    /// How often another server has taken the primary's place. Each may lack commits that the one before had shown. So
+    /// may the same one after a [restart](super::restarts), which counts too.
     pub(super) fn failovers(&self) -> u64 {
         self.failovers.get()
+    }
+
+    pub(super) fn last_restart(&self) -> Restart {
+        self.restart.get().unwrap_or_default()
     }
 
     /// How a server relates to the primary.
@@ -117,13 +126,15 @@ impl Primary {
 
     /// Takes a server as the primary.
     pub(super) fn adopt(&self, candidate: Candidate) -> Rc<Session> {
-        let Candidate { session, address, identity } = candidate;
+        let Candidate { session, address, identity, restart } = candidate;
+        let has_restarted = self.restart.get().is_some_and(|known| known < restart);
+        self.restart.set(self.restart.get().max(Some(restart)));
         if self.location().is_some() {
             let relation = self.relation_of(identity);
-            if relation != Relation::Same {
+            if has_restarted || relation != Relation::Same {
                 self.cut(|_| true);
             }
-            if !matches!(relation, Relation::Same | Relation::Restarted) {
+            if has_restarted || !matches!(relation, Relation::Same | Relation::Restarted) {
                 self.failovers.set(self.failovers.get() + 1);
             }
         }

@@ -41,7 +41,7 @@ pub(super) fn begin(
                 Ok(Cut { offset: columns::count(cut, 0)?, next_stamp_us: cut.get(1)? })
             })
         });
-        if let Some(epochs) = loss.epochs_after(&row.epochs, &cuts.collect::<Result<Vec<_>>>()?, now_us) {
+        if let Some(epochs) = loss.epochs_after(&row.epochs, row.next, &cuts.collect::<Result<Vec<_>>>()?, now_us) {
             connection
                 .prepare_cached("UPDATE partition SET leader_epochs = ?2 WHERE id = ?1")?
                 .execute(params![row.id.0, epochs.to_text()])?;

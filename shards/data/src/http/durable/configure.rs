@@ -10,7 +10,9 @@ use queen_kafka::config::{self, Configs};
 use queen_log::{
     id::QueueId,
     kafka::topic_json::KafkaOptions,
-    options::{Change, Indexing, OptionsPatch, QueueOptions, TopicOptions, TopicPatch, namespace_and_task},
+    options::{
+        Change, Indexing, OptionsPatch, QueueOptions, TopicOptions, TopicPatch, WRITE_CACHING, namespace_and_task,
+    },
     request::{Answer, Request},
     row::QueueRow,
 };
@@ -180,7 +182,7 @@ fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
         set_number(&mut patch, number, given);
     }
     for (switch, given) in configure.switches {
-        *switch_option(&mut patch, switch) = change(given);
+        set_switch(&mut patch, switch, given);
     }
     Ok(patch)
 }
@@ -226,14 +228,20 @@ fn set_number(patch: &mut OptionsPatch, number: Number, given: Given<i64>) {
     *option = change(given);
 }
 
-fn switch_option(patch: &mut OptionsPatch, switch: Switch) -> &mut Change<bool> {
-    match switch {
+fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
+    let option = match switch {
+        Switch::WriteCaching => {
+            // It comes last, so it wins over `kafkaConfigs`.
+            let value = (given == Given::Value(true)).then(|| "true".to_owned());
+            return patch.topic.configs.push((WRITE_CACHING.to_owned(), value));
+        }
         Switch::DeadLetterQueue => &mut patch.dead_letter_queue,
         Switch::DlqAfterMaxRetries => &mut patch.dlq_after_max_retries,
         Switch::EncryptionEnabled => &mut patch.encryption_enabled,
         Switch::RetentionEnabled => &mut patch.retention_enabled,
         Switch::RetentionSinkHold => &mut patch.retention_sink_hold,
-    }
+    };
+    *option = change(given);
 }
 
 impl ConfigurePlan {
@@ -265,7 +273,7 @@ fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     if options.topic.plain_payloads {
         member(body, "kafkaPayload").plain("plain");
     }
-    append_limits(body, options);
+    append_optional(body, options);
     for (name, value) in [
         ("leaseTime", options.lease_s),
         ("retryLimit", options.retry_limit),
@@ -308,8 +316,11 @@ pub(super) fn append_topic_options(body: &mut Vec<u8>, topic: &TopicOptions) {
     }
 }
 
-/// Appends `deliveryLimit` and `retentionBytes`, if the queue has them.
-pub(super) fn append_limits(body: &mut Vec<u8>, options: &QueueOptions) {
+/// Appends `writeCaching`, `deliveryLimit` and `retentionBytes`, if the queue has them.
+pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
+    if options.write_caching() {
+        member(body, "writeCaching").boolean(true);
+    }
     for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes)] {
         if limit > 0 {
             member(body, name).signed(limit);

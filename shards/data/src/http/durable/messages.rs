@@ -174,7 +174,7 @@ fn append_detail(body: &mut Vec<u8>, MessageDetail { row, letter }: &MessageDeta
     member(body, "queueConfig").object(|body| {
         member(body, "leaseTime").signed(options.lease_s);
         member(body, "retryLimit").signed(options.retry_limit);
-        super::configure::append_limits(body, options);
+        super::configure::append_optional(body, options);
         member(body, "retryDelay").signed(options.retry_delay_ms);
         member(body, "ttl").signed(options.ttl_s);
         member(body, "priority").signed(options.priority);

@@ -180,7 +180,7 @@ fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionS
         member(body, "config").object(|body| {
             member(body, "leaseTime").signed(options.lease_s);
             member(body, "retryLimit").signed(options.retry_limit);
-            super::configure::append_limits(body, options);
+            super::configure::append_optional(body, options);
             member(body, "retryDelay").signed(options.retry_delay_ms);
             member(body, "ttl").signed(options.ttl_s);
             member(body, "maxQueueSize").signed(options.max_size);

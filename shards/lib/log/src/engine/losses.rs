@@ -2,6 +2,8 @@
 //!
 //! The store is told what was known here of a partition, finds out what it lacks of that, and stores the epochs in the
 //! partition's row. Until it has, nothing of the queue is read or appended to. Other brokers get the epochs with the row.
+//!
+//! An epoch for a [restart](super::caching) goes the same way, but pushes and pops only wait for that of their own partition.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +13,7 @@ use std::{
 
 use super::{
     Log, News,
+    caching::LastRestart,
     jobs::Job,
     operations::{OpKey, Wait},
     resolve::newest_below,
@@ -24,25 +27,30 @@ use crate::{
 };
 
 /// Maximum number of partitions in one piece of work.
-const PARTITIONS_MAX: usize = 100;
+const PARTITIONS_MAX: usize = 500;
 
 /// The pause after a failure, unless an operation waits.
 const RETRY_US: u64 = 1_000_000;
 
-/// The losses that the store has yet to look at, by queue.
+/// The losses that the store has yet to look at.
 #[derive(Debug, Default)]
-pub(super) struct Losses(BTreeMap<QueueId, QueueLosses>);
+pub(super) struct Losses {
+    queues: BTreeMap<QueueId, QueueLosses>,
+    pub(super) last: LastRestart,
+}
 
 #[derive(Debug, Default)]
 struct QueueLosses {
     unsent: BTreeSet<SuspectedLoss>,
+    /// Whether any is more than the lack of an epoch for a restart.
+    stops_queue: bool,
     is_in_flight: bool,
     due_us: u64,
 }
 
 impl Losses {
     pub(super) fn due_us(&self) -> Option<u64> {
-        self.0.values().filter(|losses| !losses.is_in_flight).map(|losses| losses.due_us).min()
+        self.queues.values().filter(|losses| !losses.is_in_flight).map(|losses| losses.due_us).min()
     }
 }
 
@@ -51,12 +59,22 @@ impl<T: Copy> Log<T> {
     pub(super) fn suspect_loss(&mut self, key: PartitionSlot) {
         let row = &self.cache[key];
         let ends = row.unconfirmed.into_iter().chain([(row.next, row.stamp_us)]);
-        let loss = SuspectedLoss {
-            partition: Arc::clone(&row.name),
-            ends: ends.map(|(next, stamp_us)| LogEnd { next, stamp_us }).collect(),
-            epochs: row.epochs.clone(),
-        };
-        self.losses.0.entry(self.cache.queue_of(key).row.id).or_default().unsent.insert(loss);
+        let ends = ends.map(|(next, stamp_us)| LogEnd { next, stamp_us }).collect();
+        self.add_loss(key, ends).stops_queue = true;
+    }
+
+    /// Has the store begin a partition's epoch for the last restart.
+    pub(super) fn suspect_restart(&mut self, key: PartitionSlot) {
+        self.add_loss(key, Vec::new());
+    }
+
+    fn add_loss(&mut self, key: PartitionSlot, ends: Vec<LogEnd>) -> &mut QueueLosses {
+        let row = &self.cache[key];
+        let restart_us = self.restart_without_epoch(row.queue, row.number, &row.epochs).unwrap_or(0);
+        let loss = SuspectedLoss { partition: Arc::clone(&row.name), ends, epochs: row.epochs.clone(), restart_us };
+        let losses = self.losses.queues.entry(self.cache.queue_of(key).row.id).or_default();
+        losses.unsent.insert(loss);
+        losses
     }
 
     /// Handles a partition that the store does not have. Its queue was deleted, or its row is lost, and perhaps those of
@@ -119,16 +137,24 @@ impl<T: Copy> Log<T> {
     /// Makes an operation wait until the epochs of a queue are stored. Returns whether it has to.
     pub(super) fn await_epochs(&mut self, key: OpKey, queue: QueueSlot) -> bool {
         let id = self.cache[queue].row.id;
-        let Some(losses) = self.losses.0.get_mut(&id) else { return false };
+        let Some(losses) = self.losses.queues.get_mut(&id) else { return false };
         losses.due_us = 0;
         self.ops.wait(key, Wait::Epochs(id));
         true
     }
 
+    /// The same for an operation that only needs one partition.
+    pub(super) fn await_epoch_of(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+        let row = &self.cache[partition];
+        let Some(losses) = self.losses.queues.get(&self.cache[row.queue].row.id) else { return false };
+        (losses.stops_queue || self.restart_without_epoch(row.queue, row.number, &row.epochs).is_some())
+            && self.await_epochs(key, row.queue)
+    }
+
     /// Sends the losses that are due to the store.
     pub(super) fn emit_losses(&mut self) {
         let mut due = Vec::new();
-        for (&queue, losses) in &mut self.losses.0 {
+        for (&queue, losses) in &mut self.losses.queues {
             if !losses.is_in_flight && losses.due_us <= self.mono_us {
                 losses.is_in_flight = true;
                 due.push((queue, iter::from_fn(|| losses.unsent.pop_first()).take(PARTITIONS_MAX).collect::<Vec<_>>()));
@@ -148,22 +174,22 @@ impl<T: Copy> Log<T> {
             let row = &self.cache[queue].row;
             self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
         }
-        let losses = self.losses.0.get_mut(&id).expect("they stay while they are in flight");
+        let losses = self.losses.queues.get_mut(&id).expect("they stay while they are in flight");
         losses.is_in_flight = false;
         // Without rows, the queue is gone.
         if losses.unsent.is_empty() || rows.is_empty() {
-            self.losses.0.remove(&id);
-            self.ops.wake(&Wait::Epochs(id));
+            self.losses.queues.remove(&id);
         }
+        self.ops.wake(&Wait::Epochs(id));
     }
 
     pub(super) fn epochs_not_begun(&mut self, id: QueueId, sent: Vec<SuspectedLoss>, failure: &StoreFailure) {
         if let StoreFailure::Refused(_) = failure {
             // It would refuse them again, and the queue must not stop for good.
-            self.losses.0.remove(&id);
+            self.losses.queues.remove(&id);
             return self.ops.wake(&Wait::Epochs(id));
         }
-        let losses = self.losses.0.get_mut(&id).expect("they stay while they are in flight");
+        let losses = self.losses.queues.get_mut(&id).expect("they stay while they are in flight");
         losses.unsent.extend(sent);
         (losses.is_in_flight, losses.due_us) = (false, self.mono_us + RETRY_US);
         self.fail_all(&Wait::Epochs(id), failure);
@@ -174,7 +200,10 @@ impl<T: Copy> Log<T> {
 impl Losses {
     /// Checks them against the number of their jobs in flight.
     pub(super) fn check(&self, jobs: usize) {
-        assert_eq!(self.0.values().filter(|losses| losses.is_in_flight).count(), jobs, "losses in flight");
-        assert!(self.0.values().all(|losses| losses.is_in_flight || !losses.unsent.is_empty()), "a queue has losses");
+        assert_eq!(self.queues.values().filter(|losses| losses.is_in_flight).count(), jobs, "losses in flight");
+        assert!(
+            self.queues.values().all(|losses| losses.is_in_flight || !losses.unsent.is_empty()),
+            "a queue has losses"
+        );
     }
 }

@@ -5,6 +5,8 @@
 //! last record ends, and goes back there.
 //!
 //! Timestamps tell where that is, even after others have written there: what has replaced lost messages is newer than they.
+//!
+//! An epoch also begins where the store only may have lost messages: after a [`Restart`], in queues with write caching.
 
 use std::sync::Arc;
 
@@ -24,6 +26,19 @@ struct EpochStart {
     offset: u64,
     /// The lost messages are older than this, and the epoch's own are not.
     since_us: i64,
+    /// The time of the last [`Restart`] for which this epoch or an earlier one has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restart_us: Option<i64>,
+}
+
+/// An event in which a store may have lost cached commits: a stop that was not clean, a restart of its server, or a
+/// failover. The default stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Restart {
+    /// When it was noticed. That is later than the one before, whatever the clock says.
+    pub at_us: i64,
+    /// The highest number of a partition at that time.
+    pub last_partition: u64,
 }
 
 /// The end of an epoch.
@@ -64,6 +79,18 @@ impl LeaderEpochs {
         self.starts().last().map_or(0, |start| start.epoch)
     }
 
+    /// The offset at which that epoch has begun.
+    #[must_use]
+    pub fn current_start(&self) -> u64 {
+        self.starts().last().map_or(0, |start| start.offset)
+    }
+
+    /// The time of the last [`Restart`] for which an epoch has begun, or 0.
+    #[must_use]
+    pub fn restart_us(&self) -> i64 {
+        self.starts().last().and_then(|start| start.restart_us).unwrap_or(0)
+    }
+
     /// The epoch of the record at an offset.
     #[must_use]
     pub fn at(&self, offset: u64) -> i32 {
@@ -93,9 +120,10 @@ impl LeaderEpochs {
     }
 
     /// These and the next epoch. Those whose records are all lost are left out.
-    fn begin(&self, offset: u64, since_us: i64) -> Self {
+    fn begin(&self, offset: u64, since_us: i64, restart_us: i64) -> Self {
+        let restart_us = Some(restart_us.max(self.restart_us())).filter(|&at_us| at_us > 0);
         let mut starts: Vec<_> = self.starts().iter().filter(|start| start.offset < offset).copied().collect();
-        starts.push(EpochStart { epoch: self.current().saturating_add(1), offset, since_us });
+        starts.push(EpochStart { epoch: self.current().saturating_add(1), offset, since_us, restart_us });
         if starts.len() > EPOCHS_MAX {
             let oldest = starts.remove(0);
             starts[0].offset = oldest.offset;
@@ -131,15 +159,18 @@ pub struct SuspectedLoss {
     pub ends: Vec<LogEnd>,
     /// Its epochs.
     pub epochs: LeaderEpochs,
+    /// The time of a [`Restart`] for which it needs an epoch even if none of those ends is lost, or 0.
+    pub restart_us: i64,
 }
 
 impl SuspectedLoss {
-    /// The epochs that have to replace the `stored` ones, if any. `cuts` has one for the timestamp of each end.
+    /// The epochs that have to replace the `stored` ones of a log that ends at `next`, if any. `cuts` has one for the
+    /// timestamp of each end.
     ///
     /// A loss starts one epoch, however many brokers notice it and however often. No number is used twice, even if the
     /// store has lost the epochs themselves.
     #[must_use]
-    pub fn epochs_after(&self, stored: &LeaderEpochs, cuts: &[Cut], now_us: i64) -> Option<LeaderEpochs> {
+    pub fn epochs_after(&self, stored: &LeaderEpochs, next: u64, cuts: &[Cut], now_us: i64) -> Option<LeaderEpochs> {
         let mut epochs = if self.epochs.current() > stored.current() { &self.epochs } else { stored }.clone();
         // A broker that had not heard of the lost epoch has given its number to another one.
         let mut is_reused = !epochs.follows(&self.epochs);
@@ -147,9 +178,12 @@ impl SuspectedLoss {
             let since_us = cut.next_stamp_us.unwrap_or(now_us);
             let is_lost = cut.offset < end.next && now_us - since_us < REPLACED_MAX_US;
             if is_lost && (is_reused || !epochs.covers(cut.offset, end.stamp_us)) {
-                epochs = epochs.begin(cut.offset, since_us.max(end.stamp_us + 1));
+                epochs = epochs.begin(cut.offset, since_us.max(end.stamp_us + 1), self.restart_us);
                 is_reused = false;
             }
+        }
+        if epochs.restart_us() < self.restart_us {
+            epochs = epochs.begin(next, now_us, self.restart_us);
         }
         (epochs != *stored).then_some(epochs)
     }
@@ -162,7 +196,7 @@ mod tests {
     const NOW_US: i64 = 1000;
 
     fn epochs(starts: &[(u64, i64)]) -> LeaderEpochs {
-        starts.iter().fold(LeaderEpochs::default(), |epochs, &(offset, since_us)| epochs.begin(offset, since_us))
+        starts.iter().fold(LeaderEpochs::default(), |epochs, &(offset, since_us)| epochs.begin(offset, since_us, 0))
     }
 
     fn ends(epochs: &LeaderEpochs, high: u64) -> Vec<(i32, u64)> {
@@ -171,9 +205,26 @@ mod tests {
 
     /// What a broker stores whose log ended at 10 at this time, if the store has it up to `offset`.
     fn report(known: &LeaderEpochs, stamp_us: i64, stored: &LeaderEpochs, offset: u64) -> Option<LeaderEpochs> {
-        let loss =
-            SuspectedLoss { partition: "0".into(), ends: vec![LogEnd { next: 10, stamp_us }], epochs: known.clone() };
-        loss.epochs_after(stored, &[Cut { offset, next_stamp_us: None }], NOW_US)
+        ended_at_10(known, stamp_us).epochs_after(stored, offset, &[Cut { offset, next_stamp_us: None }], NOW_US)
+    }
+
+    fn ended_at_10(known: &LeaderEpochs, stamp_us: i64) -> SuspectedLoss {
+        let ends = vec![LogEnd { next: 10, stamp_us }];
+        SuspectedLoss { partition: "0".into(), ends, epochs: known.clone(), restart_us: 0 }
+    }
+
+    #[test]
+    fn a_restart_starts_one_epoch_whether_or_not_a_broker_knows_what_is_lost() {
+        let (none, cuts) = (LeaderEpochs::default(), [Cut { offset: 5, next_stamp_us: None }]);
+        let knowing = SuspectedLoss { restart_us: 7, ..ended_at_10(&none, 100) };
+        let unknowing = SuspectedLoss { ends: Vec::new(), ..knowing.clone() };
+        for (first, second) in [(&knowing, &unknowing), (&unknowing, &knowing)] {
+            let begun = first.epochs_after(&none, 5, &cuts, NOW_US).expect("an epoch");
+            assert_eq!(ends(&begun, 13), [(0, 5), (1, 13)]);
+            let stored = LeaderEpochs::from_text(Some(&begun.to_text()));
+            assert_eq!(second.epochs_after(&stored, 13, &cuts, NOW_US), None);
+            assert_eq!(report(&stored, NOW_US, &stored, 3).map(|later| later.restart_us()), Some(7));
+        }
     }
 
     #[test]
@@ -226,10 +277,9 @@ mod tests {
     #[test]
     fn a_loss_that_is_noticed_long_after_others_have_written_there_sends_nobody_back() {
         let none = LeaderEpochs::default();
-        let loss =
-            SuspectedLoss { partition: "0".into(), ends: vec![LogEnd { next: 10, stamp_us: 1 }], epochs: none.clone() };
+        let loss = ended_at_10(&none, 1);
         let cuts = [Cut { offset: 5, next_stamp_us: Some(2) }];
-        assert!(loss.epochs_after(&none, &cuts, REPLACED_MAX_US).is_some());
-        assert_eq!(loss.epochs_after(&none, &cuts, 2 + REPLACED_MAX_US), None);
+        assert!(loss.epochs_after(&none, 13, &cuts, REPLACED_MAX_US).is_some());
+        assert_eq!(loss.epochs_after(&none, 13, &cuts, 2 + REPLACED_MAX_US), None);
     }
 }

@@ -162,7 +162,7 @@ impl From<KafkaOptions> for QueueOptions {
             configs: options.kafka_configs,
             indexing: options.kafka_partitions,
             plain_payloads: options.kafka_payload == Some(Payload::Plain),
-            is_from_earlier_release: false,
+            ..TopicOptions::default()
         };
         Self {
             retention_enabled: options.retention_enabled,
@@ -319,6 +319,7 @@ mod tests {
             configs: [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
             indexing: Some(Indexing::Ranked),
             plain_payloads: true,
+            had_write_caching: false,
             is_from_earlier_release: true,
         };
         let options = QueueOptions {

@@ -117,6 +117,8 @@ pub enum Switch {
     RetentionEnabled,
     /// `retentionSinkHold`
     RetentionSinkHold,
+    /// `writeCaching`
+    WriteCaching,
 }
 
 /// The valid values of a number.
@@ -158,12 +160,13 @@ const NUMBERS: [(&str, Number, Range); 18] = [
     ("kafkaFirstWidth", Number::KafkaFirstWidth, WIDTH),
 ];
 
-const SWITCHES: [(&str, Switch); 5] = [
+const SWITCHES: [(&str, Switch); 6] = [
     ("deadLetterQueue", Switch::DeadLetterQueue),
     ("dlqAfterMaxRetries", Switch::DlqAfterMaxRetries),
     ("encryptionEnabled", Switch::EncryptionEnabled),
     ("retentionEnabled", Switch::RetentionEnabled),
     ("retentionSinkHold", Switch::RetentionSinkHold),
+    ("writeCaching", Switch::WriteCaching),
 ];
 
 /// The most members of `kafkaConfigs`. Kafka has fewer topic configs.

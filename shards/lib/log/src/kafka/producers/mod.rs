@@ -151,6 +151,16 @@ impl Producers {
         known.window.check_in_epoch(known.epoch(), producer, count)
     }
 
+    /// Whether a batch leaves a gap that a loss at this offset explains: its producer has written nothing since then.
+    pub(crate) fn skips_lost(&self, producer: Producer, lost_at: u64) -> bool {
+        let Some(known) = self.known.get(&producer.id).filter(|known| known.last_write().0 < lost_at) else {
+            return false;
+        };
+        let skipped = producer.sequence.wrapping_sub(known.window.next_sequence().unwrap_or(0)) & SEQUENCE_MAX;
+        producer.epoch > known.epoch() && producer.sequence > 0
+            || producer.epoch == known.epoch() && (1..SEQUENCE_MAX / 2).contains(&skipped)
+    }
+
     fn participation(&self, id: u64) -> Participation {
         self.known.get(&id).and_then(|known| known.participation.as_deref().copied()).unwrap_or_default()
     }
