@@ -5,6 +5,7 @@ mod beside;
 mod cluster;
 mod control;
 mod locks;
+mod mode;
 mod plans;
 mod rig;
 mod schema;
@@ -12,24 +13,39 @@ mod server;
 mod snapshot;
 mod sqlite_file;
 mod suite;
+mod tables;
 mod transactions;
 
-/// Runs each function of the suite on both databases.
+/// Runs each function of the suite on both databases in each [mode](mode::Mode). `./test --full storage` also runs the
+/// combinations that are ignored.
 macro_rules! on_both {
     ($($module:ident::{$($name:ident),+ $(,)?};)+) => {
-        mod sqlite {
-            $($(#[test]
-            fn $name() {
-                crate::rig::Rig::on_sqlite(crate::suite::$module::$name);
-            })+)+
-        }
-        mod postgres {
-            $($(#[test]
-            fn $name() {
-                crate::rig::Rig::on_postgres(crate::suite::$module::$name);
-            })+)+
+        on_both!(@ sqlite, on_sqlite_with, On, test, $($($module::$name)+)+);
+        on_both!(@ sqlite_off, on_sqlite_with, Off, test, $($($module::$name)+)+);
+        on_both!(@ sqlite_switched, on_sqlite_with, Switched, full, $($($module::$name)+)+);
+        on_both!(@ postgres, on_postgres_with, On, test, $($($module::$name)+)+);
+        on_both!(@ postgres_off, on_postgres_with, Off, full, $($($module::$name)+)+);
+        on_both!(@ postgres_switched, on_postgres_with, Switched, full, $($($module::$name)+)+);
+    };
+    (@ $group:ident, $run:ident, $mode:ident, $when:ident, $($module:ident::$name:ident)+) => {
+        mod $group {
+            $(on_both!(@ $when fn $name() {
+                crate::rig::Rig::$run(crate::mode::Mode::$mode, crate::suite::$module::$name);
+            });)+
         }
     };
+    (@ test $function:item) => { #[test] $function };
+    (@ full $function:item) => { #[test] #[ignore = "./test --full storage"] $function };
+}
+
+#[test]
+fn on_sqlite_the_feature_goes_off_and_on_under_load() {
+    rig::Rig::on_sqlite(suite::bodies::the_feature_goes_off_and_on_under_load);
+}
+
+#[test]
+fn on_postgres_the_feature_goes_off_and_on_under_load() {
+    rig::Rig::on_postgres(suite::bodies::the_feature_goes_off_and_on_under_load);
 }
 
 on_both! {
@@ -47,6 +63,11 @@ on_both! {
         an_empty_batch_returns_the_time,
         payloads_come_back_byte_for_byte,
         a_thousand_partitions_in_one_batch,
+    };
+    bodies::{
+        a_load_returns_no_more_rows_than_its_limit,
+        a_body_in_many_parts_is_stored_compressed_and_loaded_plain,
+        the_body_of_a_skipped_append_never_replaces_the_stored_one,
     };
     bundles::{
         a_bundle_is_written_whole_or_not_at_all,

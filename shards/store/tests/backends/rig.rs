@@ -10,21 +10,36 @@ use queen_log::{
     options::QueueOptions,
     read::{Read, ReadAnswer},
     row::{CursorRow, Failures, PartitionRow, QueueRow},
+    segment::Format,
     store::{
-        Admin, AdminOutcome, Append, Batch, Committed, Create, Created, CursorWrite, Done, Load, Loaded, StoreFailure,
-        Work,
+        Admin, AdminOutcome, Append, Batch, Committed, Create, Created, CursorWrite, Done, Load, Loaded,
+        SEGMENTS_PER_LOAD, StoreFailure, Work,
     },
+    stored::StoredBody,
 };
 use queen_runtime::{self as rt, Executor, ExecutorOptions};
-use queen_store::{Database, DatabaseConfig, DatabaseInit, Job, JobOutput};
+use queen_store::{Database, DatabaseConfig, DatabaseInit, FileOptions, Job, JobOutput};
+use queen_testing::Random;
 
-use crate::cluster::{TestDatabase, config_for};
+use crate::{
+    cluster::{TestDatabase, config_for},
+    mode::{Mode, Switcher},
+};
 
 /// The tenant of most tests.
 pub const TENANT: TenantId = TenantId([1; 16]);
 
 /// Bytes in a mebibyte.
 pub const MIB: u64 = 1 << 20;
+
+/// The size of the records in the body of an [`append`]: just enough for it to go apart.
+pub const BODY_BYTES: usize = 1536;
+
+/// The size of such a body, with its header.
+pub const SEGMENT_BYTES: u64 = BODY_BYTES as u64 + 4;
+
+/// Adds up the sizes of all bodies, wherever they lie.
+pub const STORED_BYTES: &str = "SELECT sum(coalesce(bytes, length(data))) FROM @segment";
 
 /// Runs SQL on a separate connection and returns the first value of the first row.
 type RunSql = Box<dyn Fn(&str) -> String + Send>;
@@ -36,6 +51,7 @@ pub struct Rig {
     last_job: RefCell<u64>,
     done: RefCell<HashMap<u64, Result<JobOutput, StoreFailure>>>,
     run_sql: RunSql,
+    switcher: Switcher,
     /// The prefix for names of tables.
     pub schema: &'static str,
 }
@@ -43,18 +59,31 @@ pub struct Rig {
 impl Rig {
     /// A rig around a database.
     pub fn new(database: Database, run_sql: RunSql, schema: &'static str) -> Self {
-        Self { database, last_job: RefCell::new(0), done: RefCell::default(), run_sql, schema }
+        let switcher = Switcher::new(Mode::Off);
+        Self { database, last_job: RefCell::new(0), done: RefCell::default(), run_sql, switcher, schema }
     }
 
     /// Runs a test on SQLite.
     pub fn on_sqlite(test: impl AsyncFnOnce(&Rig) + Send + 'static) {
-        Self::on_sqlite_in(async move |rig, _| test(rig).await);
+        Self::on_sqlite_with(Mode::Off, test);
+    }
+
+    /// The same in a mode.
+    pub fn on_sqlite_with(mode: Mode, test: impl AsyncFnOnce(&Rig) + Send + 'static) {
+        Self::on_sqlite_with_in(mode, async move |rig, _| test(rig).await);
     }
 
     /// The same for a test that looks at the data directory.
     pub fn on_sqlite_in(test: impl AsyncFnOnce(&Rig, &Path) + Send + 'static) {
+        Self::on_sqlite_with_in(Mode::Off, test);
+    }
+
+    fn on_sqlite_with_in(mode: Mode, test: impl AsyncFnOnce(&Rig, &Path) + Send + 'static) {
         let dir = tempfile::tempdir().expect("a directory");
-        let opened = DatabaseInit::open(&DatabaseConfig::Sqlite, dir.path()).expect("it opens");
+        // Every large body goes apart, and a test fills several files.
+        let files = FileOptions { file_bytes: 256 << 10, group_bytes: 0, ..FileOptions::default() };
+        let opened = DatabaseInit::open_with_files(&DatabaseConfig::Sqlite, dir.path(), mode.features(), files)
+            .expect("it opens");
         let file = dir.path().join(queen_store::DATABASE_FILE);
         let run_sql: RunSql = Box::new(move |sql| {
             let connection = rusqlite::Connection::open(&file).expect("it opens again");
@@ -66,17 +95,31 @@ impl Rig {
             connection.execute_batch(sql).expect("SQL");
             String::new()
         });
-        run(async move || test(&Rig::new(opened.init.start(), run_sql, ""), dir.path()).await);
+        run(async move || {
+            let rig = Rig::new(opened.init.start(), run_sql, "");
+            rig.run_test(mode, async |rig| test(rig, dir.path()).await).await;
+        });
     }
 
     /// Runs a test on PostgreSQL.
     pub fn on_postgres(test: impl AsyncFnOnce(&Rig) + Send + 'static) {
+        Self::on_postgres_with(Mode::Off, test);
+    }
+
+    /// The same in a mode.
+    pub fn on_postgres_with(mode: Mode, test: impl AsyncFnOnce(&Rig) + Send + 'static) {
         let database = TestDatabase::new();
         let config = DatabaseConfig::Postgres(Box::new(config_for(&database)));
-        let opened = DatabaseInit::open(&config, Path::new("/nonexistent")).expect("it opens");
+        let opened = DatabaseInit::open_with(&config, Path::new("/nonexistent"), mode.features()).expect("it opens");
         assert!(opened.declarations.is_some(), "{:?}", opened.init);
         let run_sql: RunSql = Box::new(move |sql| database.sql(sql));
-        run(async move || test(&Rig::new(opened.init.start(), run_sql, "queen.")).await);
+        run(async move || Rig::new(opened.init.start(), run_sql, "queen.").run_test(mode, test).await);
+    }
+
+    async fn run_test(mut self, mode: Mode, test: impl AsyncFnOnce(&Rig)) {
+        self.switcher = Switcher::new(mode);
+        test(&self).await;
+        self.switcher.finish(&self).await;
     }
 
     /// Starts a job and returns its number.
@@ -105,7 +148,7 @@ impl Rig {
 
     /// Runs work for the log.
     pub async fn run(&self, work: Work) -> Result<Done, StoreFailure> {
-        match self.outcome(self.start(Job::Log(work))).await? {
+        match self.switcher.run(self, work).await? {
             JobOutput::Log(done) => Ok(*done),
             other => panic!("a job of the log was answered with {other:?}"),
         }
@@ -196,7 +239,7 @@ impl Rig {
     /// Appends a segment of 1 MiB at each of these offsets.
     pub async fn append_mebibytes(&self, partition: &PartitionRow, offsets: Range<u64>) {
         for base in offsets {
-            let large = Append { data: vec![7; MIB as usize], ..append(partition, base, base + 1) };
+            let large = Append { data: body(base, MIB as usize), ..append(partition, base, base + 1) };
             self.commit(Batch { appends: vec![large], ..Batch::default() }).await.stamps[0].expect("stored");
         }
     }
@@ -297,8 +340,23 @@ pub fn append(partition: &PartitionRow, base: u64, next: u64) -> Append {
         mark: number().cast_signed(),
         follows: None,
         hashes: base.to_le_bytes().to_vec(),
-        data: format!("from {base} to {next}").into_bytes(),
+        data: body(base, BODY_BYTES),
     }
+}
+
+/// A body whose records have this size and cannot be compressed.
+pub fn body(seed: u64, bytes: usize) -> StoredBody {
+    let (mut random, mut records) = (Random::new(seed), Vec::with_capacity(bytes + 8));
+    while records.len() < bytes {
+        records.extend_from_slice(&random.next_u64().to_le_bytes());
+    }
+    records.truncate(bytes);
+    StoredBody::plain(Format::Records, vec![records.into()])
+}
+
+/// Loads as many segments as a load may.
+pub fn all_segments(partition: PartitionId, from: u64) -> Load {
+    Load::Segments { partition, from, max_bytes: u32::MAX, limit: SEGMENTS_PER_LOAD }
 }
 
 /// Creates a cursor at an offset.

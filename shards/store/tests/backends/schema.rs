@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use queen_contracts::Features;
+use queen_contracts::{Feature, Features};
 use queen_runtime as rt;
 use queen_store::{
     DatabaseConfig, DatabaseInit, Health, OpenDatabase, PostgresConfig, PostgresOptions, SchemaVersion, StoreError,
@@ -61,7 +61,7 @@ fn additive_migrations_keep_the_version_of_the_schema() {
     let database = TestDatabase::new();
     older_schema(&database);
     assert_eq!(features_at_boot(&database, Features::ALL), Features::NONE);
-    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|15");
+    assert_eq!(database.sql("SELECT version, additions FROM queen.state"), "3|17");
     assert_eq!(database.sql("SELECT count(*) FROM queen.feature"), "0");
     database.sql("UPDATE queen.state SET additions = 99");
     assert!(open(config_for(&database)).declarations.is_some(), "additions of a newer broker are accepted");
@@ -84,7 +84,7 @@ fn a_schema_with_a_feature_is_migrated_and_keeps_the_version_that_older_brokers_
     }
     database.sql("INSERT INTO queen.feature VALUES ('kafka-transactions')");
     database.sql("UPDATE queen.state SET version = 1003, additions = 13");
-    assert_eq!(features_at_boot(&database, Features::NONE), Features::ALL);
+    assert_eq!(features_at_boot(&database, Features::NONE), Feature::KafkaTransactions.into());
     assert_eq!(database.sql("SELECT version, additions > 13 FROM queen.state"), "1003|t");
 }
 

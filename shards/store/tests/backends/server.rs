@@ -127,9 +127,14 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
                             ..cursor(partition, "g", head)
                         };
                         let mut large = append(partition, head, head + 1);
-                        large.data = vec![7; 100_000];
-                        let batch =
-                            Batch { behind: None, appends: vec![large], cursors: vec![write], dead: Vec::new() };
+                        large.data = rig::body(head, 100_000);
+                        let batch = Batch {
+                            behind: None,
+                            may_be_cached: false,
+                            appends: vec![large],
+                            cursors: vec![write],
+                            dead: Vec::new(),
+                        };
                         rig.start(Job::Log(Work::Commit(batch)))
                     })
                     .collect();
@@ -211,6 +216,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
                 turned.rotate_left((round as usize + turn * 3) % partitions.len());
                 Batch {
                     behind: None,
+                    may_be_cached: false,
                     appends: turned.iter().map(|partition| append(partition, round, round + 1)).collect(),
                     cursors: turned
                         .iter()

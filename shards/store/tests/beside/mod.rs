@@ -65,6 +65,7 @@ pub fn run_with_store<F: Future<Output = ()> + 'static>(
 /// The settings of most tests.
 pub fn config(database: DatabaseConfig) -> StoreConfig {
     StoreConfig {
+        files: queen_store::FileOptions::DEFAULT,
         database,
         cache_bytes: 1 << 20,
         requests_max: 1000,

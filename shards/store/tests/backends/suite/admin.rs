@@ -55,7 +55,7 @@ pub async fn deleting_a_queue_removes_everything_in_it(rig: &Rig) {
     assert_eq!(rig.load(Load::PartitionById(partition.id)).await, Loaded::PartitionById(None));
     assert_eq!(rig.cursor_now(partition.id, "g").await, None);
     assert_eq!(rig.append(&partition, 2, 3).await, None, "nothing can be appended any more");
-    let segments = Load::Segments { partition: partition.id, from: 0, max_bytes: 1000 };
+    let segments = Load::Segments { partition: partition.id, from: 0, max_bytes: 1000, limit: 10 };
     assert_eq!(rig.load(segments).await, Loaded::Segments(Vec::new()));
     assert_eq!(rig.partition_now(other.id).await.map(|row| row.next), Some(2), "the other queue is as it was");
     assert!(rig.cursor_now(other.id, "g").await.is_some());

@@ -3,14 +3,13 @@
 use queen_log::{
     expiries::Expiries,
     row::{DeadLetter, Failures, Lease, PartitionRow},
-    store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, KEEP_LEASE, LeaseWrite, Load, Loaded},
+    store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, KEEP_LEASE, LeaseWrite, Loaded},
 };
-use queen_testing::Random;
 
-use crate::rig::{self, Rig, append, cursor, id};
+use crate::rig::{self, BODY_BYTES, Rig, all_segments, append, body, cursor, id};
 
 async fn segments(rig: &Rig, partition: &PartitionRow, from: u64) -> Vec<(u64, u64, Vec<u8>)> {
-    match rig.load(Load::Segments { partition: partition.id, from, max_bytes: u32::MAX }).await {
+    match rig.load(all_segments(partition.id, from)).await {
         Loaded::Segments(rows) => rows.into_iter().map(|row| (row.base, row.next, row.data)).collect(),
         other => panic!("{other:?}"),
     }
@@ -25,7 +24,9 @@ pub async fn an_append_at_the_head_is_stored_with_a_timestamp(rig: &Rig) {
     let now = rig.partition_now(partition.id).await.expect("there");
     assert_eq!((now.next, now.stamp_us, now.ahead_us, now.number), (4, second, 5, partition.number));
     let kept = segments(rig, &partition, 0).await;
-    assert_eq!(kept, [(0, 3, b"from 0 to 3".to_vec()), (3, 4, b"from 3 to 4".to_vec())]);
+    assert!(
+        kept == [(0, 3), (3, 4)].map(|(base, next)| (base, next, body(base, BODY_BYTES).contiguous().into_owned()))
+    );
 }
 
 pub async fn an_append_from_a_stale_head_is_left_out_and_the_others_are_written(rig: &Rig) {
@@ -49,6 +50,7 @@ pub async fn an_append_to_a_missing_partition_is_left_out(rig: &Rig) {
     gone.id = id();
     let batch = Batch {
         behind: None,
+        may_be_cached: false,
         appends: vec![append(&gone, 0, 1)],
         cursors: vec![cursor(&gone, "g", 0)],
         dead: Vec::new(),
@@ -117,6 +119,7 @@ pub async fn a_cursor_is_written_only_with_the_append_that_it_needs(rig: &Rig) {
     rig.append(&one, 0, 1).await.expect("stored");
     let batch = Batch {
         behind: None,
+        may_be_cached: false,
         appends: vec![append(&one, 0, 2), append(&other, 0, 2)],
         cursors: vec![
             CursorWrite { needs_append: Some(0), ..cursor(&one, "g", 0) },
@@ -190,6 +193,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
     };
     let batch = Batch {
         behind: None,
+        may_be_cached: false,
         appends: Vec::new(),
         cursors: vec![
             cursor(&partition, "made", 1),
@@ -218,10 +222,9 @@ pub async fn an_empty_batch_returns_the_time(rig: &Rig) {
 
 pub async fn payloads_come_back_byte_for_byte(rig: &Rig) {
     let partition = rig.partition("q").await;
-    let mut random = Random::new(1);
-    let large: Vec<u8> = (0..10 << 20).map(|_| random.next_u64() as u8).collect();
-    for (base, data) in (0..).zip([vec![0; 100], b"\\000 '\\' \x00\xff".to_vec(), Vec::new(), large.clone()]) {
-        let append = queen_log::store::Append { data: data.clone(), ..append(&partition, base, base + 1) };
+    let large = body(1, 10 << 20).contiguous().into_owned();
+    for (base, data) in (0..).zip([vec![0; 100], b"\\000 '\\' \x00\xff".to_vec(), Vec::new(), large]) {
+        let append = queen_log::store::Append { data: data.clone().into(), ..append(&partition, base, base + 1) };
         let committed = rig.commit(Batch { appends: vec![append], ..Batch::default() }).await;
         assert!(committed.stamps[0].is_some());
         assert!(segments(rig, &partition, base).await == [(base, base + 1, data)]);
@@ -243,6 +246,7 @@ pub async fn a_thousand_partitions_in_one_batch(rig: &Rig) {
     for base in 0..3 {
         let batch = Batch {
             behind: None,
+            may_be_cached: false,
             appends: partitions.iter().map(|partition| append(partition, base, base + 1)).collect(),
             cursors: partitions
                 .iter()

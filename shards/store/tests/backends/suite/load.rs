@@ -3,10 +3,10 @@
 use queen_log::{
     options::QueueOptions,
     row::PartitionRow,
-    store::{Append, Batch, Create, Created, Load, Loaded},
+    store::{Append, Batch, Create, Created, Load, Loaded, SEGMENTS_PER_LOAD},
 };
 
-use crate::rig::{self, Rig, TENANT, append, cursor, id};
+use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, append, cursor, id};
 
 async fn ten_segments(rig: &Rig) -> (PartitionRow, Vec<i64>) {
     let partition = rig.partition("q").await;
@@ -20,7 +20,7 @@ async fn ten_segments(rig: &Rig) -> (PartitionRow, Vec<i64>) {
 pub async fn segments_start_at_the_offset_and_end_at_the_byte_limit(rig: &Rig) {
     let (partition, stamps) = ten_segments(rig).await;
     let bases = async |from: u64, max_bytes: u32| match rig
-        .load(Load::Segments { partition: partition.id, from, max_bytes })
+        .load(Load::Segments { partition: partition.id, from, max_bytes, limit: SEGMENTS_PER_LOAD })
         .await
     {
         Loaded::Segments(rows) => rows.iter().map(|row| row.base).collect::<Vec<_>>(),
@@ -30,11 +30,12 @@ pub async fn segments_start_at_the_offset_and_end_at_the_byte_limit(rig: &Rig) {
     assert_eq!(bases(26, u32::MAX).await, [24, 27]);
     assert_eq!(bases(27, u32::MAX).await, [27]);
     assert_eq!(bases(30, u32::MAX).await, [0; 0]);
-    let bytes = "from 3 to 6".len() as u32;
+    let bytes = SEGMENT_BYTES as u32;
     assert_eq!(bases(4, 0).await, [3], "at least one");
     assert_eq!(bases(4, 2 * bytes - 1).await, [3]);
     assert_eq!(bases(4, 2 * bytes).await, [3, 6]);
-    let Loaded::Segments(rows) = rig.load(Load::Segments { partition: partition.id, from: 0, max_bytes: 0 }).await
+    let Loaded::Segments(rows) =
+        rig.load(Load::Segments { partition: partition.id, from: 0, max_bytes: 0, limit: 10 }).await
     else {
         panic!("segments")
     };

@@ -7,25 +7,27 @@ use queen_log::{
     read::{Read, ReadAnswer},
     record::{Record, Records, encode},
     row::{DeadLetter, PartitionRow, QUEUE_MODE},
-    segment::{Format, Packer},
+    segment::Format,
     store::{Append, Batch, Create, Created, CursorWrite, LeaseWrite},
+    stored::StoredBody,
 };
 
-use crate::rig::{Rig, TENANT, append, cursor, id, partition};
+use crate::rig::{BODY_BYTES, Rig, TENANT, append, body, cursor, id, partition};
 
-/// Appends messages with these transaction ids, whose payload is their offset. Returns their timestamp.
+/// The payload at an offset. It is large enough for its segment's body to go apart.
+fn payload(offset: u64) -> Vec<u8> {
+    body(offset, BODY_BYTES).contiguous().into_owned()
+}
+
+/// Appends messages with these transaction ids. Returns their timestamp.
 async fn push(rig: &Rig, partition: &PartitionRow, base: u64, ids: &[Option<&str>]) -> i64 {
     let mut records = Records::default();
     for (offset, id) in (base..).zip(ids) {
-        records.push(&Record {
-            id: id.map(str::as_bytes),
-            payload: offset.to_string().as_bytes(),
-            ..Record::default()
-        });
+        records.push(&Record { id: id.map(str::as_bytes), payload: &payload(offset), ..Record::default() });
     }
     let append = Append {
         hashes: records.hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect(),
-        data: Packer::default().pack(Format::Records, &records.bytes),
+        data: StoredBody::plain(Format::Records, vec![records.bytes.into()]),
         ..append(partition, base, base + ids.len() as u64)
     };
     let batch = Batch { appends: vec![append], ..Batch::default() };
@@ -85,7 +87,7 @@ pub async fn messages_are_listed_from_the_newest_on(rig: &Rig) {
     assert_eq!(places(&all), [("a", 3), ("a", 2), ("b", 0), ("a", 1), ("a", 0)]);
     assert!(!all.more);
     let (row, mut record) = (&all.rows[3], Vec::new());
-    encode(&mut record, &Record { id: Some(b"t"), payload: b"1", ..Record::default() });
+    encode(&mut record, &Record { id: Some(b"t"), payload: &payload(1), ..Record::default() });
     assert_eq!((&row.record, row.base, row.status), (&record, 0, MessageStatus::Pending));
     assert_eq!((&*row.progress.queue.name, row.progress.partition.id), ("q", a.id));
     assert_eq!(all.rows[0].stamp_us, last_us);

@@ -1,6 +1,7 @@
 //! The suite, by kind of job.
 
 pub mod admin;
+pub mod bodies;
 pub mod bundles;
 pub mod commit;
 pub mod control;

@@ -8,7 +8,7 @@ use queen_log::{
 };
 use queen_store::{GroupFindings, Job, JobOutput, SurveyFindings, SurveyPage};
 
-use crate::rig::{self, Rig, TENANT, cursor, id};
+use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, cursor, id};
 
 const OTHER: TenantId = TenantId([9; 16]);
 
@@ -129,10 +129,10 @@ pub async fn a_survey_measures_only_what_is_kept_for_the_tenants_that_are_named(
     rig.append(&partition, 0, 4).await.expect("stored");
     rig.append(&partition, 4, 10).await.expect("stored");
     let bytes = async |tenants: &[TenantId]| survey(rig, first_page(10, tenants)).await.bytes;
-    assert_eq!(bytes(&[TENANT, OTHER]).await, [(TENANT, "from 0 to 4from 4 to 10".len() as u64)]);
+    assert_eq!(bytes(&[TENANT, OTHER]).await, [(TENANT, 2 * SEGMENT_BYTES)]);
     assert_eq!(bytes(&[OTHER]).await, []);
     rig.sql("UPDATE @partition SET log_start = 4");
-    assert_eq!(bytes(&[TENANT]).await, [(TENANT, "from 4 to 10".len() as u64)]);
+    assert_eq!(bytes(&[TENANT]).await, [(TENANT, SEGMENT_BYTES)]);
     rig.admin(Admin::Delete { tenant: TENANT, name: "q".into() }).await;
     assert_eq!(bytes(&[TENANT]).await, []);
 }

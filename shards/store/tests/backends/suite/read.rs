@@ -9,7 +9,7 @@ use queen_log::{
     trace::Page,
 };
 
-use crate::rig::{self, Rig, TENANT, cursor, id};
+use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, cursor, id};
 
 async fn depth(rig: &Rig, group: Option<&str>) -> Depth {
     let read = Read::Depth { tenant: TENANT, queue: "q".into(), group: group.map(Into::into) };
@@ -29,10 +29,7 @@ pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig
     };
     let (queue, partitions) = stats().await;
     assert_eq!(queue.counts, Counts { total: 10, pending: 10, processing: 0, dead: 0 });
-    assert_eq!(
-        (queue.partitions, queue.segments, queue.retained_bytes),
-        (1, 2, "from 0 to 4from 4 to 10".len() as u64)
-    );
+    assert_eq!((queue.partitions, queue.segments, queue.retained_bytes), (1, 2, 2 * SEGMENT_BYTES));
     assert_eq!((partitions[0].oldest_us, partitions[0].newest_us), (Some(stamp_us), Some(later_us)));
     assert_eq!(partitions[0].counts, queue.counts);
 

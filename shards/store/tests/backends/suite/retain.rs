@@ -9,7 +9,7 @@ use queen_log::{
     store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, Load, Loaded},
 };
 
-use crate::rig::{Rig, TENANT, cursor, partition};
+use crate::rig::{Rig, STORED_BYTES, TENANT, all_segments, cursor, partition};
 
 const HOUR_US: i64 = 3_600_000_000;
 
@@ -61,7 +61,7 @@ pub async fn reclaim_all(rig: &Rig, limit: u32) {
 }
 
 pub async fn bases(rig: &Rig, partition: PartitionId) -> Vec<u64> {
-    match rig.load(Load::Segments { partition, from: 0, max_bytes: u32::MAX }).await {
+    match rig.load(all_segments(partition, 0)).await {
         Loaded::Segments(rows) => rows.iter().map(|row| row.base).collect(),
         other => panic!("{other:?}"),
     }
@@ -93,7 +93,7 @@ pub async fn the_newest_segment_is_emptied_and_still_guards_the_head(rig: &Rig) 
     assert_eq!(moved, moved_start(&partition, 0, 6));
     reclaim_all(rig, 100).await;
     assert_eq!(rig.count("SELECT count(*) FROM @segment"), 1);
-    assert_eq!(rig.count("SELECT sum(length(data)) FROM @segment"), 0);
+    assert_eq!(rig.count(STORED_BYTES), 0);
     let now = rig.partition_now(partition.id).await.expect("there");
     assert_eq!((now.log_start, now.next), (6, 6));
     assert_eq!(bases(rig, partition.id).await, [0; 0]);

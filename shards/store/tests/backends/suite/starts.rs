@@ -14,7 +14,7 @@ use queen_log::{
 use queen_testing::Random;
 
 use super::retain::{bases, reclaim, reclaim_all};
-use crate::rig::{Rig, TENANT, append, id};
+use crate::rig::{BODY_BYTES, Rig, STORED_BYTES, TENANT, append, body, id};
 
 pub async fn delete_below(rig: &Rig, partition: PartitionId, start: u64) -> Option<(u64, u64)> {
     let queue = QueueName { id: id(), tenant: TENANT, name: "q".into() };
@@ -55,25 +55,25 @@ pub async fn a_start_moves_forward_only_and_not_beyond_the_end(rig: &Rig) {
     }
     assert_eq!(delete_below(rig, id(), 1).await, None);
     reclaim_all(rig, 100).await;
-    assert_eq!(rig.count("SELECT sum(length(data)) FROM @segment"), 0, "a queue needs no retention for that");
+    assert_eq!(rig.count(STORED_BYTES), 0, "a queue needs no retention for that");
     assert!(rig.append(&partition, 10, 11).await.is_some());
 }
 
 pub async fn a_segment_that_holds_the_start_stays_until_it_has_aged(rig: &Rig) {
     let partition = rig.partition("q").await;
     for base in [0, 5] {
-        commit(rig, Append { data: vec![7; 5000], ..append(&partition, base, base + 5) }).await;
+        commit(rig, Append { data: body(base, 5000), ..append(&partition, base, base + 5) }).await;
     }
     delete_below(rig, partition.id, 7).await;
     reclaim_all(rig, 100).await;
     assert_eq!(bases(rig, partition.id).await, [5]);
-    assert_eq!(rig.count("SELECT sum(length(data)) FROM @segment"), 5000);
+    assert_eq!(rig.count(STORED_BYTES), body(5, 5000).len() as u64);
     assert_eq!(rig.load(Load::OffsetAt { partition: partition.id, stamp_us: 0 }).await, Loaded::Offset(7));
     let step = Retain { queue: partition.queue, after: 0, age_us: Some(0), consumed_age_us: None, limit: 10 };
     let starts = vec![StartChange { partition: partition.id, before: 7, after: 10 }];
     assert_eq!(rig.admin(Admin::Retain(step)).await, AdminOutcome::Retained { starts, resume_after: None });
     reclaim(rig, 100).await;
-    assert_eq!(rig.count("SELECT sum(length(data)) FROM @segment"), 0);
+    assert_eq!(rig.count(STORED_BYTES), 0);
 }
 
 pub async fn a_search_by_time_also_gets_the_segment_behind_one_that_is_partly_deleted(rig: &Rig) {
@@ -82,7 +82,10 @@ pub async fn a_search_by_time_also_gets_the_segment_behind_one_that_is_partly_de
         commit(rig, Append { time_max_ms: Some(time_ms), ..append(&partition, base, base + 5) }).await;
     }
     let found = async |target| match rig.read(Read::SegmentAt(partition.id, target)).await {
-        ReadAnswer::SegmentAt(segments) => segments.iter().map(|it| (it.row.base, it.log_start)).collect::<Vec<_>>(),
+        ReadAnswer::SegmentAt(segments) => {
+            assert!(segments.iter().all(|it| it.row.data == *body(it.row.base, BODY_BYTES).contiguous()));
+            segments.iter().map(|it| (it.row.base, it.log_start)).collect::<Vec<_>>()
+        }
         other => panic!("{other:?}"),
     };
     assert_eq!(found(TimeTarget::From(30)).await, [(0, 0)]);
@@ -123,8 +126,9 @@ pub async fn trimming_keeps_the_newest_bytes_whatever_else_moves_the_start(rig: 
         let end = 3 * sizes.len() as u64;
         match random.below(40) {
             0..24 => {
-                sizes.push(1 + random.below(4000));
-                commit(rig, Append { data: vec![7; sizes[sizes.len() - 1]], ..append(&partition, end, end + 3) }).await;
+                let data = body(end, 1 + random.below(4000));
+                sizes.push(data.len());
+                commit(rig, Append { data, ..append(&partition, end, end + 3) }).await;
             }
             24..27 => {
                 start = end.min(start + random.below(12));

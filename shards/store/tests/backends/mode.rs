@@ -1,0 +1,116 @@
+//! The suite runs in three modes: with the feature `bodiesApart` off, on, and turned off and on between the jobs of each
+//! test. A test need not know which.
+
+use std::{cell::Cell, time::Duration};
+
+use queen_contracts::{Control, ControlAsk, Feature, Features};
+use queen_log::store::{Append, Done, StoreFailure, Work};
+use queen_runtime as rt;
+use queen_store::{Job, JobOutput};
+
+use crate::rig::{BODY_BYTES, Rig};
+
+/// Counts the segments whose bodies lie outside their rows.
+pub const APART: &str = "SELECT count(*) FROM @segment WHERE holder IS NOT NULL";
+
+/// How the feature is set during a test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// As in a store of an older release.
+    Off,
+    /// As in a new store.
+    On,
+    /// On until a body has gone apart. From then on, every second job that appends has a change beside it.
+    Switched,
+}
+
+impl Mode {
+    /// The features of the new store.
+    pub fn features(self) -> Features {
+        if self == Self::Off { Features::NONE } else { Feature::BodiesApart.into() }
+    }
+}
+
+/// Applies a mode to the jobs of one test.
+pub struct Switcher {
+    mode: Mode,
+    /// The jobs that have stored a large body.
+    stored: Cell<u32>,
+}
+
+impl Switcher {
+    pub fn new(mode: Mode) -> Self {
+        Self { mode, stored: Cell::new(0) }
+    }
+
+    /// Runs a job, with a change of the feature beside it if one is due.
+    pub async fn run(&self, rig: &Rig, work: Work) -> Result<JobOutput, StoreFailure> {
+        let (large, stored) = (large_appends(&work), self.stored.get());
+        let is_due = self.mode == Mode::Switched && large.contains(&true) && stored % 2 == 1;
+        let change = is_due.then(|| rig.start(turn(stored % 4 == 3)));
+        let outcome = rig.outcome(rig.start(Job::Log(work))).await;
+        if let Some(change) = change {
+            control_of(rig, change).await;
+        }
+        if matches!(&outcome, Ok(JobOutput::Log(done)) if has_stored_one(done, &large)) {
+            if stored == 0 && self.mode != Mode::Off {
+                assert!(rig.count(APART) > 0, "the first large body has stayed in its row");
+            }
+            self.stored.set(stored + 1);
+        }
+        outcome
+    }
+
+    /// After a test that has switched, the store has to get rid of whatever the test has left apart.
+    pub async fn finish(&self, rig: &Rig) {
+        if self.mode == Mode::Switched {
+            turn_off_completely(rig).await;
+        }
+    }
+}
+
+/// For each append of a batch, or each bundle, whether it has a large body.
+fn large_appends(work: &Work) -> Vec<bool> {
+    let is_large = |append: &Append| append.data.len() >= BODY_BYTES && append.data.format().is_some();
+    match work {
+        Work::Commit(batch) => batch.appends.iter().map(is_large).collect(),
+        Work::Bundles(bundles) => bundles.iter().map(|bundle| bundle.appends.iter().any(is_large)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn has_stored_one(done: &Done, large: &[bool]) -> bool {
+    match done {
+        Done::Committed(batch) => batch.stamps.iter().zip(large).any(|(stamp, &large)| large && stamp.is_some()),
+        Done::Bundled(bundled) => bundled.outcomes.iter().zip(large).any(|(outcome, &large)| large && outcome.is_ok()),
+        _ => false,
+    }
+}
+
+/// The job that turns the feature on, or begins to turn it off.
+pub fn turn(on: bool) -> Job {
+    let feature = Feature::BodiesApart.into();
+    Job::Control(if on { ControlAsk::Enable(feature) } else { ControlAsk::Disable(feature) })
+}
+
+/// Waits for a job that returns the switches and features.
+pub async fn control_of(rig: &Rig, job: u64) -> Control {
+    match rig.outcome(job).await {
+        Ok(JobOutput::Control { control, .. }) => control,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Turns the feature off, and waits until it is. Then every body is in its row.
+pub async fn turn_off_completely(rig: &Rig) {
+    let mut control = control_of(rig, rig.start(turn(false))).await;
+    for _ in 0..6000 {
+        if !control.features.contains(Feature::BodiesApart) {
+            assert_eq!((control.leaving, rig.count(APART)), (Features::NONE, 0));
+            return;
+        }
+        rt::sleep(Duration::from_millis(20)).await;
+        control = control_of(rig, rig.start(Job::Control(ControlAsk::Load))).await;
+    }
+    panic!("the feature is still on, with {} bodies apart", rig.count(APART));
+}
