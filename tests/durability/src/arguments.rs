@@ -59,7 +59,8 @@ pub enum Mode {
         rounds: u32,
     },
     /// Upgrades the brokers one after the other to another build and downgrades them again, on the same store: a
-    /// cluster of three on one PostgreSQL, or a single broker on SQLite. After a last upgrade, turns Kafka's transactions on
+    /// cluster of three on one PostgreSQL, or a single broker on SQLite. One more round turns bodiesApart on and off in
+    /// between. After a last upgrade, turns all features on
     Upgrade {
         /// The newer broker.
         #[command(flatten)]

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 
 use crate::{
     RunError,
+    features::require,
     history::{DeliveredMessage, Group, History, Log},
     load::{MOVED_QUEUE, QUEUE},
-    produce::partition_name,
+    produce::{pad, partition_name},
     transact::COUNTER,
     wire::{Client, Pop, PoppedMessage},
 };
@@ -32,6 +33,40 @@ pub fn read(address: SocketAddr, partitions: usize, history: &History) -> Result
     Ok(log)
 }
 
+/// Reads each partition up to its offset in `ends` with a new group, while the load goes on. Every message has to be
+/// there, and intact.
+pub fn check_up_to(address: SocketAddr, group: &str, ends: &[u64]) -> Result<(), RunError> {
+    let (mut client, mut next, mut empty) = (Client::new([address], QUEUE), vec![0; ends.len()], 0);
+    let pop = Pop { group, batch: 1_000, partitions: ends.len(), wait_ms: 1_000, lease_s: None };
+    while next.iter().zip(ends).any(|(next, end)| next < end) {
+        let (_, messages) =
+            client.pop(&pop).map_err(|error| RunError(format!("{QUEUE} could not be read: {error:?}")))?;
+        let before = next.clone();
+        for popped in messages {
+            let partition = partition_of(&popped, QUEUE, ends.len())?;
+            let number = popped.payload["message"].as_u64();
+            let is_intact = number.is_some_and(|number| popped.payload["pad"] == pad(number as usize));
+            require(is_intact && popped.offset == Some(next[partition]), || {
+                format!(
+                    "at {} in {}, {address} has {number:?} of {:?}",
+                    next[partition], popped.partition, popped.offset
+                )
+            })?;
+            next[partition] += 1;
+        }
+        let has_advanced =
+            before.iter().zip(&next).zip(ends).any(|((before, next), end)| before < next && before < end);
+        empty = if has_advanced { 0 } else { empty + 1 };
+        require(empty < 10 * EMPTY_MAX, || format!("{address} delivers up to {next:?}, and not {ends:?}"))?;
+    }
+    Ok(())
+}
+
+fn partition_of(popped: &PoppedMessage, queue: &str, partitions: usize) -> Result<usize, RunError> {
+    let partition = (0..partitions).find(|&number| partition_name(number) == popped.partition);
+    partition.ok_or_else(|| RunError(format!("{queue} has a partition {:?}", popped.partition)))
+}
+
 /// Reads all partitions of a queue.
 fn read_queue<T>(
     address: SocketAddr,
@@ -48,9 +83,7 @@ fn read_queue<T>(
             client.pop(&pop).map_err(|error| RunError(format!("{queue} could not be read: {error:?}")))?;
         empty = if messages.is_empty() { empty + 1 } else { 0 };
         for popped in messages {
-            let partition = (0..partitions).find(|&number| partition_name(number) == popped.partition);
-            let partition =
-                partition.ok_or_else(|| RunError(format!("{queue} has a partition {:?}", popped.partition)))?;
+            let partition = partition_of(&popped, queue, partitions)?;
             read[partition].push(identify(popped));
         }
     }

@@ -8,7 +8,7 @@ use std::{
 
 use queen_testing::{Process, eventually, free_port};
 
-use crate::{RunError, process::command};
+use crate::{RunError, bodies, process::command};
 
 /// A broker with its own directory.
 pub struct Broker {
@@ -23,6 +23,7 @@ impl Broker {
     pub fn start(program: &Path, directory: &Path, extra: Vec<(String, String)>) -> Result<Self, RunError> {
         fs::create_dir_all(directory).map_err(|error| RunError(error.to_string()))?;
         let mut settings = vec![("PORT".to_owned(), free_port().to_string())];
+        settings.extend(bodies::SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         settings.extend(extra);
         let running = start(program, directory, &settings)?;
         Ok(Self { running, directory: directory.to_owned(), settings })

@@ -22,6 +22,7 @@ use crate::{
     RunError,
     arguments::{Arguments, Common, Mode},
     audit,
+    bodies::Holders,
     broker::Broker,
     clock,
     judge::{Verdict, Violation, ViolationKind, judge},
@@ -32,6 +33,9 @@ use crate::{
 
 /// The random number stream of the faults.
 const FAULT_STREAM: u64 = 0xfa17;
+
+/// The directory of the broker in a run that has only one.
+pub const SINGLE_BROKER: &str = "broker";
 
 /// Range of the time between two kills, in milliseconds: from kills during recovery to kills long after it.
 const KILL_AFTER_MS: RangeInclusive<u64> = 50..=1_500;
@@ -134,6 +138,11 @@ impl<'a> Context<'a> {
         Broker::start(&self.common.broker, &directory, settings)
     }
 
+    /// Where the bodies of the store lie.
+    pub fn holders(&self) -> Holders<'_> {
+        Holders::of(self.postgres.as_ref(), &self.directory.path().join(SINGLE_BROKER))
+    }
+
     /// The random numbers for the faults.
     pub fn random(&self) -> Random {
         Random::stream(self.seed, FAULT_STREAM)
@@ -154,7 +163,7 @@ impl<'a> Context<'a> {
 
 fn kill(context: &Context<'_>, rounds: u32) -> Result<Verdict, RunError> {
     let mut random = context.random();
-    let mut broker = context.broker("broker")?;
+    let mut broker = context.broker(SINGLE_BROKER)?;
     let load = Load::start(&[broker.address()], context.seed, FAULT_LOAD)?;
     for round in 1..=rounds {
         context.wait(Duration::from_millis(random.within(KILL_AFTER_MS)))?;
@@ -165,7 +174,7 @@ fn kill(context: &Context<'_>, rounds: u32) -> Result<Verdict, RunError> {
     // After this restart the broker has only what is in the store.
     broker.kill_and_start();
     let log = audit::read(broker.address(), FAULT_LOAD.partitions, &history)?;
-    Ok(require_enough_messages(judge(&history, &log)))
+    context.holders().require_use(require_enough_messages(judge(&history, &log)))
 }
 
 fn terminate(context: &Context<'_>, cuts: u32) -> Result<Verdict, RunError> {
@@ -173,7 +182,7 @@ fn terminate(context: &Context<'_>, cuts: u32) -> Result<Verdict, RunError> {
     let Some(postgres) = &context.postgres else {
         return Err(RunError("there is no PostgreSQL whose connections could be terminated".into()));
     };
-    let mut broker = context.broker("broker")?;
+    let mut broker = context.broker(SINGLE_BROKER)?;
     let mut session_killer = postgres.session_killer()?;
     let load = Load::start(&[broker.address()], context.seed, FAULT_LOAD)?;
     let mut terminated = 0;
@@ -189,7 +198,7 @@ fn terminate(context: &Context<'_>, cuts: u32) -> Result<Verdict, RunError> {
     let history = load.finish()?;
     broker.check_running();
     let log = audit::read(broker.address(), FAULT_LOAD.partitions, &history)?;
-    Ok(require_enough_messages(judge(&history, &log)))
+    context.holders().require_use(require_enough_messages(judge(&history, &log)))
 }
 
 fn two_brokers(context: &Context<'_>, time: Duration, apart_s: i64) -> Result<Verdict, RunError> {
@@ -206,7 +215,7 @@ fn two_brokers(context: &Context<'_>, time: Duration, apart_s: i64) -> Result<Ve
         verdict.violations.push(Violation { kind: ViolationKind::Rejected, text });
     }
     verdict.figures.push(("deadlocks", deadlocks as u64));
-    Ok(require_enough_messages(verdict))
+    context.holders().require_use(require_enough_messages(verdict))
 }
 
 /// Adds a violation if the run had too few messages to prove anything.

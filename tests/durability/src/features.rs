@@ -16,6 +16,10 @@ use crate::{
     kafka::{KafkaError, Producer},
 };
 
+/// The route of the features.
+pub const FEATURES: &str = "/api/v1/system/features";
+
+const TRANSACTIONS: &str = "kafka-transactions";
 const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 
 /// Follows the last upgrade of a run.
@@ -39,12 +43,8 @@ impl LastUpgrade {
     pub fn check_refusals(&self, brokers: &[SocketAddr]) -> Result<(), RunError> {
         let mut older = brokers.iter().filter(|broker| self.upgraded.iter().all(|(http, _)| http != *broker));
         if let Some(&older) = older.next() {
-            // It opens its connections when it needs them.
-            request(older, "POST", "/api/v1/configure", &json!({"queue": "connected"}))?;
             for &(http, _) in &self.upgraded {
-                let answer = enable(http)?;
-                let names_it = answer.status == 409 && answer.text().contains("server processes");
-                require(names_it, || format!("beside an older broker, {http} answers the PUT with {}", answer.text()))?;
+                check_refusal(http, TRANSACTIONS, older)?;
             }
         }
         for &(_, kafka) in &self.upgraded {
@@ -58,7 +58,7 @@ impl LastUpgrade {
 
     /// Turns the feature on at one broker, and runs transactions at each, the others first.
     pub fn enable_and_transact(&self) -> Result<(), RunError> {
-        let answer = enable(self.upgraded[0].0)?;
+        let answer = enable(self.upgraded[0].0, TRANSACTIONS)?;
         require(answer.status == 200, || format!("after the last upgrade, the PUT gets {}", answer.text()))?;
         for (number, &(http, kafka)) in self.upgraded.iter().enumerate().rev() {
             let topic = format!("transactions-{number}");
@@ -81,6 +81,17 @@ impl LastUpgrade {
     }
 }
 
+/// Checks that `broker` does not turn a feature on while the broker `older` is connected.
+pub fn check_refusal(broker: SocketAddr, feature: &str, older: SocketAddr) -> Result<(), RunError> {
+    // It opens its connections when it needs them.
+    request(older, "POST", "/api/v1/configure", &json!({"queue": "connected"}))?;
+    let answer = enable(broker, feature)?;
+    let names_it = answer.status == 409 && answer.text().contains("server processes");
+    require(names_it, || {
+        format!("beside an older broker, {broker} answers the PUT of {feature} with {}", answer.text())
+    })
+}
+
 /// Checks that the older program refuses the store of a broker, which then starts again.
 pub fn check_no_way_back(broker: &mut Broker, older: &Path) -> Result<(), RunError> {
     let log = broker.fail_to_replace(older)?;
@@ -89,16 +100,18 @@ pub fn check_no_way_back(broker: &mut Broker, older: &Path) -> Result<(), RunErr
     })
 }
 
-fn enable(broker: SocketAddr) -> Result<Response, RunError> {
-    request(broker, "PUT", "/api/v1/system/features", &json!({"enable": ["kafka-transactions"]}))
+fn enable(broker: SocketAddr, feature: &str) -> Result<Response, RunError> {
+    request(broker, "PUT", FEATURES, &json!({"enable": [feature]}))
 }
 
-fn request(broker: SocketAddr, method: &str, path: &str, body: &Value) -> Result<Response, RunError> {
+/// Sends a request on a connection of its own. `Null` stands for no body.
+pub fn request(broker: SocketAddr, method: &str, path: &str, body: &Value) -> Result<Response, RunError> {
     let body = (!body.is_null()).then(|| body.to_string());
     let answer = Connection::new([broker]).request(method, path, body.as_deref());
     answer.map_err(|error| RunError(format!("{method} {path} at {broker}: {error}")))
 }
 
-fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), RunError> {
+/// Fails the run with this text unless a condition holds.
+pub fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), RunError> {
     if holds { Ok(()) } else { Err(RunError(otherwise())) }
 }

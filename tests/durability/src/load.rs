@@ -188,6 +188,16 @@ impl Load {
         self.shared.history().pushes.len()
     }
 
+    /// For each partition, the offset after its last confirmed message.
+    pub fn ends(&self) -> Vec<u64> {
+        let (history, mut ends) = (self.shared.history(), vec![0; self.shared.config.partitions]);
+        for push in &history.pushes {
+            let end = &mut ends[history.messages[push.message].partition];
+            *end = push.offset.map_or(0, |offset| offset + 1).max(*end);
+        }
+        ends
+    }
+
     /// Whether every producer has had a new message confirmed since [`pushed`](Self::pushed) was `before`.
     pub fn have_all_pushed_since(&self, before: usize) -> bool {
         let history = self.shared.history();

@@ -7,6 +7,7 @@
 //! | `faults` | the faults and their times, which follow from a seed |
 //! | `upgrade` | rolling upgrades to another build, and back |
 //! | `features`, `kafka` | the last step of an upgrade, and a producer with transactions |
+//! | `bodies` | bodies outside their rows, and their feature |
 //! | `standby`, `pair` | switchovers and failovers of PostgreSQL |
 //! | `load`, `produce`, `consume`, `transact` | the clients, and what they record |
 //! | `ephemeral` | load on ephemeral queues, and its checks |
@@ -20,6 +21,7 @@
 
 mod arguments;
 mod audit;
+mod bodies;
 mod broker;
 mod clock;
 mod cluster;

@@ -61,6 +61,11 @@ impl Pair {
         vec![("DATABASE_URL".into(), format!("postgres://{USER}@{hosts}/{USER}?target_session_attrs=read-write"))]
     }
 
+    /// The server that takes writes.
+    pub fn primary(&self) -> &Postgres {
+        &self.primary
+    }
+
     /// Ends the primary and promotes the standby, which then has no standby of its own.
     pub fn promote(&mut self, end: End) -> Result<(), RunError> {
         match end {

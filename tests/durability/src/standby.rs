@@ -9,6 +9,7 @@ use std::{
 
 use crate::{
     RunError, audit,
+    bodies::Holders,
     broker::Broker,
     cluster,
     counters::Counters,
@@ -70,7 +71,7 @@ pub fn run(context: &Context<'_>, rounds: u32) -> Result<Verdict, RunError> {
     }
     let longest = recoveries.iter().map(|&(_, recovery)| recovery).max().unwrap_or_default();
     verdict.figures.push(("ms from a promotion to pushes at most", longest.as_millis() as u64));
-    Ok(require_enough_messages(verdict))
+    Holders::Tables(pair.primary()).require_use(require_enough_messages(verdict))
 }
 
 /// Two switchovers and two failovers in turn, so that each server ends in each way.

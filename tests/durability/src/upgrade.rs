@@ -1,5 +1,5 @@
 //! A rolling upgrade to another build and back. Both versions share a store and a mesh meanwhile, and clients must not
-//! notice. A last upgrade ends with the [features](crate::features) of the store.
+//! notice. In one round [bodies](crate::bodies) go apart and come back. A last upgrade ends with the [features](crate::features) of the store.
 
 use std::{
     net::SocketAddr,
@@ -11,12 +11,12 @@ use std::{
 use queen_testing::Random;
 
 use crate::{
-    RunError, audit,
+    RunError, audit, bodies,
     broker::Broker,
     cluster::{self, BROKERS, wait_for_members},
     ephemeral::Ephemeral,
-    faults::{Context, require_enough_messages},
-    features::{LastUpgrade, check_no_way_back},
+    faults::{Context, SINGLE_BROKER, require_enough_messages},
+    features::{LastUpgrade, check_no_way_back, check_refusal},
     history::{Ack, AckItem, AckOutcome},
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
@@ -41,7 +41,10 @@ const NEXT_AFTER_MS: RangeInclusive<u64> = 0..=4_000;
 /// How long both versions run side by side once in each direction.
 const MIXED: Duration = Duration::from_secs(15);
 
-/// Upgrades and downgrades all brokers `rounds` times, upgrades them for good, and checks what the clients saw.
+/// How long the load runs in each state of the round with bodies apart.
+const SETTLED: Duration = Duration::from_secs(3);
+
+/// Upgrades and downgrades all brokers `rounds` times and once with bodies apart, upgrades them for good, and checks what the clients saw.
 pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, RunError> {
     let newer = &context.common.broker;
     let mut random = context.random();
@@ -66,6 +69,7 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
             );
         }
     }
+    round_with_bodies_apart(context, older, &mut brokers, &mut older_brokers, &load)?;
     let mut last = LastUpgrade::default();
     for broker in shuffled(brokers.len(), &mut random) {
         context.wait(Duration::from_millis(random.within(NEXT_AFTER_MS)))?;
@@ -75,6 +79,7 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     }
     last.enable_and_transact()?;
     println!("transactions were refused until the last upgrade and the PUT, and then worked at every broker");
+    context.holders().turn_on(addresses[0])?;
     let ephemeral = ephemeral.map(Ephemeral::finish).transpose()?;
     let mut history = load.finish()?;
     let OlderBrokers { stops: older_stops, runs: older_runs, .. } = older_brokers;
@@ -104,7 +109,47 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     verdict.violations.extend(brokers.iter().flat_map(reported_losses));
     check_no_way_back(&mut brokers[0], older)?;
     println!("the older version refuses the store now");
-    Ok(require_enough_messages(verdict))
+    context.holders().require_use(require_enough_messages(verdict))
+}
+
+/// Upgrades all brokers, turns `bodiesApart` on and off again, and goes back to the older version.
+fn round_with_bodies_apart(
+    context: &Context<'_>,
+    older: &Path,
+    brokers: &mut [Broker],
+    older_brokers: &mut OlderBrokers<'_>,
+    load: &Load,
+) -> Result<(), RunError> {
+    let (holders, addresses) = (context.holders(), older_brokers.addresses);
+    let (first, last) = (addresses[0], addresses[addresses.len() - 1]);
+    context.wait(SETTLED)?;
+    let written_by_older = load.ends();
+    for (number, broker) in brokers.iter_mut().enumerate() {
+        older_brokers.replace(broker, &context.common.broker, true, load)?;
+        if let Some(&still_older) = addresses.get(number + 1) {
+            check_refusal(broker.address(), bodies::FEATURE, still_older)?;
+        }
+    }
+    audit::check_up_to(first, "upgraded", &written_by_older)?;
+    context.wait(SETTLED)?;
+    holders.check_off(first)?;
+    println!("the newer version reads all that is stored, and leaves every body in its row");
+
+    holders.turn_on(first)?;
+    context.wait(SETTLED)?;
+    check_no_way_back(&mut brokers[0], older)?;
+    wait_for_members(addresses)?;
+    context.wait(SETTLED)?;
+    let bytes = holders.bytes()?;
+    holders.turn_off(last)?;
+    println!("{bytes} bytes went apart, which kept the older version out, and are back in their rows");
+
+    for broker in brokers {
+        older_brokers.replace(broker, older, false, load)?;
+    }
+    audit::check_up_to(first, "downgraded", &load.ends())?;
+    println!("the older version reads all of them, {} pushes answered", load.pushed());
+    Ok(())
 }
 
 /// When brokers of the older version ran.
@@ -146,7 +191,7 @@ fn start(context: &Context<'_>, program: &Path) -> Result<Vec<Broker>, RunError>
     let directory = context.directory.path();
     match &context.postgres {
         Some(postgres) => cluster::start(program, directory, &postgres.settings()),
-        None => Ok(vec![Broker::start(program, &directory.join("broker"), Vec::new())?]),
+        None => Ok(vec![Broker::start(program, &directory.join(SINGLE_BROKER), Vec::new())?]),
     }
 }
 
