@@ -23,7 +23,7 @@ impl Feature {
 
     /// Its name in the store, in settings and in the API.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::KafkaTransactions => "kafka-transactions",
             Self::BodiesApart => "bodiesApart",

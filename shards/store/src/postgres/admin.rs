@@ -9,6 +9,7 @@ use queen_log::{
 use tokio_postgres::types::Type;
 
 use super::{
+    bodies::Upkeep,
     create::{self, NewQueue},
     epochs,
     facade::Schema,
@@ -87,7 +88,7 @@ const EXTEND: Sql = Sql {
 };
 
 /// Runs one job.
-pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutcome, QueryError> {
+pub(super) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> Result<AdminOutcome, QueryError> {
     match admin {
         Admin::Configure { id, must_exist, tenant, name, patch } => {
             configure(session, *id, *must_exist, *tenant, name, patch).await
@@ -99,7 +100,13 @@ pub(super) async fn admin(session: &Session, admin: &Admin) -> Result<AdminOutco
         Admin::DeleteRecords(deletion) => {
             Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(session, &deletion.starts).await?))
         }
-        Admin::Reclaim { limit } => Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(session, *limit).await? }),
+        Admin::Reclaim { limit } => {
+            let reclaimed = reclaim::reclaim(session, *limit).await?;
+            if reclaimed.has_freed_bodies {
+                upkeep.note_freed();
+            }
+            Ok(AdminOutcome::Reclaimed { more: reclaimed.more })
+        }
         Admin::Prune { limit } => {
             let more = keys::prune(session, *limit).await?
                 | traces::prune(session, *limit).await?

@@ -10,29 +10,49 @@ use tokio_postgres::types::Type;
 
 use super::{
     aborted,
+    bodies::write::{Apart, append_apart},
     columns::Columns,
-    commit::{insert_segments, types_with_segments},
+    commit::{Forms, insert_segments, types_with_segments},
     lookup::segment_at,
     session::{QueryError, Session, Sql},
     values::{Id, get},
 };
 
-/// Returns the segments that were written, and the time.
-macro_rules! append_segments {
-    ($($visibility:literal)?) => {
-        Sql {
-            text: concat!(
-                "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us)
-    ",
-                insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11" $(, $visibility)?),
-                "partition_id, stamp_us, (SELECT now_us FROM clock)"
-            ),
-            types: types_with_segments!([], [] $(, $visibility)?),
-        }
+macro_rules! clock {
+    () => {
+        "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us)"
     };
 }
-const APPEND: Sql = append_segments!();
-const APPEND_WITH_VISIBILITY: Sql = append_segments!("$12, $13, $14");
+macro_rules! append_segments {
+    ($($visibility:literal)?) => {
+        concat!(
+            clock!(),
+            " ",
+            insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11" $(, $visibility)?),
+            "partition_id, stamp_us, (SELECT now_us FROM clock)"
+        )
+    };
+}
+/// Returns the segments that were written, and the time.
+const APPEND: Forms = Forms {
+    plain: Sql { text: append_segments!(), types: types_with_segments!([], []) },
+    with_visibility: Sql {
+        text: append_segments!("$12, $13, $14"),
+        types: types_with_segments!([], [], with_visibility),
+    },
+    with_bodies: Sql {
+        text: concat!(
+            clock!(),
+            ", ",
+            append_apart!(
+                "$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11",
+                keys "$1, $2, $6", visibility "$12, $13, $14", places "$15, $16", bodies "$17"
+            ),
+            " SELECT partition_id, stamp_us, (SELECT now_us FROM clock) FROM appended"
+        ),
+        types: types_with_segments!([], [], with_bodies),
+    },
+};
 
 /// Returns those segments of a batch that are stored, and the time in any case.
 const MARKED: Sql = Sql {
@@ -49,12 +69,17 @@ const MARKED: Sql = Sql {
 };
 
 /// Commits a batch without cursors. `is_retry` means that an earlier attempt may have committed it.
-pub(super) async fn append(session: &Session, batch: &Batch, is_retry: bool) -> Result<Committed, QueryError> {
+pub(super) async fn append(
+    session: &Session,
+    batch: &Batch,
+    apart: &Apart,
+    is_retry: bool,
+) -> Result<Committed, QueryError> {
     let mut committed = Committed { now_us: 0, stamps: vec![None; batch.appends.len()], cursors: Vec::new() };
     let mut columns = Columns::default();
     columns.add_appends(batch.appends.iter());
-    let sql = if columns.add_visibility(batch.appends.iter()) { &APPEND_WITH_VISIBILITY } else { &APPEND };
-    apply_rows(&mut committed, batch, &aborted::commit_with(session, sql, &columns.after(&[]), &batch.appends).await?)?;
+    let sql = APPEND.choose(&mut columns, batch.appends.iter(), apart);
+    apply_rows(&mut committed, batch, &aborted::commit_with(session, sql, &columns.after(&[]), batch).await?)?;
     let left_out = committed.stamps.iter().filter(|stamp| stamp.is_none()).count();
     // If nothing was written, there is no row, and so no time.
     if left_out == batch.appends.len() || left_out > 0 && is_retry {

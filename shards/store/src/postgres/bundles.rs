@@ -9,7 +9,7 @@
 //! 5. [`LETTERS`] locks the dead letters that are removed.
 //! 6. [`WRITE`] finds the bundles of which a part does not fit. Of the others, it writes what is left: cursors, keys, dead
 //!    letters and receipts. If the bundles have only keys, [`WRITE_KEYS`] does.
-//! 7. [`UNDO`] deletes the segments and new cursors of the bundles that do not fit.
+//! 7. [`UNDO`] deletes the segments and new cursors of the bundles that do not fit. Their bodies stay as dead space.
 //! 8. [`aborted::STORE`] stores the aborted transactions of the segments that are left.
 //!
 //! Each statement sees what was committed before it began. So a statement that has waited for a lock must not be the one
@@ -27,9 +27,10 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::{
     aborted,
+    bodies::write::{Apart, append_apart},
     columns::Columns,
     commit::{
-        BundleOutcomes, Outcome, cursor_place, insert_cursors, insert_letters, insert_segments, lock_cursors,
+        BundleOutcomes, Forms, Outcome, cursor_place, insert_cursors, insert_letters, insert_segments, lock_cursors,
         types_with_segments, update_cursors, wanted_cursors,
     },
     keys::newest_key,
@@ -106,23 +107,38 @@ const OPEN: Sql = Sql {
         WHERE id = $1 AND batch = $2 - 1 AND NOT closed",
     types: &[Type::UUID, Type::INT8],
 };
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-16 the visibility behind them, if any has one.
 macro_rules! append_segments {
     ($($visibility:literal)?) => {
-        Sql {
-            text: concat!(
-                "WITH ",
-                clock!(),
-                " ",
-                insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
-                "1"
-            ),
-            types: types_with_segments!([UUID, INT8], [] $(, $visibility)?),
-        }
+        concat!(
+            "WITH ",
+            clock!(),
+            " ",
+            insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+            "1"
+        )
     };
 }
-const APPEND: Sql = append_segments!();
-const APPEND_WITH_VISIBILITY: Sql = append_segments!("$14, $15, $16");
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-16 the visibility behind them, and 17-19 their bodies, if the form has them.
+const APPEND: Forms = Forms {
+    plain: Sql { text: append_segments!(), types: types_with_segments!([UUID, INT8], []) },
+    with_visibility: Sql {
+        text: append_segments!("$14, $15, $16"),
+        types: types_with_segments!([UUID, INT8], [], with_visibility),
+    },
+    with_bodies: Sql {
+        text: concat!(
+            "WITH ",
+            clock!(),
+            ", ",
+            append_apart!(
+                "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
+                keys "$3, $4, $8", visibility "$14, $15, $16", places "$17, $18", bodies "$19"
+            ),
+            " SELECT 1"
+        ),
+        types: types_with_segments!([UUID, INT8], [], with_bodies),
+    },
+};
 /// Parameters: 1 lane, 2 batch; 3-17 cursors.
 const CURSORS: Sql = Sql {
     text: concat!(
@@ -347,6 +363,7 @@ const UNDO: Sql = Sql {
 pub(super) struct Parts<'a> {
     bundles: &'a [Bundle],
     appends: Vec<(i64, &'a Append)>,
+    apart: &'a Apart,
     cursors: Vec<(i64, &'a CursorWrite)>,
     dead: Vec<(i64, &'a DeadLetter)>,
     keys: Vec<(i64, &'a KeyWrite)>,
@@ -356,7 +373,7 @@ pub(super) struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn of(bundles: &'a [Bundle]) -> Self {
+    pub(super) fn of(bundles: &'a [Bundle], apart: &'a Apart) -> Self {
         fn all<'a, P: 'a>(
             bundles: &'a [Bundle],
             parts: impl Fn(&'a Bundle) -> Vec<P> + 'a,
@@ -366,6 +383,7 @@ impl<'a> Parts<'a> {
         }
         Self {
             bundles,
+            apart,
             appends: all(bundles, |bundle| bundle.appends.iter().collect()).collect(),
             cursors: all(bundles, |bundle| bundle.cursors.iter().collect()).collect(),
             dead: all(bundles, |bundle| bundle.dead.iter().map(|(_, letter)| letter).collect()).collect(),
@@ -381,7 +399,7 @@ impl<'a> Parts<'a> {
 
     /// Size in bytes of the messages.
     pub(super) fn bytes(&self) -> usize {
-        self.appends.iter().map(|(_, append)| append.data.len()).sum()
+        self.appends.iter().map(|(_, append)| append.data.len()).sum::<usize>() + self.apart.bytes()
     }
 
     /// Commits the bundles. Returns `None` if the lane's row is not as expected.
@@ -390,7 +408,7 @@ impl<'a> Parts<'a> {
         let (mut appends, mut cursors) = (Columns::default(), Columns::default());
         let segments = self.appends.iter().map(|(_, append)| *append);
         appends.add_appends(segments.clone());
-        let append = if appends.add_visibility(segments.clone()) { &APPEND_WITH_VISIBILITY } else { &APPEND };
+        let append = APPEND.choose(&mut appends, segments.clone(), self.apart);
         let ranges = aborted::columns(segments);
         let ranges = ranges.as_ref().map(|ranges| ranges.after(&[]));
         cursors.add_cursors(self.cursors.iter().map(|(_, cursor)| *cursor));
@@ -543,5 +561,5 @@ fn part_of(misfit: i64, before: [usize; 5]) -> BundlePart {
 /// Commits no bundles on a lane that does not exist. This fails if a table, a column or a privilege that the statements
 /// need is missing.
 pub(super) async fn dry_run(session: &Session) -> Result<(), QueryError> {
-    Parts::of(&[]).commit(session, Id(queen_log::id::Uuid::default()), 0).await.map(drop)
+    Parts::of(&[], &Apart::default()).commit(session, Id(queen_log::id::Uuid::default()), 0).await.map(drop)
 }

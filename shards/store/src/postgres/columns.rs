@@ -10,7 +10,7 @@ use queen_log::{
 };
 use tokio_postgres::types::ToSql;
 
-use super::values::Id;
+use super::values::{Id, Joined};
 
 /// Arrays of equal length for each kind of row, in the order in which the statements take them.
 #[derive(Default)]
@@ -27,21 +27,17 @@ impl<'a> Columns<'a> {
         self.add(appends.clone(), |append| append.mark);
         self.add(appends.clone(), |append| append.follows);
         self.add(appends.clone(), |append| append.hashes.as_slice());
-        self.add(appends.clone(), |append| append.data.as_slice());
+        self.add(appends.clone(), |append| Joined(append.data.parts()));
         self.add(appends.clone(), |append| append.tail.as_slice());
         self.add(appends, |append| append.time_max_ms);
     }
 
-    /// The visibility behind appends: three columns, unless none of them has any. Returns whether they were added.
-    pub(super) fn add_visibility(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) -> bool {
+    /// The visibility behind appends: three columns.
+    pub(super) fn add_visibility(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) {
         let all = appends.map(|append| append.visibility);
-        let has_any = all.clone().any(|visibility| visibility.is_some());
-        if has_any {
-            self.add(all.clone(), |visibility| Some(visibility?.stable.cast_signed()));
-            self.add(all.clone(), |visibility| Some(visibility?.data_end.cast_signed()));
-            self.add(all, |visibility| Some(visibility?.aborted_end.cast_signed()));
-        }
-        has_any
+        self.add(all.clone(), |visibility| Some(visibility?.stable.cast_signed()));
+        self.add(all.clone(), |visibility| Some(visibility?.data_end.cast_signed()));
+        self.add(all, |visibility| Some(visibility?.aborted_end.cast_signed()));
     }
 
     /// Partitions, offsets and marks of appends: three columns.

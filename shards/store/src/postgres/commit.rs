@@ -7,7 +7,7 @@
 //! 2. `clock` reads the time, after the lock.
 //! 3. `appended` inserts segments, sorted by key. It locks no partition. If another broker has appended there, its
 //!    segment is either seen as the newest, or its primary key conflicts. On a conflict, the insert waits and is left
-//!    out. [`crate::retention`] explains why that is enough.
+//!    out. [`crate::retention`] explains why that is enough. Their [bodies](super::bodies) are inserted last of all.
 //! 4. `held` locks the cursors that have the expected version, sorted by key. If a row changed while this waited, the
 //!    server checks it again and drops it. `held` reads the places of the cursors from `wanted`, which needs all of
 //!    `appended`. So segments come before cursors.
@@ -22,11 +22,12 @@
 
 use queen_log::{
     id::Uuid,
-    store::{Batch, Committed},
+    store::{Append, Batch, Committed},
 };
 use tokio_postgres::{Row, types::Type};
 
 use super::{
+    bodies::write::{Apart, append_apart},
     columns::Columns,
     session::{QueryError, Session, Sql},
     values::{Id, get, newest_cursor},
@@ -47,24 +48,30 @@ macro_rules! lane_and_clock {
 /// that it follows.
 macro_rules! insert_segments {
     ($columns:literal) => {
-        insert_segments!($columns, "", "")
+        $crate::postgres::commit::insert_segments!(
+            from $columns, named "", into "data, bytes", values "a.data, octet_length(a.data)"
+        )
     };
     ($columns:literal, $visibility:literal) => {
-        insert_segments!($columns, concat!(", ", $visibility), ", stable, data_end, aborted_end")
+        $crate::postgres::commit::insert_segments!(
+            from concat!($columns, ", ", $visibility),
+            named ", stable, data_end, aborted_end",
+            into "data, bytes, stable, data_end, aborted_end",
+            values "a.data, octet_length(a.data), a.stable, a.data_end, a.aborted_end"
+        )
     };
-    ($columns:literal, $more_columns:expr, $more_names:literal) => {
+    (from $columns:expr, named $more_names:literal, into $targets:literal, values $values:expr) => {
         concat!(
-            "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail,
-        time_max_ms, bytes",
-            $more_names,
+            "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, tail, time_max_ms,
+        ",
+            $targets,
             ")
     SELECT a.partition_id, a.base, a.next, greatest(a.floor_us, clock.now_us, newest.stamp_us), a.ahead_us, a.mark,
-        a.hashes, a.data, a.tail, a.time_max_ms, octet_length(a.data)",
-            $more_names,
+        a.hashes, a.tail, a.time_max_ms, ",
+            $values,
             "
     FROM clock CROSS JOIN unnest(",
             $columns,
-            $more_columns,
             ") AS a(partition_id, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms",
             $more_names,
             ")
@@ -81,11 +88,44 @@ macro_rules! insert_segments {
 }
 pub(super) use insert_segments;
 
-/// The parameter types of a statement with `insert_segments!`: `before`, the segments' columns, `after`, and those of the
-/// visibility if the statement names parameters for it.
+/// One statement that inserts segments, in three forms.
+pub(super) struct Forms {
+    pub(super) plain: Sql,
+    pub(super) with_visibility: Sql,
+    pub(super) with_bodies: Sql,
+}
+
+impl Forms {
+    /// Adds the last parameters, and returns the smallest form that does for these appends.
+    pub(super) fn choose<'a>(
+        &self,
+        columns: &mut Columns<'a>,
+        appends: impl Iterator<Item = &'a Append> + Clone,
+        apart: &'a Apart,
+    ) -> &Sql {
+        if apart.is_empty() && appends.clone().all(|append| append.visibility.is_none()) {
+            return &self.plain;
+        }
+        columns.add_visibility(appends);
+        if apart.is_empty() {
+            return &self.with_visibility;
+        }
+        apart.add_to(columns);
+        &self.with_bodies
+    }
+}
+
+/// The parameter types of a statement that inserts segments: `before`, the segments' columns, `after`, and the last ones of
+/// its [form](Forms).
 macro_rules! types_with_segments {
-    ([$($before:ident),*], [$($after:ident),*], $visibility:literal) => {
+    ([$($before:ident),*], [$($after:ident),*], with_visibility) => {
         types_with_segments!([$($before),*], [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY])
+    };
+    ([$($before:ident),*], [$($after:ident),*], with_bodies) => {
+        types_with_segments!(
+            [$($before),*],
+            [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT4_ARRAY, INT4_ARRAY, BYTEA]
+        )
     };
     ([$($before:ident),*], [$($after:ident),*]) => {
         &[
@@ -234,18 +274,16 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
 }
 
 /// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the
-/// appends, if any has one. Returns no row if the lane's row is not as expected.
+/// appends, and 42-44 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
-    ($($visibility:literal)?) => {
+    ($appended:expr $(, $form:ident)?) => {
         Sql {
             text: concat!(
                 "WITH ",
                 lane_and_clock!(),
-                ", appended AS (
-    ",
-                insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
-                "partition_id
-), done AS MATERIALIZED (
+                ", ",
+                $appended,
+                ", done AS MATERIALIZED (
     SELECT clock.now_us, (SELECT array_agg(a.place)
         FROM unnest($3::uuid[]) WITH ORDINALITY AS a(partition_id, place)
         WHERE a.partition_id NOT IN (SELECT partition_id FROM appended)) AS left_out
@@ -286,13 +324,33 @@ macro_rules! commit_batch {
                     UUID_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, TEXT_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, INT8_ARRAY,
                     BYTEA_ARRAY
                 ]
-                $(, $visibility)?
+                $(, $form)?
             ),
         }
     };
 }
-const COMMIT: Sql = commit_batch!();
-const COMMIT_WITH_VISIBILITY: Sql = commit_batch!("$39, $40, $41");
+macro_rules! appended {
+    ($($visibility:literal)?) => {
+        concat!(
+            "appended AS (
+    ",
+            insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+            "partition_id
+)"
+        )
+    };
+}
+const COMMIT: Forms = Forms {
+    plain: commit_batch!(appended!()),
+    with_visibility: commit_batch!(appended!("$39, $40, $41"), with_visibility),
+    with_bodies: commit_batch!(
+        append_apart!(
+            "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
+            keys "$3, $4, $8", visibility "$39, $40, $41", places "$42, $43", bodies "$44"
+        ),
+        with_bodies
+    ),
+};
 
 /// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-17 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {
@@ -336,12 +394,12 @@ pub(super) async fn dry_run(session: &Session) -> Result<(), QueryError> {
     columns.add_appends(nothing.appends.iter());
     columns.add_cursors_with_needs(&nothing);
     columns.add_dead(&nothing.dead);
-    session.query(&COMMIT, &columns.after(&[&Id(Uuid::default()), &0_i64])).await.map(drop)
+    session.query(&COMMIT.plain, &columns.after(&[&Id(Uuid::default()), &0_i64])).await.map(drop)
 }
 
 /// The smallest statement for a batch, and its parameters from 3 on. The server sets up every part of a statement for
 /// each batch, so unneeded parts cost time.
-pub(super) fn statement(batch: &Batch) -> (&'static Sql, Columns<'_>) {
+pub(super) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql, Columns<'a>) {
     if batch.appends.is_empty() && batch.dead.is_empty() {
         let mut columns = Columns::default();
         columns.add_cursors(batch.cursors.iter());
@@ -351,8 +409,7 @@ pub(super) fn statement(batch: &Batch) -> (&'static Sql, Columns<'_>) {
     columns.add_appends(batch.appends.iter());
     columns.add_cursors_with_needs(batch);
     columns.add_dead(&batch.dead);
-    let has_visibility = columns.add_visibility(batch.appends.iter());
-    (if has_visibility { &COMMIT_WITH_VISIBILITY } else { &COMMIT }, columns)
+    (COMMIT.choose(&mut columns, batch.appends.iter(), apart), columns)
 }
 
 /// The outcome of a lane's last batch, from the lane's row.

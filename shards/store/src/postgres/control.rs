@@ -10,6 +10,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    bodies::Upkeep,
     features,
     session::{QueryError, Session, Sql},
     values::{Id, get},
@@ -81,19 +82,32 @@ const REMOVE_DURABLE_LIMITS: Sql = Sql {
 /// Loads all switches and grants.
 pub(super) async fn load(session: &Session) -> Result<Control, QueryError> {
     let (control, _) = read(&session.query(&LOAD, &[]).await?)?;
-    Ok(Control { features: features::load_known(session).await?, ..control })
+    with_features(session, control).await
+}
+
+async fn with_features(session: &Session, control: Control) -> Result<Control, QueryError> {
+    let stored = features::load_known(session).await?;
+    Ok(Control { features: stored.on, leaving: stored.leaving, ..control })
 }
 
 /// Makes a change, if one is asked for, and returns all switches and grants after it.
-pub(super) async fn control(session: &Session, ask: &ControlAsk) -> Result<JobOutput, QueryError> {
+pub(super) async fn control(session: &Session, upkeep: &Upkeep, ask: &ControlAsk) -> Result<JobOutput, QueryError> {
     let (mut control, changed);
     match ask {
         ControlAsk::Load => (control, changed) = read(&session.query(&LOAD, &[]).await?)?,
-        ControlAsk::LoadFeatures => return features::load_known(session).await.map(JobOutput::Features),
+        ControlAsk::LoadFeatures => {
+            let on = features::load_known(session).await?.on;
+            upkeep.note_features(on);
+            return Ok(JobOutput::Features(on));
+        }
         ControlAsk::Enable(asked) => match features::enable(session, *asked).await? {
             Ok(was_off) => (control, changed) = (read(&session.query(&LOAD, &[]).await?)?.0, was_off),
             Err(brokers) => return Ok(JobOutput::OlderBrokers(brokers)),
         },
+        ControlAsk::Disable(asked) => {
+            changed = features::disable(session, *asked).await?;
+            control = read(&session.query(&LOAD, &[]).await?)?.0;
+        }
         ControlAsk::Set(switch, on) => {
             let parameters: [&(dyn ToSql + Sync); 3] = [&switch.name(), on, &switch.default_on()];
             (control, changed) = read(&session.query(&SET, &parameters).await?)?;
@@ -129,7 +143,12 @@ pub(super) async fn control(session: &Session, ask: &ControlAsk) -> Result<JobOu
             control.durable_limits.remove(tenant);
         }
     }
-    control.features = features::load_known(session).await?;
+    let control = with_features(session, control).await?;
+    upkeep.note_control(&control);
+    // Another broker may have made the opposite change, unnoticed by this one.
+    if matches!(ask, ControlAsk::Enable(_) | ControlAsk::Disable(_)) {
+        upkeep.wake();
+    }
     Ok(JobOutput::Control { control, changed })
 }
 

@@ -17,6 +17,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    bodies,
     session::{QueryError, Session, Sql},
     values::get,
 };
@@ -31,10 +32,16 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// The most brokers that a refusal names.
 const NAMED_MAX: usize = 10;
 
-const LOAD: Sql = Sql { text: "SELECT name FROM queen.feature ORDER BY name", types: &[] };
+const LOAD: Sql = Sql { text: "SELECT name, leaving FROM queen.feature ORDER BY name", types: &[] };
+
+/// Sets whether the features `$1` are leaving, and returns a row for each that has changed.
+const SET_LEAVING: Sql = Sql {
+    text: "UPDATE queen.feature SET leaving = $2 WHERE name = ANY($1) AND leaving <> $2 RETURNING 1",
+    types: &[Type::TEXT_ARRAY, Type::BOOL],
+};
 
 /// Every broker writes this row when it starts. So it has either left its sign by now, or it will find the feature.
-const LOCK: Sql = Sql { text: "SELECT FROM queen.state FOR UPDATE", types: &[] };
+pub(super) const LOCK: Sql = Sql { text: "SELECT FROM queen.state FOR UPDATE", types: &[] };
 
 /// Turns the features `$1` on, unless there are brokers that know fewer than `$2`. Returns these by role and address, with
 /// their server processes and the age of their last sign in seconds.
@@ -68,14 +75,24 @@ const ENABLE: Sql = Sql {
     types: &[Type::TEXT_ARRAY, Type::INT8, Type::BOOL, Type::INT4, Type::INT4],
 };
 
-/// Loads the features that are on. The inner error has those that this broker does not know.
-pub(super) async fn load(session: &Session) -> Result<Result<Features, UnknownFeatures>, QueryError> {
+/// The features that are on, and those of them that are being turned off.
+pub(super) struct Stored {
+    pub(super) on: Features,
+    pub(super) leaving: Features,
+}
+
+/// Loads the features. The inner error has those that this broker does not know.
+pub(super) async fn load(session: &Session) -> Result<Result<Stored, UnknownFeatures>, QueryError> {
     let rows = session.query(&LOAD, &[]).await?;
-    Ok(Features::of_names(rows.iter().map(|row| get(row, 0)).collect::<Result<Vec<&str>, _>>()?))
+    let rows =
+        rows.iter().map(|row| Ok((get(row, 0)?, get(row, 1)?))).collect::<Result<Vec<(&str, bool)>, QueryError>>()?;
+    let on = Features::of_names(rows.iter().map(|(name, _)| name));
+    let leaving = Features::of_names(rows.iter().filter_map(|(name, is_leaving)| is_leaving.then_some(name)));
+    Ok(on.and_then(|on| Ok(Stored { on, leaving: leaving? })))
 }
 
 /// The same for a running broker. An unknown feature fails the job, after which the schema is checked.
-pub(super) async fn load_known(session: &Session) -> Result<Features, QueryError> {
+pub(super) async fn load_known(session: &Session) -> Result<Stored, QueryError> {
     load(session).await?.map_err(|unknown| QueryError::Unavailable(reason(&unknown)))
 }
 
@@ -89,21 +106,29 @@ pub(super) async fn initialize(session: &Session, features: Features) -> Result<
     for feature in features.iter() {
         session.batch(&format!("INSERT INTO queen.feature (name) VALUES ('{}')", feature.name())).await?;
     }
+    if features.contains(Feature::BodiesApart) {
+        bodies::initialize(session).await?;
+    }
     if !features.is_empty() {
         session.batch(&format!("UPDATE queen.state SET version = version + {FEATURES_OFFSET}")).await?;
     }
     Ok(())
 }
 
-/// Turns features on, and returns whether any was off. The inner error describes the brokers that are in the way.
+/// Turns features on, and returns whether any was off or leaving. The inner error describes the brokers that are in the way.
 pub(super) async fn enable(session: &Session, features: Features) -> Result<Result<bool, Vec<String>>, QueryError> {
     let started = Instant::now();
+    // After this, they are either gone or there to stay.
+    let was_leaving = !session.query(&SET_LEAVING, &[&names(features), &false]).await?.is_empty();
     loop {
-        let missing = features.without(load_known(session).await?);
+        let missing = features.without(load_known(session).await?.on);
         if missing.is_empty() {
-            return Ok(Ok(false));
+            return Ok(Ok(was_leaving));
         }
-        let (names, level) = (Vec::from_iter(missing.iter().map(Feature::name)), i64::from(missing.level()));
+        if missing.contains(Feature::BodiesApart) {
+            bodies::check_rights(session).await?;
+        }
+        let (names, level) = (names(missing), i64::from(missing.level()));
         let parameters: [&(dyn ToSql + Sync); 5] =
             [&names, &level, &session.is_pooled(), &SILENCE_MAX_S, &FEATURES_OFFSET];
         let older = session.transaction(&[(&LOCK, &[]), (&ENABLE, &parameters)]).await?.swap_remove(1);
@@ -116,6 +141,18 @@ pub(super) async fn enable(session: &Session, features: Features) -> Result<Resu
         }
         rt::sleep(LOOK_AGAIN_AFTER).await;
     }
+}
+
+/// Begins to turn features off, and returns whether any was on and not leaving. [`bodies`] does the rest.
+pub(super) async fn disable(session: &Session, features: Features) -> Result<bool, QueryError> {
+    let names: Vec<_> = features.iter().filter(|feature| feature.is_reversible()).map(Feature::name).collect();
+    let (set, seal): ([&(dyn ToSql + Sync); 2], [&(dyn ToSql + Sync); 1]) =
+        ([&names, &true], [&Feature::BodiesApart.name()]);
+    Ok(!session.transaction(&[(&SET_LEAVING, &set), (&bodies::SEAL_IF_LEAVING, &seal)]).await?[0].is_empty())
+}
+
+fn names(features: Features) -> Vec<&'static str> {
+    features.iter().map(Feature::name).collect()
 }
 
 /// Describes an older broker by a row of [`ENABLE`].

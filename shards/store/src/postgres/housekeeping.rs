@@ -72,33 +72,37 @@ pub(super) async fn sweep(server: Rc<Server>, session: Rc<Session>) {
     if server.is_sweeping.replace(true) {
         return;
     }
-    if let Err(error) = try_sweep(&session).await {
+    if let Err(error) = try_sweep(&server, &session).await {
         tracing::debug!("obsolete rows not removed yet: {error}");
     }
+    server.upkeep.note_swept();
     server.is_sweeping.set(false);
 }
 
-async fn try_sweep(session: &Session) -> Result<(), QueryError> {
+async fn try_sweep(server: &Server, session: &Session) -> Result<(), QueryError> {
     let (rows, bytes) = (i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
     remove_in_steps(session, &RANGES_OF_DROPPED, &[&rows]).await?;
-    remove_in_steps(session, &SEGMENTS_OF_DROPPED, &[&rows, &bytes]).await?;
+    if remove_in_steps(session, &SEGMENTS_OF_DROPPED, &[&rows, &bytes]).await? {
+        server.upkeep.note_freed();
+    }
     session.query(&DROPPED, &[&REMOVAL_DELAY_US]).await?;
     session.query(&LANES, &[]).await?;
     session.query(&GROUP_CHANGES, &[]).await?;
     Ok(())
 }
 
-/// Repeats a statement that removes rows of deleted queues until there are none.
-async fn remove_in_steps(session: &Session, sql: &Sql, limits: &[&(dyn ToSql + Sync)]) -> Result<(), QueryError> {
+/// Repeats a statement that removes rows of deleted queues until there are none. Returns whether there were any.
+async fn remove_in_steps(session: &Session, sql: &Sql, limits: &[&(dyn ToSql + Sync)]) -> Result<bool, QueryError> {
     let first = PartitionId::default();
-    let mut from = first;
+    let (mut from, mut has_removed) = (first, false);
     loop {
         let start: [&(dyn ToSql + Sync); 1] = [&Id(from)];
         from = match session.query(sql, &[&start, limits].concat()).await?.first() {
             Some(row) => id(row, 0)?,
             // More queues may have been deleted meanwhile.
             None if from != first => first,
-            None => return Ok(()),
+            None => return Ok(has_removed),
         };
+        has_removed = true;
     }
 }

@@ -29,6 +29,7 @@ use super::{
     Server, aborted,
     access::Purpose,
     append,
+    bodies::write::Apart,
     bundles::Parts,
     commit::{self, Outcome},
     pool::PooledSession,
@@ -40,6 +41,9 @@ use crate::{database::JobOutput, random, retention::REMOVAL_DELAY_US};
 
 /// How long a batch that was not committed waits for an unreachable server.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a request that was under way has failed.
+pub(crate) const FAILED_OVER: &str = "the database has restarted, or another server has become the primary";
 
 /// How often a batch is tried if its statement fails without any effect.
 const TRIES_MAX: u32 = 20;
@@ -88,6 +92,7 @@ pub(super) enum LaneWork {
 struct PendingBatch {
     job: JobId,
     work: LaneWork,
+    apart: Rc<Apart>,
     /// The number of failovers when it was planned.
     failovers: u64,
     /// Set if it was sent already, behind another batch.
@@ -120,8 +125,8 @@ struct Lane {
 }
 
 /// Commits a batch on an idle lane, or queues it. A batch that must follow another one goes to the lane of that one.
-pub(super) fn start(server: &Rc<Server>, job: JobId, work: LaneWork) {
-    let pending = PendingBatch { job, work, failovers: server.access.primary.failovers(), pipelined: None };
+pub(super) fn start(server: &Rc<Server>, job: JobId, work: LaneWork, apart: Apart, failovers: u64) {
+    let pending = PendingBatch { job, work, apart: Rc::new(apart), failovers, pipelined: None };
     let mut lanes = server.lanes.borrow_mut();
     lanes.active.insert(job, ActiveBatch::default());
     let Some(pending) = lanes.queue_behind(pending) else { return };
@@ -142,6 +147,7 @@ async fn drive(server: &Rc<Server>, mut lane: Lane, first: PendingBatch) {
     let mut next = Some(first);
     while let Some(mut pending) = next {
         let done = lane.commit(server, &mut pending).await;
+        server.upkeep.note_written(pending.apart.bytes());
         server.outcomes.deliver([(pending.job, done.map(|done| JobOutput::Log(Box::new(done))))]);
         let mut lanes = server.lanes.borrow_mut();
         let follower = lanes.active.remove(&pending.job).and_then(|active| active.follower);
@@ -168,11 +174,13 @@ impl Lanes {
             return Some(pending);
         };
         debug_assert!(before.follower.is_none(), "only one batch may follow another");
+        // The batch before may not be sent yet while its statement is being prepared.
         if let Some(session) = &before.session
+            && !session.is_preparing()
             && batch.cursors.is_empty()
         {
-            let (here, batch) = (Rc::clone(session), Rc::clone(batch));
-            let outcome = rt::spawn_local(async move { append::append(&here, &batch, false).await });
+            let (here, batch, apart) = (Rc::clone(session), Rc::clone(batch), Rc::clone(&pending.apart));
+            let outcome = rt::spawn_local(async move { append::append(&here, &batch, &apart, false).await });
             pending.pipelined = Some(PipelinedAppend { session: Rc::clone(session), outcome });
         }
         before.follower = Some(pending);
@@ -189,27 +197,26 @@ impl Lanes {
 impl Lane {
     /// Commits a batch or bundles. Returns only once it is known whether they were committed.
     async fn commit(&mut self, server: &Rc<Server>, pending: &mut PendingBatch) -> Result<Done, StoreFailure> {
-        let (job, failovers) = (pending.job, pending.failovers);
+        let (job, failovers, apart) = (pending.job, pending.failovers, &*pending.apart);
         match &pending.work {
             LaneWork::Batch(batch) if batch.cursors.is_empty() => {
                 let (batch, pipelined) = (Rc::clone(batch), pending.pipelined.take());
-                let bytes = batch.appends.iter().map(|append| append.data.len()).sum();
-                self.largest_bytes = self.largest_bytes.max(bytes);
-                self.append(server, job, &batch, pipelined).await.map(Done::Committed)
+                self.largest_bytes = self.largest_bytes.max(size_of_bodies(&batch, apart));
+                self.append(server, job, failovers, &batch, apart, pipelined).await.map(Done::Committed)
             }
             LaneWork::Batch(batch) => {
-                let (statement, columns) = commit::statement(batch);
-                let bytes = batch.appends.iter().map(|append| append.data.len()).sum();
+                let (statement, columns) = commit::statement(batch, apart);
+                let bytes = size_of_bodies(batch, apart);
                 let send = async |session: &Session, id: Id, number: i64| {
                     let parameters = columns.after(&[&id, &number]);
-                    let rows = aborted::commit_with(session, statement, &parameters, &batch.appends).await?;
+                    let rows = aborted::commit_with(session, statement, &parameters, batch).await?;
                     rows.first().map(Outcome::of).transpose()
                 };
                 let outcome = self.commit_with_row(server, job, failovers, bytes, send).await?;
                 Ok(Done::Committed(outcome.committed(batch)))
             }
             LaneWork::Bundles(bundles) => {
-                let parts = Parts::of(bundles);
+                let parts = Parts::of(bundles, apart);
                 let send = async |session: &Session, id: Id, number: i64| parts.commit(session, id, number).await;
                 let outcome = self.commit_with_row(server, job, failovers, parts.bytes(), send).await?;
                 Ok(Done::Bundled(parts.bundled(&outcome)))
@@ -222,7 +229,9 @@ impl Lane {
         &mut self,
         server: &Rc<Server>,
         job: JobId,
+        failovers: u64,
         batch: &Batch,
+        apart: &Apart,
         mut pipelined: Option<PipelinedAppend>,
     ) -> Result<Committed, StoreFailure> {
         let deadline = Instant::now() + UNREACHABLE_TIMEOUT;
@@ -249,8 +258,11 @@ impl Lane {
                     }
                 };
                 server.lanes.borrow_mut().note_session(job, &session);
-                let appended = if tries < TRIES_MAX {
-                    append::append(&session, batch, in_doubt).await
+                let appended = if server.access.primary.failovers() != failovers {
+                    // The log plans again what is not there. It may have to begin a leader epoch first.
+                    append::find_committed(&session, batch).await
+                } else if tries < TRIES_MAX {
+                    append::append(&session, batch, apart, in_doubt).await
                 } else {
                     // No statement runs for this long, see `retention`. What is not there afterwards never will be.
                     rt::sleep(Duration::from_micros(REMOVAL_DELAY_US.unsigned_abs())).await;
@@ -275,7 +287,7 @@ impl Lane {
                     in_doubt = true;
                 }
                 QueryError::Unavailable(reason) => {
-                    server.commit_failed(batch.appends.iter().map(|append| append.data.len()).sum());
+                    server.commit_failed(size_of_bodies(batch, apart));
                     if !in_doubt {
                         return Err(StoreFailure::Unavailable(reason));
                     }
@@ -312,7 +324,7 @@ impl Lane {
             if server.access.primary.failovers() != failovers {
                 // It may move a cursor past messages that only the former primary had. Unlike a segment, a cursor does
                 // not name what it follows.
-                return Err(StoreFailure::Unavailable("another server has become the primary".into()));
+                return Err(StoreFailure::Unavailable(FAILED_OVER.into()));
             }
             let number = last + 1;
             server.lanes.borrow_mut().note_session(job, &session);
@@ -386,6 +398,10 @@ impl Lane {
         self.row = Some((id, last));
         Ok((session, id, last))
     }
+}
+
+fn size_of_bodies(batch: &Batch, apart: &Apart) -> usize {
+    batch.appends.iter().map(|append| append.data.len()).sum::<usize>() + apart.bytes()
 }
 
 /// Closes a lane's row and returns its last outcome, however long the server is unreachable. `None` if the row is gone.

@@ -7,10 +7,15 @@ use queen_log::{
     row::{GroupRow, QueueRow},
     store::{Load, Loaded},
 };
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
 
 use super::{
-    aborted, changes,
+    aborted,
+    bodies::read,
+    changes,
     facade::Schema,
     kafka_groups, keys,
     lookup::{offset_at_time, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
@@ -118,7 +123,7 @@ const LEASE: Sql = Sql {
 /// The server knows the length of a segment without reading its data. The first segment is returned whatever its
 /// length.
 const SEGMENTS: Sql = Sql {
-    text: "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
+    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM (
         SELECT s.*, row_number() OVER (ORDER BY s.base) AS place,
             sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY s.base) AS up_to
         FROM (
@@ -126,9 +131,9 @@ const SEGMENTS: Sql = Sql {
             WHERE s.partition_id = $1 AND s.next > $2 AND s.next > (SELECT log_start FROM queen.partition WHERE id = $1)
             AND s.base >= coalesce((SELECT f.base FROM queen.segment f WHERE f.partition_id = $1 AND f.base <= $2
                 ORDER BY f.base DESC LIMIT 1), 0)
-            ORDER BY s.base LIMIT 1024) s) s
+            ORDER BY s.base LIMIT $4) s) s
         WHERE place = 1 OR up_to <= $3 ORDER BY base",
-    types: &[Type::UUID, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 const TAILS: Sql = Sql {
     text: concat!(
@@ -215,10 +220,10 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&CURSOR, &[&Id(*partition), &&**group]).await?;
             Loaded::Cursor(rows.first().map(|row| values::cursor(row, 0)).transpose()?)
         }
-        Load::Segments { partition, from, max_bytes } => {
-            let rows =
-                session.query(&SEGMENTS, &[&Id(*partition), &from.cast_signed(), &i64::from(*max_bytes)]).await?;
-            Loaded::Segments(rows.iter().map(values::segment).collect::<Result<_, _>>()?)
+        Load::Segments { partition, from, max_bytes, limit } => {
+            let parameters: [&(dyn ToSql + Sync); 4] =
+                [&Id(*partition), &from.cast_signed(), &i64::from(*max_bytes), &i64::from(*limit)];
+            Loaded::Segments(read::decompress(read::segments(session, &SEGMENTS, &parameters).await?).await)
         }
         Load::Indexes { partition, since_us, below } => {
             let rows = session.query(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()]).await?;

@@ -144,12 +144,12 @@ macro_rules! offset_at_time {
 }
 
 /// The first `$limit` segments of a partition from the one that holds an offset on, in order, without their data: `at`,
-/// `base`, `next`, `stamp_us` and `bytes`. With `below`, only those that end by that offset.
+/// `base`, `next`, `stamp_us`, `holder` and `bytes`. With `below`, only those that end by that offset.
 macro_rules! segments_from {
     ($partition:literal, $offset:literal, $limit:literal $(, below $end:literal)?) => {
         concat!(
-            "(SELECT ctid AS at, base, next, stamp_us, coalesce(bytes, octet_length(data)) AS bytes FROM queen.segment",
-            concat!(" WHERE partition_id = ", $partition, " AND next > ", $offset),
+            "(SELECT ctid AS at, base, next, stamp_us, holder, coalesce(bytes, octet_length(data)) AS bytes",
+            concat!(" FROM queen.segment WHERE partition_id = ", $partition, " AND next > ", $offset),
             concat!(" AND base >= coalesce((SELECT base FROM queen.segment WHERE partition_id = ", $partition),
             concat!(" AND base <= ", $offset, " ORDER BY base DESC LIMIT 1), 0)"),
             $(concat!(" AND base < ", $end, " AND next <= ", $end),)?

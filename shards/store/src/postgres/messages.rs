@@ -17,6 +17,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    bodies::read::segments,
     letters, load,
     lookup::{groups_of, has_no_cursor, offset_at_time, partitions_of, queues_of, segment_at},
     session::{QueryError, Session, Sql},
@@ -71,7 +72,7 @@ const SPANS: Sql = Sql {
 /// The server knows the length of a segment without reading its data.
 const SEGMENTS: Sql = Sql {
     text: concat!(
-        "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
+        "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM (
             SELECT s.*, row_number() OVER (ORDER BY w.place) AS place,
                 sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY w.place) AS up_to
             FROM unnest($1, $2) WITH ORDINALITY AS w(id, base, place) CROSS JOIN LATERAL ",
@@ -82,14 +83,14 @@ const SEGMENTS: Sql = Sql {
 };
 const SEGMENT_WITH_OFFSET: Sql = Sql {
     text:
-        "SELECT partition_id, base, next, stamp_us, hashes, data FROM queen.segment
+        "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM queen.segment
         WHERE partition_id = $1 AND next > $2 AND base = (
             SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base <= $2 ORDER BY s.base DESC LIMIT 1)",
     types: &[Type::UUID, Type::INT8],
 };
 /// Parameters: 1 partition, 2 log start, 3 hash, 4 number of segments to search.
 const SEGMENTS_WITH_HASH: Sql = Sql {
-    text: "SELECT partition_id, base, next, stamp_us, hashes, data FROM (
+    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM (
             SELECT s.* FROM queen.segment s WHERE s.partition_id = $1 AND s.next > $2 ORDER BY s.base DESC LIMIT $4) s
         WHERE position($3 IN hashes) > 0 LIMIT 2",
     types: &[Type::UUID, Type::INT8, Type::BYTEA, Type::INT8],
@@ -129,7 +130,7 @@ pub(super) async fn list(session: &Session, list: &MessageList) -> Result<Messag
 async fn first_segments(session: &Session, wanted: &[(PartitionId, u64)]) -> Result<Vec<SegmentRow>, QueryError> {
     let (partitions, bases): (Vec<_>, Vec<_>) =
         wanted.iter().map(|&(partition, base)| (Id(partition), base.cast_signed())).unzip();
-    segments(&session.query(&SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await?)
+    segments(session, &SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await
 }
 
 async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(), QueryError> {
@@ -153,12 +154,12 @@ pub(super) async fn find(session: &Session, address: &MessageAddress) -> Result<
     let mut found = Vec::new();
     if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
         let parameters: [&(dyn ToSql + Sync); 2] = [&Id(partition.id), &offset.cast_signed()];
-        found = segments(&session.query(&SEGMENT_WITH_OFFSET, &parameters).await?)?;
+        found = segments(session, &SEGMENT_WITH_OFFSET, &parameters).await?;
     }
     let hash = hash_of_id(transaction_id.as_bytes()).to_le_bytes();
     let parameters: [&(dyn ToSql + Sync); 4] =
         [&Id(partition.id), &partition.log_start.cast_signed(), &&hash[..], &i64::from(SEARCHED_SEGMENTS_MAX)];
-    found.extend(segments(&session.query(&SEGMENTS_WITH_HASH, &parameters).await?)?);
+    found.extend(segments(session, &SEGMENTS_WITH_HASH, &parameters).await?);
     let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
     find_aborted(session, &mut aborted).await?;
     let letters = letters::of_message(session, address).await?.rows;
@@ -214,8 +215,4 @@ async fn spans(session: &Session, read: &SpanRead) -> Result<Vec<Span>, QueryErr
         })
     };
     session.query(&SPANS, &[&partitions, &below, &i64::from(read.limit)]).await?.iter().map(span).collect()
-}
-
-fn segments(rows: &[Row]) -> Result<Vec<SegmentRow>, QueryError> {
-    rows.iter().map(values::segment).collect()
 }

@@ -12,7 +12,9 @@
 //! schema    migrations                         rights    what the database role may do
 //! faults    errors, counted and logged         lane      connections that commit
 //! commit    a batch as one statement           trial     a test write
+//! caching   commits that do not wait           restarts  when those may be lost
 //! features  those of the store, and older brokers
+//! bodies    tables for the bodies of large segments
 //! load, create, admin, retain, reclaim, read, keys, groups, letters, messages, summary, traces, declarations, control,
 //! usage, survey, kafka_transactions, staged_offsets, aborted: the other jobs
 //! ```
@@ -31,7 +33,9 @@ mod aborted;
 mod access;
 mod admin;
 mod append;
+mod bodies;
 mod bundles;
+mod caching;
 mod certificate;
 mod changes;
 mod columns;
@@ -65,6 +69,7 @@ mod queue_mode;
 mod read;
 mod reclaim;
 mod registry;
+mod restarts;
 mod retain;
 mod rights;
 mod schema;
@@ -96,18 +101,21 @@ use std::{
 
 use queen_contracts::{Control, Features, store::Declaration};
 use queen_log::{
-    kafka::groups::GroupJob,
+    kafka::{epochs::Restart, groups::GroupJob},
     store::{Admin, Done, StoreFailure, Work},
 };
 use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
 
-pub(crate) use self::encoding::{REMEDY as ENCODING_REMEDY, blame_name};
 use self::{
     access::{Access, Purpose},
+    bodies::{
+        Upkeep,
+        pack::{self, Packing, Unpacked},
+    },
     dial::ConnectError,
     faults::Faults,
-    lane::{LaneWork, Lanes},
+    lane::Lanes,
     pool::{Pool, PooledSession},
     primary::{Location, Primary},
     schema::{Apply, SchemaError},
@@ -117,6 +125,10 @@ pub use self::{
     config::{PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, UnknownSslMode},
     conninfo::SyntaxError,
     tls::TlsError,
+};
+pub(crate) use self::{
+    encoding::{REMEDY as ENCODING_REMEDY, blame_name},
+    lane::FAILED_OVER,
 };
 use crate::{
     StoreError,
@@ -156,6 +168,8 @@ pub(crate) struct PostgresInit {
     unavailable: Option<Box<str>>,
     /// The primary at boot.
     location: Option<Location>,
+    /// The switches and features at boot.
+    control: Control,
 }
 
 impl fmt::Debug for PostgresInit {
@@ -184,8 +198,15 @@ impl PostgresInit {
                 "DATABASE_URL turns synchronous_commit off: a crash of PostgreSQL loses acknowledged writes"
             );
         }
-        let init =
-            Self { config: config.clone(), tls, local_declarations, features, unavailable: None, location: None };
+        let init = Self {
+            config: config.clone(),
+            tls,
+            local_declarations,
+            features,
+            unavailable: None,
+            location: None,
+            control: Control::default(),
+        };
         let (at_boot, at_boot_tls, local_declarations) =
             (config.clone(), Arc::clone(&init.tls), init.local_declarations.clone());
         let executor = Executor::spawn("queen-store-boot", ExecutorOptions::default(), move || async move {
@@ -204,7 +225,7 @@ impl PostgresInit {
             Ok(data) => {
                 let data = data?;
                 tracing::info!("connected to PostgreSQL at {config}");
-                Ok((init, Some(data)))
+                Ok((Self { control: data.1.clone(), ..init }, Some(data)))
             }
             Err(SchemaError::Server(error)) => {
                 tracing::error!("PostgreSQL at {config} is unavailable, retrying: {error}");
@@ -253,7 +274,9 @@ struct Server {
     /// The features that a new schema gets.
     features: Features,
     outcomes: Arc<Outcomes>,
+    packing: Packing,
     lanes: RefCell<Lanes>,
+    upkeep: Upkeep,
     changer: SharedConnection,
     /// For Kafka's groups, and for its registry. Neither may wait behind retention, nor one behind the other.
     kafka_groups: SharedConnection,
@@ -283,7 +306,7 @@ struct Server {
 
 impl Postgres {
     pub(crate) fn start(init: PostgresInit) -> Self {
-        let PostgresInit { config, tls, local_declarations, features, unavailable, location } = init;
+        let PostgresInit { config, tls, local_declarations, features, unavailable, location, control } = init;
         let was_unavailable = unavailable.is_some();
         let outcomes = Arc::new(Outcomes::new(unavailable.map_or(Health::Connected, Health::Disconnected)));
         let faults = Rc::new(Faults::new(Arc::clone(&outcomes)));
@@ -293,7 +316,9 @@ impl Postgres {
             local_declarations,
             features,
             outcomes,
+            packing: Packing::default(),
             lanes: RefCell::default(),
+            upkeep: Upkeep::default(),
             changer: SharedConnection::new(Purpose::Change),
             kafka_groups: SharedConnection::new(Purpose::Change),
             registry: SharedConnection::new(Purpose::Change),
@@ -311,6 +336,8 @@ impl Postgres {
             waiting: RefCell::default(),
         });
         rt::spawn_local(sweep_periodically(Rc::downgrade(&server))).detach();
+        server.upkeep.note_control(&control);
+        rt::spawn_local(bodies::run_upkeep(Rc::downgrade(&server))).detach();
         rt::spawn_local(watch::run(Rc::downgrade(&server))).detach();
         if was_unavailable {
             server.start_recovery();
@@ -330,6 +357,10 @@ impl Postgres {
         self.0.access.primary.failovers()
     }
 
+    pub(crate) fn last_restart(&self) -> Restart {
+        self.0.access.primary.last_restart()
+    }
+
     pub(crate) fn await_standby(&self, number: u64) {
         let server = Rc::clone(&self.0);
         rt::spawn_local(async move {
@@ -342,8 +373,8 @@ impl Postgres {
 
     pub(crate) fn start_job(&self, number: u64, job: Job) {
         match job {
-            Job::Log(Work::Commit(batch)) => lane::start(&self.0, number, LaneWork::Batch(Rc::new(batch))),
-            Job::Log(Work::Bundles(bundles)) => lane::start(&self.0, number, LaneWork::Bundles(Rc::new(bundles))),
+            Job::Log(Work::Commit(batch)) => pack::start(&self.0, number, Unpacked::Batch(batch)),
+            Job::Log(Work::Bundles(bundles)) => pack::start(&self.0, number, Unpacked::Bundles(bundles)),
             job => {
                 let server = Rc::clone(&self.0);
                 rt::spawn_local(async move {
@@ -386,7 +417,7 @@ impl Server {
         let attempt = async |session: &Rc<Session>| {
             // What an earlier attempt has written is not written again, and the standby may lack it.
             let awaits_standby = std::mem::replace(&mut may_be_done, true) && connection.purpose == Purpose::Change;
-            let done = execute(session, &job).await?;
+            let done = execute(session, &self.upkeep, &job).await?;
             if awaits_standby {
                 standby::catch_up(session).await?;
             }
@@ -600,18 +631,18 @@ async fn sweep_periodically(server: Weak<Server>) {
     }
 }
 
-async fn execute(session: &Session, job: &Job) -> Result<JobOutput, QueryError> {
+async fn execute(session: &Session, upkeep: &Upkeep, job: &Job) -> Result<JobOutput, QueryError> {
     let done = match job {
         Job::Log(Work::Load(load)) => Done::Loaded(load::load(session, load).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),
-        Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, admin).await?),
+        Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, upkeep, admin).await?),
         Job::Log(Work::Read(read)) => Done::Read(read::read(session, read).await?),
         Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Commit(_) | Work::Bundles(_)) => unreachable!("lanes commit these"),
         Job::Declare(declaration) => return declarations::declare(session, declaration).await,
         Job::Remove(key) => return declarations::remove(session, key).await,
         Job::Declarations => return declarations::load(session).await.map(JobOutput::Declarations),
-        Job::Control(ask) => return control::control(session, ask).await,
+        Job::Control(ask) => return control::control(session, upkeep, ask).await,
         Job::AddUsage(used) => return usage::add(session, used).await.map(JobOutput::Usage),
         Job::Usage { after, limit } => return usage::load(session, *after, *limit).await.map(JobOutput::Usage),
         Job::Survey(page) => return survey::survey(session, page).await,

@@ -12,8 +12,9 @@ use super::{
 /// first of all. Tables that a newer broker has added do not matter here.
 macro_rules! own_tables {
     () => {
-        "c.relnamespace = to_regnamespace('queen') AND c.relname IN ('state', 'ephemeral_queue', 'queue', 'partition',
-            'segment', 'cursor', 'queue_group', 'dead_letter', 'lane', 'dropped_partition', 'feature')"
+        "c.relnamespace = to_regnamespace('queen') AND (c.relname IN ('state', 'ephemeral_queue', 'queue', 'partition',
+            'segment', 'cursor', 'queue_group', 'dead_letter', 'lane', 'dropped_partition', 'feature',
+            'restart', 'server_run', 'holder', 'body') OR c.relname ~ '^body_[0-9]+$')"
     };
 }
 pub(super) use own_tables;
@@ -39,6 +40,34 @@ const RIGHTS: Sql = Sql {
     ),
     types: &[],
 };
+
+/// The statements that grant what the functions for tables of bodies lack, or null. They run with their owner's rights.
+const UPKEEP_GRANTS: Sql = Sql {
+    text: "SELECT string_agg(DISTINCT g.remedy, '; ') FROM pg_proc p, LATERAL (
+            SELECT format('GRANT EXECUTE ON FUNCTION queen.%I TO %I', p.proname, current_user)
+            WHERE NOT has_function_privilege(p.oid, 'EXECUTE')
+            UNION ALL
+            SELECT format('GRANT CREATE ON SCHEMA queen TO %s', p.proowner::regrole)
+            WHERE NOT has_schema_privilege(p.proowner, p.pronamespace, 'CREATE')
+            UNION ALL
+            SELECT CASE WHEN pg_has_role(p.proowner, c.relowner, 'USAGE')
+                THEN format('GRANT TRUNCATE ON ALL TABLES IN SCHEMA queen TO %s', p.proowner::regrole)
+                ELSE format('ALTER FUNCTION queen.%I OWNER TO %s', p.proname, c.relowner::regrole) END
+            FROM pg_class c WHERE c.relnamespace = p.pronamespace AND c.relname ~ '^body(_[0-9]+)?$'
+                AND NOT (pg_has_role(p.proowner, c.relowner, 'USAGE') AND has_table_privilege(p.proowner, c.oid, 'TRUNCATE'))
+        ) g(remedy)
+        WHERE p.pronamespace = to_regnamespace('queen') AND p.proname IN ('make_body_table', 'empty_body_table')",
+    types: &[],
+};
+
+/// An error in the upkeep of the tables of bodies, with the remedy if rights are missing.
+pub(super) async fn explain_upkeep(session: &Session, error: &QueryError) -> String {
+    let rows = session.query_quietly(&UPKEEP_GRANTS).await.unwrap_or_default();
+    match rows.first().and_then(|row| get::<&str>(row, 0).ok()) {
+        Some(remedy) => format!("{error}; an administrator has to run: {remedy}"),
+        None => error.to_string(),
+    }
+}
 
 /// The privileges of a role on the schema.
 pub(super) struct Rights {
@@ -86,6 +115,11 @@ impl Rights {
             }
             (false, true) => Err(self.denied("create tables in the schema queen", &self.grant_of("USAGE, CREATE"))),
         }
+    }
+
+    /// Fails if the role may not do `what`, which changes a table. An administrator can do it with `statement`.
+    pub(super) fn check_change(&self, what: &str, statement: &str) -> Result<(), QueryError> {
+        if self.may_create && self.other_owners.is_none() { Ok(()) } else { Err(self.denied(what, statement)) }
     }
 
     /// Adds the remedy to the error of a migration that failed because other roles own tables.

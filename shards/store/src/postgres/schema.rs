@@ -42,6 +42,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_13.sql")),
     Migration::Additive(include_str!("schema_3_14.sql")),
     Migration::Additive(include_str!("schema_3_15.sql")),
+    Migration::Additive(include_str!("schema_3_16.sql")),
+    Migration::Additive(include_str!("schema_3_17.sql")),
 ];
 
 /// The version that this broker writes.

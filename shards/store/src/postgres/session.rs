@@ -122,6 +122,8 @@ pub(super) struct Session {
     faults: Rc<Faults>,
     /// Prepared statements by their text; `None` if statements must not be prepared.
     statements: Option<RefCell<HashMap<&'static str, Statement>>>,
+    /// How many statements are being prepared.
+    preparing: Cell<u32>,
     /// Behind a pooler, the statements that begin each transaction.
     begin: Option<String>,
     /// Whether [`begin`](Self::begin) has opened a transaction.
@@ -141,12 +143,31 @@ impl Session {
         begin: Option<String>,
     ) -> Self {
         let statements = prepares.then(RefCell::default);
-        Self { client, cut, faults, statements, begin, in_transaction: Cell::new(false), is_stale: Cell::new(false) }
+        Self {
+            client,
+            cut,
+            faults,
+            statements,
+            preparing: Cell::new(0),
+            begin,
+            in_transaction: Cell::new(false),
+            is_stale: Cell::new(false),
+        }
     }
 
     /// Whether it goes through a pooler, which keeps no settings.
     pub(super) fn is_pooled(&self) -> bool {
         self.begin.is_some()
+    }
+
+    /// Behind a pooler, runs this statement too at the start of each transaction.
+    pub(super) fn guard_transactions(&mut self, statement: &str) {
+        self.begin = self.begin.take().map(|begin| format!("{begin}; {statement}"));
+    }
+
+    /// Whether a statement waits to be prepared. One that is prepared already would overtake it.
+    pub(super) fn is_preparing(&self) -> bool {
+        self.preparing.get() > 0
     }
 
     /// Whether it must not be used any more.
@@ -220,7 +241,10 @@ impl Session {
         if known.is_some() {
             return Ok(known);
         }
-        let statement = self.client.prepare_typed(sql.text, sql.types).await?;
+        self.preparing.set(self.preparing.get() + 1);
+        let statement = self.client.prepare_typed(sql.text, sql.types).await;
+        self.preparing.set(self.preparing.get() - 1);
+        let statement = statement?;
         statements.borrow_mut().insert(sql.text, statement.clone());
         Ok(Some(statement))
     }

@@ -13,6 +13,7 @@ use queen_log::{
 use tokio_postgres::types::Type;
 
 use super::{
+    bodies::read::segments_with_rows,
     epochs,
     lookup::queue_by_id,
     session::{QueryError, Session, Sql},
@@ -50,8 +51,8 @@ const BYTES: Sql = Sql {
 macro_rules! kept_segments {
     () => {
         "WITH p AS MATERIALIZED (SELECT log_start FROM queen.partition WHERE id = $1)
-        SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms, (SELECT log_start FROM p) FROM queen.segment
-        WHERE partition_id = $1 AND base >= $2 AND next > (SELECT log_start FROM p)"
+        SELECT partition_id, base, next, stamp_us, hashes, data, holder, time_max_ms, (SELECT log_start FROM p)
+        FROM queen.segment WHERE partition_id = $1 AND base >= $2 AND next > (SELECT log_start FROM p)"
     };
 }
 
@@ -117,16 +118,15 @@ async fn segment_from(
     target: TimeTarget,
 ) -> Result<Option<TimedSegment>, QueryError> {
     let (partition, base) = (Id(partition), base.cast_signed());
-    let rows = match target {
+    let (mut segments, rows) = match target {
         TimeTarget::From(time_ms) => {
-            session.query(&FIRST_FROM, &[&partition, &base, &time_ms, &TimeTarget::earliest_stamp_us(time_ms)]).await?
+            let stamp_us = TimeTarget::earliest_stamp_us(time_ms);
+            segments_with_rows(session, &FIRST_FROM, &[&partition, &base, &time_ms, &stamp_us]).await?
         }
-        TimeTarget::Latest => session.query(&LATEST, &[&partition, &base]).await?,
+        TimeTarget::Latest => segments_with_rows(session, &LATEST, &[&partition, &base]).await?,
     };
-    let segment = |row| {
-        Ok(TimedSegment { row: values::segment(row)?, time_max_ms: get(row, 6)?, log_start: values::count(row, 7)? })
-    };
-    rows.first().map(segment).transpose()
+    let Some((row, found)) = segments.pop().zip(rows.last()) else { return Ok(None) };
+    Ok(Some(TimedSegment { row, time_max_ms: get(found, 7)?, log_start: values::count(found, 8)? }))
 }
 
 pub(super) async fn partition_bytes(session: &Session, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>, QueryError> {

@@ -1,6 +1,6 @@
 //! Converts values for the server, and rows of the server to rows of the log.
 
-use std::{error::Error, sync::Arc};
+use std::{error::Error, fmt, sync::Arc};
 
 use bytes::{BufMut, BytesMut};
 use queen_ids::TenantId;
@@ -50,6 +50,28 @@ impl<'a> FromSql<'a> for Id {
     }
 
     accepts!(UUID);
+}
+
+/// Several pieces as one parameter. Each is copied once, into the driver's buffer.
+pub(super) struct Joined<I>(pub(super) I);
+
+impl<I> fmt::Debug for Joined<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Joined").finish_non_exhaustive()
+    }
+}
+
+impl<'a, I: Iterator<Item = &'a [u8]> + Clone> ToSql for Joined<I> {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        /// What follows the last parameter of a statement must not make the buffer grow again.
+        const END_BYTES: usize = 64;
+        out.reserve(self.0.clone().map(<[u8]>::len).sum::<usize>() + END_BYTES);
+        self.0.clone().for_each(|piece| out.put_slice(piece));
+        Ok(IsNull::No)
+    }
+
+    accepts!(BYTEA);
+    to_sql_checked!();
 }
 
 /// The columns of [`queue`], from the table `q`.
@@ -227,7 +249,11 @@ pub(super) fn cursor(row: &Row, at: usize) -> Result<CursorRow, QueryError> {
     })
 }
 
-/// From a row of `partition_id, base, next, stamp_us, hashes, data`.
+/// The column of a segment's row that has its holder.
+pub(super) const SEGMENT_HOLDER: usize = 6;
+
+/// From a row of `partition_id, base, next, stamp_us, hashes, data, holder`. The data may be a reference, which
+/// [`bodies::read`](super::bodies::read) resolves.
 pub(super) fn segment(row: &Row) -> Result<SegmentRow, QueryError> {
     Ok(SegmentRow {
         partition: id(row, 0)?,

@@ -1,0 +1,47 @@
+//! Tables of bodies. With the feature `bodiesApart`, a large body lies in one of up to 64 tables, which are used in turn
+//! and emptied by `TRUNCATE`. Unlike `DELETE` and vacuum, that writes nothing to the WAL for each byte.
+//!
+//! ```text
+//! spare ──► open ──► sealed ──► condemned ──► spare
+//!           appends  no appends  no rows       truncated
+//! ```
+//!
+//! The statement that writes a segment reads which table is open, and writes the body there. If none is, the body stays in
+//! its row. So nothing depends on what a broker believes about the feature. But a statement may be slow, and write to a
+//! table that is not open any more. Whatever needs a table to be unused therefore locks it, and then looks for rows.
+//!
+//! ```text
+//! pack      compresses the bodies of a commit      write     their part of its statement
+//! read      resolves references                    rewrite   moves bodies out of a table
+//! upkeep    the task that looks after the tables   plan      what is to be done
+//! tables    the statements for that                index     the index on holders
+//! ```
+
+mod index;
+pub(super) mod pack;
+mod plan;
+pub(super) mod read;
+mod rewrite;
+mod tables;
+mod upkeep;
+pub(super) mod write;
+
+use std::cell::RefCell;
+
+use queen_log::stored::Packer;
+
+pub(super) use self::{
+    index::check_rights,
+    tables::{SEAL_IF_LEAVING, initialize},
+    upkeep::{Upkeep, run as run_upkeep},
+};
+
+/// The maximum number of tables, as in `schema_3_16.sql`.
+const TABLES_MAX: i32 = 64;
+
+/// The store role's thread runs zstd on this much by itself. That takes about as long as the hop to another thread.
+const ZSTD_IN_PLACE_BYTES_MAX: usize = 16 * 1024;
+
+thread_local! {
+    static PACKER: RefCell<Packer> = RefCell::default();
+}

@@ -1,0 +1,127 @@
+//! Gets the bodies of a commit ready for its lane: compresses them, and makes references to the large ones.
+//!
+//! A small commit goes to its lane at once. Others are packed on the helper thread, one after the other. A batch that has
+//! to follow one of those queues behind it, however small it is.
+
+use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+
+use queen_log::{
+    bundle::Bundle,
+    store::{Append, Batch, JobId},
+};
+use queen_runtime as rt;
+
+use super::{PACKER, ZSTD_IN_PLACE_BYTES_MAX, write::Apart};
+use crate::postgres::{
+    Server,
+    lane::{self, LaneWork},
+};
+
+/// The store role's thread computes the checksums of this much by itself.
+const CHECKSUM_IN_PLACE_BYTES_MAX: usize = 128 * 1024;
+
+/// A commit as the log hands it out.
+pub(in crate::postgres) enum Unpacked {
+    Batch(Batch),
+    Bundles(Vec<Bundle>),
+}
+
+/// The commits that wait for the helper thread. The log limits their number.
+#[derive(Default)]
+pub(in crate::postgres) struct Packing(RefCell<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    /// The commit that is being packed.
+    current: Option<JobId>,
+    waiting: VecDeque<Waiting>,
+}
+
+struct Waiting {
+    job: JobId,
+    commit: Unpacked,
+    /// The number of failovers when it was planned.
+    failovers: u64,
+}
+
+/// Packs a commit and hands it to a lane.
+pub(in crate::postgres) fn start(server: &Rc<Server>, job: JobId, mut commit: Unpacked) {
+    let (failovers, goes_apart) = (server.access.primary.failovers(), server.upkeep.takes_bodies());
+    let mut queue = server.packing.0.borrow_mut();
+    let is_queued = |job| queue.current == Some(job) || queue.waiting.iter().any(|waiting| waiting.job == job);
+    if commit.is_light(goes_apart) && !commit.behind().is_some_and(is_queued) {
+        let apart = commit.pack(goes_apart);
+        return to_lane(server, Waiting { job, commit, failovers }, apart);
+    }
+    let waiting = Waiting { job, commit, failovers };
+    if queue.current.is_some() {
+        return queue.waiting.push_back(waiting);
+    }
+    queue.current = Some(job);
+    rt::spawn_local(pack_in_order(Rc::clone(server), waiting)).detach();
+}
+
+/// Packs a commit, and then those that wait.
+async fn pack_in_order(server: Rc<Server>, first: Waiting) {
+    let mut next = Some(first);
+    while let Some(mut waiting) = next {
+        let goes_apart = server.upkeep.takes_bodies();
+        let is_light = waiting.commit.is_light(goes_apart);
+        let pack = move || (waiting.commit.pack(goes_apart), waiting);
+        let (apart, packed) = if is_light {
+            // Once the lane has sent the commit before, this one is sent right behind it.
+            rt::yield_now().await;
+            pack()
+        } else {
+            rt::offload(pack).await
+        };
+        to_lane(&server, packed, apart);
+        let mut queue = server.packing.0.borrow_mut();
+        next = queue.waiting.pop_front();
+        queue.current = next.as_ref().map(|next| next.job);
+    }
+}
+
+fn to_lane(server: &Rc<Server>, packed: Waiting, apart: Apart) {
+    let work = match packed.commit {
+        Unpacked::Batch(batch) => LaneWork::Batch(Rc::new(batch)),
+        Unpacked::Bundles(bundles) => LaneWork::Bundles(Rc::new(bundles)),
+    };
+    lane::start(server, packed.job, work, apart, packed.failovers);
+}
+
+impl Unpacked {
+    fn behind(&self) -> Option<JobId> {
+        match self {
+            Self::Batch(batch) => batch.behind,
+            Self::Bundles(_) => None,
+        }
+    }
+
+    /// Its appends, in the order of its statement.
+    fn appends(&mut self) -> impl Iterator<Item = &mut Append> {
+        let (own, bundles): (&mut [Append], &mut [Bundle]) = match self {
+            Self::Batch(batch) => (&mut batch.appends, &mut []),
+            Self::Bundles(bundles) => (&mut [], bundles),
+        };
+        own.iter_mut().chain(bundles.iter_mut().flat_map(|bundle| &mut bundle.appends))
+    }
+
+    /// Whether packing it costs less than a hop.
+    fn is_light(&mut self, goes_apart: bool) -> bool {
+        let (mut bytes, mut to_compress_bytes) = (0, 0);
+        for Append { data, .. } in self.appends() {
+            bytes += data.len();
+            to_compress_bytes += if data.may_compress() { data.len() } else { 0 };
+        }
+        to_compress_bytes <= ZSTD_IN_PLACE_BYTES_MAX && (!goes_apart || bytes <= CHECKSUM_IN_PLACE_BYTES_MAX)
+    }
+
+    fn pack(&mut self, goes_apart: bool) -> Apart {
+        PACKER.with_borrow_mut(|packer| self.appends().for_each(|append| packer.compress(&mut append.data)));
+        if goes_apart && self.appends().any(|append| Apart::takes(&append.data)) {
+            return Apart::take_from(self.appends());
+        }
+        Apart::default()
+    }
+}

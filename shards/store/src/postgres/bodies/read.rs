@@ -1,0 +1,133 @@
+//! Reads segments with their bodies: first the rows, then the bodies from each table by its own name. Through the parent,
+//! a generic plan would lock all tables.
+//!
+//! Between the two, a body may be moved or removed and its table emptied. So if one is missing or wrong, everything is read
+//! again. Only a body that fails twice in the same table is damaged. Its row keeps the reference, which the log reports.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use queen_log::{id::PartitionId, row::SegmentRow, stored::decompressed_bytes};
+use queen_runtime as rt;
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
+
+use super::{PACKER, TABLES_MAX, ZSTD_IN_PLACE_BYTES_MAX};
+use crate::{
+    bodies::Reference,
+    postgres::{
+        session::{QueryError, Session, Sql},
+        values::{self, Id, count, get},
+    },
+};
+
+/// How often rows are read while their bodies keep moving.
+const TRIES_MAX: usize = 4;
+
+/// For each table, the statement that returns the bodies with these keys, each with its place in the list.
+static BODIES: LazyLock<BTreeMap<i32, Sql>> = LazyLock::new(|| {
+    let text = |number| {
+        format!(
+            "SELECT w.place, b.data FROM unnest($1, $2) WITH ORDINALITY AS w(partition_id, base, place)
+            CROSS JOIN LATERAL (
+                SELECT data FROM queen.body_{number} WHERE partition_id = w.partition_id AND base = w.base LIMIT 1) b"
+        )
+    };
+    let types = &[Type::UUID_ARRAY, Type::INT8_ARRAY];
+    (1..=TABLES_MAX).map(|number| (number, Sql { text: text(number).leak(), types })).collect()
+});
+
+/// Runs a statement whose rows begin with the [columns of a segment](values::segment), and returns the segments.
+pub(in crate::postgres) async fn segments(
+    session: &Session,
+    sql: &Sql,
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<Vec<SegmentRow>, QueryError> {
+    Ok(segments_with_rows(session, sql, parameters).await?.0)
+}
+
+/// The same, with the rows for their other columns.
+pub(in crate::postgres) async fn segments_with_rows(
+    session: &Session,
+    sql: &Sql,
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<(Vec<SegmentRow>, Vec<Row>), QueryError> {
+    let mut failed_before = Vec::new();
+    for _ in 0..TRIES_MAX {
+        let rows = session.query(sql, parameters).await?;
+        let mut segments = rows.iter().map(values::segment).collect::<Result<Vec<_>, _>>()?;
+        let failed = resolve(session, &mut segments, &rows).await?;
+        if failed.iter().all(|body| failed_before.contains(body)) {
+            return Ok((segments, rows));
+        }
+        failed_before = failed;
+    }
+    Err(QueryError::Conflict("the bodies of segments were moved again and again while they were read".into()))
+}
+
+/// Replaces references by their bodies. Returns the table and key of each that is missing or wrong.
+async fn resolve(
+    session: &Session,
+    segments: &mut [SegmentRow],
+    rows: &[Row],
+) -> Result<Vec<(i32, PartitionId, u64)>, QueryError> {
+    let mut by_table: BTreeMap<i32, Vec<_>> = BTreeMap::new();
+    for (segment, row) in segments.iter_mut().zip(rows) {
+        if let Some(holder) = get(row, values::SEGMENT_HOLDER)?
+            && let Some(reference) = Reference::decode(&segment.data)
+        {
+            by_table.entry(holder).or_default().push((segment, reference));
+        }
+    }
+    let mut failed = Vec::new();
+    for (holder, wanted) in by_table {
+        let keys: Vec<_> = wanted.iter().map(|(segment, _)| (segment.partition, segment.base)).collect();
+        let bodies = Bodies::read(session, holder, &keys).await?;
+        for ((segment, reference), body) in wanted.into_iter().zip(bodies.in_order()?) {
+            if reference.matches(body) {
+                segment.data = body.to_vec();
+            } else {
+                failed.push((holder, segment.partition, segment.base));
+            }
+        }
+    }
+    Ok(failed)
+}
+
+/// Some bodies of one table, in the driver's buffers.
+pub(super) struct Bodies {
+    rows: Vec<Row>,
+    wanted: usize,
+}
+
+impl Bodies {
+    pub(super) async fn read(session: &Session, holder: i32, keys: &[(PartitionId, u64)]) -> Result<Self, QueryError> {
+        let (partitions, bases): (Vec<_>, Vec<_>) = keys.iter().map(|&(id, base)| (Id(id), base.cast_signed())).unzip();
+        let rows = match BODIES.get(&holder) {
+            Some(sql) => session.query(sql, &[&partitions, &bases]).await?,
+            None => Vec::new(),
+        };
+        Ok(Self { rows, wanted: keys.len() })
+    }
+
+    /// The body for each key. A missing one is empty.
+    pub(super) fn in_order(&self) -> Result<Vec<&[u8]>, QueryError> {
+        let mut bodies: Vec<&[u8]> = vec![&[]; self.wanted];
+        for row in &self.rows {
+            bodies[count(row, 0)? as usize - 1] = get(row, 1)?;
+        }
+        Ok(bodies)
+    }
+}
+
+/// Decompresses the segments of a load, on the helper thread unless they are small.
+pub(in crate::postgres) async fn decompress(mut segments: Vec<SegmentRow>) -> Vec<SegmentRow> {
+    let bytes: usize = segments.iter().filter_map(decompressed_bytes).sum();
+    let decompress = move || {
+        PACKER.with_borrow_mut(|packer| packer.decompress_load(&mut segments));
+        segments
+    };
+    // It is four times as fast as compression.
+    if bytes <= 4 * ZSTD_IN_PLACE_BYTES_MAX { decompress() } else { rt::offload(decompress).await }
+}
