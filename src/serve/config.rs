@@ -62,6 +62,7 @@ pub(super) fn store_config(settings: &Settings) -> StoreConfig {
     let storage = &settings.storage;
     StoreConfig {
         database: storage.config(),
+        files: storage.files,
         cache_bytes: usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX),
         requests_max: STORE_REQUESTS_MAX + usize::try_from(settings.ephemeral.max_parked).unwrap_or(usize::MAX),
         request_timeout: STORE_TIMEOUT,

@@ -4,7 +4,9 @@ use std::fmt;
 use std::path::PathBuf;
 
 use queen_contracts::Features;
-use queen_store::{DatabaseConfig, PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode};
+use queen_store::{
+    DatabaseConfig, FileOptions, PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode,
+};
 
 use super::{SettingError, env_file::oddity};
 
@@ -35,6 +37,8 @@ pub struct Storage {
     pub apply_schema: bool,
     /// `QUEEN_STORE_FEATURES`: the features that a new store gets.
     pub features: Features,
+    /// `QUEEN_BODY_FILE_BYTES`, `QUEEN_BODY_GROUP_BYTES` and `QUEEN_ACCEPT_LOST_BODIES`
+    pub files: FileOptions,
     /// `POP_WAIT_MAX_INTERVAL_MS`: the time between two checks for messages that other brokers have stored.
     pub pop_wait_max_interval_ms: u64,
     /// `QUEEN_LOG_CACHE_BYTES`: memory for the newest messages.

@@ -414,6 +414,30 @@ pub(super) const TABLE: &[Setting] = &[
         "Memory for the newest durable messages, which are then popped without reading the database. Older ones that groups read take up half of it at most. The default shrinks under a memory limit."
     ),
     integer!(
+        "QUEEN_BODY_FILE_BYTES",
+        "67108864",
+        "bytes",
+        65_536..=1_073_741_824,
+        storage.files.file_bytes,
+        "The size of the files in which the embedded store keeps large writes. Space is freed in whole files, and none is made unless the disk has room for two and 32 MiB."
+    ),
+    integer!(
+        "QUEEN_BODY_GROUP_BYTES",
+        "32768",
+        "bytes",
+        0..=17_592_186_044_416,
+        storage.files.group_bytes,
+        "The size from which the embedded store puts a commit's messages into a file instead of the database; three times that with write caching. That takes a second sync, so raise it on a disk with slow syncs."
+    ),
+    Setting {
+        name: "QUEEN_ACCEPT_LOST_BODIES",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether to start although files in the data directory's `bodies` are missing. Their messages then count as damaged. One start with it is enough.",
+        kind: Kind::Boolean(field!(storage.files.accepts_loss)),
+    },
+    integer!(
         "RETENTION_INTERVAL_MS",
         "60000",
         "ms",

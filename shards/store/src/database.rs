@@ -17,7 +17,7 @@ use queen_contracts::{
 };
 use queen_ids::{QueueKey, TenantId};
 use queen_log::{
-    kafka::convert::Conversion,
+    kafka::{convert::Conversion, epochs::Restart},
     store::{Done, StoreFailure, Work},
 };
 use queen_runtime as rt;
@@ -26,14 +26,14 @@ use crate::{
     StoreError,
     outcomes::Outcomes,
     postgres::{Postgres, PostgresConfig, PostgresInit},
-    sqlite::{DATABASE_FILE, Sqlite, threads::Threads},
+    sqlite::{DATABASE_FILE, FileOptions, Sqlite, threads::Threads},
     survey::{SurveyFindings, SurveyPage},
 };
 
 /// Which database to use, and how to connect to it.
 #[derive(Clone, Debug)]
 pub enum DatabaseConfig {
-    /// SQLite, with a file in the data directory.
+    /// SQLite, with its files in the data directory.
     Sqlite,
     /// A PostgreSQL server.
     Postgres(Box<PostgresConfig>),
@@ -128,7 +128,7 @@ pub struct DatabaseInit(InitKind);
 
 #[derive(Debug)]
 enum InitKind {
-    Sqlite(Threads),
+    Sqlite(Box<Threads>),
     Postgres(Box<PostgresInit>),
 }
 
@@ -152,18 +152,30 @@ impl DatabaseInit {
         Self::open_with(config, dir, Features::NONE)
     }
 
+    /// Opens a database as [`open_with_files`](Self::open_with_files) does, with the default options.
+    ///
+    /// # Errors
+    /// See [`StoreError`].
+    pub fn open_with(config: &DatabaseConfig, dir: &Path, features: Features) -> Result<OpenDatabase, StoreError> {
+        Self::open_with_files(config, dir, features, FileOptions::DEFAULT)
+    }
+
     /// Opens a database, or creates it with `features`; `dir` is the data directory. This blocks on the disk and the
     /// network, for up to 10 s if PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since
     /// the threads that it starts inherit that.
     ///
     /// # Errors
     /// See [`StoreError`]. An unreachable PostgreSQL is not an error: the broker keeps trying.
-    pub fn open_with(config: &DatabaseConfig, dir: &Path, features: Features) -> Result<OpenDatabase, StoreError> {
+    pub fn open_with_files(
+        config: &DatabaseConfig,
+        dir: &Path,
+        features: Features,
+        files: FileOptions,
+    ) -> Result<OpenDatabase, StoreError> {
         match config {
             DatabaseConfig::Sqlite => {
-                let (file, declarations) = Sqlite::open_with(dir, features)?;
-                let control = file.control()?;
-                let init = Self(InitKind::Sqlite(Threads::start(file)?));
+                let (threads, declarations, control) = Sqlite::start(dir, features, files)?;
+                let init = Self(InitKind::Sqlite(Box::new(threads)));
                 Ok(OpenDatabase { init, declarations: Some(declarations), control: Some(control) })
             }
             DatabaseConfig::Postgres(config) => {
@@ -192,7 +204,7 @@ impl DatabaseInit {
 pub struct Database(Kind);
 
 enum Kind {
-    Sqlite(Threads),
+    Sqlite(Box<Threads>),
     Postgres(Postgres),
 }
 
@@ -209,6 +221,16 @@ impl Database {
         match &self.0 {
             Kind::Sqlite(_) => 1,
             Kind::Postgres(postgres) => postgres.commits_in_parallel(),
+        }
+    }
+
+    /// The size in bytes from which batches take a way of their own, on which one is written while the one before commits.
+    /// Small ones overtake them. `None` if all batches take the same way.
+    #[must_use]
+    pub fn large_commit_bytes(&self) -> Option<usize> {
+        match &self.0 {
+            Kind::Sqlite(threads) => usize::try_from(threads.large_from_bytes()).ok(),
+            Kind::Postgres(_) => None,
         }
     }
 
@@ -245,6 +267,16 @@ impl Database {
         match &self.0 {
             Kind::Sqlite(_) => 0,
             Kind::Postgres(postgres) => postgres.failovers(),
+        }
+    }
+
+    /// The last event in which [cached](queen_log::store::Batch::may_be_cached) commits may have been lost. It is known here
+    /// before any outcome from after it.
+    #[must_use]
+    pub fn last_restart(&self) -> Restart {
+        match &self.0 {
+            Kind::Sqlite(threads) => threads.last_restart(),
+            Kind::Postgres(postgres) => postgres.last_restart(),
         }
     }
 

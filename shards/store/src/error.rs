@@ -29,10 +29,11 @@ pub enum StoreError {
     },
     /// The file is damaged.
     #[error(
-        "{path:?} is damaged ({source}): restore a copy, or save what can be read with \
+        "{path:?} is damaged ({source}): restore a copy of the whole data directory, or save what can be read with \
          `sqlite3 {file} .recover | sqlite3 saved.db` and replace the file by saved.db, after removing {file}-wal and \
          {file}-shm. Some distributions build sqlite3 without .recover; the program from sqlite.org has it. All \
-         durable messages are in this file, and declarations and grants too: if you move it away, they are lost",
+         durable messages need this file, also those in the directory bodies beside it, and it has the declarations and \
+         grants: if you move it away, they are lost",
         file = path.display()
     )]
     Damaged {
@@ -40,6 +41,40 @@ pub enum StoreError {
         path: PathBuf,
         /// SQLite's reason.
         source: rusqlite::Error,
+    },
+    /// Files with the bodies of messages are missing.
+    #[error(
+        "{path:?} is missing{more}, and the database has messages in it: put it back, or restore a copy of the whole \
+         data directory; queen.db alone is not a backup. To go on without those messages, start once with \
+         QUEEN_ACCEPT_LOST_BODIES=true",
+        more = and_more(*files)
+    )]
+    MissingBodies {
+        /// The first of them.
+        path: PathBuf,
+        /// How many are missing.
+        files: usize,
+    },
+    /// There are files with bodies that the database has never known.
+    #[error(
+        "{path:?} is unknown to the database{more}: queen.db beside its directory is missing, older than the file, or of \
+         another broker. Put the right queen.db back, or restore a copy of the whole data directory. To go on without \
+         the messages in it, move the file and those with higher numbers away",
+        more = and_more(*files)
+    )]
+    UnknownBodies {
+        /// The first of them.
+        path: PathBuf,
+        /// How many there are.
+        files: usize,
+    },
+    /// The directory of the bodies cannot be read.
+    #[error("{path:?} cannot be read: {source}: check that it is a directory, and its permissions")]
+    UnusableBodies {
+        /// The directory.
+        path: PathBuf,
+        /// The reason.
+        source: io::Error,
     },
     /// The file belongs to another program.
     #[error("{path:?} is the database of another program: set QUEEN_DATA_DIR to another directory")]
@@ -113,6 +148,11 @@ pub enum StoreError {
     },
 }
 
+/// For a message that names the first of some files.
+fn and_more(files: usize) -> String {
+    if files > 1 { format!(" (the first of {files} such files)") } else { String::new() }
+}
+
 impl StoreError {
     /// Whether the configuration must change, rather than the file or the machine be repaired.
     #[must_use]
@@ -125,7 +165,13 @@ impl StoreError {
             | Self::Encoding { .. }
             | Self::NewerSchema { .. }
             | Self::OlderSchema { .. } => true,
-            Self::Unusable { .. } | Self::Damaged { .. } | Self::Thread(_) | Self::Executor(_) => false,
+            Self::Unusable { .. }
+            | Self::Damaged { .. }
+            | Self::MissingBodies { .. }
+            | Self::UnknownBodies { .. }
+            | Self::UnusableBodies { .. }
+            | Self::Thread(_)
+            | Self::Executor(_) => false,
         }
     }
 

@@ -34,6 +34,6 @@ pub use postgres::{
 };
 pub use queen_log::request::Start;
 pub use role::{OnEvent, Store, StoreConfig, run};
-pub use sqlite::DATABASE_FILE;
 pub use sqlite::backup::{BackupError, BackupReport, back_up};
+pub use sqlite::{DATABASE_FILE, FileOptions};
 pub use survey::{GroupFindings, SurveyFindings, SurveyPage};

@@ -6,18 +6,24 @@ use queen_log::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, Transaction, params};
 
-use super::commit;
+use super::{bodies::file::Place, commit};
 
 /// How long the version of a deleted key is kept, in microseconds.
 pub(super) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
 
-/// Writes those bundles that fit.
-pub(super) fn commit(transaction: &mut Transaction<'_>, bundles: &[Bundle], now_us: i64) -> Result<Bundled> {
+/// Writes those bundles that fit. `places` is as for a [batch](commit::commit), for the appends of all bundles.
+pub(super) fn commit(
+    transaction: &mut Transaction<'_>,
+    bundles: &[Bundle],
+    mut places: &[Option<Place>],
+    now_us: i64,
+) -> Result<Bundled> {
     let mut outcomes = Vec::with_capacity(bundles.len());
     for bundle in bundles {
         // Rolled back when dropped.
         let savepoint = transaction.savepoint()?;
-        let outcome = write(&savepoint, bundle, now_us)?;
+        let outcome = write(&savepoint, bundle, places, now_us)?;
+        places = places.get(bundle.appends.len()..).unwrap_or_default();
         if outcome.is_ok() {
             savepoint.commit()?;
         }
@@ -26,10 +32,15 @@ pub(super) fn commit(transaction: &mut Transaction<'_>, bundles: &[Bundle], now_
     Ok(Bundled { now_us, outcomes })
 }
 
-fn write(connection: &Connection, bundle: &Bundle, now_us: i64) -> Result<Result<BundleWritten, BundlePart>> {
+fn write(
+    connection: &Connection,
+    bundle: &Bundle,
+    places: &[Option<Place>],
+    now_us: i64,
+) -> Result<Result<BundleWritten, BundlePart>> {
     let mut written = BundleWritten::default();
     for (at, append) in bundle.appends.iter().enumerate() {
-        match commit::append(connection, append, now_us)? {
+        match commit::append(connection, append, places.get(at).and_then(Option::as_ref), now_us)? {
             Some(stamp_us) => written.stamps.push(stamp_us),
             None => return Ok(Err(BundlePart::Append(at))),
         }
@@ -102,12 +113,11 @@ fn write_key(connection: &Connection, write: &KeyWrite, now_us: i64) -> Result<O
     Ok(Some(if value.is_some() { version.cast_unsigned() } else { 0 }))
 }
 
-/// Size in bytes of the messages and values in bundles.
-pub(super) fn appended_bytes(bundles: &[Bundle]) -> u64 {
+/// Size in bytes of the values in bundles.
+pub(super) fn value_bytes(bundles: &[Bundle]) -> u64 {
     let values = bundles.iter().flat_map(|bundle| &bundle.keys).map(|key| match &key.change {
         KeyChange::Put { value, .. } => value.len() as u64,
         KeyChange::Keep | KeyChange::Delete => 0,
     });
-    let appends = bundles.iter().flat_map(|bundle| &bundle.appends).map(|append| append.data.len() as u64);
-    values.chain(appends).sum()
+    values.sum()
 }

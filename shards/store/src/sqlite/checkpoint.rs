@@ -3,9 +3,12 @@
 //! SQLite runs a checkpoint in the commit that fills the WAL, and all writes wait for it. So another thread copies most
 //! pages before that, in small steps. The commit that fills the WAL only has the last few pages left.
 
-use std::{fs::File, sync::mpsc::Receiver};
+use std::{fs::File, io, path::Path, sync::mpsc::Receiver};
 
 use rusqlite::{Connection, Result};
+
+use super::{readers::open_query_only, worker::Worker};
+use crate::StoreError;
 
 // In older versions, a checkpoint beside another connection's commit could corrupt the database.
 const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
@@ -17,16 +20,47 @@ pub(super) const WAL_PAGES: u64 = 2000;
 /// A step starts when the WAL has grown by this many pages. Commits share the disk with it, so it has to be short.
 const STEP_PAGES: u64 = 256;
 
-/// Tells the writing thread when to start a step.
+/// The writing thread's handle of the thread that runs the steps.
+#[derive(Debug)]
+pub(super) struct Checkpoints {
+    worker: Worker<()>,
+    schedule: Schedule,
+}
+
+impl Checkpoints {
+    /// Starts the thread on the `database` at `path`.
+    pub(super) fn start(path: &Path, database: &'static File) -> Result<Self, StoreError> {
+        let connection = open_query_only(path)?;
+        let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
+        Ok(Self { worker, schedule: Schedule::default() })
+    }
+
+    /// Starts a step if one is due, after a commit that has left the WAL at this size.
+    pub(super) fn step_if_due(&mut self, wal_pages: u64) {
+        if self.schedule.is_due(wal_pages) {
+            self.worker.send(());
+        }
+    }
+}
+
+/// Opens the database's file, and never closes it: SQLite's locks belong to the process, and closing any handle of the
+/// file would release them.
+pub(super) fn open_for_good(path: &Path) -> io::Result<&'static File> {
+    let database = File::options().write(true).open(path);
+    let database = database.map_err(|error| io::Error::other(format!("cannot open {path:?} for writing: {error}")))?;
+    Ok(Box::leak(Box::new(database)))
+}
+
+/// Tells when to start a step.
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
+struct Schedule {
     /// The size of the WAL at the last step, or 0 if the WAL has started over since.
     stepped_at_pages: u64,
 }
 
 impl Schedule {
     /// Whether to start a step, after a commit that has left the WAL at this size.
-    pub(super) fn is_due(&mut self, wal_pages: u64) -> bool {
+    fn is_due(&mut self, wal_pages: u64) -> bool {
         if wal_pages < self.stepped_at_pages {
             self.stepped_at_pages = 0;
         }
@@ -54,7 +88,7 @@ pub(super) fn copy_wal(connection: &Connection) -> Result<()> {
 /// # Panics
 /// If the database cannot be synced. Linux may have dropped the pages then, while SQLite counts them as copied. The WAL
 /// still has them, and the next start copies them again.
-pub(super) fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>) {
+fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>) {
     while requests.recv().is_ok() {
         // One step serves all requests that have piled up.
         requests.try_iter().for_each(drop);

@@ -2,18 +2,27 @@
 //!
 //! As on every database, appends come before cursors.
 
+use std::borrow::Cow;
+
 use queen_log::{
     row::DeadLetter,
     store::{Append, Batch, Committed, CursorWrite, KEEP_LEASE, LeaseWrite},
 };
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
-use super::aborted;
+use super::{aborted, bodies::file::Place};
 
-/// Writes those parts of a batch that find the rows they expect.
-pub(super) fn commit(connection: &Connection, batch: &Batch, now_us: i64) -> Result<Committed> {
-    let stamps: Vec<_> =
-        batch.appends.iter().map(|append| self::append(connection, append, now_us)).collect::<Result<_>>()?;
+/// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
+/// of the appends. It may end early.
+pub(super) fn commit(
+    connection: &Connection,
+    batch: &Batch,
+    places: &[Option<Place>],
+    now_us: i64,
+) -> Result<Committed> {
+    let stamps: Vec<_> = (batch.appends.iter().enumerate())
+        .map(|(at, append)| self::append(connection, append, places.get(at).and_then(Option::as_ref), now_us))
+        .collect::<Result<_>>()?;
     let cursors: Vec<_> = batch
         .cursors
         .iter()
@@ -52,7 +61,12 @@ pub(super) fn bury(connection: &Connection, letter: &DeadLetter, now_us: i64) ->
 }
 
 /// Appends a segment and returns its timestamp, or `None` if the log does not end where the segment begins.
-pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> Result<Option<i64>> {
+pub(super) fn append(
+    connection: &Connection,
+    append: &Append,
+    place: Option<&Place>,
+    now_us: i64,
+) -> Result<Option<i64>> {
     let newest = connection
         .prepare_cached("SELECT next, stamp_us, mark FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1")?
         .query_row([append.partition.0], |row| Ok((row.get::<_, i64>(0)?, row.get(1)?, row.get(2)?)))
@@ -62,11 +76,16 @@ pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> R
         return Ok(None);
     }
     let stamp_us = append.floor_us.max(now_us).max(before_us);
-    let written = connection
+    // As a condition of the insert, this would make SQLite keep a copy of each page that the statement changes.
+    if !connection.prepare_cached("SELECT 1 FROM partition WHERE id = ?1")?.exists([append.partition.0])? {
+        return Ok(None);
+    }
+    let data = place.map_or_else(|| append.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
+    connection
         .prepare_cached(
-            "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms)
-             SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10
-             WHERE EXISTS (SELECT 1 FROM partition WHERE id = ?1)",
+            "INSERT INTO segment
+             (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?
         .execute(params![
             append.partition.0,
@@ -76,13 +95,12 @@ pub(super) fn append(connection: &Connection, append: &Append, now_us: i64) -> R
             append.ahead_us,
             append.mark,
             append.hashes,
-            append.data,
+            &*data,
             append.tail,
-            append.time_max_ms
+            append.time_max_ms,
+            place.map(|place| place.holder.cast_signed()),
+            place.map(|place| place.bytes.cast_signed())
         ])?;
-    if written == 0 {
-        return Ok(None);
-    }
     if let Some(visibility) = append.visibility {
         let [base, stable, data_end, aborted_end] =
             [append.base, visibility.stable, visibility.data_end, visibility.aborted_end].map(u64::cast_signed);

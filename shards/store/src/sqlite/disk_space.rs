@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::store::DiskUsage;
+use queen_contracts::store::{BodyFiles, DiskUsage};
 use queen_log::{
     bundle::{Bundle, KeyChange, KeyWrite},
     kafka::facade_keys,
@@ -23,7 +23,7 @@ use queen_log::{
 use rusqlite::{Connection, ErrorCode, Result};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::{DATABASE_FILE, bundles, checkpoint, wal_size::wal_path};
+use super::{DATABASE_FILE, checkpoint, wal_size::wal_path};
 use crate::database::{Health, Job};
 
 /// The reserve's name in the data directory.
@@ -42,8 +42,11 @@ const FULL_DISK_WAL_PAGES: u64 = 1000;
 const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 
 /// Pages by which the database may grow on a full disk for jobs other than pushes, which write positions of groups and
-/// dead letters. Jobs that free space may use as many again, which the others must leave to them.
+/// dead letters. They must leave the rest to the jobs below.
 const SPARE_PAGES: u64 = 256;
+
+/// The same for jobs that free space.
+const FREEING_PAGES: u64 = 2 * SPARE_PAGES;
 
 /// The same for the end of a Kafka transaction. Until then its messages can be neither consumed nor removed, so it gets
 /// more than positions do.
@@ -61,6 +64,15 @@ const PAGES_MAX: u64 = u32::MAX as u64 - 1;
 
 /// The error for pushes, which is also logged.
 const DISK_FULL: &str = "the disk of the data directory (QUEEN_DATA_DIR) is full: delete queues, or free space on it";
+
+/// What a transaction of housekeeping does to the size of the store. On a full disk that decides how much room it gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Growth {
+    /// It frees space, or prepares for that.
+    Freeing,
+    /// It adds data, as a push does.
+    Adding,
+}
 
 /// The space on the disk, as the writing thread knows it.
 #[derive(Debug)]
@@ -91,10 +103,10 @@ impl DiskSpace {
         self.pages_max.is_some()
     }
 
-    /// Whether the jobs may be tried. Large ones need enough free space for both the WAL and the database.
-    pub(super) fn has_room_for(&self, jobs: &[(u64, Job)]) -> bool {
-        let appended = appended_bytes(jobs);
-        appended < LARGE_COMMIT_BYTES || free_bytes(&self.dir).is_none_or(|free| free >= 2 * appended)
+    /// Whether jobs that add this much to the database may be tried. Large ones need enough free space for both the WAL
+    /// and the database.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        bytes < LARGE_COMMIT_BYTES || free_bytes(&self.dir).is_none_or(|free| free >= 2 * bytes)
     }
 
     /// Removes the reserve after a write failed because the disk is full.
@@ -130,7 +142,16 @@ impl DiskSpace {
 
     /// Limits the growth of the database to what a job of this kind may use.
     pub(super) fn allow_growth_for(&self, job: &Job, connection: &Connection) -> Result<()> {
-        set_pragma(connection, "max_page_count", self.pages_max.map_or(PAGES_MAX, |pages| pages + spare_pages(job)))
+        self.allow_spare_pages(spare_pages(job), connection)
+    }
+
+    /// The same for housekeeping.
+    pub(super) fn allow_growth(&self, growth: Growth, connection: &Connection) -> Result<()> {
+        self.allow_spare_pages(if growth == Growth::Freeing { FREEING_PAGES } else { 0 }, connection)
+    }
+
+    fn allow_spare_pages(&self, spare: u64, connection: &Connection) -> Result<()> {
+        set_pragma(connection, "max_page_count", self.pages_max.map_or(PAGES_MAX, |pages| pages + spare))
     }
 
     /// Notes that there was no room for a job.
@@ -140,11 +161,12 @@ impl DiskSpace {
         }
     }
 
-    /// The free space on the disk, and the size of the database with its WAL. `None` if the disk does not tell.
-    pub(super) fn usage(&self) -> Option<DiskUsage> {
+    /// The free space on the disk, and the size of the database with its WAL and with files of this size. `None` if the
+    /// disk does not tell.
+    pub(super) fn usage(&self, files_bytes: u64) -> Option<DiskUsage> {
         let wal_bytes = fs::metadata(self.wal_path()).map_or(0, |wal| wal.len());
-        let store_bytes = self.database.metadata().ok()?.len() + wal_bytes;
-        Some(DiskUsage { free_bytes: free_bytes(&self.dir)?, store_bytes })
+        let store_bytes = self.database.metadata().ok()?.len() + wal_bytes + files_bytes;
+        Some(DiskUsage { free_bytes: free_bytes(&self.dir)?, store_bytes, body_files: BodyFiles::default() })
     }
 
     /// The health to report: `Full` if pushes fail or will soon fail.
@@ -207,7 +229,7 @@ impl DiskSpace {
             let log = File::options().write(true).open(self.wal_path())?;
             fallocate(log, FallocateFlags::KEEP_SIZE, 0, WAL_BYTES)?;
             let pages = |pragma| get_pragma(connection, pragma).map_err(io::Error::other);
-            let bytes = (pages("page_count")? + 2 * SPARE_PAGES) * pages("page_size")?;
+            let bytes = (pages("page_count")? + FREEING_PAGES) * pages("page_size")?;
             Ok(fallocate(self.database, FallocateFlags::KEEP_SIZE, 0, bytes)?)
         };
         if let Err(error) = preallocate() {
@@ -219,6 +241,11 @@ impl DiskSpace {
 /// The free space for this process on the disk of a directory, or `None` if it is unknown.
 fn free_bytes(dir: &Path) -> Option<u64> {
     statvfs(dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Whether other files may take this much of the disk. The database keeps what it would need to make its reserve anew.
+pub(super) fn can_spare(dir: &Path, bytes: u64) -> bool {
+    free_bytes(dir).is_none_or(|free| free >= bytes + 2 * RESERVE_BYTES)
 }
 
 /// Removes the reserve before the database is opened if the disk is full, as SQLite needs space for its other files.
@@ -270,7 +297,7 @@ fn spare_pages(job: &Job) -> u64 {
             | Admin::Prune { .. },
         ))
         | Job::Remove(_) => {
-            return 2 * SPARE_PAGES;
+            return FREEING_PAGES;
         }
         Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => {
             return if let TransactionJob::Write(writes) = &**job {
@@ -310,16 +337,6 @@ fn spare_pages_of_row(RowWrite { expect, row, .. }: &RowWrite) -> u64 {
         TransactionState::Empty | TransactionState::Open if expect.is_none() || !row.partitions.is_empty() => 0,
         TransactionState::Empty | TransactionState::Open => SPARE_PAGES,
     }
-}
-
-/// The size of the segments that these jobs append.
-pub(super) fn appended_bytes(jobs: &[(u64, Job)]) -> u64 {
-    let sizes = jobs.iter().map(|(_, job)| match job {
-        Job::Log(Work::Bundles(bundles)) => bundles::appended_bytes(bundles),
-        Job::Log(Work::Commit(batch)) => batch.appends.iter().map(|append| append.data.len() as u64).sum(),
-        _ => 0,
-    });
-    sizes.sum()
 }
 
 fn get_pragma(connection: &Connection, pragma: &str) -> Result<u64> {
@@ -364,7 +381,7 @@ mod tests {
             mark: 1,
             follows: None,
             hashes: Vec::new(),
-            data: vec![0; LARGE_BYTES],
+            data: vec![0; LARGE_BYTES].into(),
             tail: Vec::new(),
             time_max_ms: None,
             visibility: None,
@@ -422,7 +439,7 @@ mod tests {
         let fits = |work: Work| {
             space.allow_growth_for(&Job::Log(work.clone()), connection).unwrap();
             let written = match &work {
-                Work::Commit(batch) => commit::commit(connection, batch, 0).map(drop),
+                Work::Commit(batch) => commit::commit(connection, batch, &[], 0).map(drop),
                 Work::Admin(job) => admin::admin(connection, job, 0, 0).map(drop),
                 other => unreachable!("{other:?}"),
             };

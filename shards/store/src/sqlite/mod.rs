@@ -1,11 +1,16 @@
-//! The embedded database: one SQLite file in the data directory. With the write-ahead log (WAL), a commit is one
-//! sequential write and one fsync. With `synchronous = FULL`, everything that was acknowledged survives a power
-//! failure. `PRAGMA user_version` holds the version of the schema, and the table `state` the number of additive
+//! The embedded database: one SQLite file in the data directory, and beside it the files of large [`bodies`]. With the
+//! write-ahead log (WAL), a commit is one sequential write and one fsync. With `synchronous = FULL`, everything that
+//! was acknowledged survives a power failure.
+//!
+//! `PRAGMA user_version` holds the version of the schema, and the table `state` the number of additive
 //! migrations, see [`crate::migration`].
 
 mod aborted;
 mod admin;
+pub(crate) mod backup;
+mod bodies;
 mod bundles;
+mod caching;
 mod checkpoint;
 mod clock;
 mod columns;
@@ -16,6 +21,7 @@ mod declarations;
 mod disk_space;
 mod epochs;
 mod facade;
+mod failure;
 mod features;
 mod filter;
 mod groups;
@@ -29,8 +35,11 @@ mod load;
 mod messages;
 mod queue_mode;
 mod read;
+mod readers;
 mod reclaim;
 mod retain;
+mod segments;
+mod spin;
 mod staged_offsets;
 mod summary;
 mod survey;
@@ -39,6 +48,9 @@ mod topics;
 mod traces;
 mod usage;
 mod wal_size;
+mod worker;
+mod write;
+mod writer;
 
 use std::{
     path::{Path, PathBuf},
@@ -46,8 +58,9 @@ use std::{
 };
 
 use queen_contracts::{Control, Features, store::Declaration};
-use rusqlite::Connection;
+use rusqlite::{Connection, config::DbConfig};
 
+pub use self::bodies::options::FileOptions;
 use crate::{
     StoreError,
     migration::{Migration, SchemaVersion},
@@ -61,6 +74,9 @@ const APPLICATION_ID: i32 = 0x5175_6565;
 
 /// How long a commit waits for another program that has locked the file.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of prepared statements that a connection keeps.
+const STATEMENT_CACHE_SIZE: usize = 128;
 
 /// All migrations in order; the first one creates the file. Only ever append to this list.
 const MIGRATIONS: &[Migration] = &[
@@ -112,6 +128,10 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_14.sql")),
     // 5.15: when a cursor last moved.
     Migration::Additive(include_str!("schema_5_15.sql")),
+    // 5.16: bodies in files.
+    Migration::Additive(include_str!("schema_5_16.sql")),
+    // 5.17: whether the last stop was clean, for write caching.
+    Migration::Additive(include_str!("schema_5_17.sql")),
 ];
 
 /// The version that this broker writes.
@@ -161,6 +181,21 @@ impl Sqlite {
         Ok((Self { path, connection }, declarations))
     }
 
+    /// Opens the file as [`open_with`](Self::open_with) does, and starts the store's threads on it.
+    ///
+    /// # Errors
+    /// See [`StoreError`].
+    pub(crate) fn start(
+        dir: &Path,
+        features: Features,
+        files: FileOptions,
+    ) -> Result<(threads::Threads, Vec<Declaration>, Control), StoreError> {
+        bodies::start::check_database_exists(&bodies::directory::Directory::of(dir))?;
+        let (file, declarations) = Self::open_with(dir, features)?;
+        let control = file.control()?;
+        Ok((threads::Threads::start(file, files)?, declarations, control))
+    }
+
     /// Loads all switches and grants.
     ///
     /// # Errors
@@ -192,7 +227,14 @@ fn stored_version(connection: &Connection) -> rusqlite::Result<i32> {
     connection.pragma_query_value(None, "user_version", |row| row.get(0))
 }
 
+/// Makes a connection plan its statements without looking at bound values. Otherwise SQLite compiles many of them again
+/// at each use, which doubles the work of a small commit.
+fn plan_once(connection: &Connection) -> rusqlite::Result<()> {
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map(drop)
+}
+
 fn configure(connection: &Connection) -> rusqlite::Result<()> {
+    plan_once(connection)?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
     connection.pragma_update(None, "wal_autocheckpoint", checkpoint::WAL_PAGES.cast_signed())?;
     connection.pragma_update(None, "synchronous", "FULL")
@@ -268,6 +310,17 @@ mod tests {
 
     fn apply(sqlite: &mut Sqlite, jobs: &[Job]) -> rusqlite::Result<Vec<JobOutput>> {
         apply_at(sqlite, jobs, 0)
+    }
+
+    #[test]
+    fn no_connection_compiles_a_statement_again_for_other_values() {
+        let dir = tempfile::tempdir().unwrap();
+        let (sqlite, _) = Sqlite::open(dir.path()).unwrap();
+        for connection in [&sqlite.connection, &readers::open_query_only(&sqlite.path).unwrap()] {
+            let mut newest = connection.prepare("SELECT max(base) FROM segment WHERE stamp_us = ?1 LIMIT ?1").unwrap();
+            assert!((1..4).all(|value| newest.exists([value]).unwrap()));
+            assert_eq!(newest.get_status(rusqlite::StatementStatus::RePrepare), 0);
+        }
     }
 
     /// The queues and options of all declarations in `dir`, sorted by name.
@@ -393,7 +446,7 @@ mod tests {
         fs::write(dir.path().join(DATABASE_FILE), "hello ".repeat(1000)).unwrap();
         let message = Sqlite::open(dir.path()).unwrap_err().to_string();
         let (remedies, lost) =
-            message.split_once("All durable messages are in this file").expect("the contents are named");
+            message.split_once("All durable messages need this file").expect("the contents are named");
         assert!(remedies.contains("restore a copy") && remedies.contains(".recover"), "{message}");
         assert!(lost.contains("if you move it away, they are lost"), "{message}");
     }

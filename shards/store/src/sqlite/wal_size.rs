@@ -19,6 +19,11 @@ const PAGE_BYTES: u64 = 4096;
 /// A file of this size is never shrunk: a full WAL, and half as much for the commit that fills it.
 const KEPT_BYTES: u64 = WAL_PAGES * PAGE_BYTES * 3 / 2;
 
+/// Asking for the size costs a sixth of a small commit. So it waits until this many rows have changed, or this many bytes
+/// were added.
+const UNSEEN_ROWS_MAX: u64 = 8;
+const UNSEEN_BYTES_MAX: u64 = 128 << 10;
+
 /// The path of the WAL of a database.
 pub(super) fn wal_path(database: &Path) -> PathBuf {
     let mut path = database.as_os_str().to_owned();
@@ -32,15 +37,29 @@ pub(super) struct WalSize {
     path: PathBuf,
     /// The most pages that it had after a commit, since the last [`shrink`](Self::shrink).
     peak_pages: u64,
+    /// How many rows the connection had changed when the size was last noted, and the bytes that were added since.
+    noted_at_rows: u64,
+    unseen_bytes: u64,
 }
 
 impl WalSize {
     pub(super) fn of(database: &Path) -> Self {
-        Self { path: wal_path(database), peak_pages: 0 }
+        Self { path: wal_path(database), peak_pages: 0, noted_at_rows: 0, unseen_bytes: 0 }
+    }
+
+    /// Counts the bodies and values of a commit.
+    pub(super) fn add(&mut self, bytes: u64) {
+        self.unseen_bytes += bytes;
+    }
+
+    /// Whether its size is worth asking for, now that the connection has changed this many rows in all.
+    pub(super) fn may_have_grown(&self, rows: u64) -> bool {
+        rows - self.noted_at_rows >= UNSEEN_ROWS_MAX || self.unseen_bytes >= UNSEEN_BYTES_MAX
     }
 
     /// Notes its size after a commit.
-    pub(super) fn note(&mut self, pages: u64) {
+    pub(super) fn note(&mut self, pages: u64, rows: u64) {
+        (self.noted_at_rows, self.unseen_bytes) = (rows, 0);
         self.peak_pages = self.peak_pages.max(pages);
     }
 

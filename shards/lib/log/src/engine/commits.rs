@@ -2,6 +2,10 @@
 //!
 //! Writes join the next batch. Only an append that [follows one in commit](super::inflight) joins the chained batch,
 //! which is sent right behind that commit.
+//!
+//! A store may write large batches in a pipeline: the bodies of one while it commits the one before. To keep that busy,
+//! all waiting writes go behind the commit in flight as soon as they are large together. And a few small writes do not
+//! wait for a large commit, because the store lets them overtake it.
 
 use std::mem;
 
@@ -33,11 +37,17 @@ const SLOW_COMMIT_US: u64 = 100_000;
 const EXTRA_COMMIT_BYTES: usize = 256 * 1024;
 const EXTRA_COMMIT_ROWS: usize = 256;
 
+/// A batch without cursors overtakes large commits only below this size in bytes. A larger one is likely to be the start
+/// of the next large batch, and its partitions could not join that while it is in commit.
+const OVERTAKING_BYTES: usize = 4096;
+
 /// The batches that are being built, and the commits in flight.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
-    /// Maximum number of commits in flight, not counting chained ones.
+    /// Maximum number of commits in flight, not counting chained ones and one that overtakes.
     lanes_max: usize,
+    /// The size from which the store has a pipeline for batches, if it has one.
+    large_bytes: Option<usize>,
     next: BatchBuilder,
     /// The batch that is being built to follow a commit in flight.
     chained: Option<(JobId, BatchBuilder)>,
@@ -45,6 +55,8 @@ pub(super) struct Commits {
     bisection: Option<Bisection>,
     /// Message counts of the last two batches, the newest first.
     recent_messages: [usize; 2],
+    /// The size of the last batch.
+    recent_bytes: usize,
 }
 
 /// A batch that is being built.
@@ -64,6 +76,7 @@ struct Commit {
     /// The commit that it follows, which may be done already.
     behind: Option<JobId>,
     started_us: u64,
+    bytes: usize,
 }
 
 /// The search for a request that the store refuses. Such a request fails every batch that it is in, but the other
@@ -102,6 +115,10 @@ impl Commits {
         Self { lanes_max, ..Self::default() }
     }
 
+    pub(super) fn set_large_bytes(&mut self, bytes: Option<usize>) {
+        self.large_bytes = bytes;
+    }
+
     /// Whether the next batch has room for more writes.
     pub(super) fn has_room(&self, mono_us: u64) -> bool {
         !self.next.is_full(self.rows_max(mono_us))
@@ -110,10 +127,12 @@ impl Commits {
     /// Whether another append may be planned to follow a commit. Only one commit at a time is followed, by one batch.
     pub(super) fn can_follow(&self, job: JobId, mono_us: u64) -> bool {
         let has_room = |chained: &BatchBuilder| !chained.is_full(self.rows_max(mono_us));
+        // A small commit is done soon, and must not keep a large one from being followed.
+        let has_large = self.in_flight.iter().any(|commit| self.is_large(commit.bytes));
         !self.is_bisecting(mono_us)
-            && self.lanes().any(|commit| commit.job == job)
+            && self.lanes().any(|commit| commit.job == job && self.is_large(commit.bytes) == has_large)
             && self.chained.as_ref().is_none_or(|(behind, chained)| *behind == job && has_room(chained))
-            && !self.in_flight.iter().any(|commit| commit.behind == Some(job))
+            && !self.is_followed(job)
     }
 
     /// Adds an empty segment to the next batch, or to the one that follows the commit `behind`.
@@ -189,12 +208,24 @@ impl Commits {
         let (behind, chained) = self.chained.take().filter(|(_, chained)| !chained.is_empty())?;
         if !self.is_in_flight(behind) {
             self.next.join(chained);
-        } else if 2 * chained.messages >= self.recent_messages.iter().sum() {
+        } else if !self.is_for_pipeline(behind, &chained) && 2 * chained.messages >= self.recent_messages.iter().sum() {
             return Some((behind, self.seal(chained)));
         } else {
             self.chained = Some((behind, chained));
         }
         None
+    }
+
+    /// The commit that all waiting writes should follow now, as one batch for the store's pipeline. They have to be large,
+    /// and half as large as that commit: a much smaller batch would be written long before its turn to commit.
+    pub(super) fn ahead_in_pipeline(&self, mono_us: u64) -> Option<JobId> {
+        let bytes = self.batches().map(|batch| batch.bytes).sum();
+        let ahead = match &self.chained {
+            Some((job, _)) => self.lanes().find(|commit| commit.job == *job),
+            None => self.lanes().max_by_key(|commit| commit.bytes),
+        }?;
+        let is_due = self.is_large(bytes) && 2 * bytes >= ahead.bytes;
+        (is_due && !self.is_followed(ahead.job) && !self.is_bisecting(mono_us)).then_some(ahead.job)
     }
 
     /// Whether the next batch has any writes, and its commit may start.
@@ -214,9 +245,18 @@ impl Commits {
         self.seal(batch)
     }
 
+    /// Takes all writes that are not in commit yet.
+    pub(super) fn take_unsent(&mut self) -> Plan {
+        if let Some((_, chained)) = self.chained.take() {
+            self.next.join(chained);
+        }
+        self.take_next()
+    }
+
     /// Ends a batch, and sorts its writes as the store expects them.
     fn seal(&mut self, batch: BatchBuilder) -> Plan {
         self.recent_messages = [batch.messages, self.recent_messages[0]];
+        self.recent_bytes = batch.bytes;
         let mut plan =
             Plan { appends: batch.appends.into_values().collect(), cursors: batch.cursors, pops: batch.pops };
         plan.appends.sort_unstable_by_key(|append| append.id);
@@ -224,14 +264,20 @@ impl Commits {
         plan
     }
 
-    /// Notes that a batch was sent to the store.
+    /// Notes that the batch that was taken last was sent to the store.
     pub(super) fn started(&mut self, job: JobId, behind: Option<JobId>, mono_us: u64) {
-        self.in_flight.push(Commit { job, behind, started_us: mono_us });
+        self.in_flight.push(Commit { job, behind, started_us: mono_us, bytes: self.recent_bytes });
     }
 
     /// Notes that a commit is done.
     pub(super) fn ended(&mut self, job: JobId) {
         self.in_flight.retain(|commit| commit.job != job);
+    }
+
+    /// The large commit that was sent behind this one. It may have partitions that this one has not.
+    pub(super) fn large_follower(&self, job: JobId) -> Option<JobId> {
+        let follower = self.in_flight.iter().find(|commit| commit.behind == Some(job))?;
+        self.is_large(follower.bytes).then_some(follower.job)
     }
 
     /// Number of commits in flight.
@@ -249,7 +295,34 @@ impl Commits {
     }
 
     fn has_lane_for_next(&self) -> bool {
-        !self.next.is_empty() && self.lanes().count() < self.lanes_max
+        !self.next.is_empty() && (self.lanes().count() < self.lanes_max || self.may_next_overtake())
+    }
+
+    /// Whether the next batch is small, and only large commits are in its way.
+    fn may_next_overtake(&self) -> bool {
+        let BatchBuilder { bytes, cursors, .. } = &self.next;
+        !self.is_large(*bytes)
+            && (*bytes < OVERTAKING_BYTES || !cursors.is_empty())
+            && self.lanes().count() == self.lanes_max
+            && self.lanes().all(|commit| self.is_large(commit.bytes))
+    }
+
+    fn is_large(&self, bytes: usize) -> bool {
+        self.large_bytes.is_some_and(|large_bytes| bytes >= large_bytes.max(1))
+    }
+
+    /// Whether it is up to [`ahead_in_pipeline`](Self::ahead_in_pipeline) when a chained batch is sent.
+    fn is_for_pipeline(&self, behind: JobId, chained: &BatchBuilder) -> bool {
+        self.is_large(chained.bytes + self.next.bytes)
+            || self.in_flight.iter().any(|commit| commit.job == behind && self.is_large(commit.bytes))
+    }
+
+    fn is_followed(&self, job: JobId) -> bool {
+        self.in_flight.iter().any(|commit| commit.behind == Some(job))
+    }
+
+    fn batches(&self) -> impl Iterator<Item = &BatchBuilder> {
+        [&self.next].into_iter().chain(self.chained.as_ref().map(|(_, chained)| chained))
     }
 
     /// The commits that count towards [`COMMITS_EAGER`].
@@ -290,7 +363,8 @@ impl Commits {
     /// Checks it against the number of commits in flight, and the totals of the batches that are being built.
     pub(super) fn check(&self, jobs: usize) {
         assert_eq!(self.in_flight.len(), jobs, "commits in flight");
-        assert!(self.lanes().count() <= self.lanes_max, "commits stay within their limit");
+        let lanes_max = self.lanes_max + usize::from(self.large_bytes.is_some());
+        assert!(self.lanes().count() <= lanes_max, "commits stay within their limit");
         for batch in self.batches() {
             let letters = batch.cursors.iter().filter_map(|cursor| Some(cursor.dead.as_ref()?.record.len()));
             let bytes: usize = batch.appends.values().map(|append| append.bytes.len()).chain(letters).sum();
@@ -311,9 +385,5 @@ impl Commits {
             pops: self.next.pops.iter().collect(),
             members: Vec::new(),
         }
-    }
-
-    fn batches(&self) -> impl Iterator<Item = &BatchBuilder> {
-        [&self.next].into_iter().chain(self.chained.as_ref().map(|(_, chained)| chained))
     }
 }

@@ -4,7 +4,12 @@
 //! segment that it follows, so that the store skips it if the first was skipped, even if another broker has written
 //! just as many messages meanwhile. After that, what was to follow the first segment is planned again.
 
-use super::{Log, batch::AppendPlan, operations::OpKey, table::PartitionSlot};
+use super::{
+    Log,
+    batch::AppendPlan,
+    operations::{OpKey, Wait},
+    table::PartitionSlot,
+};
 use crate::{
     kafka::transactions::Visibility,
     record::Records,
@@ -93,6 +98,14 @@ impl<T: Copy> Log<T> {
             && !partition.stale
             && self.commits.open_append(key).is_none()
             && self.commits.can_follow(sent.job, self.mono_us)
+    }
+
+    /// Wakes the appends that can follow the next commit in the pipeline, now that the one before it is done.
+    pub(super) fn advance_pipeline(&mut self, done: JobId) {
+        let Some(follower) = self.commits.large_follower(done) else { return };
+        for append in &self.jobs.plan_of(follower).appends {
+            self.ops.wake(&Wait::Append(append.partition));
+        }
     }
 
     /// Whether one of these ids may be in the partition's segment in commit. Its position is only known once that is
