@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use queen_contracts::store::DiskUsage;
+use queen_contracts::store::{BodyFiles, DiskUsage};
 
 /// What the database can do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub(crate) struct StoreHealth {
     free_bytes: AtomicU64,
     /// 0 unless the database is embedded.
     store_bytes: AtomicU64,
+    /// The fields of [`BodyFiles`].
+    body_files: [AtomicU64; 4],
 }
 
 impl StoreHealth {
@@ -50,6 +52,10 @@ impl StoreHealth {
     }
 
     pub(crate) fn set_disk_usage(&self, usage: DiskUsage) {
+        let BodyFiles { sealed, sealed_bytes, live_bytes, rewritten_bytes } = usage.body_files;
+        for (field, value) in self.body_files.iter().zip([sealed, sealed_bytes, live_bytes, rewritten_bytes]) {
+            field.store(value, Ordering::Relaxed);
+        }
         self.free_bytes.store(usage.free_bytes, Ordering::Relaxed);
         self.store_bytes.store(usage.store_bytes, Ordering::Release);
     }
@@ -57,6 +63,10 @@ impl StoreHealth {
     /// The space on the disk, if the database is embedded.
     pub(crate) fn disk_usage(&self) -> Option<DiskUsage> {
         let store_bytes = self.store_bytes.load(Ordering::Acquire);
-        (store_bytes > 0).then(|| DiskUsage { free_bytes: self.free_bytes.load(Ordering::Relaxed), store_bytes })
+        let [sealed, sealed_bytes, live_bytes, rewritten_bytes] =
+            self.body_files.each_ref().map(|field| field.load(Ordering::Relaxed));
+        let body_files = BodyFiles { sealed, sealed_bytes, live_bytes, rewritten_bytes };
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        (store_bytes > 0).then_some(DiskUsage { free_bytes, store_bytes, body_files })
     }
 }

@@ -80,8 +80,23 @@ pub enum StoreEvent {
 pub struct DiskUsage {
     /// What the broker may still use.
     pub free_bytes: u64,
-    /// The size of the database and of its write-ahead log.
+    /// The size of the database, of its write-ahead log and of the files of bodies.
     pub store_bytes: u64,
+    /// The files of bodies beside the database.
+    pub body_files: BodyFiles,
+}
+
+/// The sealed files of bodies of an embedded database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BodyFiles {
+    /// How many there are.
+    pub sealed: u64,
+    /// Their size.
+    pub sealed_bytes: u64,
+    /// How much of that is in use.
+    pub live_bytes: u64,
+    /// The size of the bodies that were moved out of files since the start.
+    pub rewritten_bytes: u64,
 }
 
 /// Why the database failed, for the counters.

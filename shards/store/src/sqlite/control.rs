@@ -9,7 +9,8 @@ use crate::{database::JobOutput, limit};
 
 /// Loads all switches and grants.
 pub(super) fn load(connection: &Connection) -> Result<Control> {
-    let mut control = Control { features: features::load_known(connection)?, ..Control::default() };
+    let (features, leaving) = features::load_with_leaving(connection)?;
+    let mut control = Control { features, leaving, ..Control::default() };
     let mut switches = connection.prepare_cached("SELECT name, enabled FROM switch")?;
     let mut rows = switches.query([])?;
     while let Some(row) = rows.next()? {
@@ -54,6 +55,7 @@ pub(super) fn control(connection: &Connection, ask: &ControlAsk) -> Result<JobOu
         ControlAsk::Load => 0,
         ControlAsk::LoadFeatures => return features::load_known(connection).map(JobOutput::Features),
         ControlAsk::Enable(asked) => features::enable(connection, *asked)?,
+        ControlAsk::Disable(asked) => features::disable(connection, *asked)?,
         ControlAsk::Set(switch, on) => set(connection, *switch, *on)?,
         ControlAsk::PutGrant(tenant, grant) => put_grant(connection, *tenant, grant)?,
         ControlAsk::RemoveGrant(tenant) => {

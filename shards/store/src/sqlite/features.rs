@@ -1,8 +1,11 @@
 //! The features of the store. No older broker can be in the way of one, as only one broker has the data directory.
+//!
+//! A feature that is being turned off keeps its row, with `leaving` set, until the store is rid of its data.
 
-use queen_contracts::{Features, features::UnknownFeatures};
+use queen_contracts::{Feature, Features, features::UnknownFeatures};
 use rusqlite::{Connection, Error, Result};
 
+use super::bodies::liveness;
 use crate::migration::FEATURES_OFFSET;
 
 /// Loads the features that are on. The inner error has those that this broker does not know.
@@ -13,19 +16,58 @@ pub(super) fn load(connection: &Connection) -> Result<Result<Features, UnknownFe
 
 /// The same for a file that was checked when it was opened.
 pub(super) fn load_known(connection: &Connection) -> Result<Features> {
-    load(connection)?.map_err(|unknown| Error::ToSqlConversionFailure(format!("unknown features: {unknown}").into()))
+    load_with_leaving(connection).map(|(on, _)| on)
 }
 
-/// Turns features on, within a transaction. Returns how many were off.
+/// The features that are on, and those of them that are being turned off, from one snapshot.
+pub(super) fn load_with_leaving(connection: &Connection) -> Result<(Features, Features)> {
+    let rows: Vec<(String, bool)> = connection
+        .prepare_cached("SELECT name, leaving FROM feature ORDER BY name")?
+        .query_map([], |row| row.try_into())?
+        .collect::<Result<_>>()?;
+    let known = |only_leaving: bool| {
+        let names = rows.iter().filter(|(_, is_leaving)| *is_leaving || !only_leaving).map(|(name, _)| name);
+        Features::of_names(names)
+            .map_err(|unknown| Error::ToSqlConversionFailure(format!("unknown features: {unknown}").into()))
+    };
+    Ok((known(false)?, known(true)?))
+}
+
+/// Turns features on, within a transaction. Returns how many were off or leaving.
 pub(super) fn enable(connection: &Connection, features: Features) -> Result<usize> {
-    let mut added = 0;
+    let mut changed = 0;
     for feature in features.iter() {
-        added +=
-            connection.execute("INSERT INTO feature (name) VALUES (?1) ON CONFLICT DO NOTHING", [feature.name()])?;
+        let name = [feature.name()];
+        let added = connection.execute("INSERT INTO feature (name) VALUES (?1) ON CONFLICT DO NOTHING", name)?;
+        if added > 0 && feature == Feature::BodiesApart {
+            liveness::begin_tracking(connection)?;
+        }
+        changed += added + connection.execute("UPDATE feature SET leaving = 0 WHERE name = ?1 AND leaving", name)?;
     }
     let version = super::stored_version(connection)?;
-    if added > 0 && version < FEATURES_OFFSET {
+    if changed > 0 && version < FEATURES_OFFSET {
         connection.pragma_update(None, "user_version", version + FEATURES_OFFSET)?;
     }
-    Ok(added)
+    Ok(changed)
+}
+
+/// Begins to turn features off, within a transaction. Returns how many were on and not leaving.
+pub(super) fn disable(connection: &Connection, features: Features) -> Result<usize> {
+    let mut leave = connection.prepare_cached("UPDATE feature SET leaving = 1 WHERE name = ?1 AND NOT leaving")?;
+    features.iter().filter(|feature| feature.is_reversible()).map(|feature| leave.execute([feature.name()])).sum()
+}
+
+/// Turns [`Feature::BodiesApart`] off, within a transaction, if it is still leaving and no file is left. Without any
+/// feature, the file has the version that older brokers accept.
+pub(super) fn end_bodies_apart(connection: &Connection) -> Result<()> {
+    let end = "DELETE FROM feature WHERE name = ?1 AND leaving AND NOT EXISTS (SELECT 1 FROM holder)";
+    if connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
+        return Ok(());
+    }
+    liveness::end_tracking(connection)?;
+    let version = super::stored_version(connection)?;
+    if load_known(connection)?.is_empty() && version > FEATURES_OFFSET {
+        connection.pragma_update(None, "user_version", version - FEATURES_OFFSET)?;
+    }
+    Ok(())
 }

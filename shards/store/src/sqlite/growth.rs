@@ -22,7 +22,11 @@ use queen_log::{
 };
 use rusqlite::{Connection, Result};
 
-use super::{Sqlite, admin, keys, load, read, reclaim, usage};
+use super::{
+    Sqlite, admin,
+    bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
+    keys, load, read, reclaim, usage,
+};
 
 const TENANT: TenantId = TenantId([1; 16]);
 
@@ -44,7 +48,7 @@ const ROWS: &str = "
 struct Meter {
     connection: Connection,
     instructions: Arc<AtomicU64>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Meter {
@@ -59,7 +63,11 @@ impl Meter {
             false
         };
         connection.progress_handler(1, Some(count)).unwrap();
-        Self { connection, instructions, _dir: dir }
+        Self { connection, instructions, dir }
+    }
+
+    fn bodies(&self) -> BodyReader {
+        BodyReader::new(Arc::new(OpenFiles::new(Directory::of(self.dir.path()))))
     }
 
     /// Reading a row takes at least one instruction, so a job that reads them all fails.
@@ -106,7 +114,7 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
         Read::Messages(messages),
         Read::LetterCount { selection, limit: 10 },
     ] {
-        meter.assert_cheap(&job, |connection| read::read(connection, &job, 0, 0));
+        meter.assert_cheap(&job, |connection| read::read(connection, &mut meter.bodies(), &job, 0, 0));
     }
 }
 
@@ -167,6 +175,6 @@ fn a_job_reads_no_other_transactions_and_no_older_segments() {
         meter.assert_cheap(&job, |connection| load::load(connection, &job, 0, 0));
     }
     let depth = Read::Depth { tenant, queue, group: Some("g".into()) };
-    meter.assert_cheap(&depth, |connection| read::read(connection, &depth, 0, 0));
+    meter.assert_cheap(&depth, |connection| read::read(connection, &mut meter.bodies(), &depth, 0, 0));
     meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
 }

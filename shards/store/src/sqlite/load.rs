@@ -18,8 +18,6 @@ use super::{
 use crate::facade::groups::facade_use;
 use crate::options_text::HAS_RETENTION_BYTES;
 
-/// The maximum number of segments in a result.
-const SEGMENTS_MAX: usize = 1024;
 /// The maximum number of segment indexes in a result.
 const INDEXES_MAX: usize = 10_000;
 /// The maximum number of queues in a result.
@@ -91,7 +89,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
                 .query_row(params![partition.0, group], columns::cursor)
                 .optional()?,
         ),
-        Load::Segments { partition, from, max_bytes } => segments(connection, *partition, *from, *max_bytes)?,
+        Load::Segments { .. } => unreachable!("threads of their own load segments"),
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,
         Load::Tails { partition, below } => tails(connection, *partition, *below)?,
         Load::Aborted { partition, from } => aborted::load(connection, *partition, *from)?,
@@ -144,34 +142,6 @@ fn page_of_queues(connection: &Connection, condition: &str, after: Uuid) -> Resu
         .query_map([after.0], |row| Ok((columns::queue(row)?, Vec::new())))?
         .collect::<Result<_>>()
         .map(Loaded::Queues)
-}
-
-/// Loads segments, beginning with the one that holds `from` or, if that is gone, with the next one.
-fn segments(connection: &Connection, partition: Uuid, from: u64, max_bytes: u32) -> Result<Loaded> {
-    // SQLite reads all that a query selects, so the sizes come first. While they are being read, both statements see the
-    // same snapshot.
-    let mut segment = connection
-        .prepare_cached("SELECT partition_id, base, next, stamp_us, hashes, data FROM segment WHERE rowid = ?1")?;
-    let mut sizes = connection.prepare_cached(
-        "SELECT s.rowid, length(s.data)
-         FROM partition p CROSS JOIN segment s ON s.partition_id = p.id
-         WHERE p.id = ?1 AND s.next > ?2 AND s.next > p.log_start
-         AND s.base >= coalesce((SELECT max(f.base) FROM segment f WHERE f.partition_id = ?1 AND f.base <= ?2), 0)
-         ORDER BY s.base",
-    )?;
-    let mut rows = sizes.query(params![partition.0, from.cast_signed()])?;
-    let (mut segments, mut bytes) = (Vec::new(), 0);
-    while let Some(row) = rows.next()? {
-        bytes += columns::count(row, 1)?;
-        if !segments.is_empty() && bytes > u64::from(max_bytes) {
-            break;
-        }
-        segments.push(segment.query_row([row.get::<_, i64>(0)?], columns::segment)?);
-        if segments.len() == SEGMENTS_MAX {
-            break;
-        }
-    }
-    Ok(Loaded::Segments(segments))
 }
 
 /// Loads segment indexes, the newest first, up to and including the first one older than `since_us`.

@@ -10,40 +10,50 @@ use queen_log::{
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
 };
-use rusqlite::{Connection, OptionalExtension, Result, named_params, params};
+use rusqlite::{Connection, Result, named_params, params};
 
 use super::{
+    bodies::reader::BodyReader,
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
     filter::equals_if,
-    letters, load,
+    letters, load, segments,
 };
 
 /// A page of messages, the newest first.
-pub(super) fn list(connection: &Connection, list: &MessageList, now_us: i64) -> Result<MessagePage> {
+pub(super) fn list(
+    connection: &Connection,
+    bodies: &mut BodyReader,
+    list: &MessageList,
+    now_us: i64,
+) -> Result<MessagePage> {
     let mut browser = Browser::new(list, partitions(connection, list, now_us)?, now_us);
     while let Some(read) = browser.next_read() {
         match read {
             BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
             BrowseRead::Contents(mut read) => {
-                let segments = segments(connection, &read.segments)?;
+                let segments = contents(connection, bodies, &read.segments)?;
                 find_aborted(connection, &mut read.aborted, now_us)?;
                 browser.add_contents(&read, &segments);
             }
         }
     }
-    let segments = segments(connection, &browser.segments())?;
+    let segments = contents(connection, bodies, &browser.segments())?;
     Ok(browser.page(&segments))
 }
 
 /// The first of these segments, up to the limit of their size.
-fn segments(connection: &Connection, wanted: &[(PartitionId, u64)]) -> Result<Vec<SegmentRow>> {
+fn contents(
+    connection: &Connection,
+    bodies: &mut BodyReader,
+    wanted: &[(PartitionId, u64)],
+) -> Result<Vec<SegmentRow>> {
     let (mut segments, mut bytes) = (Vec::new(), 0);
     for &(partition, base) in wanted {
         if bytes > SEGMENT_BYTES_MAX as usize {
             break;
         }
         // Retention may have removed it since.
-        if let Some(row) = segment(connection, partition, base)? {
+        if let Some(row) = segments::holding(connection, bodies, partition, base)? {
             bytes += row.data.len();
             segments.push(row);
         }
@@ -59,7 +69,12 @@ fn find_aborted(connection: &Connection, search: &mut AbortedSearch, now_us: i64
 }
 
 /// One message.
-pub(super) fn find(connection: &Connection, address: &MessageAddress, now_us: i64) -> Result<Option<MessageDetail>> {
+pub(super) fn find(
+    connection: &Connection,
+    bodies: &mut BodyReader,
+    address: &MessageAddress,
+    now_us: i64,
+) -> Result<Option<MessageDetail>> {
     let MessageAddress { tenant, partition, transaction_id } = address;
     let Some((partition, queue, _)) = load::partition_by_id(connection, *partition)? else { return Ok(None) };
     if queue.tenant != *tenant {
@@ -67,7 +82,7 @@ pub(super) fn find(connection: &Connection, address: &MessageAddress, now_us: i6
     }
     let mut segments = Vec::new();
     if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
-        segments.extend(segment(connection, partition.id, offset)?);
+        segments.extend(segments::holding(connection, bodies, partition.id, offset)?);
     }
     let with_hash: Vec<u64> = connection
         .prepare_cached(
@@ -86,7 +101,7 @@ pub(super) fn find(connection: &Connection, address: &MessageAddress, now_us: i6
         )?
         .collect::<Result<_>>()?;
     for base in with_hash {
-        segments.extend(segment(connection, partition.id, base)?);
+        segments.extend(segments::holding(connection, bodies, partition.id, base)?);
     }
     let letters = letters::of_message(connection, address, now_us)?.rows;
     let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
@@ -184,16 +199,4 @@ fn spans(connection: &Connection, read: &SpanRead) -> Result<Vec<Span>> {
         }
     }
     Ok(spans)
-}
-
-/// The segment that holds an offset.
-fn segment(connection: &Connection, partition: PartitionId, offset: u64) -> Result<Option<SegmentRow>> {
-    connection
-        .prepare_cached(
-            "SELECT partition_id, base, next, stamp_us, hashes, data FROM segment
-             WHERE partition_id = ?1 AND next > ?2
-             AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)",
-        )?
-        .query_row(params![partition.0, offset.cast_signed()], columns::segment)
-        .optional()
 }

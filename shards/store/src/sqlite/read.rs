@@ -17,6 +17,7 @@ use queen_log::{
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
 
 use super::{
+    bodies::reader::BodyReader,
     columns::{self, PARTITION, PARTITION_FROM, QUEUE},
     facade::with_tables,
     filter::equals_if,
@@ -52,11 +53,17 @@ const OLDEST: &str = "CASE WHEN p.readable_end > p.position THEN (
     SELECT s.stamp_us FROM segment s WHERE s.partition_id = p.id AND s.next > p.position ORDER BY s.base LIMIT 1) END";
 
 /// Runs one read. No segment with a timestamp below `safe_us` can still appear.
-pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i64) -> Result<ReadAnswer> {
+pub(super) fn read(
+    connection: &Connection,
+    bodies: &mut BodyReader,
+    read: &Read,
+    now_us: i64,
+    safe_us: i64,
+) -> Result<ReadAnswer> {
     Ok(match read {
         Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(connection, *tenant, *id)?),
         Read::SegmentAt(partition, target) => {
-            ReadAnswer::SegmentAt(topics::segment_at(connection, *partition, *target)?)
+            ReadAnswer::SegmentAt(topics::segment_at(connection, bodies, *partition, *target)?)
         }
         Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(connection, *queue)?),
         Read::Queues { tenant } => ReadAnswer::Queues(queues(connection, *tenant, None, now_us)?),
@@ -97,8 +104,10 @@ pub(super) fn read(connection: &Connection, read: &Read, now_us: i64, safe_us: i
         }
         Read::LetterCount { selection, limit } => ReadAnswer::Count(letters::count(connection, selection, *limit)?),
         Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(connection, message, now_us)?),
-        Read::Messages(list) => ReadAnswer::Messages(messages::list(connection, list, now_us)?),
-        Read::Message(address) => ReadAnswer::Message(messages::find(connection, address, now_us)?.map(Box::new)),
+        Read::Messages(list) => ReadAnswer::Messages(messages::list(connection, bodies, list, now_us)?),
+        Read::Message(address) => {
+            ReadAnswer::Message(messages::find(connection, bodies, address, now_us)?.map(Box::new))
+        }
     })
 }
 

@@ -20,7 +20,8 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// Counts a segment of this size. Returns `false` if it has to wait for the next step.
+    /// Counts a segment with this much `data`. Returns `false` if it has to wait for the next step. A body in a file does
+    /// not count: removing its row does not touch it.
     fn take(&mut self, bytes: u32) -> bool {
         let fits = self.segments > 0 && self.bytes > 0;
         if fits {
@@ -32,7 +33,7 @@ impl Allowance {
 }
 
 const REMOVE_SEGMENT: &str = "DELETE FROM segment WHERE rowid = ?1";
-const EMPTY_SEGMENT: &str = "UPDATE segment SET data = x'' WHERE rowid = ?1";
+const EMPTY_SEGMENT: &str = "UPDATE segment SET data = x'', holder = NULL, bytes = 0 WHERE rowid = ?1";
 
 /// Removes segments below the starts of logs, from at most `limit` partitions. The newest segments of a partition stay, and
 /// are emptied if all their messages are below its start. True if there may be more.
@@ -82,6 +83,16 @@ pub(super) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
         done.execute(params![id, start])?;
     }
     Ok(due.len() == limit as usize)
+}
+
+/// Whether any segments wait for their removal.
+pub(super) fn is_pending(connection: &Connection) -> Result<bool> {
+    connection
+        .prepare_cached(
+            "SELECT 1 FROM dropped_partition
+             UNION ALL SELECT 1 FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start",
+        )?
+        .exists([])
 }
 
 /// Removes some segments of deleted queues, in a transaction of its own. True if there are more.

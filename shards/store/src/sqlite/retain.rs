@@ -36,7 +36,8 @@ const CONSUMED: &str = "
         SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)";
 
 /// The segments of the partition `?1`, from the one that holds the offset `?2` on.
-const SEGMENTS: &str = "SELECT next, stamp_us, length(data) FROM segment WHERE partition_id = ?1 AND next > ?2
+const SEGMENTS: &str = "SELECT next, stamp_us, coalesce(bytes, length(data)) FROM segment
+    WHERE partition_id = ?1 AND next > ?2
     AND base >= coalesce((SELECT max(base) FROM segment WHERE partition_id = ?1 AND base <= ?2), 0) ORDER BY base";
 
 struct Partition {

@@ -9,10 +9,12 @@ use queen_log::{
         request::TopicRow,
         time::{TimeTarget, TimedSegment},
     },
+    stored::Packer,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
 use super::{
+    bodies::reader::{BodyReader, SEGMENT, StoredRow},
     columns::{self, QUEUE},
     epochs,
     filter::equals_if,
@@ -45,12 +47,13 @@ pub(super) fn list(connection: &Connection, tenant: TenantId, id: Option<QueueId
 
 pub(super) fn segment_at(
     connection: &Connection,
+    bodies: &mut BodyReader,
     partition: PartitionId,
     target: TimeTarget,
 ) -> Result<Vec<TimedSegment>> {
-    let first = segment_from(connection, partition, 0, target)?;
+    let first = segment_from(connection, bodies, partition, 0, target)?;
     let second = match first.as_ref().filter(|first| first.is_partial()) {
-        Some(first) => segment_from(connection, partition, first.row.next, target)?,
+        Some(first) => segment_from(connection, bodies, partition, first.row.next, target)?,
         None => None,
     };
     Ok(first.into_iter().chain(second).collect())
@@ -59,20 +62,36 @@ pub(super) fn segment_at(
 /// Only looks at the segments that begin at `base` or later.
 fn segment_from(
     connection: &Connection,
+    bodies: &mut BodyReader,
     partition: PartitionId,
     base: u64,
     target: TimeTarget,
 ) -> Result<Option<TimedSegment>> {
+    while let Some((stored, time_max_ms, log_start)) = row_from(connection, partition, base, target)? {
+        // If retention has taken it meanwhile, a later one is the answer.
+        if let Some(mut row) = bodies.resolve(connection, stored)? {
+            Packer::default().decompress(&mut row);
+            return Ok(Some(TimedSegment { row, time_max_ms, log_start }));
+        }
+    }
+    Ok(None)
+}
+
+/// The row for [`segment_from`], its latest time, and the start of its log.
+fn row_from(
+    connection: &Connection,
+    partition: PartitionId,
+    base: u64,
+    target: TimeTarget,
+) -> Result<Option<(StoredRow, Option<i64>, u64)>> {
     const LOG_START: &str = "(SELECT log_start FROM partition WHERE id = ?1)";
     let first_kept = |rule: &str| {
         connection.prepare_cached(&format!(
-            "SELECT partition_id, base, next, stamp_us, hashes, data, time_max_ms, {LOG_START} FROM segment WHERE rowid = (
+            "SELECT {SEGMENT}, time_max_ms, {LOG_START} FROM segment WHERE rowid = (
                 SELECT s.rowid FROM segment s WHERE s.partition_id = ?1 AND s.next > {LOG_START} {rule} LIMIT 1)"
         ))
     };
-    let segment = |row: &Row<'_>| {
-        Ok(TimedSegment { row: columns::segment(row)?, time_max_ms: row.get(6)?, log_start: columns::count(row, 7)? })
-    };
+    let segment = |row: &Row<'_>| Ok((StoredRow::of(row)?, row.get(8)?, columns::count(row, 9)?));
     let base = base.cast_signed();
     match target {
         TimeTarget::From(time_ms) => first_kept(&format!(

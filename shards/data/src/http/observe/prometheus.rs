@@ -219,8 +219,17 @@ fn disk_families(page: &mut Page, node: &Node) {
     page.single("queen_store_full", "gauge", help, u8::from(node.store_health.state().is_full()));
     let help = "Free space on the disk of the data directory. With SQLite only.";
     page.single("queen_store_free_bytes", "gauge", help, usage.free_bytes);
-    let help = "Size of the database and its write-ahead log. With SQLite only.";
+    let help = "Size of the database, its write-ahead log and the files of bodies. With SQLite only.";
     page.single("queen_store_size_bytes", "gauge", help, usage.store_bytes);
+    let files = usage.body_files;
+    let help = "Sealed files of message bodies. With SQLite only.";
+    page.single("queen_store_sealed_files", "gauge", help, files.sealed);
+    let help = "Size of the sealed files of message bodies. With SQLite only.";
+    page.single("queen_store_sealed_bytes", "gauge", help, files.sealed_bytes);
+    let help = "The part of the sealed files that stored messages take. With SQLite only.";
+    page.single("queen_store_sealed_live_bytes", "gauge", help, files.live_bytes);
+    let help = "Message bodies that were moved so that their files could be removed. With SQLite only.";
+    page.single("queen_store_rewritten_bytes_total", "counter", help, files.rewritten_bytes);
 }
 
 fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {

@@ -1,0 +1,164 @@
+//! The threads that read the database. Two load segments, which may mean waiting for the disk. One loads all other rows
+//! for the log, so that keys and cursors do not wait behind a consumer of old messages. One reads lists and counts.
+//!
+//! They have their own connections and see only committed data, so a long query does not delay a commit. Their jobs end
+//! in any order, as on PostgreSQL.
+
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+        mpsc::Receiver,
+    },
+};
+
+use queen_log::{
+    store::{Admin, Done, Load, Loaded, Work},
+    stored::Packer,
+};
+use rusqlite::Connection;
+
+use super::{
+    STATEMENT_CACHE_SIZE, admin,
+    bodies::{open_files::OpenFiles, reader::BodyReader},
+    clock::Clock,
+    control, declarations,
+    failure::failure,
+    load, read, segments, survey, usage,
+    worker::Worker,
+};
+use crate::{
+    StoreError,
+    database::{Job, JobOutput},
+    outcomes::Outcomes,
+};
+
+/// The handles of the threads. Dropping them waits until all jobs that were started are done.
+#[derive(Debug)]
+pub(super) struct Readers {
+    segment_loaders: [Reader; 2],
+    loader: Reader,
+    reader: Reader,
+}
+
+/// The handle of one thread.
+#[derive(Debug)]
+struct Reader {
+    worker: Worker<(u64, Job)>,
+    unfinished_jobs: Arc<AtomicUsize>,
+}
+
+impl Readers {
+    /// Starts the threads on the file at `path`.
+    pub(super) fn start(
+        path: &Path,
+        open_files: &Arc<OpenFiles>,
+        outcomes: &Arc<Outcomes>,
+        clock: &Arc<Clock>,
+    ) -> Result<Self, StoreError> {
+        let start = |name| -> Result<_, StoreError> {
+            let queries = Queries {
+                connection: open_query_only(path)?,
+                bodies: BodyReader::new(Arc::clone(open_files)),
+                packer: Packer::default(),
+                clock: Arc::clone(clock),
+            };
+            let (outcomes, unfinished_jobs) = (Arc::clone(outcomes), Arc::<AtomicUsize>::default());
+            let counted = Arc::clone(&unfinished_jobs);
+            let worker = Worker::start(name, move |jobs| queries.serve(&jobs, &counted, &outcomes))?;
+            Ok(Reader { worker, unfinished_jobs })
+        };
+        Ok(Self {
+            segment_loaders: [start("queen-fetch-1")?, start("queen-fetch-2")?],
+            loader: start("queen-load")?,
+            reader: start("queen-read")?,
+        })
+    }
+
+    /// Starts a job that clients' requests wait for.
+    pub(super) fn load(&self, number: u64, job: Job) {
+        let thread = if matches!(job, Job::Log(Work::Load(Load::Segments { .. }))) {
+            let [first, second] = &self.segment_loaders;
+            std::cmp::min_by_key(first, second, |loader| loader.unfinished_jobs.load(Ordering::Relaxed))
+        } else {
+            &self.loader
+        };
+        thread.send(number, job);
+    }
+
+    /// Starts a job that may take long.
+    pub(super) fn read(&self, number: u64, job: Job) {
+        self.reader.send(number, job);
+    }
+}
+
+impl Reader {
+    fn send(&self, number: u64, job: Job) {
+        self.unfinished_jobs.fetch_add(1, Ordering::Relaxed);
+        self.worker.send((number, job));
+    }
+}
+
+/// Opens another connection to the file, for queries and checkpoints only.
+pub(super) fn open_query_only(path: &Path) -> Result<Connection, StoreError> {
+    let failed = |source| StoreError::of(path, source);
+    let connection = Connection::open(path).map_err(failed)?;
+    connection.busy_timeout(super::BUSY_TIMEOUT).map_err(failed)?;
+    super::plan_once(&connection).map_err(failed)?;
+    connection.pragma_update(None, "query_only", true).map_err(failed)?;
+    connection.pragma_update(None, "synchronous", "FULL").map_err(failed)?;
+    connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
+    Ok(connection)
+}
+
+/// What a thread works with.
+struct Queries {
+    connection: Connection,
+    bodies: BodyReader,
+    packer: Packer,
+    clock: Arc<Clock>,
+}
+
+impl Queries {
+    /// The body of the thread: runs one job at a time until the handle is dropped.
+    fn serve(mut self, jobs: &Receiver<(u64, Job)>, unfinished_jobs: &AtomicUsize, outcomes: &Outcomes) {
+        while let Ok((number, job)) = jobs.recv() {
+            let result = self.run(&job).map_err(|error| failure(&error, outcomes));
+            unfinished_jobs.fetch_sub(1, Ordering::Relaxed);
+            outcomes.deliver([(number, result)]);
+        }
+    }
+
+    fn run(&mut self, job: &Job) -> rusqlite::Result<JobOutput> {
+        let Self { connection, bodies, packer, clock } = self;
+        // Read before the query, so that the query sees every segment with an earlier timestamp.
+        let safe_us = clock.safe_us();
+        match job {
+            Job::Log(Work::Load(Load::Clock)) => Ok(log(Done::Loaded(Loaded::Clock(clock.now_us())))),
+            &Job::Log(Work::Load(Load::Segments { partition, from, max_bytes, limit })) => {
+                let mut rows = segments::starting_at(connection, bodies, partition, from, max_bytes, limit)?;
+                packer.decompress_load(&mut rows);
+                Ok(log(Done::Loaded(Loaded::Segments(rows))))
+            }
+            Job::Log(Work::Load(load)) => {
+                load::load(connection, load, clock.now_us(), safe_us).map(|loaded| log(Done::Loaded(loaded)))
+            }
+            Job::Log(Work::Read(read)) => {
+                read::read(connection, bodies, read, clock.now_us(), safe_us).map(|answer| log(Done::Read(answer)))
+            }
+            Job::Log(Work::Admin(job @ (Admin::KafkaTransactions(_) | Admin::KafkaGroups(_)))) => {
+                admin::admin(connection, job, 0, clock.now_us()).map(|outcome| log(Done::Admin(outcome)))
+            }
+            Job::Declarations => declarations::load(connection).map(JobOutput::Declarations),
+            Job::Control(ask) => control::control(connection, ask),
+            Job::Usage { after, limit } => usage::load(connection, *after, *limit).map(JobOutput::Usage),
+            Job::Survey(page) => survey::survey(connection, page, clock.now_us()),
+            _ => unreachable!("the writing thread runs all other jobs"),
+        }
+    }
+}
+
+fn log(done: Done) -> JobOutput {
+    JobOutput::Log(Box::new(done))
+}
