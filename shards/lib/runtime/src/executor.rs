@@ -141,14 +141,14 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
     Task(backend::spawn(future))
 }
 
-/// Lets all other ready tasks run, and the executor check its sockets and timers once. Long computations have to call
+/// Lets all other ready tasks run, and the executor check its sockets and timers soon. Long computations have to call
 /// this now and then: nothing else interrupts a task, or tasks that keep waking each other.
 pub async fn yield_now() {
     backend::yield_now().await;
 }
 
 /// Defers the current task to the end of this turn, when the other ready tasks have run. Returns false if there is
-/// nothing to wait for, because no other task is ready or the turn is at its end.
+/// nothing to wait for, because the turn has hardly anything else to do or is at its end.
 #[must_use]
 pub fn defer_to_turn_end(cx: &Context<'_>) -> bool {
     backend::defer_to_turn_end(cx)

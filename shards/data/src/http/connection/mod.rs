@@ -147,6 +147,10 @@ impl Connection {
     /// Reads, serves and writes. Ready once all responses are written and something else is next.
     fn poll_serve(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         for _ in 0..READS_PER_TURN {
+            if std::mem::take(&mut self.unsent.is_deferred) {
+                // The end of the turn wakes this task, so it needs no timeout.
+                return Poll::Pending;
+            }
             if self.poll_unsent(cx)?.is_pending() {
                 return self.check_timeout(cx, Activity::Write);
             }

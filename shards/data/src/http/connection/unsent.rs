@@ -85,9 +85,6 @@ impl Connection {
     /// Writes buffered responses.
     pub(super) fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         let unsent = &mut self.unsent;
-        if std::mem::take(&mut unsent.is_deferred) {
-            return Poll::Pending;
-        }
         while unsent.written < unsent.bytes.len() {
             match self.stream.poll_write(cx, &unsent.bytes[unsent.written..]) {
                 Poll::Ready(Ok(n)) => {

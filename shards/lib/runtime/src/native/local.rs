@@ -3,30 +3,35 @@
 //!
 //! A turn runs every task that was ready when it began, once and in order, and then checks the timers and the poller. So
 //! no task waits longer than one run of each of the others, and a task that yields lets the executor check its sockets.
-//! Tasks may defer their writes to the end of the turn, so that these leave together.
+//!
+//! Tasks may defer their writes to the end of the turn, so that these leave together. Such a turn goes on for a moment
+//! with the tasks that were woken during it, so that their writes leave with the others.
 
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
     future::Future,
     io,
-    os::fd::{AsFd, OwnedFd},
     rc::Rc,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
 use async_task::Runnable;
-use rustix::event::{EventfdFlags, eventfd};
 use slab::Slab;
 
 use super::{
     poller::{Poller, Sleep},
+    remote::RemoteQueue,
     timers::Timers,
     watches::Watch,
 };
 use crate::executor::ExecutorOptions;
+
+/// While writes are deferred, a turn runs at most this many more batches of tasks, and begins none after this time.
+const EXTRA_BATCHES_MAX: usize = 3;
+const EXTRA_TIME_MAX: Duration = Duration::from_micros(100);
 
 thread_local! {
     /// This thread's executor.
@@ -51,45 +56,23 @@ pub(crate) struct Local {
     is_turn_ending: Cell<bool>,
 }
 
-/// The tasks of an executor that other threads have woken, and how these threads wake the executor.
-struct RemoteQueue {
-    /// Written to when the queue was empty.
-    eventfd: OwnedFd,
-    /// Tasks that other threads have woken.
-    tasks: Mutex<Vec<Runnable>>,
-}
-
-impl RemoteQueue {
-    fn lock(&self) -> impl std::ops::DerefMut<Target = Vec<Runnable>> + '_ {
-        // A panic while it is locked leaves a valid vector behind.
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Queues a task that was woken: directly if this thread is its executor's, otherwise through the remote queue.
-    fn schedule(self: &Arc<Self>, runnable: Runnable) {
-        let mut runnable = Some(runnable);
-        Local::with(|local| local.take_own(self, &mut runnable));
-        let Some(runnable) = runnable else { return };
-        let was_empty = {
-            let mut queue = self.lock();
-            queue.push(runnable);
-            queue.len() == 1
-        };
-        if was_empty {
-            // This fails only when the counter is full. Then the executor has something to read already.
-            let _readable_anyway = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
-        }
+/// Queues a task that was woken: directly if this thread is its executor's, otherwise through the remote queue.
+fn schedule(remote_queue: &Arc<RemoteQueue>, runnable: Runnable) {
+    let mut runnable = Some(runnable);
+    Local::with(|local| local.take_own(remote_queue, &mut runnable));
+    if let Some(runnable) = runnable {
+        remote_queue.push(runnable);
     }
 }
 
 impl Local {
     /// Makes this thread's executor.
     pub(crate) fn install(options: &ExecutorOptions) -> io::Result<Rc<Self>> {
-        let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let remote_queue = Arc::new(RemoteQueue::new()?);
         let mut poller = Poller::new(options)?;
-        let remote_wakes = poller.watch(eventfd.as_fd());
+        let remote_wakes = poller.watch(remote_queue.fd());
         let local = Rc::new(Self {
-            remote_queue: Arc::new(RemoteQueue { eventfd, tasks: Mutex::default() }),
+            remote_queue,
             ready: RefCell::default(),
             tasks: RefCell::default(),
             poller: RefCell::new(poller),
@@ -120,8 +103,8 @@ impl Local {
 
     /// Takes the task and queues it, if it belongs to this executor.
     fn take_own(&self, remote_queue: &Arc<RemoteQueue>, runnable: &mut Option<Runnable>) {
-        if Arc::ptr_eq(remote_queue, &self.remote_queue) {
-            self.ready.borrow_mut().extend(runnable.take());
+        if let Some(runnable) = runnable.take_if(|_| Arc::ptr_eq(remote_queue, &self.remote_queue)) {
+            self.ready.borrow_mut().push_back(runnable);
         }
     }
 
@@ -135,7 +118,7 @@ impl Local {
             future.await
         };
         let remote_queue = Arc::clone(&self.remote_queue);
-        let (runnable, task) = async_task::spawn_local(future, move |runnable| remote_queue.schedule(runnable));
+        let (runnable, task) = async_task::spawn_local(future, move |runnable| schedule(&remote_queue, runnable));
         entry.insert(runnable.waker());
         drop(tasks);
         runnable.schedule();
@@ -165,8 +148,8 @@ impl Local {
         loop {
             let left: Vec<Waker> = self.tasks.borrow_mut().drain().collect();
             left.iter().for_each(Waker::wake_by_ref);
-            let mut runnables: Vec<Runnable> = self.ready.borrow_mut().drain(..).collect();
-            runnables.append(&mut self.remote_queue.lock());
+            let mut runnables = self.ready.take();
+            self.remote_queue.take(&mut runnables);
             if runnables.is_empty() {
                 break;
             }
@@ -178,17 +161,24 @@ impl Local {
         let _no_task_left = self.poller.borrow_mut().turn(None, &mut Vec::new());
     }
 
-    /// Runs the tasks that are ready now, then the deferred ones and those that were woken in the meantime.
+    /// Runs the tasks that are ready now. If some are deferred, then those that were woken in the meantime, and the
+    /// deferred ones last.
     fn run_ready(&self) {
         self.run_batch();
-        let mut deferred = self.deferred.take();
-        if !deferred.is_empty() {
-            self.is_turn_ending.set(true);
-            deferred.drain(..).for_each(Waker::wake);
-            self.deferred.replace(deferred);
-            self.run_batch();
-            self.is_turn_ending.set(false);
+        if self.deferred.borrow().is_empty() {
+            return;
         }
+        let until = Instant::now() + EXTRA_TIME_MAX;
+        for _ in 0..EXTRA_BATCHES_MAX {
+            self.run_batch();
+            if self.ready.borrow().is_empty() || Instant::now() >= until {
+                break;
+            }
+        }
+        self.is_turn_ending.set(true);
+        self.wake(|woken| woken.append(&mut self.deferred.borrow_mut()));
+        self.run_batch();
+        self.is_turn_ending.set(false);
     }
 
     fn run_batch(&self) {
@@ -199,9 +189,12 @@ impl Local {
         }
     }
 
-    /// Defers a task to the end of the turn, if others are ready to run before it.
+    /// Defers a task to the end of the turn, if others are ready to run before it or several are deferred already.
+    ///
+    /// Beside a single deferred task it goes first. That is a lone push, whose message is more urgent than its answer.
     fn defer(&self, waker: &Waker) -> bool {
-        let is_deferred = !self.is_turn_ending.get() && !self.ready.borrow().is_empty();
+        let has_company = !self.ready.borrow().is_empty() || self.deferred.borrow().len() > 1;
+        let is_deferred = has_company && !self.is_turn_ending.get();
         if is_deferred {
             self.deferred.borrow_mut().push(waker.clone());
         }
@@ -231,38 +224,37 @@ impl Local {
             Some(time) => Sleep::AtMost(time),
             None => Sleep::UntilWoken,
         };
-        self.poll_events(Some(sleep))
+        let polled = self.poll_events(self.remote_queue.fall_asleep().then_some(sleep));
+        self.remote_queue.take(&mut self.ready.borrow_mut());
+        polled
     }
 
     /// Processes the events of the poller and the timers, and wakes the tasks that wait for them. With `sleep`, waits for
     /// an event first.
-    pub(crate) fn poll_events(&self, sleep: Option<Sleep>) -> io::Result<()> {
-        let mut woken = self.woken.take();
-        let polled = self.poller.borrow_mut().turn(sleep, &mut woken);
-        self.timers.borrow_mut().take_due(&mut woken);
-        woken.drain(..).for_each(Waker::wake);
-        self.woken.replace(woken);
-        polled?;
-        let (has_remote_wakes, is_broken) = {
-            let watches = &self.poller.borrow().watches;
-            (watches.may_read(self.remote_wakes), watches.has_ended(self.remote_wakes))
-        };
-        if is_broken {
-            return Err(io::Error::other("cannot poll the eventfd through which other threads wake this executor"));
+    fn poll_events(&self, sleep: Option<Sleep>) -> io::Result<()> {
+        self.poll_descriptors(sleep)?;
+        self.wake(|woken| self.timers.borrow_mut().take_due(woken));
+        if self.remote_queue.has_tasks() {
+            self.remote_queue.take(&mut self.ready.borrow_mut());
         }
-        if has_remote_wakes {
-            self.drain_remote_queue();
+        if self.poller.borrow().watches.has_ended(self.remote_wakes) {
+            return Err(io::Error::other("cannot poll the eventfd through which other threads wake this executor"));
         }
         Ok(())
     }
 
-    /// Takes over the tasks that other threads have woken.
-    fn drain_remote_queue(&self) {
-        self.poller.borrow_mut().watches.clear_readable(self.remote_wakes);
-        // Reset the counter first: a wake that comes after the queue was taken finds it empty and writes again.
-        let _counter_or_nothing = rustix::io::read(&self.remote_queue.eventfd, &mut [0_u8; 8]);
-        let woken = std::mem::take(&mut *self.remote_queue.lock());
-        self.ready.borrow_mut().extend(woken);
+    /// The same for the poller alone.
+    fn poll_descriptors(&self, sleep: Option<Sleep>) -> io::Result<()> {
+        self.wake(|woken| self.poller.borrow_mut().turn(sleep, woken))
+    }
+
+    /// Calls the wakers that `collect` finds, once it has let go of its cells.
+    fn wake<T>(&self, collect: impl FnOnce(&mut Vec<Waker>) -> T) -> T {
+        let mut woken = self.woken.take();
+        let collected = collect(&mut woken);
+        woken.drain(..).for_each(Waker::wake);
+        self.woken.replace(woken);
+        collected
     }
 }
 
@@ -300,6 +292,6 @@ pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {
 pub(crate) fn poll_events_now() {
     Local::with(|local| {
         // An error comes up again at the end of the turn, which reports it.
-        let _reported_later = local.poll_events(None);
+        let _reported_later = local.poll_descriptors(None);
     });
 }

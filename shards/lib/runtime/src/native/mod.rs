@@ -2,7 +2,8 @@
 //! forbidden.
 //!
 //! ```text
-//! local      one thread's executor: ready tasks, its turns, wakes from other threads
+//! local      one thread's executor: ready tasks and its turns
+//! remote     wakes from other threads
 //! poller     watches descriptors, and lets the thread sleep: by ring or by epoll, as the driver says
 //! watches    which descriptors are ready, and who waits for them
 //! timers     the armed timers, by time
@@ -13,6 +14,7 @@
 mod epoll;
 mod local;
 mod poller;
+mod remote;
 mod ring;
 mod source;
 mod stream;

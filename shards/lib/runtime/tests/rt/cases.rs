@@ -449,3 +449,40 @@ fn a_write_of_several_slices_waits_for_room() {
         assert_eq!(received.await, sent + last);
     });
 }
+
+/// glommio has no turns.
+#[cfg(not(feature = "glommio"))]
+#[test]
+fn a_task_that_is_woken_in_a_turn_joins_those_that_are_deferred_to_its_end() {
+    run(|| async {
+        let defer = || poll_fn(|cx| Poll::Ready(defer_to_turn_end(cx)));
+        let wake = Rc::new(Notify::new());
+        let woken = Rc::clone(&wake);
+        let late = spawn_local(async move {
+            woken.wait().await;
+            defer().await
+        });
+        let early = [spawn_local(defer()), spawn_local(defer())];
+        spawn_local(async move { wake.notify() }).detach();
+        assert!(late.await);
+        for task in early {
+            assert!(task.await);
+        }
+    });
+}
+
+#[test]
+fn a_task_that_never_rests_does_not_hold_up_a_deferred_one() {
+    run(|| async {
+        let _restless = spawn_local(async {
+            loop {
+                yield_now().await;
+            }
+        });
+        let mut is_first = true;
+        poll_fn(
+            |cx| if std::mem::take(&mut is_first) && defer_to_turn_end(cx) { Poll::Pending } else { Poll::Ready(()) },
+        )
+        .await;
+    });
+}
