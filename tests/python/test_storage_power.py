@@ -123,16 +123,16 @@ def test_write_caching_loses_only_the_newest_commits_in_many_power_failures(libr
     assert losses > 0, "no failure has met a commit that was not synced"
 
 
-@pytest.mark.parametrize(("swallowed", "finding"), [
-    pytest.param("*/bodies/*", "error_code|has nothing at", id="files of bodies"),
-    pytest.param("*/bodies", "does not listen", id="their directory"),
-    pytest.param("*/queen.db-wal", "finds None", id="the WAL"),
+@pytest.mark.parametrize(("swallowed", "value_bytes", "finding"), [
+    pytest.param("*/bodies/*", 2 * GROUP_BYTES, "error_code|has nothing at", id="files of bodies"),
+    pytest.param("*/bodies", 2 * GROUP_BYTES, "bodies/0*1.* is missing", id="their directory"),
+    pytest.param("*/queen.db-wal", 100, "finds None", id="the WAL"),
 ])
-def test_a_broker_whose_syncs_do_nothing_is_caught(library, tmp_path, swallowed, finding):
+def test_a_broker_whose_syncs_do_nothing_is_caught(library, tmp_path, swallowed, value_bytes, finding):
     life = Life(library, tmp_path / "life", Disk(), POWER_SWALLOW=swallowed)
     with running(life.node):
         [client] = life.join(KafkaClient("keeper-0", ""))
-        wire, value = client.wire, Random(0).randbytes(2 * GROUP_BYTES)
+        wire, value = client.wire, Random(0).randbytes(value_bytes)
         client.step(Log(), lambda: ok(wire.create(client.name)))
         client.step(Log(values=(value,)), lambda: wire.append(batch(value), topic=client.name))
     with pytest.raises(AssertionError, match=finding):
