@@ -28,6 +28,7 @@ pub mod retention;
 pub mod row;
 pub mod segment;
 pub mod store;
+pub mod stored;
 pub mod summary;
 pub mod trace;
 pub mod transaction;

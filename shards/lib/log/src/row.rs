@@ -161,7 +161,7 @@ pub struct SegmentRow {
     pub stamp_us: i64,
     /// The hashes of its transaction ids, 8 bytes each, little endian. Empty if no record has one.
     pub hashes: Vec<u8>,
-    /// The records, [encoded](crate::segment::Packer::pack).
+    /// The records, in a [stored form](crate::stored).
     pub data: Vec<u8>,
 }
 

@@ -32,6 +32,7 @@ use crate::{
     retention::{QueueName, RecordDeletion, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
+    stored::StoredBody,
     trace::NewTrace,
     transaction::Receipt,
 };
@@ -97,7 +98,8 @@ pub enum Load {
         group: Arc<str>,
     },
     /// The segments that hold the offsets from `from` on, in order: up to `max_bytes` of stored data, but at least one
-    /// if there is one, and at most 1,024: [`Loaded::Segments`].
+    /// if there is one, and at most `limit`: [`Loaded::Segments`]. The store
+    /// [decompresses](crate::stored::Packer::decompress_load) them.
     Segments {
         /// The partition.
         partition: PartitionId,
@@ -105,6 +107,8 @@ pub enum Load {
         from: u64,
         /// Maximum size in bytes of the stored data.
         max_bytes: u32,
+        /// Maximum number of rows to look at: from 1 to [`SEGMENTS_PER_LOAD`].
+        limit: u32,
     },
     /// The indexes of the segments that begin below `below`, newest first, down to and including the first one with a
     /// timestamp before `since_us`; at most 10,000. If there are fewer and none is that old, there is no older segment:
@@ -189,6 +193,9 @@ pub enum Load {
 
 /// If nothing has changed since a horizon that is at most this old, a store may answer [`Load::Changed`] with the same one.
 pub const HORIZON_LAG_MAX_US: i64 = 10_000_000;
+
+/// The maximum number of rows of a [`Load::Segments`].
+pub const SEGMENTS_PER_LOAD: u32 = 1024;
 
 /// The maximum number of rows of a [`Load::Aborted`].
 pub const ABORTED_PER_PAGE: usize = 1024;
@@ -302,6 +309,10 @@ pub struct Batch {
     pub cursors: Vec<CursorWrite>,
     /// Dead letters, each with the index in `cursors` of the write that it belongs to.
     pub dead: Vec<(usize, DeadLetter)>,
+    /// Whether the store may report it before the disk has it, since all of it belongs to queues with
+    /// [write caching](QueueOptions::write_caching). The store may lose the newest of such batches in a
+    /// [restart](crate::kafka::epochs::Restart), but none from before a write that it has made durable.
+    pub may_be_cached: bool,
 }
 
 /// A segment to append. The store skips it if the partition is gone, if the newest segment does not end at `base`, or
@@ -327,8 +338,8 @@ pub struct Append {
     pub follows: Option<i64>,
     /// As in [`SegmentRow`].
     pub hashes: Vec<u8>,
-    /// As in [`SegmentRow`].
-    pub data: Vec<u8>,
+    /// Its body, which the log hands out uncompressed. The store may [compress](crate::stored::Packer::compress) it.
+    pub data: StoredBody,
     /// The state of the partition's [producers](crate::kafka::producers).
     pub tail: Vec<u8>,
     /// The latest timestamp in its Kafka batches or envelopes, in milliseconds since 1970 by their producers' clocks.
@@ -383,7 +394,7 @@ pub struct LeaseWrite {
 /// Value of [`LeaseWrite::for_us`] that leaves a lease's expiry unchanged.
 pub const KEEP_LEASE: i64 = i64::MIN / 2;
 
-/// The outcome of a [`Batch`], once it is durable.
+/// The outcome of a [`Batch`], once it is durable or [cached](Batch::may_be_cached).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     /// The batch's time.

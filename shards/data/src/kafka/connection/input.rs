@@ -1,11 +1,23 @@
 //! Cuts what a client sends into frames, and limits the memory of the requests that are not answered yet.
+//!
+//! Small frames are read many at a time into the shard's scratch buffer, and copied from there. A large one is read
+//! straight into a buffer of its size, which the log keeps if it has batches.
 
-use std::{cell::Cell, collections::VecDeque, mem, rc::Rc};
+use std::{
+    cell::Cell,
+    collections::VecDeque,
+    io, mem,
+    rc::Rc,
+    task::{Context, Poll},
+};
 
 use bytes::Bytes;
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES, next_frame};
 
-use crate::net::requests::{RequestBudget, Reservation, Turn, Turns};
+use crate::net::{
+    requests::{RequestBudget, Reservation, Turn, Turns},
+    stream::Stream,
+};
 
 /// A connection is not read while it has this many frames waiting, or this many bytes of requests.
 pub(super) const REQUESTS_MAX: usize = 16;
@@ -14,17 +26,33 @@ const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// What a connection may hold whatever the others do. Heartbeats and fetches go on while large requests have to wait.
 pub(in crate::kafka) const RESERVED_BYTES: usize = 16 * 1024;
 
+/// From this size on, copying a frame costs more than a read of its own.
+const LARGE_FRAME_BYTES: usize = 32 * 1024;
+
+/// The read that completes a large frame takes this much of the next one: enough to tell its length and its API.
+const PEEK_BYTES: usize = 8;
+
+/// Behind a large frame, the first read takes only this much. The next frame is probably large too.
+const PROBE_BYTES: usize = 2 * 1024;
+
+/// The buffers that a shard has made for frames that are still arriving may have this size together, or a quarter of its
+/// limit. So clients that declare large frames and send nothing take no memory from others.
+const ADVANCE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
 /// The memory of the requests of all Kafka connections of a shard. It has a limit of its own within the node's budget.
 pub(in crate::kafka) struct RequestMemory {
     limit: usize,
     used: Cell<usize>,
+    /// What is left for buffers that are made in advance.
+    advance_room: Cell<usize>,
     budget: Rc<RequestBudget>,
     turns: Turns,
 }
 
 impl RequestMemory {
     pub(in crate::kafka) fn new(limit: usize, budget: Rc<RequestBudget>, turns: Turns) -> Rc<Self> {
-        Rc::new(Self { limit, used: Cell::new(0), budget, turns })
+        let advance_room = Cell::new(ADVANCE_BYTES_MAX.min(limit / 4));
+        Rc::new(Self { limit, used: Cell::new(0), advance_room, budget, turns })
     }
 
     pub(in crate::kafka) fn used(&self) -> usize {
@@ -52,8 +80,11 @@ pub(super) struct Input {
     memory: Rc<RequestMemory>,
     /// Complete frames, without their lengths.
     pub(super) frames: VecDeque<Bytes>,
-    /// The start of the next frame. It grows with what arrives, never by the length that the client declares.
+    /// The start of the next frame. It grows with what arrives, unless its buffer was made in advance.
     partial: Vec<u8>,
+    /// The size of such a buffer, or 0.
+    advance_bytes: usize,
+    was_large: bool,
     /// The size of all that, and of the frames that are being served.
     held: usize,
     reservation: Reservation,
@@ -64,7 +95,8 @@ pub(super) struct Input {
 impl Input {
     pub(super) fn new(memory: Rc<RequestMemory>) -> Self {
         let reservation = memory.budget.reservation();
-        Self { memory, frames: VecDeque::new(), partial: Vec::new(), held: 0, reservation, turn: None }
+        let (frames, partial) = Default::default();
+        Self { memory, frames, partial, advance_bytes: 0, was_large: false, held: 0, reservation, turn: None }
     }
 
     pub(super) fn has_partial_frame(&self) -> bool {
@@ -109,16 +141,75 @@ impl Input {
         ReadLimit::Available(usize::MAX)
     }
 
-    /// Adds bytes that have arrived.
-    pub(super) fn push(&mut self, mut bytes: &[u8], frame_bytes_max: usize) -> Result<(), DecodeError> {
-        self.held += bytes.len();
+    /// Reads once, at most `room_bytes`, and takes in what has arrived. Returns how much that is, 0 at the end of the
+    /// stream, unless a frame has an invalid length.
+    pub(super) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: &mut Stream,
+        scratch: &mut [u8],
+        room_bytes: usize,
+        frame_bytes_max: usize,
+    ) -> Poll<io::Result<Result<usize, DecodeError>>> {
+        if let Stream::Plain(tcp) = stream
+            && let Some(buffer) = self.whole_buffer(room_bytes)
+        {
+            return tcp.poll_append(cx, buffer).map_ok(|read| self.appended(read, frame_bytes_max).map(|()| read));
+        }
+        let is_probe = self.was_large && self.partial.len() < LENGTH_BYTES && matches!(stream, Stream::Plain(_));
+        let room_bytes = room_bytes.min(if is_probe { PROBE_BYTES } else { usize::MAX }).min(scratch.len());
+        let read = stream.poll_read(cx, &mut scratch[..room_bytes]);
+        read.map_ok(|read| self.push(&scratch[..read], frame_bytes_max).map(|()| read))
+    }
+
+    /// Where the incomplete frame ends. Until its length has arrived and was checked, that is behind the length.
+    fn partial_end(&self) -> usize {
+        LENGTH_BYTES + self.partial.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize)
+    }
+
+    /// The buffer of the incomplete frame with room for the rest, if the frame is large and may be read to its end.
+    fn whole_buffer(&mut self, room_bytes: usize) -> Option<&mut Vec<u8>> {
+        let size = self.partial_end() + PEEK_BYTES;
+        let missing = size - self.partial.len();
+        if size < LARGE_FRAME_BYTES || missing > room_bytes {
+            return None;
+        }
+        if self.advance_bytes == 0 {
+            self.memory.advance_room.set(self.memory.advance_room.get().checked_sub(size)?);
+            self.advance_bytes = size;
+            self.partial.reserve_exact(missing);
+        }
+        Some(&mut self.partial)
+    }
+
+    /// Takes in bytes that were read into that buffer.
+    fn appended(&mut self, bytes: usize, frame_bytes_max: usize) -> Result<(), DecodeError> {
+        self.hold(bytes);
+        let end = self.partial_end();
+        let Some(peeked) = self.partial.get(end..) else { return Ok(()) };
+        let (mut next, len) = ([0; PEEK_BYTES], peeked.len());
+        next[..len].copy_from_slice(peeked);
+        self.partial.truncate(end);
+        self.complete_frame();
+        self.cut(&next[..len], frame_bytes_max)
+    }
+
+    /// Takes in bytes that were read elsewhere.
+    fn push(&mut self, bytes: &[u8], frame_bytes_max: usize) -> Result<(), DecodeError> {
+        self.hold(bytes.len());
+        self.cut(bytes, frame_bytes_max)
+    }
+
+    fn hold(&mut self, bytes: usize) {
+        self.held += bytes;
         self.reservation.resize(self.held);
-        self.memory.used.update(|used| used + bytes.len());
+        self.memory.used.update(|used| used + bytes);
+    }
+
+    /// Copies bytes into their frames.
+    fn cut(&mut self, mut bytes: &[u8], frame_bytes_max: usize) -> Result<(), DecodeError> {
         while !bytes.is_empty() {
-            // Until the length has arrived and was checked, only the length is taken.
-            let end =
-                LENGTH_BYTES + self.partial.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize);
-            let missing = end - self.partial.len();
+            let missing = self.partial_end() - self.partial.len();
             let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
             if self.partial.len() + taken.len() > self.partial.capacity() {
                 self.partial.reserve_exact(missing.min(self.partial.len() + 2 * taken.len()));
@@ -126,10 +217,21 @@ impl Input {
             self.partial.extend_from_slice(taken);
             bytes = rest;
             if next_frame(&self.partial, frame_bytes_max)?.is_some() {
-                self.frames.push_back(Bytes::from(mem::take(&mut self.partial)).slice(LENGTH_BYTES..));
+                self.complete_frame();
             }
         }
         Ok(())
+    }
+
+    fn complete_frame(&mut self) {
+        self.was_large = self.partial.len() >= LARGE_FRAME_BYTES;
+        self.frames.push_back(Bytes::from(mem::take(&mut self.partial)).slice(LENGTH_BYTES..));
+        self.end_advance();
+    }
+
+    fn end_advance(&mut self) {
+        let bytes = mem::take(&mut self.advance_bytes);
+        self.memory.advance_room.update(|room| room + bytes);
     }
 
     /// Releases the memory of a frame that has been served, with its length.
@@ -144,6 +246,7 @@ impl Input {
 impl Drop for Input {
     fn drop(&mut self) {
         self.release(self.held);
+        self.end_advance();
     }
 }
 
@@ -164,6 +267,56 @@ mod tests {
             b"\0\0\0\x03abc\0\0\0\x01d".chunks(step).for_each(|chunk| input.push(chunk, 3).unwrap());
             assert_eq!(input.frames, [&b"abc"[..], b"d"]);
         }
+    }
+
+    fn frame(bytes: usize, fill: u8) -> Vec<u8> {
+        [&(bytes as u32).to_be_bytes()[..], &vec![fill; bytes]].concat()
+    }
+
+    /// Reads as from a socket that has `step` bytes at a time. Returns how many bytes went straight into their frames.
+    fn receive(input: &mut Input, mut bytes: &[u8], step: usize) -> usize {
+        let mut direct_bytes = 0;
+        while !bytes.is_empty() {
+            let mut read = step.min(bytes.len());
+            if let Some(buffer) = input.whole_buffer(usize::MAX) {
+                read = read.min(buffer.capacity() - buffer.len());
+                buffer.extend_from_slice(&bytes[..read]);
+                input.appended(read, usize::MAX).unwrap();
+                direct_bytes += read;
+            } else {
+                read = read.min(PROBE_BYTES);
+                input.push(&bytes[..read], usize::MAX).unwrap();
+            }
+            bytes = &bytes[read..];
+        }
+        direct_bytes
+    }
+
+    #[test]
+    fn large_frames_are_read_into_their_own_buffers_however_the_bytes_are_split() {
+        let frames = [frame(40_000, 1), frame(1, 2), frame(50_000, 3), frame(33_000, 4), frame(9, 5)];
+        for step in [1, 3, 7, 40_003, 40_004, 40_005, 40_008, usize::MAX] {
+            let memory = memory(1 << 20, 1 << 20);
+            let mut input = Input::new(Rc::clone(&memory));
+            assert!(receive(&mut input, &frames.concat(), step) > 123_000 - 3 * PROBE_BYTES);
+            assert!(input.frames.iter().eq(frames.iter().map(|frame| &frame[LENGTH_BYTES..])), "{step}");
+            assert_eq!((memory.used(), memory.advance_room.get()), (frames.concat().len(), 1 << 18));
+        }
+    }
+
+    #[test]
+    fn frames_that_are_declared_and_not_sent_take_little_memory_and_stop_nobody() {
+        let (memory, large) = (memory(1 << 20, 1 << 20), frame(100_000, 1));
+        let mut silent: Vec<_> = (0..100).map(|_| Input::new(Rc::clone(&memory))).collect();
+        for input in &mut silent {
+            receive(input, &large[..10], LENGTH_BYTES);
+        }
+        assert!(silent.iter().map(|input| input.partial.capacity()).sum::<usize>() <= 1 << 18 && !memory.is_short());
+        let mut input = Input::new(Rc::clone(&memory));
+        assert_eq!(receive(&mut input, &large, usize::MAX), 0);
+        drop(silent);
+        assert!(receive(&mut input, &large, usize::MAX) > 0);
+        assert_eq!(input.frames, [&large[LENGTH_BYTES..]; 2]);
     }
 
     #[test]

@@ -200,7 +200,10 @@ async fn dispatch<'c>(
         };
     }
     let response = match api {
-        Api::Produce => return produce::serve(call, call.decode(body, memory).await?, &frame).await,
+        Api::Produce => {
+            let draft = produce::check(call, call.decode(body, memory).await?, &frame).await;
+            return produce::serve(call, draft, frame).await;
+        }
         Api::Fetch if call.throttle_time_ms() > 0 => call.frame(&queen_wire::kafka::fetch::Response {
             throttle_time_ms: call.throttle_time_ms(),
             ..Default::default()

@@ -13,12 +13,7 @@ use std::{
 use hashbrown::HashMap;
 
 use super::{AbortedSearch, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress};
-use crate::{
-    id::PartitionId,
-    kafka::aborted::range_with,
-    row::SegmentRow,
-    segment::{Packer, Segment},
-};
+use crate::{id::PartitionId, kafka::aborted::range_with, row::SegmentRow, segment::Segment, stored::Packer};
 
 /// Number of segments that are looked at for one page. A page ends there, even if it is not full.
 const SPANS_MAX: usize = 100_000;
@@ -262,7 +257,7 @@ impl Browser {
         }
         for row in rows {
             // A damaged segment is listed, without payloads.
-            let segment = packer.unpack(row).ok();
+            let segment = packer.unpack(row.clone()).ok();
             self.opened += 1;
             self.opened_bytes += segment.as_ref().map_or(row.data.len(), Segment::len_bytes);
             source.hidden.insert(row.base, segment.map_or_else(Vec::new, |segment| read.aborted.hidden_in(&segment)));
@@ -319,7 +314,7 @@ impl Browser {
                 page.more = true;
                 continue;
             };
-            let segment = packer.unpack(row).ok();
+            let segment = packer.unpack((*row).clone()).ok();
             // Of Kafka's batches, only those with a chosen message are decoded.
             let mut records: Option<Segment> = None;
             for &Chosen { base, offset, status, .. } in chosen {

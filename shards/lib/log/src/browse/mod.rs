@@ -19,7 +19,7 @@ use crate::{
     kafka::{aborted::range_with, transactions::Visibility},
     letter::LetterRow,
     row::{CursorRow, PartitionRow, QUEUE_MODE, QueueRow, SegmentRow},
-    segment::Packer,
+    stored::Packer,
 };
 
 /// Maximum size in bytes of the stored segments that are read for one page. The first one is read whatever its size.
@@ -281,7 +281,7 @@ impl MessageDetail {
         let stable = progress.partition.visibility.map_or(progress.partition.next, |visibility| visibility.stable);
         let is_message_id = |id: &str| offset_of_message_id(id, number).is_some();
         let found = segments.iter().find_map(|row| {
-            let segment = packer.unpack(row).ok()?;
+            let segment = packer.unpack(row.clone()).ok()?;
             let kept = segment.base.max(progress.partition.log_start)..segment.next().min(stable);
             let offset = kept.rev().find(|&offset| segment.has_id(offset, id.as_bytes(), number))?;
             if range_with(&aborted.hidden_in(&segment), offset).is_some() {

@@ -15,8 +15,8 @@ use super::{
     ids::Lookup,
     kind::{AckGroup, AckOp, AckState, RequeueOp},
     operations::{OpKey, Wait},
+    read_ahead::{segment_at, segments_from},
     settle::{CursorUpdate, apply_acks},
-    slices::LOAD_BYTES,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
@@ -311,7 +311,7 @@ impl<T: Copy> Log<T> {
         let mut offset = from;
         while offset < to {
             let Some(cached) = row.segment(offset) else {
-                let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
+                let load = segments_from(row.id, offset);
                 if self.is_absent(key, &load) {
                     break;
                 }
@@ -342,7 +342,7 @@ impl<T: Copy> Log<T> {
     ) -> Option<DeadLetter> {
         let row = &self.cache[cursor.partition];
         if row.segment(offset).is_none() {
-            let load = Load::Segments { partition: row.id, from: offset, max_bytes: 1 };
+            let load = segment_at(row.id, offset);
             self.need(key, load);
             return None;
         }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 
 use super::{
-    Log, dedup,
+    Log,
+    body::AppendBody,
+    dedup,
     group::Position,
     inflight::InflightAppend,
     jobs::Job,
@@ -45,7 +47,7 @@ pub(super) struct AppendPlan {
     pub(super) mark: i64,
     pub(super) follows: Option<i64>,
     pub(super) format: Format,
-    pub(super) bytes: Vec<u8>,
+    pub(super) bytes: AppendBody,
     /// The number of records in its batches, and their latest timestamp.
     pub(super) batched: u64,
     pub(super) time_max_ms: Option<i64>,
@@ -200,6 +202,12 @@ impl Plan {
 }
 
 impl<T: Copy> Log<T> {
+    /// Sets the size in bytes from which the store writes a batch's bodies while it commits the batch before, and lets
+    /// smaller batches overtake. `None`, the default, if it does not.
+    pub fn set_large_commit_bytes(&mut self, bytes: Option<usize>) {
+        self.commits.set_large_bytes(bytes);
+    }
+
     /// Whether the next batch has room for more writes.
     pub(super) fn can_plan_writes(&self) -> bool {
         self.commits.has_room(self.mono_us)
@@ -247,6 +255,11 @@ impl<T: Copy> Log<T> {
         if let Some((behind, plan)) = self.commits.take_chained() {
             self.send(plan, Some(behind));
         }
+        if let Some(behind) = self.commits.ahead_in_pipeline(self.mono_us) {
+            self.claim_on_append();
+            let plan = self.commits.take_unsent();
+            self.send(plan, Some(behind));
+        }
         if !self.commits.may_start_next(self.mono_us) {
             return;
         }
@@ -273,7 +286,7 @@ impl<T: Copy> Log<T> {
             mark: append.mark,
             follows: append.follows,
             hashes: dedup::pack(&append.hashes),
-            data: self.packer.pack(append.format, &append.bytes),
+            data: append.bytes.seal(append.base, &append.ends),
             tail: partition.producers.seal(now_s),
             time_max_ms: append.time_max_ms,
             visibility: append.visibility(),
@@ -284,6 +297,7 @@ impl<T: Copy> Log<T> {
 
     /// Commits a batch, behind the commit that it follows, if any.
     fn send(&mut self, mut plan: Plan, behind: Option<JobId>) {
+        let may_be_cached = self.may_be_cached(&plan);
         let appends = plan.appends.iter_mut().map(|append| self.segment_to_append(append)).collect();
         let appended = &plan.appends;
         let place = |id| appended.binary_search_by_key(&id, |append| append.id).ok();
@@ -293,7 +307,8 @@ impl<T: Copy> Log<T> {
             cursor.write(cursor.needs_append.then(|| place(cursor.id).expect("the append is in the same batch")))
         });
         let cursors = cursors.collect();
-        let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(Batch { behind, appends, cursors, dead }));
+        let batch = Batch { behind, appends, cursors, dead, may_be_cached };
+        let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(batch));
         self.commits.started(job, behind, self.mono_us);
         for append in &self.jobs.plan_of(job).appends {
             let (next, visibility) = (append.next(), append.transactions.visibility);

@@ -98,7 +98,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Handles a bundle that was not written. Its transactions read their rows again and are planned again.
-    fn bundle_rejected(&mut self, plan: BundlePlan, part: Option<BundlePart>) {
+    pub(super) fn bundle_rejected(&mut self, plan: BundlePlan, part: Option<BundlePart>) {
         let culprit = part.and_then(|part| plan.owner(part));
         for append in plan.appends {
             self.append_failed(append);

@@ -162,6 +162,11 @@ impl Bundles {
         self.next.push(plan);
     }
 
+    /// Takes all bundles that are not in commit yet.
+    pub(super) fn take_unsent(&mut self) -> Vec<BundlePlan> {
+        mem::take(&mut self.next)
+    }
+
     /// Takes the bundles of the next commit, if there are any and a commit may start.
     pub(super) fn take_next(&mut self) -> Option<Vec<BundlePlan>> {
         if self.next.is_empty() || self.commits >= COMMITS_MAX {

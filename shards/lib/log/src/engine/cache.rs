@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     sync::Arc,
 };
 
@@ -13,9 +14,11 @@ use super::{
     dedup::{ID_BYTES, Index},
     inflight::InflightAppends,
     isolation::{AbortedCache, Isolation},
+    pinned::PinnedRequests,
     producer_state::ProducerState,
     shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
+    use_order::{Part, Use, UseOrder},
 };
 use crate::{
     id::{PartitionId, QueueId},
@@ -27,7 +30,7 @@ use crate::{
     },
     row::{PartitionRow, QueueRow},
     segment::{Format, Segment},
-    store::{JobId, Load},
+    store::{JobId, Load, SEGMENTS_PER_LOAD},
 };
 
 /// A cached queue.
@@ -69,6 +72,8 @@ pub(super) struct Partition {
     pub(super) forgotten_by: JobId,
     /// The offset from which on the messages have arrived while it was cached, and no Kafka consumer has got them here.
     pub(super) fetched_until: u64,
+    /// How many rows a load of its segments looks at.
+    pub(super) load_limit: u32,
     pub(super) index: Index,
     pub(super) producers: ProducerState,
     pub(super) isolation: Isolation,
@@ -86,7 +91,7 @@ pub(super) struct CachedSegment {
     /// When its messages came, if they were pushed here.
     pub(super) arrivals: Box<[Arrival]>,
     /// Its position in the order of use, if it was read from the store or converted.
-    used: Option<u64>,
+    used: Option<Use>,
     /// Whether the store has its messages in the other format.
     is_converted: bool,
 }
@@ -126,6 +131,7 @@ impl Partition {
             confirmed_by: 0,
             forgotten_by: 0,
             fetched_until: row.next,
+            load_limit: SEGMENTS_PER_LOAD,
             index: Index::starting_at(row.next, row.stamp_us),
             producers: ProducerState::of(row),
             isolation: Isolation::of(row.visibility),
@@ -146,18 +152,6 @@ impl Partition {
     pub(super) fn segment_in(&self, format: Format, offset: u64) -> Option<&CachedSegment> {
         let (&(found, _), cached) = self.segments.range(..=(format, offset)).next_back()?;
         (found == format && offset < cached.segment.next()).then_some(cached)
-    }
-
-    /// Gives the cached batches that hold an offset their leader epoch. It is not stored with them, because a loss may be
-    /// noticed after they were written.
-    pub(super) fn set_leader_epoch(&mut self, offset: u64) {
-        if self.epochs.current() > 0
-            && let Some((_, cached)) =
-                self.segments.range_mut((Format::Batches, 0)..=(Format::Batches, offset)).next_back()
-            && let Some(segment) = cached.segment.with_leader_epoch(self.epochs.at(cached.segment.base))
-        {
-            cached.segment = Arc::new(segment);
-        }
     }
 
     /// The cached segment that holds an offset, as the store has it.
@@ -192,11 +186,9 @@ pub(super) struct Cache {
     segments: VecDeque<(PartitionId, SegmentKey)>,
     segment_count: usize,
     segment_bytes: usize,
+    pinned: PinnedRequests,
     /// Cached segments that were read from the store, in the order of their last use.
-    read: BTreeMap<u64, (PartitionId, SegmentKey)>,
-    read_bytes: usize,
-    /// The last position in that order.
-    last_use: u64,
+    read: UseOrder,
     /// Partitions with indexed segments, one entry per segment, oldest first. May contain stale entries, which are
     /// skipped.
     indexed: VecDeque<PartitionId>,
@@ -451,33 +443,67 @@ impl Cache {
     }
 
     fn put_used(&mut self, key: PartitionSlot, segment: Segment, hashes: Arc<[u64]>, is_converted: bool) {
-        let (segment, arrivals, used) = (Arc::new(segment), Box::default(), Some(self.last_use + 1));
+        let (segment, arrivals, used) = (Arc::new(segment), Box::default(), Some(self.read.next(Use::Wanted)));
         let cached = CachedSegment { segment, hashes, arrivals, used, is_converted };
         if !self.partitions[key].segments.contains_key(&cached.key()) {
-            self.last_use += 1;
-            self.read.insert(self.last_use, (self.partitions[key].id, cached.key()));
-            self.read_bytes += cached.segment.memory_bytes();
             self.put_segment(key, cached);
         }
     }
 
     fn put_segment(&mut self, key: PartitionSlot, cached: CachedSegment) {
+        let bytes = cached.segment.memory_bytes();
         self.segment_count += 1;
-        self.segment_bytes += cached.segment.memory_bytes();
+        self.segment_bytes += bytes;
+        self.pinned.add(&cached.segment);
+        if let Some(used) = cached.used {
+            self.read.insert(used, (self.partitions[key].id, cached.key()), bytes);
+        }
         // A segment that was appended here may have been read from the store before that was known.
         if let Some(before) = self.partitions[key].segments.insert(cached.key(), cached) {
             self.subtract(&before);
         }
     }
 
+    /// Gives the cached batches that hold an offset their leader epoch. Most have it, but a loss may be noticed after
+    /// they were cached, and converted ones have none.
+    pub(super) fn set_leader_epoch(&mut self, key: PartitionSlot, offset: u64) {
+        let partition = &mut self.partitions[key];
+        if partition.epochs.current() > 0
+            && let Some(cached) = partition.segment_in(Format::Batches, offset)
+            && let Some(segment) = cached.segment.with_leader_epoch(partition.epochs.at(cached.segment.base))
+        {
+            let before = partition.segments.remove(&(Format::Batches, segment.base)).expect("just found");
+            self.subtract(&before);
+            self.put_segment(key, CachedSegment { segment: Arc::new(segment), ..before });
+        }
+    }
+
     /// Marks a segment as used, so that others are evicted before it, if it was read from the store.
     pub(super) fn touch(&mut self, key: PartitionSlot, segment: SegmentKey) {
-        let Some(cached) = self.partitions[key].segments.get_mut(&segment) else { return };
-        if let Some(used) = cached.used.filter(|&used| used < self.last_use) {
-            self.last_use += 1;
-            cached.used = Some(self.last_use);
-            let place = self.read.remove(&used).expect("a segment in use has a position");
-            self.read.insert(self.last_use, place);
+        self.reorder(key, segment, Use::Wanted);
+    }
+
+    /// Notes that a reader has got these offsets and will not need them again. The segments that end among them are the
+    /// first to be evicted, if they were read from the store. So reading an old log does not displace the new messages.
+    pub(super) fn pass(&mut self, key: PartitionSlot, offsets: &Range<u64>) {
+        if !self.read.has_wanted() {
+            return;
+        }
+        let segments = &self.partitions[key].segments;
+        let newest_first = Format::ALL.into_iter().flat_map(|format| {
+            let before_end = segments.range((format, 0)..(format, offsets.end)).rev();
+            before_end.take_while(|(_, cached)| cached.segment.next() > offsets.start)
+        });
+        let passed = newest_first.filter(|(_, cached)| cached.used.is_some() && cached.segment.next() <= offsets.end);
+        for segment in passed.map(|(segment, _)| *segment).collect::<Vec<_>>().into_iter().rev() {
+            self.reorder(key, segment, Use::Passed);
+        }
+    }
+
+    /// Moves a segment that was read from the store to the end of one part of the order of use.
+    fn reorder(&mut self, key: PartitionSlot, segment: SegmentKey, part: Part) {
+        if let Some(CachedSegment { segment, used: Some(used), .. }) = self.partitions[key].segments.get_mut(&segment) {
+            self.read.renew(used, part, segment.memory_bytes());
         }
     }
 
@@ -486,10 +512,15 @@ impl Cache {
         let bytes = cached.segment.memory_bytes();
         self.segment_count -= 1;
         self.segment_bytes -= bytes;
+        self.pinned.remove(&cached.segment);
         if let Some(used) = cached.used {
-            self.read.remove(&used);
-            self.read_bytes -= bytes;
+            self.read.remove(used, bytes);
         }
+    }
+
+    /// The memory that the segments take, with the requests that they keep.
+    fn held_bytes(&self) -> usize {
+        self.segment_bytes + self.pinned.rest_bytes()
     }
 
     /// Indexes the ids of a segment that was appended here.
@@ -520,18 +551,14 @@ impl Cache {
         }
     }
 
-    /// Evicts segments and ids beyond the limits, oldest first. If segments that were read from the store take more
-    /// than half of the cache, the least recently used of those go first. The most recently used one goes last, because
-    /// a group is reading it.
+    /// Evicts segments and ids beyond the limits, oldest first. Segments that were read from the store go before those
+    /// that were appended here only [if they take too much](UseOrder::goes_first).
     pub(super) fn shrink(&mut self, max_bytes: usize) {
         self.tidy();
         let segment_bytes_max = self.aborted.shrink(max_bytes);
-        while self.segment_bytes > segment_bytes_max {
-            let reads_too_much = self.read_bytes > max_bytes / 2 && self.read.len() > 1;
-            let appended = if reads_too_much { None } else { self.segments.pop_front() };
-            let Some((id, segment)) = appended.or_else(|| self.read.pop_first().map(|(_, place)| place)) else {
-                break;
-            };
+        while self.held_bytes() > segment_bytes_max {
+            let appended = if self.read.goes_first(max_bytes) { None } else { self.segments.pop_front() };
+            let Some((id, segment)) = appended.or_else(|| self.read.first()) else { break };
             let Some(&key) = self.partition_ids.get(&id) else { continue };
             let segments = &mut self.partitions[key].segments;
             if segments.get(&segment).is_some_and(|cached| cached.used.is_none() == appended.is_some())
@@ -613,7 +640,7 @@ impl Cache {
 
     /// Size of the cached segments and aborted transactions in bytes, number of indexed ids, of queues and of partitions.
     pub(super) fn usage(&self) -> (usize, usize, usize, usize) {
-        (self.segment_bytes + self.aborted.memory_bytes(), self.indexed_ids, self.queues.len(), self.partitions.len())
+        (self.held_bytes() + self.aborted.memory_bytes(), self.indexed_ids, self.queues.len(), self.partitions.len())
     }
 }
 
@@ -673,22 +700,23 @@ impl Cache {
         }
         assert_eq!(self.queue_ids.len(), self.queues.len(), "each queue has an id");
         assert_eq!([self.partition_ids.len(), listed], [self.partitions.len(); 2], "partitions by id and by name");
-        let (mut count, mut bytes, mut read, mut read_bytes, mut ids) = (0, 0, 0, 0, 0);
+        let (mut count, mut bytes, mut ids) = (0, 0, 0);
+        let (mut read, mut pinned) = (Vec::new(), PinnedRequests::default());
         for (_, partition) in self.partitions.iter() {
             ids += partition.index.ids();
             count += partition.segments.len();
             for cached in partition.segments.values() {
                 let size = cached.segment.memory_bytes();
                 bytes += size;
-                if cached.used.is_some() {
-                    (read, read_bytes) = (read + 1, read_bytes + size);
-                }
+                pinned.add(&cached.segment);
+                read.extend(cached.used.map(|used| (used, size)));
             }
         }
         assert_eq!((self.segment_count, self.segment_bytes), (count, bytes), "cached segments and their bytes");
-        assert_eq!((self.read.len(), self.read_bytes), (read, read_bytes), "segments that were read, and their bytes");
+        self.read.check(&read);
         assert_eq!(self.indexed_ids, ids, "indexed ids");
-        assert!(bytes <= max_bytes && ids * ID_BYTES <= max_bytes / 4, "the cache stays within its limits");
+        assert_eq!(self.pinned, pinned, "the requests that cached batches lie in");
+        assert!(self.held_bytes() <= max_bytes && ids * ID_BYTES <= max_bytes / 4, "the cache stays within its limits");
         self.aborted.check(max_bytes, |id| self.partition_ids.contains_key(&id));
     }
 }

@@ -75,6 +75,7 @@ impl<T: Copy> Log<T> {
         self.losses.check(count(|job| matches!(job, Job::Epochs(..))));
         self.refresh.check(count(|job| matches!(job, Job::Refresh)));
         self.retention.check(jobs);
+        self.read_ahead.check(self.config.cache_bytes, |load| self.will_end(&Wait::Load(load.clone()), jobs));
         self.large_reads.check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
     }
 

@@ -16,7 +16,6 @@ use crate::{
     kafka::request::BatchOffsets,
     request::{Acked, Answer, Popped, PushPartResult, Pushed, Run, Slice},
     row::Lease,
-    segment::{Format, Segment},
     store::{Committed, JobId, Load, StoreFailure},
 };
 
@@ -24,6 +23,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn committed(&mut self, job: JobId, plan: Plan, committed: &Committed) {
         self.read_clock(committed.now_us);
         self.commits.ended(job);
+        self.advance_pipeline(job);
         self.counters.batches += 1;
         let mut written = vec![false; plan.cursors.len()];
         for (append, &stamp_us) in plan.appends.into_iter().zip(&committed.stamps) {
@@ -67,10 +67,7 @@ impl<T: Copy> Log<T> {
         if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
         }
-        let segment = match append.format {
-            Format::Records => Segment::of_records(append.base, stamp_us, append.bytes, append.ends),
-            Format::Batches => Segment::of_batches(append.base, stamp_us, append.bytes),
-        };
+        let segment = append.bytes.into_segment(stamp_us);
         let arrivals = append.parts.iter().filter_map(|part| self.arrival(part)).collect();
         self.cache.put_appended(key, segment, append.hashes.into(), arrivals);
         for PartPlan { op, part, messages } in append.parts {
@@ -153,7 +150,7 @@ impl<T: Copy> Log<T> {
                 // The segment had taken over its bytes. They are at the beginning, because this push was the first.
                 let count = messages.len();
                 let end = ends[count - 1];
-                records.bytes = bytes[..end as usize].to_vec();
+                records.bytes = bytes.records()[..end as usize].to_vec();
                 records.ends = ends[..count].to_vec();
                 records.hashes = hashes[..count].to_vec();
                 debug_assert!(matches!(messages[0], MessagePlan::New { offset } if offset == base));
@@ -170,7 +167,11 @@ impl<T: Copy> Log<T> {
     pub(super) fn not_committed(&mut self, job: JobId, plan: Plan, failure: &StoreFailure) {
         self.commits.ended(job);
         let retry = matches!(failure, StoreFailure::Refused(_)) && self.commits.bisect(&plan, self.mono_us);
-        let failure = (!retry).then_some(failure);
+        self.give_back(plan, (!retry).then_some(failure));
+    }
+
+    /// Gives the writes of a batch back to their requests. Without a failure, they are planned again.
+    pub(super) fn give_back(&mut self, plan: Plan, failure: Option<&StoreFailure>) {
         let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
         let has_messages = plan.appends.iter().any(|append| append.messages() > 0);
         for append in plan.appends {

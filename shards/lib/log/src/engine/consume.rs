@@ -8,7 +8,10 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use queen_ids::TenantId;
 
-use super::{Log, StepResult, operations::OpKey, resolve::Resolution, slices::LOAD_BYTES, table::PartitionSlot};
+use super::{
+    Log, StepResult, operations::OpKey, read_ahead::segments_from, resolve::Resolution, slices::LOAD_BYTES,
+    table::PartitionSlot,
+};
 use crate::{
     kafka::{
         aborted::Stretch,
@@ -20,7 +23,6 @@ use crate::{
     record::Producer,
     request::Answer,
     segment::{Format, Segment},
-    store::Load,
 };
 
 /// One request has at most this many partitions read or converted at a time.
@@ -38,14 +40,18 @@ struct Budget {
     has_first: bool,
     wait_for_more: bool,
     taken: Vec<(PartitionSlot, Range<u64>, ConsumerState)>,
+    /// The offsets that each entry has got through, with those that were left out.
+    passed: Vec<(PartitionSlot, Range<u64>)>,
 }
 
 impl Budget {
     /// Adds batches to an entry's result. `next` is the offset after them.
-    fn add(&mut self, found: &mut PartitionBatches, batches: Bytes, next: u64) {
-        self.bytes = self.bytes.saturating_sub(batches.len());
+    fn add(&mut self, found: &mut PartitionBatches, batches: impl IntoIterator<Item = Bytes>, next: u64) {
+        for slice in batches {
+            self.bytes = self.bytes.saturating_sub(slice.len());
+            found.slices.push(slice);
+        }
         self.has_first = true;
-        found.slices.push(batches);
         found.next = next;
     }
 
@@ -60,8 +66,14 @@ impl Budget {
 impl<T: Copy> Log<T> {
     pub(super) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
         let wait_for_more = self.may_wait_for_more(key);
-        let mut budget =
-            Budget { bytes: request.max_bytes, skips: SKIPS_MAX, has_first: false, wait_for_more, taken: Vec::new() };
+        let mut budget = Budget {
+            bytes: request.max_bytes,
+            skips: SKIPS_MAX,
+            has_first: false,
+            wait_for_more,
+            taken: Vec::new(),
+            passed: Vec::new(),
+        };
         let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
         let results = results.collect();
         if self.ops[key].waits() > 0 {
@@ -69,6 +81,10 @@ impl<T: Copy> Log<T> {
         }
         for (partition, offsets, consumer) in budget.taken {
             self.measure_fetch(partition, offsets, &consumer);
+        }
+        for (partition, offsets) in budget.passed {
+            self.reader_advances(partition, &offsets);
+            self.cache.pass(partition, &offsets);
         }
         StepResult::Answer(Answer::Consumed(results))
     }
@@ -122,12 +138,11 @@ impl<T: Copy> Log<T> {
         // The segment with the batch before `offset`, if that was left out.
         let mut skipped_in = None;
         while offset < end && (room > 0 || !budget.has_first) {
-            self.cache[partition].set_leader_epoch(offset);
+            self.cache.set_leader_epoch(partition, offset);
             let row = &self.cache[partition];
             let filter = reads_committed.then(|| self.cache.filter(partition, offset)).transpose();
             let (Some(cached), &Ok(filter)) = (row.segment_in(Format::Batches, offset), &filter) else {
-                let segments = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
-                let load = filter.err().unwrap_or(segments);
+                let load = filter.err().unwrap_or(segments_from(row.id, offset));
                 let has_progress = offset > entry.offset;
                 if self.is_absent(key, &load) {
                     if has_progress {
@@ -157,16 +172,19 @@ impl<T: Copy> Log<T> {
                     continue;
                 }
             };
-            let Some((slice, next)) = segment.slice(offset, max_bytes, !budget.has_first) else { break };
-            self.cache.touch(partition, used);
+            let Some((range, next)) = segment.fitting(offset, max_bytes, !budget.has_first) else { break };
             budget.note_delivery(partition, offset..next, entry.consumer);
-            (offset, room, skipped_in) = (next, room.saturating_sub(slice.len()), None);
-            budget.add(found, slice, next);
+            (offset, room, skipped_in) = (next, room.saturating_sub(range.len()), None);
+            budget.add(found, segment.share(range), next);
+            self.cache.touch(partition, used);
         }
         if let Some(marker) = skipped_in.map(|segment| closing_marker(&segment, offset - 1))
             && (marker.len() <= room || !budget.has_first)
         {
-            budget.add(found, marker, offset);
+            budget.add(found, [marker], offset);
+        }
+        if found.next > entry.offset {
+            budget.passed.push((partition, entry.offset..found.next));
         }
         found.is_complete = found.next.max(entry.offset) >= end;
         Ok(())
@@ -179,7 +197,7 @@ impl<T: Copy> Log<T> {
 fn closing_marker(segment: &Segment, offset: u64) -> Bytes {
     let skipped = segment.batches_from(offset).next().expect("the segment has the offset");
     if skipped.is_control() {
-        return segment.slice(offset, 0, true).expect("the segment has the offset").0;
+        return Bytes::copy_from_slice(skipped.bytes());
     }
     let Producer { id, epoch, .. } = skipped.producer().expect("an aborted batch has a producer");
     let mut marker = batch::marker(ProducerEpoch { id, epoch }, Decision::Abort, segment.stamp_us / 1000);

@@ -33,7 +33,10 @@ impl<T: Copy> Log<T> {
         }
         match (job, outcome) {
             (Job::Load(load), Ok(Done::Loaded(loaded))) => self.loaded(&load, loaded),
-            (Job::Load(load), Err(failure)) => self.fail_all(&Wait::Load(load), &failure),
+            (Job::Load(load), Err(failure)) => {
+                self.note_load_end(&load, None);
+                self.fail_all(&Wait::Load(load), &failure);
+            }
             (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
                 self.converted(partition, &wait, segments)
             }

@@ -40,6 +40,13 @@ impl<T: Copy> Log<T> {
         }
         let has_error = answer.iter().any(|fetched| fetched.error.is_some());
         if has_error || fetch.request.max_wait_ms == 0 || bytes >= fetch.request.min_bytes {
+            for Fetched { partition, slices, next, .. } in &answer {
+                if let Some(first) = slices.first()
+                    && let Some(key) = partition.and_then(|id| self.cache.partition_by_id(id))
+                {
+                    self.cache.pass(key, &(first.from..*next));
+                }
+            }
             return StepResult::Answer(Answer::Fetched(answer));
         }
         fetch.last = answer;

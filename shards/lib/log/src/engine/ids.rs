@@ -53,7 +53,7 @@ impl<T: Copy> Log<T> {
     /// whose segment cannot be decoded is not found.
     pub(super) fn find_id(&self, op: OpKey, key: PartitionSlot, id: &[u8], since_us: i64) -> Lookup {
         let partition = &self.cache[key];
-        let segment_at = |from| Load::Segments { partition: partition.id, from, max_bytes: 1 };
+        let segment_at = |from| super::read_ahead::segment_at(partition.id, from);
         if let Some(offset) = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, partition.number))
             && (partition.log_start..partition.next).contains(&offset)
         {

@@ -9,14 +9,16 @@ use super::{
     group::{CursorState, Scan},
     kind::Kind,
     operations::{OpKey, Wait},
+    read_ahead::{Chunk, limit_for},
     table::{PartitionSlot, QueueSlot},
     waitlists::Awaited,
 };
 use crate::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
-    segment::SegmentError,
+    segment::{Segment, SegmentError},
     store::{Created, Load, Loaded},
+    stored::Packer,
 };
 
 impl<T: Copy> Log<T> {
@@ -64,8 +66,8 @@ impl<T: Copy> Log<T> {
             (Load::Cursor { partition, group }, Loaded::Cursor(found)) => {
                 self.cursor_read(*partition, group, found.as_ref());
             }
-            (Load::Segments { partition, from, .. }, Loaded::Segments(rows)) => {
-                absent = !self.take_segments(*partition, *from, rows);
+            (&Load::Segments { partition, from, .. }, Loaded::Segments(rows)) => {
+                absent = !self.take_segments(load, partition, from, rows, waiters.is_empty());
             }
             (&Load::Indexes { partition, since_us: i64::MAX, below }, Loaded::Indexes(rows)) => {
                 self.confirm_messages(partition, below, rows.first());
@@ -101,22 +103,50 @@ impl<T: Copy> Log<T> {
     }
 
     /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
-    fn take_segments(&mut self, id: PartitionId, from: u64, rows: Vec<SegmentRow>) -> bool {
-        let Some(key) = self.cache.partition_by_id(id) else { return true };
-        if self.cache[key].forgotten_by >= self.jobs.current() {
+    fn take_segments(
+        &mut self,
+        load: &Load,
+        id: PartitionId,
+        from: u64,
+        rows: Vec<SegmentRow>,
+        is_ahead: bool,
+    ) -> bool {
+        let job = self.jobs.current();
+        let is_current = |&key: &PartitionSlot| {
+            // A log that was empty when it was read may have grown since. The next read tells where it starts.
+            self.cache[key].forgotten_by < job && (!rows.is_empty() || self.cache[key].known_by < job)
+        };
+        let Some(key) = self.cache.partition_by_id(id).filter(is_current) else {
+            self.note_load_end(load, None);
             return true;
-        }
-        if rows.is_empty() && self.cache[key].known_by >= self.jobs.current() {
-            // The log was empty when it was read, but has grown since. The next read tells where it starts.
-            return true;
-        }
+        };
         let log_start = rows.first().map_or(self.cache[key].next, |first| first.base);
         if log_start > from {
             // Retention has removed the requested messages meanwhile.
             self.cache.set_log_start(key, log_start.min(self.cache[key].next));
             self.publish_head(key);
         }
-        let mut readable = true;
+        let (read, is_readable) = self.unpack_rows(key, from, rows);
+        let bytes = read.iter().map(|(segment, _)| segment.memory_bytes()).sum();
+        let chunk = read.last().filter(|_| is_readable).map(|(last, _)| Chunk { end: last.next(), bytes, is_ahead });
+        if chunk.is_some() {
+            self.cache[key].load_limit = limit_for(read.len(), bytes);
+        }
+        if self.note_load_end(load, chunk) {
+            self.cache.put_read(key, read);
+        }
+        is_readable
+    }
+
+    /// Decodes rows into segments with their hashes, and reports those that are damaged. Also returns whether the one
+    /// that holds `from` is not.
+    fn unpack_rows(
+        &mut self,
+        key: PartitionSlot,
+        from: u64,
+        rows: Vec<SegmentRow>,
+    ) -> (Vec<(Segment, Arc<[u64]>)>, bool) {
+        let (mut packer, mut is_readable) = (Packer::default(), true);
         // Segments may be small when compressed and too large for the cache when decoded. One answer, or the acks for
         // one, need no more than this.
         let (mut read, mut behind_first) = (Vec::new(), 0);
@@ -124,20 +154,21 @@ impl<T: Copy> Log<T> {
             if behind_first > self.config.answer_bytes_max {
                 break;
             }
-            match self.packer.unpack(&row).and_then(|segment| Ok((segment, hashes_of(&row)?))) {
+            let (offsets, hashes) = (row.base..row.next, hashes_of(&row));
+            let unpacked = packer.unpack_in(self.cache[key].epochs.at(row.base), row);
+            match unpacked.and_then(|segment| Ok((segment, hashes?))) {
                 Ok((segment, hashes)) => {
                     self.counters.segments_loaded += 1;
                     behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
                     read.push((segment, hashes));
                 }
                 Err(error) => {
-                    self.report_damage(key, row.base..row.next, error);
-                    readable &= row.base > from;
+                    is_readable &= offsets.start > from;
+                    self.report_damage(key, offsets, error);
                 }
             }
         }
-        self.cache.put_read(key, read);
-        readable
+        (read, is_readable)
     }
 
     fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
@@ -151,6 +182,7 @@ impl<T: Copy> Log<T> {
     /// removed.
     pub(super) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
         let (key, displaced) = self.cache.put_queue(row);
+        self.queue_checked(row.id);
         if let Some(old) = displaced {
             self.forget_queue(old);
         }
@@ -182,6 +214,7 @@ impl<T: Copy> Log<T> {
         let new = before.is_none();
         let key = self.cache.put_partition(row, queue);
         self.correct_start(key);
+        self.check_for_restart(key);
         let partition = &mut self.cache[key];
         if before != Some(partition.next) {
             partition.known_by = self.jobs.last();

@@ -23,9 +23,11 @@ mod ack;
 mod admin;
 mod attempts;
 mod batch;
+mod body;
 mod bundle_commit;
 mod bundles;
 mod cache;
+mod caching;
 mod candidates;
 mod changes;
 #[cfg(feature = "invariants")]
@@ -60,6 +62,7 @@ mod losses;
 mod members;
 mod operations;
 mod park;
+mod pinned;
 mod pop;
 mod positions;
 mod produce;
@@ -67,6 +70,7 @@ mod producer_state;
 mod push;
 mod queue_mode;
 mod read;
+mod read_ahead;
 mod refresh;
 mod reports;
 mod resolve;
@@ -81,6 +85,7 @@ mod targets;
 mod timers;
 mod topics;
 mod transaction;
+mod use_order;
 mod waitlists;
 
 use std::{mem, sync::Arc};
@@ -103,6 +108,7 @@ use self::{
     positions::GroupsOp,
     produce::{Lines, ProduceOp},
     read::LargeReads,
+    read_ahead::ReadAhead,
     refresh::Refresh,
     reports::Reports,
     retention::Retention,
@@ -123,7 +129,6 @@ use crate::{
     read::Read,
     request::{Answer, Failure, Request, Start},
     row::QueueRow,
-    segment::Packer,
     store::{Admin, JobId, Load, Work},
     trace::NewTrace,
 };
@@ -185,7 +190,7 @@ pub struct Log<T> {
     jobs: Jobs,
     commits: Commits,
     bundles: Bundles,
-    packer: Packer,
+    read_ahead: ReadAhead,
     key_reads: KeyReads,
     large_reads: LargeReads,
     refresh: Refresh,
@@ -215,6 +220,8 @@ pub struct Counters {
     pub conflicts: u64,
     /// Segments that were read from the store.
     pub segments_loaded: u64,
+    /// Loads of segments that were started before anybody asked for them.
+    pub loads_ahead: u64,
     /// Dead letters.
     pub dead: u64,
     /// Messages that retention has removed, or clients have deleted.
@@ -277,7 +284,7 @@ impl<T: Copy> Log<T> {
             jobs: Jobs::default(),
             commits: Commits::new(config.commits_max),
             bundles: Bundles::default(),
-            packer: Packer::default(),
+            read_ahead: ReadAhead::default(),
             key_reads: KeyReads::default(),
             large_reads: LargeReads::default(),
             refresh: Refresh::default(),
@@ -428,6 +435,7 @@ impl<T: Copy> Log<T> {
         self.emit_key_reads();
         self.emit_kafka_transactions();
         self.emit_losses();
+        self.emit_read_ahead();
         self.start_refresh();
         self.start_retention();
         self.cache.shrink(self.config.cache_bytes);

@@ -144,11 +144,17 @@ enum Judgement {
     Refuse(PartitionError),
 }
 
-fn judge(producers: Option<&Producers>, part: &ProducePart, role: Role) -> Judgement {
+/// `lost_at` is where the partition may last have lost batches that were acknowledged, or 0.
+fn judge(producers: Option<&Producers>, lost_at: u64, part: &ProducePart, role: Role) -> Judgement {
     let batch = part.batch();
     let Some(producer) = batch.producer() else { return Judgement::Append };
     let is_over = |serial| producers.is_some_and(|known| known.is_over(producer.id, serial));
-    let verdict = || producers.map_or(Verdict::UnknownProducer, |known| known.check(producer, batch.count()));
+    let verdict = || match producers {
+        // Its predecessors will not come again, and librdkafka would give up for good.
+        Some(known) if matches!(role, Role::Outside) && known.skips_lost(producer, lost_at) => Verdict::UnknownProducer,
+        Some(known) => known.check(producer, batch.count()),
+        None => Verdict::UnknownProducer,
+    };
     if let Role::End(marker) = role {
         return if is_over(marker.serial) { Judgement::Stored(0) } else { Judgement::Append };
     }
@@ -211,13 +217,13 @@ impl<T: Copy> Log<T> {
             return BatchState::InLine;
         }
         let row = &self.cache[partition];
-        let result = match judge(row.producers.known(), part, role) {
+        let result = match judge(row.producers.known(), self.cached_writes_lost_at(partition), part, role) {
             Judgement::Append => {
                 // A read costs less than a commit that is skipped.
                 if seems_stale(row.producers.known(), part, role) && !self.is_confirmed(key, partition) {
                     return BatchState::InLine;
                 }
-                self.plan_batch(key, index, partition, part, role);
+                self.plan_batch(key, index, partition, &mut produce.request.parts[index], role);
                 return BatchState::Committing;
             }
             Judgement::Stored(base) => Ok(BatchOffsets { base, log_start: row.log_start, is_duplicate: true }),
@@ -246,10 +252,10 @@ impl<T: Copy> Log<T> {
     }
 
     /// Adds a batch to the segment that is being built for its partition.
-    fn plan_batch(&mut self, op: OpKey, index: usize, key: PartitionSlot, part: &ProducePart, role: Role) {
-        let (batch, now_us, time_s) = (part.batch(), self.now_us(), self.now_s());
+    fn plan_batch(&mut self, op: OpKey, index: usize, key: PartitionSlot, part: &mut ProducePart, role: Role) {
+        let (now_us, time_s) = (self.now_us(), self.now_s());
         if let Role::Inside(Transaction { serial, .. }) | Role::End(Marker { serial, .. }) = role
-            && let Some(producer_id) = batch.producer_id()
+            && let Some(producer_id) = part.batch().producer_id()
         {
             // Its records must not share the fate of a later transaction.
             self.abort_abandoned(key, producer_id, |open| open.serial < serial);
@@ -260,11 +266,12 @@ impl<T: Copy> Log<T> {
             append.planned_us = now_us;
             append.parts.push(PartPlan { op, part: index, messages: vec![MessagePlan::New { offset: base }] });
             let transaction = match role {
-                Role::End(marker) => return append.add_marker(&part.bytes, marker, producers.for_append(), time_s),
+                Role::End(marker) => return append.add_marker(&mut part.bytes, marker, producers.for_append(), time_s),
                 Role::Inside(transaction) => Some(transaction),
                 Role::Outside => None,
             };
-            append.bytes.extend_from_slice(&part.bytes);
+            append.bytes.push_batch(&mut part.bytes);
+            let batch = part.batch();
             append.batched += batch.offsets();
             append.time_max_ms = append.time_max_ms.max(Some(batch.time_max_ms()));
             match transaction {

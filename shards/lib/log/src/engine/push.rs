@@ -6,6 +6,7 @@ use queen_ids::TenantId;
 use super::{
     Log, StepResult,
     batch::{AppendPlan, MessagePlan, PartPlan},
+    body::AppendBody,
     cache::Partition,
     ids::{Lookup, time_of_id},
     inflight::InflightAppend,
@@ -18,7 +19,7 @@ use super::{
 use crate::{
     record::{Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed},
-    segment::Format,
+    segment::{BatchesBuilder, Format},
     store::Load,
 };
 
@@ -191,11 +192,12 @@ impl<T: Copy> Log<T> {
             let has_ids = records.hashes.iter().any(|&hash| hash != 0);
             let messages = if !has_ids && append.ends.is_empty() {
                 // The common case is a push without ids. The segment takes over its bytes without a copy.
-                append.bytes = std::mem::take(&mut records.bytes);
+                *append.bytes.records_mut() = std::mem::take(&mut records.bytes);
                 append.ends = std::mem::take(&mut records.ends);
                 append.hashes = std::mem::take(&mut records.hashes);
                 (append.base..).take(append.ends.len()).map(|offset| MessagePlan::New { offset }).collect()
             } else {
+                append.bytes.records_mut().reserve(records.bytes.len());
                 let first = if across_pushes { 0 } else { append.ends.len() as u32 };
                 let plans = known.into_iter().enumerate();
                 plans.map(|(index, known)| append.take_record(records, index, known, first, now_us)).collect()
@@ -213,7 +215,10 @@ impl<T: Copy> Log<T> {
         let mark = self.new_version();
         let partition = &mut self.cache[key];
         let follows = partition.inflight.begin();
-        let append = AppendPlan { format, ..AppendPlan::new(key, partition, follows, mark) };
+        let mut append = AppendPlan { format, ..AppendPlan::new(key, partition, follows, mark) };
+        if format == Format::Batches {
+            append.bytes = AppendBody::Batches(BatchesBuilder::new(append.base, partition.epochs.at(append.base)));
+        }
         self.commits.begin_append(append, follows.map(|sent| sent.job));
     }
 }
@@ -230,7 +235,7 @@ impl AppendPlan {
             mark,
             follows: follows.map_or(partition.mark, |sent| Some(sent.mark)),
             format: Format::Records,
-            bytes: Vec::new(),
+            bytes: AppendBody::Records(Vec::new()),
             batched: 0,
             time_max_ms: None,
             ends: Vec::new(),
@@ -285,7 +290,7 @@ impl AppendPlan {
             }
         }
         let offset = self.base + self.ends.len() as u64;
-        self.bytes.extend_from_slice(encoded);
+        self.bytes.records_mut().extend_from_slice(encoded);
         self.ends.push(u32::try_from(self.bytes.len()).expect("the size of a segment is limited"));
         self.hashes.push(hash);
         MessagePlan::New { offset }
@@ -294,7 +299,7 @@ impl AppendPlan {
     fn id_at(&self, at: u32) -> Option<&[u8]> {
         let at = at as usize;
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
-        decode(&self.bytes[start..self.ends[at] as usize])?.0.id
+        decode(&self.bytes.records()[start..self.ends[at] as usize])?.0.id
     }
 }
 

@@ -39,7 +39,8 @@ impl<T: Copy> Log<T> {
     /// Reads rows, unless the same read is in flight. Operations that need them meanwhile wait for the same answer.
     pub(super) fn read(&mut self, load: Load) {
         if self.ops.begin_wait(Wait::Load(load.clone())) {
-            self.start(Job::Load(load.clone()), Work::Load(load));
+            let work = Work::Load(self.with_limit(load.clone()));
+            self.start(Job::Load(load), work);
         }
     }
 
@@ -47,7 +48,7 @@ impl<T: Copy> Log<T> {
     /// segment where the cached messages end, reads that segment's index too. During an append it does neither, because
     /// the results could not be used. Returns whether the operation has to wait, for that or for the epoch after a loss.
     pub(super) fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        if self.await_epochs(key, self.cache[partition].queue) {
+        if self.await_epoch_of(key, partition) {
             return true;
         }
         let row = &self.cache[partition];

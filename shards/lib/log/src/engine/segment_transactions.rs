@@ -4,6 +4,7 @@ use super::{Log, batch::AppendPlan, table::PartitionSlot};
 use crate::{
     kafka::{
         batch::{self, NO_TIME},
+        buffer::BatchBytes,
         participation::{Marker, Transaction},
         producers::Producers,
         transactions::{AbortedRange, Decision, Visibility},
@@ -31,9 +32,15 @@ impl SegmentTransactions {
 
 impl AppendPlan {
     /// Adds the batch of a marker.
-    pub(super) fn add_marker(&mut self, bytes: &[u8], marker: Marker, producers: &mut Producers, time_s: u64) {
+    pub(super) fn add_marker(
+        &mut self,
+        bytes: &mut BatchBytes,
+        marker: Marker,
+        producers: &mut Producers,
+        time_s: u64,
+    ) {
         let offset = self.next();
-        self.bytes.extend_from_slice(bytes);
+        self.bytes.push_batch(bytes);
         self.batched += 1;
         // A search by time must not find it.
         self.time_max_ms = self.time_max_ms.max(Some(NO_TIME));
@@ -87,7 +94,7 @@ impl<T: Copy> Log<T> {
         self.begin_append(key, Format::Batches);
         self.commits.extend_append(key, |append| {
             append.planned_us = now_us;
-            append.add_marker(&bytes, marker, self.cache[key].producers.for_append(), time_s);
+            append.add_marker(&mut bytes.into(), marker, self.cache[key].producers.for_append(), time_s);
         });
     }
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Log, operations::OpKey, table::PartitionSlot};
-use crate::{request::Slice, segment::Format, store::Load};
+use super::{Log, operations::OpKey, read_ahead::segments_from, table::PartitionSlot};
+use crate::{request::Slice, segment::Format};
 
 /// Size in bytes of the stored segments that one request reads.
 pub(super) const LOAD_BYTES: u32 = 1024 * 1024;
@@ -34,7 +34,7 @@ impl<T: Copy> Log<T> {
         let (end, mut hidden_bytes, mut slices) = (row.readable_end(), 0, Vec::new());
         while offset < end && left > 0 && (bytes < range.bytes || slices.is_empty()) {
             let Some(cached) = row.segment(offset) else {
-                let load = Load::Segments { partition: row.id, from: offset, max_bytes: LOAD_BYTES };
+                let load = segments_from(row.id, offset);
                 if self.is_absent(key, &load) || !range.wait_for_more && !slices.is_empty() {
                     break;
                 }
@@ -78,6 +78,7 @@ impl<T: Copy> Log<T> {
         for slice in &slices {
             self.cache.touch(partition, (Format::Records, slice.segment.base));
         }
+        self.reader_advances(partition, &(range.from..offset));
         Some((slices, bytes))
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod aborted;
 pub mod batch;
+pub mod buffer;
 pub mod compression;
 pub mod convert;
 pub mod envelope;

@@ -7,6 +7,7 @@ use queen_ids::TenantId;
 
 use super::{
     batch::RecordBatch,
+    buffer::BatchBytes,
     epochs::{EpochEnd, LeaderEpochs},
     transactions::ProduceTransaction,
 };
@@ -94,7 +95,7 @@ pub struct ProducePart {
     /// The partition.
     pub to: TopicPartition,
     /// One batch, whose header the caller has validated.
-    pub bytes: Bytes,
+    pub bytes: BatchBytes,
     /// What [`Pipeline::arrived`](super::producers::Pipeline::arrived) says of it.
     pub has_predecessor: bool,
 }

@@ -2,6 +2,8 @@
 //!
 //! A record is a row of varints, some of which say how many bytes follow. The scanner reads the varints and skips the
 //! bytes, so it holds nothing of a record, however large that is. [`batch`](super::batch) has the format.
+//!
+//! An ordinary record that lies within one piece takes a shortcut. All others, and so all faults, go byte by byte.
 
 use super::compression::DecodeError;
 
@@ -68,7 +70,17 @@ impl Scanner {
         loop {
             let skipped = self.skip_bytes.min(piece.len() as u64);
             self.skip_bytes -= skipped;
-            let Some((&byte, rest)) = piece[skipped as usize..].split_first() else { return Ok(()) };
+            piece = &piece[skipped as usize..];
+            if self.field == Field::Length && self.varint_bits == 0 {
+                while self.record.index < self.count
+                    && let Some((record, rest)) = self.whole_record(piece)
+                {
+                    each(record);
+                    self.record.index += 1;
+                    piece = rest;
+                }
+            }
+            let Some((&byte, rest)) = piece.split_first() else { return Ok(()) };
             piece = rest;
             if self.record.index == self.count {
                 return Err(DecodeError::Count);
@@ -80,6 +92,22 @@ impl Scanner {
                 self.record.index += 1;
             }
         }
+    }
+
+    /// The record at the start of `piece` and what follows it, if it is whole, well formed, and has short varints.
+    #[inline]
+    fn whole_record<'a>(&self, mut piece: &'a [u8]) -> Option<(RecordOutline, &'a [u8])> {
+        let length = usize::try_from(short_varint(&mut piece)?).ok()?;
+        let (record, rest) = piece.split_at_checked(length)?;
+        let fields = &mut record.get(1..)?;
+        let (time_ms, offset_delta) = (self.base_time_ms.wrapping_add(short_varint(fields)?), short_varint(fields)?);
+        let has_key = skip_nullable(fields)?;
+        skip_nullable(fields)?;
+        for _ in 0..u64::try_from(short_varint(fields)?).ok()? {
+            skip_nullable(fields).filter(|&has_name| has_name)?;
+            skip_nullable(fields)?;
+        }
+        fields.is_empty().then_some((RecordOutline { index: self.record.index, offset_delta, time_ms, has_key }, rest))
     }
 
     /// Checks that the last piece has ended with the last record.
@@ -150,6 +178,29 @@ impl Scanner {
     }
 }
 
+/// Takes a zigzag varint of at most four bytes, which fits every field.
+#[inline]
+fn short_varint(bytes: &mut &[u8]) -> Option<i64> {
+    let mut raw = 0;
+    for shift in [0, 7, 14, 21] {
+        let byte = *bytes.split_off_first()?;
+        raw |= i64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(raw >> 1 ^ -(raw & 1));
+        }
+    }
+    None
+}
+
+/// Skips bytes behind their length. Returns `false` for null.
+#[inline]
+fn skip_nullable(bytes: &mut &[u8]) -> Option<bool> {
+    match short_varint(bytes)? {
+        -1 => Some(false),
+        length => bytes.split_off(..usize::try_from(length).ok()?).map(|_| true),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,6 +222,15 @@ mod tests {
         ];
         for piece_bytes in 1..=TWO_RECORDS.len() {
             assert_eq!(scan(TWO_RECORDS, 2, piece_bytes).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn the_shortcut_changes_no_verdict() {
+        for (at, byte) in (0..TWO_RECORDS.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut bytes = TWO_RECORDS.to_vec();
+            bytes[at] = byte;
+            assert_eq!(scan(&bytes, 2, bytes.len()), scan(&bytes, 2, 1), "{bytes:?}");
         }
     }
 

@@ -9,7 +9,8 @@ use std::cmp::Reverse;
 use super::{batch::RecordBatch, envelope::EnvelopeReader};
 use crate::{
     row::SegmentRow,
-    segment::{Format, Packer, Segment, SegmentError},
+    segment::{Format, Segment, SegmentError},
+    stored::Packer,
 };
 
 /// How far a record's timestamp may be ahead of the time at which it is stored, in milliseconds.
@@ -70,7 +71,7 @@ impl TimedSegment {
         let SegmentRow { base, stamp_us, .. } = self.row;
         let start = base.max(self.log_start);
         let Some(time_max_ms) = self.time_max_ms else { return Ok(Some((start, stamp_us / 1000))) };
-        let segment = Packer::default().unpack(&self.row)?;
+        let segment = Packer::default().unpack(self.row.clone())?;
         if segment.format() == Format::Records {
             // The pusher may have named a time that no envelope has. A consumer that starts here then misses nothing.
             let stand_in = (!self.is_partial()).then_some((start, time_max_ms));

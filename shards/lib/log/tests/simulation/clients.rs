@@ -18,8 +18,8 @@ use queen_log::{
         PopRequest, Popped, PushPart, PushPartResult, PushRequest, Pushed, Request, Scope, Start,
     },
     row::QUEUE_MODE,
-    segment::Packer,
     store::{Done, JobId, StoreFailure, Work},
+    stored::Packer,
 };
 use queen_testing::Random;
 
@@ -159,7 +159,7 @@ impl World {
         let mut world = Self {
             random: Random::new(seed),
             now_us: 1_700_000_000_000_000,
-            store: Store::default(),
+            store: Store::varied(seed),
             store_down: false,
             loses: false,
             brokers: Vec::new(),
@@ -198,6 +198,7 @@ impl World {
             seed: self.random.next_u64(),
         };
         let mut log = Log::new(config);
+        log.set_large_commit_bytes((config.seed % 2 == 0).then_some(100));
         log.set_retention_interval(5_000_000, 0);
         Broker { log, started_us: self.now_us, pending: HashMap::new(), jobs: Vec::new(), has_input: false }
     }
@@ -615,7 +616,7 @@ impl World {
     pub fn stored_at(&self, partition: PartitionId, offset: u64) -> (Option<String>, String, i64) {
         let (_, row) =
             self.store.segments.range((partition, 0)..=(partition, offset)).next_back().expect("a segment before it");
-        let segment = Packer::default().unpack(row).expect("readable");
+        let segment = Packer::default().unpack(row.clone()).expect("readable");
         let record = segment.record(offset);
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
         (record.id.map(text), text(record.payload), row.stamp_us)

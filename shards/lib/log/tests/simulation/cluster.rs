@@ -79,7 +79,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(seed: u64, setup: Setup) -> Self {
-        let (mut store, now_us) = (Store::default(), 1_700_000_000 * SECOND_US);
+        let (mut store, now_us) = (Store::varied(seed), 1_700_000_000 * SECOND_US);
         let (name, namespace, task, options) = (QUEUE.into(), "".into(), "".into(), QueueOptions::default());
         let queue = Create::Queue { id: QUEUE_ID, tenant: TENANT, name, namespace, task, options };
         store.work(&Work::Create(vec![queue]), now_us.cast_signed());
@@ -119,6 +119,9 @@ impl Cluster {
             transactions_open_max: self.setup.transactions_open_max,
             seed: self.random.next_u64(),
         });
+        log.store_has_restarted(self.store.cache.restart);
+        // Half of the brokers have a store with a pipeline, for which two or three small messages are large.
+        log.set_large_commit_bytes(self.random.chance(50).then_some(100));
         if self.setup.has_retention {
             log.set_retention_interval(5 * SECOND_US, self.now_us);
         }
@@ -157,6 +160,22 @@ impl Cluster {
         }
     }
 
+    /// The store crashes, and loses up to this many cached commits. It does none of the writes that it had been sent.
+    pub fn crash_store(&mut self, commits: usize) {
+        self.now_us += 1;
+        self.orphans.clear();
+        self.store.crash(commits, self.now_us.cast_signed());
+        for Broker { log, jobs, has_input } in &mut self.brokers {
+            jobs.sort_by_key(|job| job.id);
+            for job in jobs.extract_if(.., |job| job.outcome.is_some() || is_write(&job.work)) {
+                let outcome = job.outcome.unwrap_or_else(|| Err(StoreFailure::Unavailable("test".into())));
+                log.done(job.id, outcome, self.now_us);
+            }
+            log.store_has_restarted(self.store.cache.restart);
+            *has_input = true;
+        }
+    }
+
     /// All brokers but one crash for good.
     pub fn keep_one_broker(&mut self) {
         while self.brokers.len() > 1 {
@@ -174,7 +193,8 @@ impl Cluster {
         }
         log.turn(self.now_us);
         log.check_invariants();
-        assert!(log.take_lost_partitions().is_empty() && log.take_corrupt_segments().is_empty());
+        assert!(log.take_lost_partitions().is_empty() || self.store.cache.lost_commits > 0);
+        assert!(log.take_corrupt_segments().is_empty());
         jobs.extend(log.take_work().into_iter().map(|(id, work)| Job { id, work, outcome: None }));
         log.take_answers()
     }

@@ -36,7 +36,7 @@ pub struct Node {
     /// The broker whose work is held back, and what of it.
     pub holds: Option<(usize, WorkFilter)>,
     /// What was held back, in the order in which the broker sent it.
-    held: Vec<(JobId, Work)>,
+    pub held: Vec<(JobId, Work)>,
     /// The name of a partition that the store refuses to create or to write to.
     refused: Option<&'static str>,
     /// The failure of every batch that writes a cursor, if set.
@@ -48,10 +48,19 @@ impl Node {
         Self::with_memory(brokers, 1 << 20, 1 << 20)
     }
 
-    fn with_memory(brokers: usize, cache_bytes: usize, answer_bytes_max: usize) -> Self {
+    pub fn with_memory(brokers: usize, cache_bytes: usize, answer_bytes_max: usize) -> Self {
+        Self::with_limits(brokers, cache_bytes, answer_bytes_max, 4)
+    }
+
+    /// A single broker.
+    pub fn with_commits_max(commits_max: usize) -> Self {
+        Self::with_limits(1, 1 << 20, 1 << 20, commits_max)
+    }
+
+    fn with_limits(brokers: usize, cache_bytes: usize, answer_bytes_max: usize, commits_max: usize) -> Self {
         let config = |seed| LogConfig {
             cache_bytes,
-            commits_max: 4,
+            commits_max,
             ops_max: 100,
             timeout_us: 10_000_000,
             refresh_intervals_us: Some((50_000, 1_000_000)),

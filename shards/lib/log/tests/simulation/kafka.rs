@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use queen_log::{
     kafka::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
+        buffer::{SHARED_FROM_BYTES, hand_over},
         producers::Pipeline,
         request::{
             BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, ProducePart, ProduceRequest,
@@ -16,8 +18,9 @@ use queen_log::{
     },
     record::{Producer, Record, Records},
     request::{Answer, FetchEntry, FetchRequest, PushPart, PushRequest, Request},
-    segment::{Format, Packer},
+    segment::Format,
     store::{StoreFailure, Work},
+    stored::Packer,
 };
 
 use crate::{
@@ -64,6 +67,8 @@ struct World {
     answers: BTreeMap<Token, Vec<Result<BatchOffsets, PartitionError>>>,
     /// The partition and the offset of each read in flight.
     reads: BTreeMap<Token, (usize, u64)>,
+    /// The broker, the partition and the offset at which the last read has ended.
+    position: Option<(usize, usize, u64)>,
     /// The value that a producer or a consumer was told is at an offset of a partition.
     told: Vec<(usize, u64, Vec<u8>)>,
 }
@@ -89,7 +94,7 @@ impl World {
         // With many producers, most tails are not snapshots.
         let clients = (0..cluster.random.pick(&[1, 3, 20])).map(|_| Client::default()).collect();
         let (answers, reads, told) = Default::default();
-        Self { cluster, clients, answers, reads, told }
+        Self { cluster, clients, answers, reads, position: None, told }
     }
 
     fn step(&mut self) {
@@ -115,7 +120,7 @@ impl World {
 
     fn send(&mut self, at: usize) {
         let client = &mut self.clients[at];
-        let (mut parts, mut indexes) = (Vec::new(), Vec::new());
+        let (mut request, mut batches) = (Vec::new(), Vec::new());
         for (index, stream) in client.streams.iter_mut().enumerate() {
             if self.cluster.has_faults && stream.batches.len() < IN_FLIGHT_MAX && self.cluster.random.chance(70) {
                 let count = 1 + self.cluster.random.below(3);
@@ -124,16 +129,25 @@ impl World {
             }
             let Some(batch) = stream.batches.get(stream.sent).filter(|_| !client.failed[index]) else { continue };
             stream.sent += 1;
-            let mut bytes = Vec::new();
-            let mut writer = BatchWriter::new(&mut bytes);
+            let start = request.len();
+            let mut writer = BatchWriter::new(&mut request);
             for sequence in batch.sequence..batch.sequence + batch.count {
-                writer.push(&BatchRecord { value: Some(&value(at, sequence)), ..BatchRecord::default() });
+                // Some batches are large enough to stay in their request.
+                let key = (sequence % 200 == 7).then_some(&[0; SHARED_FROM_BYTES][..]);
+                writer.push(&BatchRecord { key, value: Some(&value(at, sequence)), ..BatchRecord::default() });
             }
             writer.finish(Some(producer(at, batch.sequence)));
             let has_predecessor = client.pipeline.arrived(index as u64, producer(at, batch.sequence));
-            parts.push(ProducePart { to: partition(index), bytes: bytes.into(), has_predecessor });
-            indexes.push(index);
+            batches.push((index, start..request.len(), has_predecessor));
         }
+        let (request, indexes) = (Bytes::from(request), batches.iter().map(|(index, ..)| *index).collect());
+        let parts = batches.into_iter().map(|(index, range, has_predecessor)| ProducePart {
+            to: partition(index),
+            bytes: request.slice(range).into(),
+            has_predecessor,
+        });
+        let mut parts: Vec<_> = parts.collect();
+        hand_over(request, &mut parts);
         if !parts.is_empty() {
             let token = self.cluster.submit(
                 self.clients[at].broker,
@@ -188,9 +202,11 @@ impl World {
         self.cluster.submit(broker, Request::Push(PushRequest { tenant: TENANT, parts: vec![part] }));
     }
 
-    /// Reads at an offset that somebody was told, in either format.
+    /// Reads at an offset that somebody was told, or goes on behind the last read, in either format.
     fn read(&mut self, broker: usize) {
         let Some(&(index, offset, _)) = self.told.get(self.cluster.random.below(self.told.len() + 1)) else { return };
+        let position = self.position.take().filter(|_| self.cluster.random.chance(80));
+        let (broker, index, offset) = position.unwrap_or((broker, index, offset));
         let request = if self.cluster.random.chance(50) {
             let (max_bytes, consumer) = (self.cluster.random.below(500), ConsumerState::default());
             let entries = vec![ConsumeEntry { from: partition(index), offset, max_bytes, consumer }];
@@ -223,12 +239,14 @@ impl World {
                         offset = batch.base() + batch.offsets();
                         self.told.extend((batch.base()..).zip(values(batch)).map(|(at, value)| (index, at, value)));
                     }
+                    self.position = Some((at, index, offset));
                 }
-                (Answer::Fetched(results), Some((_, mut offset))) => {
+                (Answer::Fetched(results), Some((index, mut offset))) => {
                     for slice in &results[0].slices {
                         assert_eq!((slice.from, slice.segment.format()), (offset, Format::Records));
                         offset = slice.to;
                     }
+                    self.position = Some((at, index, offset));
                 }
                 _ => {}
             }
@@ -254,7 +272,7 @@ impl World {
         let id = self.cluster.row(index).expect("it was written").id;
         let (mut log, mut packer) = (Vec::new(), Packer::default());
         for row in self.cluster.store.segments.values().filter(|row| row.partition == id) {
-            let segment = packer.unpack(row).expect("readable");
+            let segment = packer.unpack(row.clone()).expect("readable");
             match segment.format() {
                 Format::Batches => log.extend(segment.batches_from(0).flat_map(values)),
                 Format::Records => log.extend((row.base..row.next).map(|at| segment.record(at).payload.to_vec())),
@@ -281,9 +299,10 @@ fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_err
         world.finish();
         (0..PARTITIONS).for_each(|index| world.check_log(index));
         let has_duplicates = world.cluster.brokers.iter().any(|broker| broker.log.counters().duplicates > 0);
-        u64::from(has_duplicates && world.cluster.chained > 0 && world.cluster.store.conflicts > 0)
+        let has_read_ahead = world.cluster.brokers.iter().any(|broker| broker.log.counters().loads_ahead > 0);
+        u64::from(has_duplicates && has_read_ahead && world.cluster.chained > 0 && world.cluster.store.conflicts > 0)
     });
-    assert!(eventful_runs > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had chains, conflicts and repeats");
+    assert!(eventful_runs > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had all kinds of events");
 }
 
 #[test]

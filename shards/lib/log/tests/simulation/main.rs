@@ -5,6 +5,8 @@
 //!
 //! `QUEEN_LOG_SIM_SEED` runs a single seed, `QUEEN_LOG_SIM_RUNS` sets the number of seeds.
 
+mod buffers;
+mod caching;
 mod changes;
 mod clients;
 mod cluster;
@@ -16,6 +18,8 @@ mod expiries;
 mod finisher;
 mod kafka;
 mod letters;
+mod pipeline;
+mod read_ahead;
 mod retention;
 mod retries;
 mod short_waits;

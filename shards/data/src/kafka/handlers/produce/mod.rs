@@ -21,6 +21,7 @@ use queen_kafka::{
 use queen_log::{
     kafka::{
         batch::RecordBatch,
+        buffer::hand_over,
         producers::Pipeline,
         request::{BatchOffsets, PartitionError, ProducePart},
     },
@@ -81,7 +82,8 @@ impl ProducerState {
 
 /// A response in the making, with the batches that have passed their checks.
 #[derive(Default)]
-struct Draft {
+pub(super) struct Draft {
+    acks: i16,
     response: Response<'static>,
     parts: Vec<ProducePart>,
     /// One for each part.
@@ -104,23 +106,26 @@ struct Origin {
     is_transactional: bool,
 }
 
-pub(super) async fn serve<'c>(
-    call: Call<'c, impl Host>,
-    request: Request<'_>,
-    frame: &Bytes,
-) -> Result<Reply<'c>, Hangup> {
+/// Checks the batches of a request, which lies in `frame`.
+pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame: &Bytes) -> Draft {
     // The answer has to reach the client before its own timer ends.
     let (acks, timeout) = (request.acks, Duration::from_millis(request.timeout_ms.max(0) as u64 * 9 / 10));
-    let mut draft = Draft { timeout: if acks == 0 { UNACKED_TIMEOUT } else { timeout }, ..Draft::default() };
+    let mut draft = Draft { acks, timeout: if acks == 0 { UNACKED_TIMEOUT } else { timeout }, ..Draft::default() };
     // Some clients send an empty id for none.
     let transactional_id = request.transactional_id.filter(|name| !name.is_empty());
     for topic in &request.topic_data {
-        draft.add_topic(call, topic, transactional_id, acks, frame).await;
+        draft.add_topic(call, topic, transactional_id, frame).await;
     }
-    let mut submitted = None;
+    draft
+}
+
+/// Submits the batches that have passed. They get the frame's memory, so nothing else should refer to that any more.
+pub(super) async fn serve<'c>(call: Call<'c, impl Host>, mut draft: Draft, frame: Bytes) -> Result<Reply<'c>, Hangup> {
+    let (acks, mut submitted) = (draft.acks, None);
     if !draft.parts.is_empty() {
         let mut booking = Booking::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
         booking.wait_for_turn(frame.len(), acks != 0).await?;
+        hand_over(frame, &mut draft.parts);
         submitted = draft.submit(call, booking);
     }
     Ok(Reply::AfterCommit(Box::pin(async move {
@@ -149,12 +154,11 @@ impl Draft {
         call: Call<'_, impl Host>,
         request: &RequestTopic<'_>,
         transactional_id: Option<&str>,
-        acks: i16,
         frame: &Bytes,
     ) {
         let topic = TopicRef::new(request.name, request.topic_id);
         let index_max = request.partition_data.iter().map(|partition| partition.index).max();
-        let copy = match acks {
+        let copy = match self.acks {
             -1..=1 => self.find_topic(call, &topic, index_max).await,
             _ => Err(KafkaError::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")),
         };
@@ -171,7 +175,7 @@ impl Draft {
                 let copy = copy.as_ref().map_err(KafkaError::clone)?;
                 let (to, rules) = (copy.get().partition(copy.get().index(partition.index)?), copy.get().rules);
                 let bytes = state.checker.check(call, bytes, transactional_id.is_some(), rules).await?;
-                let part = ProducePart { to, bytes, has_predecessor };
+                let part = ProducePart { to, bytes: bytes.into(), has_predecessor };
                 if let Some(name) = transactional_id
                     && part.batch().is_transactional()
                 {

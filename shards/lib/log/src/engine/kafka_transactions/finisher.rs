@@ -84,7 +84,7 @@ impl<T: Copy> Log<T> {
         let bytes = Bytes::from(batch::marker(row.marker, decision, time_ms));
         let parts = row.partitions.iter().map(|(&key, name)| ProducePart {
             to: TopicPartition { name: Arc::clone(name), key },
-            bytes: bytes.clone(),
+            bytes: bytes.clone().into(),
             has_predecessor: false,
         });
         let request = ProduceRequest { tenant: id.tenant, transaction: None, parts: parts.collect() };

@@ -14,7 +14,8 @@ use queen_log::{
         transactions::{Decision, Visibility},
     },
     row::PartitionRow,
-    segment::{Format, Packer},
+    segment::Format,
+    stored::Packer,
 };
 
 use super::{
@@ -213,7 +214,7 @@ impl Ledger {
 
     fn read_segment(&mut self, cluster: &Cluster, row: &PartitionRow, index: usize, events: &mut Events) {
         let stored = &cluster.store.segments[&(row.id, self.partitions[index].high())];
-        let segment = self.packer.unpack(stored).expect("readable");
+        let segment = self.packer.unpack(stored.clone()).expect("readable");
         if segment.format() == Format::Records {
             for offset in stored.base..stored.next {
                 self.append(index, number_in(segment.record(offset).payload), None, events);

@@ -91,7 +91,7 @@ impl Listener {
                 let transaction = Some(ProduceTransaction { id: Arc::clone(&id.name), adds_partitions });
                 let part = |Part { index, bytes, has_predecessor }| ProducePart {
                     to: partition(index),
-                    bytes,
+                    bytes: bytes.into(),
                     has_predecessor,
                 };
                 let parts = parts.into_iter().map(part).collect();

@@ -151,7 +151,7 @@ impl World {
             let producer = Producer { id: cluster.random.next_u64() >> 2, epoch: 0, sequence: 0 };
             let producer = cluster.random.chance(70).then_some(producer);
             let bytes = ledger::batch(numbers, |writer: BatchWriter<'_>| writer.finish(producer));
-            let parts = vec![ProducePart { to: partition(index), bytes, has_predecessor: false }];
+            let parts = vec![ProducePart { to: partition(index), bytes: bytes.into(), has_predecessor: false }];
             Request::Produce(ProduceRequest { tenant: TENANT, transaction: None, parts })
         };
         cluster.submit(at, request);

@@ -1,5 +1,7 @@
 //! A minimal store in memory. It does what the databases do, and checks the guarantees on every write.
 
+mod bodies;
+mod caching;
 mod transactions;
 
 use std::{
@@ -29,11 +31,11 @@ use queen_log::{
     transaction::{RECEIPT_US, Receipt},
 };
 
-use self::transactions::TransactionTables;
+use self::{bodies::Bodies, caching::WriteCache, transactions::TransactionTables};
 
 type Key = (PartitionId, Arc<str>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Store {
     pub queues: BTreeMap<QueueId, QueueRow>,
     groups: BTreeMap<(QueueId, Arc<str>), GroupRow>,
@@ -62,6 +64,8 @@ pub struct Store {
     pub keys: BTreeMap<(TenantId, KeyName), (u64, Option<KeyRow>)>,
     receipts: BTreeMap<(TenantId, Receipt), i64>,
     pub transactions: TransactionTables,
+    bodies: Bodies,
+    pub cache: WriteCache,
     /// Whether it has lost messages.
     has_lost: bool,
     /// Number of batches in which a write was skipped.
@@ -84,6 +88,11 @@ const CLOCK_UNKNOWN_US: u64 = 60_000_000;
 const LEASE_MARGIN_US: u64 = 100_000;
 
 impl Store {
+    /// One that compresses some bodies, and ends some loads early.
+    pub fn varied(seed: u64) -> Self {
+        Self { bodies: Bodies::varied(seed), ..Self::default() }
+    }
+
     pub fn queue(&self, tenant: TenantId, name: &str) -> Option<&QueueRow> {
         self.queues.values().find(|row| row.tenant == tenant && &*row.name == name)
     }
@@ -97,6 +106,7 @@ impl Store {
     pub fn work(&mut self, work: &Work, true_us: i64) -> Done {
         self.true_us = true_us.unsigned_abs();
         let now_us = true_us + self.clock_ahead_us;
+        self.cache_or_sync(work);
         match work {
             Work::Load(load) => Done::Loaded(self.load(load, now_us)),
             Work::Commit(batch) => Done::Committed(self.commit(batch, now_us)),
@@ -237,19 +247,19 @@ impl Store {
             Load::Cursor { partition, group } => {
                 Loaded::Cursor(self.cursors.get(&(*partition, Arc::clone(group))).cloned())
             }
-            Load::Segments { partition, from, max_bytes } => {
+            Load::Segments { partition, from, max_bytes, limit } => {
                 let log_start = self.partitions.get(partition).map_or(0, |row| row.log_start);
                 let mut bytes = 0;
                 let mut rows = Vec::new();
                 let wanted = |row: &&SegmentRow| row.next > *from && row.next > log_start;
-                for row in self.segments_of(*partition).filter(wanted) {
+                for row in self.segments_of(*partition).filter(wanted).take(*limit as usize) {
                     if !rows.is_empty() && bytes + row.data.len() > *max_bytes as usize {
                         break;
                     }
                     bytes += row.data.len();
                     rows.push(row.clone());
                 }
-                Loaded::Segments(rows)
+                Loaded::Segments(self.bodies.loaded(rows))
             }
             Load::Indexes { partition, since_us, below } => {
                 let mut rows = Vec::new();
@@ -338,6 +348,7 @@ impl Store {
                 stamps.push(None);
                 continue;
             }
+            self.cache.check_epoch(partition, &self.queues[&partition.queue]);
             self.marks.insert((append.partition, append.base), append.mark);
             let is_known = self.has_lost || append.follows.is_some();
             assert!(is_known || partition.stamp_us <= append.floor_us, "the end is known");
@@ -359,7 +370,7 @@ impl Store {
                 next: append.next,
                 stamp_us,
                 hashes: append.hashes.clone(),
-                data: append.data.clone(),
+                data: self.bodies.stored(&append.data),
             };
             assert!(self.segments.insert((append.partition, append.base), row).is_none());
             self.written_us.insert((append.partition, append.base), self.true_us);
@@ -681,7 +692,9 @@ impl Store {
             let newer = self.segments_of(row.id).find(|segment| segment.stamp_us > end.stamp_us);
             Cut { offset: newer.map_or(row.next, |newer| newer.base), next_stamp_us: newer.map(|newer| newer.stamp_us) }
         };
-        if let Some(epochs) = loss.epochs_after(&row.epochs, &loss.ends.iter().map(cut).collect::<Vec<_>>(), now_us) {
+        if let Some(epochs) =
+            loss.epochs_after(&row.epochs, row.next, &loss.ends.iter().map(cut).collect::<Vec<_>>(), now_us)
+        {
             assert!(self.has_lost, "an epoch begins only after a loss");
             assert!(epochs.current() > row.epochs.current(), "epochs only rise");
             row.epochs = epochs;

@@ -18,7 +18,7 @@ use queen_log::{
 
 use super::Store;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct TransactionTables {
     pub rows: BTreeMap<TransactionalId, TransactionRow>,
     /// In the order in which they were staged.
@@ -28,6 +28,7 @@ pub struct TransactionTables {
 }
 
 /// An offset that waits for the end of a transaction.
+#[derive(Clone)]
 pub struct Staged {
     id: TransactionalId,
     serial: Serial,
