@@ -205,7 +205,8 @@ def test_a_deletion_holds_for_every_protocol_and_after_a_restart(store, start_no
     node.push(2, 3, 4, 5)
     assert len(node.pop("autoAck=true&batch=1", group="early")) == 1
     assert delete_below(wire, TOPIC, [(0, 4)]) == {0: (0, 4)}
-    eventually("free space", lambda: int(run_sql(node, store, "SELECT sum(length(data)) FROM @segment")) < 1000)
+    stored_bytes = "SELECT sum(coalesce(bytes, length(data))) FROM @segment"
+    eventually("free space", lambda: int(run_sql(node, store, stored_bytes)) < 1000)
     for group in "before", "after":
         assert (start_of(wire, TOPIC), wire.fetch(3).error_code) == (4, Code.OFFSET_OUT_OF_RANGE)
         assert ok(wire.offset(0)).offset == 4

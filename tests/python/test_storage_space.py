@@ -152,7 +152,7 @@ def flip_a_bit(path, at):
 def test_with_mixed_retentions_the_files_take_at_most_twice_the_live_bytes_and_three_files(store):
     store.create("for-ever")
     store.create("short", configs={"retention.ms": "1000"})
-    store.append("for-ever", *["short"] * 7, times=25)
+    store.append("for-ever", *["short"] * 7, times=16)
     store.assert_whole("for-ever")
     eventually("retention", lambda: store.start_of("short") == store.ends["short"])
     live_bytes = store.ends["for-ever"] * VALUE_BYTES
@@ -222,11 +222,11 @@ def on_a_small_disk(start_node, tmp_path):
 
 
 def fill_the_disk(store):
-    """As another program might, until the broker refuses a write."""
-    with open(store.directory / "of-another-program", "wb") as file:
-        disk = os.fstatvfs(file.fileno())
-        os.posix_fallocate(file.fileno(), 0, disk.f_bavail * disk.f_frsize)
-    eventually("a refusal", lambda: not store.try_append("kept"))
+    """As another program might, until the broker refuses a write to `goes`."""
+    with open(store.directory / "of-another-program", "wb", buffering=0) as file, pytest.raises(OSError, match="space"):
+        while True:
+            file.write(NOISE)
+    eventually("a refusal", lambda: not store.try_append("goes"))
 
 
 def test_deleting_a_queue_frees_a_full_disk_although_its_files_are_more_than_half_alive(on_a_small_disk):

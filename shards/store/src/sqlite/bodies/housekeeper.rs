@@ -135,7 +135,8 @@ struct Housekeeping {
     stale_since: Option<Instant>,
     /// The files that could not be cleared because of damaged bodies, and when to try again.
     damaged: HashMap<u64, Instant>,
-    /// When a step last failed, unless one has done its work since.
+    /// When a step last failed, unless bodies were moved since or nothing is left to do. Freeing does not count: a failed
+    /// write leaves a dead file.
     failed_at: Option<Instant>,
 }
 
@@ -143,7 +144,7 @@ impl Housekeeping {
     fn run(mut self, signal: &Signal) {
         while !signal.is_stopped() {
             match self.step() {
-                Ok(Next::Step) => self.failed_at = None,
+                Ok(Next::Step) => {}
                 Ok(Next::Sleep(None)) => {
                     self.failed_at = None;
                     signal.wait(PAUSE, None);
@@ -235,6 +236,7 @@ impl Housekeeping {
         };
         let destination = if need == Need::Leaving { Destination::Rows } else { Destination::File };
         self.rewritten_bytes += rewrite.step(&self.connection, &mut self.reader, &self.writers, destination)?;
+        self.failed_at = None;
         if !rewrite.is_done() {
             self.rewrite = Some(rewrite);
         } else if holders::is_named(&self.connection, rewrite.holder())? {
