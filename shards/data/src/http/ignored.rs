@@ -3,6 +3,8 @@
 //!
 //! Proxies and browsers add parameters of their own to GET requests, so there only misspelled ones are named.
 
+use queen_wire::target::RawQuery;
+
 use super::{
     fields::{Field, Kind},
     routes::Row,
@@ -29,8 +31,7 @@ const SIMILARITY_MIN: f64 = 0.7;
 /// The header line for the parameters in `query` that have no effect on a route. Empty if there are none.
 pub(crate) fn ignored_parameters(query: &str, route: &Row) -> String {
     let (mut notes, mut unknown) = (Vec::new(), 0);
-    for pair in query.split('&') {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    for (name, value) in RawQuery::new(query) {
         match route.query.iter().find(|field| field.name == name) {
             Some(&Field { kind: Kind::Integer(least), .. }) if notes.len() < PARAMETERS_MAX => {
                 notes.extend(invalid_number(name, value, least));

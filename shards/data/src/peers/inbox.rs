@@ -52,7 +52,7 @@ impl Peers {
         let reply_to = match reply_to {
             Some(chosen) => chosen,
             None => {
-                generated = GeneratedName { epoch: self.node.boot_epoch, shard: self.id(), inbox }.to_string();
+                generated = GeneratedName { epoch: self.node.boot_epoch, shard: self.id(), inbox }.text();
                 &generated
             }
         };

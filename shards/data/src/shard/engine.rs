@@ -33,6 +33,9 @@ impl Shard {
     /// The data shard of this node that owns a queue. Every shard computes the same, also after a restart. If this node
     /// generated the name of an inbox, the name contains its shard.
     pub(crate) fn owner(&self, tenant: TenantId, queue: &str) -> ShardId {
+        if self.lanes.shards() == 1 {
+            return 0;
+        }
         if inbox::is_inbox(queue)
             && let Some(generated) = GeneratedName::parse(queue)
             && generated.epoch == self.node.boot_epoch

@@ -22,6 +22,8 @@ use crate::shard::{
 /// sequence and attempts.
 const MESSAGE_OVERHEAD_BYTES: usize = 96;
 
+const REPLY_TO: &[u8] = b",\"replyTo\":";
+
 /// The sink of every engine call of a shard.
 pub(crate) struct ResponseSink {
     /// `e:<epoch>:`, with which every message id of this incarnation begins.
@@ -29,6 +31,8 @@ pub(crate) struct ResponseSink {
     waiters: RefCell<Waiters>,
     /// The messages of a pop that does not wait.
     immediate: RefCell<ImmediateDelivery>,
+    /// The escaped name of a partition. Kept to reuse its memory.
+    quoted: RefCell<Vec<u8>>,
     /// The error for waiters that are released now. `None` answers pops with an empty list.
     release_error: RefCell<Option<ApiError>>,
     delivery_times: RefCell<TimeHistogram>,
@@ -49,6 +53,7 @@ impl ResponseSink {
             id_prefix: format!("e:{:016x}:", node.boot_epoch),
             waiters: RefCell::default(),
             immediate: RefCell::default(),
+            quoted: RefCell::default(),
             release_error: RefCell::default(),
             delivery_times: RefCell::default(),
             port,
@@ -88,7 +93,7 @@ impl ResponseSink {
     /// long the messages have waited.
     fn render(&self, delivery: &Delivery<'_>, out: &mut Vec<u8>) {
         // Successive messages of the same partition share its escaped name.
-        let mut quoted: Vec<u8> = Vec::new();
+        let mut quoted = self.quoted.borrow_mut();
         let mut quoted_from: Option<&str> = None;
         let mut delivery_times = self.delivery_times.borrow_mut();
         for (index, message) in delivery.messages().enumerate() {
@@ -100,7 +105,8 @@ impl ResponseSink {
             if message.attempts == 1 {
                 delivery_times.record(message.waited_us, 1);
             }
-            out.reserve(MESSAGE_OVERHEAD_BYTES + 2 * quoted.len() + message.payload.len());
+            let reply_to_bytes = message.reply_to.map_or(0, |inbox| REPLY_TO.len() + inbox.len());
+            out.reserve(MESSAGE_OVERHEAD_BYTES + 2 * quoted.len() + message.payload.len() + reply_to_bytes);
             if index > 0 {
                 out.push(b',');
             }
@@ -120,7 +126,7 @@ impl ResponseSink {
             out.extend_from_slice(b",\"payload\":");
             out.extend_from_slice(message.payload);
             if let Some(inbox) = message.reply_to {
-                out.extend_from_slice(b",\"replyTo\":");
+                out.extend_from_slice(REPLY_TO);
                 append_string(out, inbox);
             }
             out.push(b'}');

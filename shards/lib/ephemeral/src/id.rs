@@ -34,14 +34,14 @@ impl<'a> MessageId<'a> {
         let (sequence, attempts) = match delivery.split_once('.') {
             None => (delivery, 1),
             Some((sequence, attempts)) => {
-                let attempts = u32::try_from(parse_decimal(attempts)?).ok()?;
+                let attempts = u32::try_from(parse_decimal(attempts.as_bytes())?).ok()?;
                 if attempts < 2 {
                     return None;
                 }
                 (sequence, attempts)
             }
         };
-        Some(Self { epoch, partition, sequence: parse_decimal(sequence)?, attempts })
+        Some(Self { epoch, partition, sequence: parse_decimal(sequence.as_bytes())?, attempts })
     }
 
     /// Appends the id's text. Allocates only if the buffer has to grow.
@@ -80,20 +80,20 @@ pub(crate) fn parse_hex(text: &str) -> Option<u64> {
     })
 }
 
-pub(crate) fn parse_decimal(text: &str) -> Option<u64> {
-    let canonical = !text.is_empty() && (text == "0" || !text.starts_with('0'));
-    if !canonical || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+pub(crate) fn parse_decimal(text: &[u8]) -> Option<u64> {
+    if matches!(text, [] | [b'0', _, ..]) {
         return None;
     }
-    text.parse().ok()
+    text.iter().try_fold(0_u64, |value, byte| {
+        let digit = byte.is_ascii_digit().then(|| byte - b'0')?;
+        value.checked_mul(10)?.checked_add(digit.into())
+    })
 }
 
 /// Appends sixteen hex digits.
 pub(crate) fn append_hex(value: u64, out: &mut Vec<u8>) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
-    for shift in (0..16).rev() {
-        out.push(HEX[(value >> (shift * 4)) as usize & 15]);
-    }
+    out.extend((0..16).rev().map(|shift| HEX[(value >> (shift * 4)) as usize & 15]));
 }
 
 pub(crate) fn append_decimal(mut value: u64, out: &mut Vec<u8>) {

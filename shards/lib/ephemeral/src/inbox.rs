@@ -12,6 +12,9 @@ use crate::id::{append_decimal, append_hex, parse_decimal, parse_hex};
 /// The prefix of every inbox's name. No queue has it.
 pub const PREFIX: &str = "_inbox.";
 
+/// The longest generated name: the prefix, the epoch, and three numbers with a dot before each.
+const GENERATED_BYTES_MAX: usize = PREFIX.len() + 16 + (1 + 5) + (1 + 10) + (1 + 20);
+
 /// Whether a name is that of an inbox.
 pub fn is_inbox(name: &str) -> bool {
     name.starts_with(PREFIX)
@@ -41,13 +44,20 @@ impl GeneratedName {
     /// Parses a generated name. `None` for any other text.
     pub fn parse(name: &str) -> Option<Self> {
         let (epoch, rest) = name.strip_prefix(PREFIX)?.split_at_checked(16)?;
-        let mut numbers = rest.strip_prefix('.')?.split('.').map(parse_decimal);
+        let mut numbers = rest.as_bytes().strip_prefix(b".")?.split(|&byte| byte == b'.').map(parse_decimal);
         let (shard, index, serial) = (numbers.next()??, numbers.next()??, numbers.next()??);
         if numbers.next().is_some() {
             return None;
         }
         let inbox = InboxId { index: u32::try_from(index).ok()?, serial };
         Some(Self { epoch: parse_hex(epoch)?, shard: u16::try_from(shard).ok()?, inbox })
+    }
+
+    /// The name, as `to_string` gives it at several times the cost.
+    pub fn text(&self) -> String {
+        let mut name = Vec::with_capacity(GENERATED_BYTES_MAX);
+        self.append_to(&mut name);
+        String::from_utf8(name).expect("it is ASCII")
     }
 
     /// Appends the name. Allocates only if the buffer has to grow.
@@ -78,9 +88,8 @@ mod tests {
             [(0, 0, 0, 0), (u64::MAX, u16::MAX, u32::MAX, u64::MAX), (0x1a22_af92_e9b6_9b56, 3, 70, 1_000_000)]
         {
             let generated = GeneratedName { epoch, shard, inbox: InboxId { index, serial } };
-            let mut name = Vec::new();
-            generated.append_to(&mut name);
-            let name = String::from_utf8(name).expect("a name is ASCII");
+            let name = generated.text();
+            assert!(name.len() <= GENERATED_BYTES_MAX);
             assert_eq!(name, generated.to_string());
             assert!(is_inbox(&name));
             assert_eq!(GeneratedName::parse(&name), Some(generated));

@@ -1,5 +1,8 @@
 //! Finds the next byte that a JSON string must escape. The JSON scanner and the JSON writer share this loop.
 
+/// Long strings are searched this many bytes at a time.
+const BLOCK_BYTES: usize = 32;
+
 /// A word with `byte` in each of its bytes.
 const fn splat(byte: u8) -> u64 {
     u64::from_le_bytes([byte; 8])
@@ -17,13 +20,32 @@ const fn special_bytes(word: u64) -> u64 {
     (controls | quotes | backslashes) & splat(0x80)
 }
 
+fn is_special(byte: u8) -> bool {
+    byte < 0x20 || byte == b'"' || byte == b'\\'
+}
+
 /// The number of leading bytes that need no escape in a JSON string: the index of the first quote, backslash or control
 /// character, or the whole length.
 ///
-/// Reads eight bytes at a time. Most strings are short, and `bytes` usually goes on after them, so a whole word is
-/// there to read.
+/// Most strings are short, and end within the first words. The rest of a long one is skipped in blocks.
 #[inline]
 pub(crate) fn plain_prefix_bytes(bytes: &[u8]) -> usize {
+    let Some((start, rest)) = bytes.split_first_chunk::<BLOCK_BYTES>() else { return find_by_words(bytes) };
+    match find_by_words(start) {
+        BLOCK_BYTES => BLOCK_BYTES + find_by_blocks(rest),
+        at => at,
+    }
+}
+
+fn find_by_blocks(bytes: &[u8]) -> usize {
+    // `any` would stop early, which keeps the compiler from testing a block with vector instructions.
+    let is_plain = |block: &&[u8; BLOCK_BYTES]| !block.iter().fold(false, |found, &byte| found | is_special(byte));
+    let skipped = bytes.as_chunks().0.iter().take_while(is_plain).count() * BLOCK_BYTES;
+    skipped + find_by_words(&bytes[skipped..])
+}
+
+#[inline]
+fn find_by_words(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
         let special = special_bytes(u64::from_le_bytes(*word));
@@ -31,8 +53,7 @@ pub(crate) fn plain_prefix_bytes(bytes: &[u8]) -> usize {
             return index * 8 + special.trailing_zeros() as usize / 8;
         }
     }
-    let is_special = |byte: &u8| *byte < 0x20 || *byte == b'"' || *byte == b'\\';
-    words.len() * 8 + rest.iter().position(is_special).unwrap_or(rest.len())
+    words.len() * 8 + rest.iter().position(|&byte| is_special(byte)).unwrap_or(rest.len())
 }
 
 #[cfg(test)]

@@ -72,17 +72,47 @@ fn is_escape(text: &[u8]) -> bool {
 /// empty value. Empty parameters are skipped.
 #[derive(Clone, Debug)]
 pub struct Query<'a> {
+    raw: RawQuery<'a>,
+    /// Whether anything in it has to be decoded.
+    is_encoded: bool,
+}
+
+/// The names and values of a [`Query`] as they were sent.
+#[derive(Clone, Debug)]
+pub struct RawQuery<'a> {
     rest: &'a str,
+}
+
+impl<'a> RawQuery<'a> {
+    /// The parameters of `query`, which begins after the question mark.
+    pub fn new(query: &'a str) -> Self {
+        Self { rest: query }
+    }
+}
+
+impl<'a> Iterator for RawQuery<'a> {
+    type Item = (&'a str, &'a str);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let around = |text: &'a str, at: Option<usize>| at.map_or((text, ""), |at| (&text[..at], &text[at + 1..]));
+        while !self.rest.is_empty() {
+            let pair;
+            (pair, self.rest) = around(self.rest, memchr::memchr(b'&', self.rest.as_bytes()));
+            if !pair.is_empty() {
+                return Some(around(pair, pair.bytes().position(|byte| byte == b'=')));
+            }
+        }
+        None
+    }
 }
 
 impl<'a> Query<'a> {
     /// The parameters of a query as [`crate::http::Request::query`] has it.
     pub fn new(query: Option<&'a str>) -> Self {
-        Self { rest: query.unwrap_or_default() }
+        let query = query.unwrap_or_default();
+        Self { raw: RawQuery::new(query), is_encoded: memchr::memchr2(b'%', b'+', query.as_bytes()).is_some() }
     }
-}
 
-impl<'a> Query<'a> {
     /// The consumer group that a query names, as `group` or as `consumerGroup`; `None` if it names none.
     ///
     /// # Errors
@@ -126,13 +156,10 @@ impl<'a> Iterator for Query<'a> {
     type Item = Result<(Cow<'a, str>, Cow<'a, str>), BodyError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.rest = self.rest.trim_start_matches('&');
-        if self.rest.is_empty() {
-            return None;
+        let (name, value) = self.raw.next()?;
+        if !self.is_encoded {
+            return Some(Ok((name.into(), value.into())));
         }
-        let (piece, rest) = self.rest.split_once('&').unwrap_or((self.rest, ""));
-        self.rest = rest;
-        let (name, value) = piece.split_once('=').unwrap_or((piece, ""));
         let decode =
             |text| decode(text, Plus::Space).map_err(|fault| BodyError::Encoding { parameter: name.to_owned(), fault });
         Some(decode(name).and_then(|name| Ok((name, decode(value)?))))
@@ -253,7 +280,7 @@ fn invalid(parameter: &'static str, expected: &'static str) -> BodyError {
 
 #[cfg(test)]
 mod tests {
-    use super::{Plus, PopQuery, Query, TargetError, decode, decode_segment};
+    use super::{Plus, PopQuery, Query, RawQuery, TargetError, decode, decode_segment};
 
     fn message(query: &str) -> String {
         PopQuery::parse(Some(query)).expect_err(query).to_string()
@@ -290,6 +317,8 @@ mod tests {
             .map(|(name, value)| format!("{name}:{value}"))
             .collect();
         assert_eq!(pairs, ["a:1", "b:", "c:x y&=z", "a:"]);
+        let raw: Vec<_> = RawQuery::new("&a=%31&&é&=c=d&").collect();
+        assert_eq!(raw, [("a", "%31"), ("é", ""), ("", "c=d")]);
         assert_eq!(Query::new(None).count(), 0);
         assert_eq!(Query::new(Some("")).count(), 0);
     }

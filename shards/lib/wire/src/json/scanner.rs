@@ -371,8 +371,14 @@ impl<'a> RawString<'a> {
     }
 
     /// True if the decoded string equals `text`.
+    #[inline]
     pub(crate) fn is(self, text: &str) -> bool {
-        if self.escaped { self.decode().is_ok_and(|decoded| decoded == text) } else { self.raw == text }
+        if self.escaped { self.decodes_to(text) } else { self.raw == text }
+    }
+
+    #[cold]
+    fn decodes_to(self, text: &str) -> bool {
+        self.decode().is_ok_and(|decoded| decoded == text)
     }
 }
 
