@@ -5,7 +5,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use queen_contracts::store::{DiskUsage, StoreFault};
+use queen_contracts::store::{BodyFiles, DiskUsage, StoreFault};
 
 use crate::database::{Health, Outcome};
 
@@ -22,6 +22,8 @@ struct State {
     disk_usage: Option<DiskUsage>,
     /// Whether that has changed since the last [`take_disk_usage`](Outcomes::take_disk_usage).
     is_disk_usage_new: bool,
+    /// Goes out with the next disk usage.
+    body_files: BodyFiles,
     /// Wakes the role's task while it waits.
     waker: Option<Waker>,
 }
@@ -34,6 +36,7 @@ impl Outcomes {
             faults: Vec::new(),
             disk_usage: None,
             is_disk_usage_new: false,
+            body_files: BodyFiles::default(),
             waker: None,
         }))
     }
@@ -73,9 +76,15 @@ impl Outcomes {
     /// Sets the space on the disk, and wakes the task if it has changed.
     pub(crate) fn set_disk_usage(&self, usage: Option<DiskUsage>) {
         self.change(|state| {
+            let usage = usage.map(|usage| DiskUsage { body_files: state.body_files, ..usage });
             state.is_disk_usage_new |= std::mem::replace(&mut state.disk_usage, usage) != usage;
             state.is_disk_usage_new
         });
+    }
+
+    /// Sets what every further [`set_disk_usage`](Self::set_disk_usage) says about the files of bodies.
+    pub(crate) fn set_body_files(&self, files: BodyFiles) {
+        self.lock().body_files = files;
     }
 
     /// The space on the disk, if it has changed since the last call.

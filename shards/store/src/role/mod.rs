@@ -69,6 +69,8 @@ const DECLARATION_JOBS: u64 = 1 << 63;
 pub struct StoreConfig {
     /// Which database to use, and how to connect to it.
     pub database: DatabaseConfig,
+    /// How the embedded store keeps large bodies.
+    pub files: crate::FileOptions,
     /// How many bytes of the newest messages stay in memory.
     pub cache_bytes: usize,
     /// The maximum number of durable requests in progress, including those that wait for messages.
@@ -128,7 +130,7 @@ impl Store {
         on_event: OnEvent,
     ) -> Result<(Self, Option<Vec<Declaration>>), StoreError> {
         let OpenDatabase { init, declarations, control } =
-            DatabaseInit::open_with(&config.database, dir, config.new_store_features)?;
+            DatabaseInit::open_with_files(&config.database, dir, config.new_store_features, config.files)?;
         Ok((Self { init, control, config, on_event }, declarations))
     }
 }
@@ -207,6 +209,7 @@ impl Role {
             transactions_open_max: config.transactions_open_max,
             seed: config.seed,
         });
+        log.set_large_commit_bytes(database.large_commit_bytes());
         log.set_retention_interval(micros(config.retention_interval), 0);
         let reconcile_interval = config.reconcile_interval.max(RECONCILE_MIN);
         let control = ControlState::new(control, database.is_shared().then_some(reconcile_interval));
@@ -269,6 +272,8 @@ impl Role {
             self.operations.remove(&ticket);
             self.unconfirmed.send(ticket, answer, &self.database, &self.port);
         }
+        // The answers need not wait for the rest of this turn and the start of the next.
+        self.port.flush();
         let standby = self.unconfirmed.turn(self.timeout, &self.database, &self.port);
         for (partition_id, damaged) in self.log.take_corrupt_segments() {
             tracing::error!(
@@ -551,6 +556,7 @@ impl Role {
     }
 
     fn check_failover(&mut self) {
+        self.log.store_has_restarted(self.database.last_restart());
         let failovers = self.database.failovers();
         if std::mem::replace(&mut self.failovers, failovers) != failovers {
             self.log.store_was_replaced();

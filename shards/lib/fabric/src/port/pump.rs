@@ -107,8 +107,9 @@ impl<P: Protocol> Port<P> {
         self.shared.inbox.borrow_mut().collect(|peer| outboxes.on_ring(peer))
     }
 
-    /// Sends what was posted, as far as the lanes have room, and rings each peer once.
-    fn flush(&self) {
+    /// Sends what was posted, as far as the lanes have room, and rings each peer once. The pump does that by itself,
+    /// but only when it is polled next.
+    pub fn flush(&self) {
         let mut to_ring = self.shared.to_ring.take();
         self.shared.outboxes.borrow_mut().flush(&mut to_ring);
         for peer in to_ring.drain(..) {
