@@ -168,6 +168,15 @@ impl TcpStream {
         self.0.poll_read(cx, buffer)
     }
 
+    /// [`poll_read`](Self::poll_read) into the spare capacity of `buffer`, which must have some.
+    ///
+    /// # Errors
+    ///
+    /// When `recv` fails.
+    pub fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
+        self.0.poll_append(cx, buffer)
+    }
+
     /// Whether a read may find something, including the end of the stream. Checks what the kernel knows at this moment.
     #[must_use]
     pub fn may_read_now(&self) -> bool {

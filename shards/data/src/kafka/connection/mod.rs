@@ -214,24 +214,24 @@ impl<'c, H: Host> Connection<'c, H> {
                 return Ok(false);
             }
         };
-        let mut scratch = client.kafka.host.scratch().borrow_mut();
-        let room_bytes = room_bytes.min(scratch.len());
-        let read = match self.stream.poll_read(cx, &mut scratch[..room_bytes]) {
-            Poll::Pending => return Ok(false),
-            // A producer with acks=0 may be long gone when its requests have their turn.
-            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset && self.has_requests() => 0,
-            Poll::Ready(read) => read?,
-        };
-        if !self.input.has_partial_frame() {
-            self.partial_since_ms = now_ms;
-        }
+        // Of a client that has to wait, no more is taken than it may always hold.
+        let room_bytes = if self.is_throttled(now_ms) { room_bytes.min(RESERVED_BYTES) } else { room_bytes };
         let (bytes_max, limit) = match client.principal.get() {
             Some(_) => (client.kafka.config.max_request_bytes as usize, "QUEEN_KAFKA_MAX_REQUEST_BYTES"),
             None => (ANONYMOUS_FRAME_BYTES_MAX, "before authentication"),
         };
-        let pushed = self.input.push(&scratch[..read], bytes_max);
-        client.is_leaving.set(read == 0 || pushed.is_err());
-        if let Err(DecodeError::FrameLength(length)) = pushed {
+        let (mut scratch, is_at_start) = (client.kafka.host.scratch().borrow_mut(), !self.input.has_partial_frame());
+        let read = match self.input.poll_read(cx, &mut self.stream, &mut scratch, room_bytes, bytes_max) {
+            Poll::Pending => return Ok(false),
+            // A producer with acks=0 may be long gone when its requests have their turn.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset && self.has_requests() => Ok(0),
+            Poll::Ready(read) => read?,
+        };
+        if is_at_start {
+            self.partial_since_ms = now_ms;
+        }
+        client.is_leaving.set(!matches!(read, Ok(1..)));
+        if let Err(DecodeError::FrameLength(length)) = read {
             self.report(bad_length(length, bytes_max, limit));
         }
         Ok(true)

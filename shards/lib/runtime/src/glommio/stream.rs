@@ -70,6 +70,16 @@ impl Stream {
         self.socket().poll_read(cx, buffer)
     }
 
+    pub(crate) fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
+        // glommio reads only into initialised memory.
+        const ZEROED_BYTES_MAX: usize = 128 * 1024;
+        let start = buffer.len();
+        buffer.resize(buffer.capacity().min(start + ZEROED_BYTES_MAX), 0);
+        let read = self.poll_read(cx, &mut buffer[start..]);
+        buffer.truncate(start + if let Poll::Ready(Ok(bytes)) = read { bytes } else { 0 });
+        read
+    }
+
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.socket().poll_write(cx, bytes)
     }
