@@ -27,7 +27,7 @@ use super::{
     },
     columns, features, identity,
 };
-use crate::{StoreError, bodies::reference::Reference};
+use crate::{StoreError, bodies::Reference};
 
 /// A backup has a shared lock on this file in the data directory. The broker needs an exclusive one to free a file.
 pub(super) const LOCK_FILE: &str = "queen.backup.lock";
