@@ -377,6 +377,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "A size limit in bytes for each partition. Above it the oldest messages are deleted, even unread ones. The default is 0, for no limit.",
             ),
             field(
+                "writeCaching",
+                Kind::Boolean,
+                "Whether pushes, pops and acks are answered before the disk has them. A power failure or a crash of PostgreSQL then loses the newest. It is the topic config `write.caching`, and false by default.",
+            ),
+            field(
                 "deadLetterQueue",
                 Kind::Boolean,
                 "Whether dead letters are kept. They are unless this and `dlqAfterMaxRetries` are both false.",

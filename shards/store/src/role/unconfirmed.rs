@@ -18,7 +18,10 @@ use queen_log::{
     transaction::{Rollback, TransactionOutcome},
 };
 
-use crate::{database::Database, postgres::blame_name};
+use crate::{
+    database::Database,
+    postgres::{FAILED_OVER, blame_name},
+};
 
 /// The number of the job that waits for the standby.
 pub(super) const JOB: u64 = u64::MAX - 3;
@@ -86,8 +89,6 @@ impl UnconfirmedAnswers {
         self.covered = self.covered.map(|_| 0);
     }
 }
-
-const FAILED_OVER: &str = "another server has become the primary";
 
 fn fail(ticket: Ticket, reason: &str, port: &Port<StoreProtocol>) {
     let reason = format!("{reason}; the request may have been served");

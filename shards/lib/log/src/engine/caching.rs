@@ -9,13 +9,10 @@ use std::collections::BTreeSet;
 use super::{
     Log,
     batch::Plan,
+    cache::Partition,
     table::{PartitionSlot, QueueSlot},
 };
-use crate::{
-    id::QueueId,
-    kafka::epochs::{LeaderEpochs, Restart},
-    store::JobId,
-};
+use crate::{id::QueueId, kafka::epochs::Restart, store::JobId};
 
 /// The last restart of the store.
 #[derive(Debug, Default)]
@@ -39,34 +36,57 @@ impl<T: Copy> Log<T> {
     /// Tells the log of the store's last restart, before it gets any outcome from after that. The store itself must not
     /// write what it was sent before.
     pub fn store_has_restarted(&mut self, restart: Restart) {
-        if self.losses.last.restart == restart {
+        if self.losses.last_restart().restart == restart {
             return;
         }
-        let rows = self.cache.queues().map(|(_, queue)| &queue.row);
-        let unchecked = rows.filter(|row| !row.options.may_have_cached_writes()).map(|row| row.id).collect();
-        self.losses.last = LastRestart { restart, known_by: self.jobs.last(), unchecked };
+        let queues = self.cache.queues().map(|(queue, _)| queue);
+        let (caching, others): (Vec<_>, _) = queues.partition(|&queue| self.may_have_cached_writes(queue));
+        let unchecked = others.into_iter().map(|queue| self.cache[queue].row.id).collect();
+        *self.losses.last_restart_mut() = LastRestart { restart, known_by: self.jobs.last(), unchecked };
         // These writes may follow lost messages, or take their offsets in the old epoch.
         let unsent = self.commits.take_unsent();
         self.give_back(unsent, None);
         for bundle in self.bundles.take_unsent() {
             self.bundle_rejected(bundle, None);
         }
+        self.forget_cached_writes(&caching);
         self.store_was_replaced();
     }
 
-    /// The time of the last restart, if the partition with this number and these epochs needs an epoch for it.
-    pub(super) fn restart_without_epoch(&self, queue: QueueSlot, number: u64, epochs: &LeaderEpochs) -> Option<i64> {
-        let Restart { at_us, last_partition } = self.losses.last.restart;
-        let is_lacking = number <= last_partition && epochs.restart_us() < at_us;
-        (is_lacking && self.cache[queue].row.options.may_have_cached_writes()).then_some(at_us)
+    fn may_have_cached_writes(&self, queue: QueueSlot) -> bool {
+        self.cache[queue].row.options.may_have_cached_writes()
+    }
+
+    /// Drops the messages and transaction ids of these queues from the cache. A lost message must not be read as one of the
+    /// new epoch, nor make another one a duplicate.
+    fn forget_cached_writes(&mut self, queues: &[QueueSlot]) {
+        let mut forgotten = BTreeSet::new();
+        for key in queues.iter().flat_map(|&queue| self.cache.partitions_of(queue)).collect::<Vec<_>>() {
+            let Partition { id, log_start, next, stamp_us, mark, unconfirmed, .. } = self.cache[key];
+            self.cache.forget_messages(key, next, stamp_us);
+            // Its row will tell whether the log still ends there.
+            let row = &mut self.cache[key];
+            (row.log_start, row.mark, row.unconfirmed, row.stale) = (log_start, mark, unconfirmed, true);
+            (row.known_by, row.forgotten_by) = (self.jobs.last(), self.jobs.last());
+            forgotten.insert(id);
+        }
+        for op in self.ops.iter_mut() {
+            op.probes.retain(|probe| !forgotten.contains(&probe.partition));
+        }
+    }
+
+    /// The time of the last restart, if a partition needs an epoch for it.
+    pub(super) fn restart_without_epoch(&self, key: PartitionSlot) -> Option<i64> {
+        let (row, Restart { at_us, last_partition }) = (&self.cache[key], self.losses.last_restart().restart);
+        let is_lacking = row.number <= last_partition && row.epochs.restart_us() < at_us;
+        (is_lacking && self.may_have_cached_writes(row.queue)).then_some(at_us)
     }
 
     /// Has a partition that was just cached get its epoch for the last restart, if it needs one.
     pub(super) fn check_for_restart(&mut self, key: PartitionSlot) {
-        let row = &self.cache[key];
-        if self.restart_without_epoch(row.queue, row.number, &row.epochs).is_some() {
+        if self.restart_without_epoch(key).is_some() {
             self.suspect_restart(key);
-        } else if self.losses.last.unchecked.contains(&self.cache.queue_of(key).row.id) {
+        } else if self.losses.last_restart().unchecked.contains(&self.cache.queue_of(key).row.id) {
             // It is read again with its queue.
             self.cache[key].stale = true;
         }
@@ -79,9 +99,13 @@ impl<T: Copy> Log<T> {
     }
 
     /// Notes that a queue's row has been read.
-    pub(super) fn queue_checked(&mut self, id: QueueId) {
-        if self.jobs.current() > self.losses.last.known_by {
-            self.losses.last.unchecked.remove(&id);
+    pub(super) fn queue_checked(&mut self, queue: QueueSlot) {
+        let last = self.losses.last_restart_mut();
+        if self.jobs.current() > last.known_by
+            && last.unchecked.remove(&self.cache[queue].row.id)
+            && self.may_have_cached_writes(queue)
+        {
+            self.forget_cached_writes(&[queue]);
         }
     }
 }

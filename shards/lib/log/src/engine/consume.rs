@@ -118,7 +118,8 @@ impl<T: Copy> Log<T> {
             return Ok(found);
         }
         // While other brokers keep writing, some row is always stale.
-        if !(budget.wait_for_more && self.reread_partition(key, partition)) {
+        let must_reread = budget.wait_for_more || self.restart_without_epoch(partition).is_some();
+        if !(must_reread && self.reread_partition(key, partition)) {
             self.take_batches(key, partition, entry, budget, &mut found)?;
         }
         Ok(found)

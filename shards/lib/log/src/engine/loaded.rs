@@ -182,7 +182,7 @@ impl<T: Copy> Log<T> {
     /// removed.
     pub(super) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
         let (key, displaced) = self.cache.put_queue(row);
-        self.queue_checked(row.id);
+        self.queue_checked(key);
         if let Some(old) = displaced {
             self.forget_queue(old);
         }

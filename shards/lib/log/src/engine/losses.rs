@@ -36,7 +36,7 @@ const RETRY_US: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     queues: BTreeMap<QueueId, QueueLosses>,
-    pub(super) last: LastRestart,
+    last_restart: LastRestart,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +49,14 @@ struct QueueLosses {
 }
 
 impl Losses {
+    pub(super) fn last_restart(&self) -> &LastRestart {
+        &self.last_restart
+    }
+
+    pub(super) fn last_restart_mut(&mut self) -> &mut LastRestart {
+        &mut self.last_restart
+    }
+
     pub(super) fn due_us(&self) -> Option<u64> {
         self.queues.values().filter(|losses| !losses.is_in_flight).map(|losses| losses.due_us).min()
     }
@@ -70,7 +78,7 @@ impl<T: Copy> Log<T> {
 
     fn add_loss(&mut self, key: PartitionSlot, ends: Vec<LogEnd>) -> &mut QueueLosses {
         let row = &self.cache[key];
-        let restart_us = self.restart_without_epoch(row.queue, row.number, &row.epochs).unwrap_or(0);
+        let restart_us = self.restart_without_epoch(key).unwrap_or(0);
         let loss = SuspectedLoss { partition: Arc::clone(&row.name), ends, epochs: row.epochs.clone(), restart_us };
         let losses = self.losses.queues.entry(self.cache.queue_of(key).row.id).or_default();
         losses.unsent.insert(loss);
@@ -146,9 +154,14 @@ impl<T: Copy> Log<T> {
     /// The same for an operation that only needs one partition.
     pub(super) fn await_epoch_of(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
         let row = &self.cache[partition];
-        let Some(losses) = self.losses.queues.get(&self.cache[row.queue].row.id) else { return false };
-        (losses.stops_queue || self.restart_without_epoch(row.queue, row.number, &row.epochs).is_some())
-            && self.await_epochs(key, row.queue)
+        let lacks_epoch = self.restart_without_epoch(partition).is_some();
+        if lacks_epoch && row.stale && row.inflight.any() {
+            // Its row cannot be read before the append from before the restart is over.
+            self.ops.wait(key, Wait::Append(partition));
+            return true;
+        }
+        let losses = self.losses.queues.get(&self.cache[row.queue].row.id);
+        losses.is_some_and(|losses| losses.stops_queue || lacks_epoch) && self.await_epochs(key, row.queue)
     }
 
     /// Sends the losses that are due to the store.
