@@ -147,9 +147,11 @@ fn the_secret_never_appears_in_the_log_or_in_responses() {
 fn a_mesh_port_in_use_is_a_configuration_error_that_names_the_setting() {
     let holder = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let port = holder.local_addr().expect("its address").port().to_string();
+    let peer = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a port");
+    let peer_address = peer.local_addr().expect("its address").to_string();
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_queen"))
         .env_clear()
-        .envs([("PORT", "0"), ("QUEEN_BIND_ADDR", "127.0.0.1"), ("QUEEN_MESH_PEERS", "10.255.0.1")])
+        .envs([("PORT", "0"), ("QUEEN_BIND_ADDR", "127.0.0.1"), ("QUEEN_MESH_PEERS", &peer_address)])
         .envs([("QUEEN_MESH_PORT", &*port), ("QUEEN_MESH_BIND_ADDR", "127.0.0.1")])
         .env("QUEEN_DATA_DIR", tempfile::tempdir().expect("a directory").path())
         .output()
