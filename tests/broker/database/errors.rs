@@ -88,7 +88,7 @@ fn the_broker_is_degraded_while_the_server_rejects_messages() {
             END IF;
             RETURN NEW;
         END $$;
-        CREATE TRIGGER no_room BEFORE INSERT ON queen.segment FOR EACH ROW EXECUTE FUNCTION queen.no_room()";
+        CREATE TRIGGER no_room BEFORE INSERT ON queen.body FOR EACH ROW EXECUTE FUNCTION queen.no_room()";
     let database = Database::new();
     let broker = start(&database);
     let mut client = broker.connect();
@@ -97,7 +97,7 @@ fn the_broker_is_degraded_while_the_server_rejects_messages() {
     let numbers: Vec<_> = (0..20_000).map(|_| random.below(1 << 24)).collect();
     let large = json!({ "items": [{ "queue": "q", "payload": numbers }] }).to_string();
     for (damage, repair) in [
-        (ALLOWS_SMALL_ROWS, "DROP TRIGGER no_room ON queen.segment"),
+        (ALLOWS_SMALL_ROWS, "DROP TRIGGER no_room ON queen.body"),
         ("ALTER TABLE queen.segment RENAME data TO gone", "ALTER TABLE queen.segment RENAME gone TO data"),
     ] {
         database.sql(damage);

@@ -5,16 +5,24 @@ use queen_log::id::Uuid;
 use tokio_postgres::types::Type;
 
 use super::{
+    bodies::write::open_table,
     bundles, commit,
     session::{QueryError, Session, Sql},
     values::Id,
 };
 use crate::random;
 
-/// Inserts a segment of a partition that does not exist.
+/// Inserts a segment of a partition that does not exist, with its body where one would go now.
 const SEGMENT: Sql = Sql {
-    text: "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data)
-           VALUES ($1, 0, 0, 0, 0, 0, '', $2)",
+    text: concat!(
+        "WITH ",
+        open_table!(),
+        ", body AS (
+            INSERT INTO queen.body (partition_id, base, holder, data)
+            SELECT $1, 0, holder, $2 FROM open WHERE holder IS NOT NULL)
+        INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data)
+        SELECT $1, 0, 0, 0, 0, 0, '', CASE WHEN holder IS NULL THEN $2 ELSE '' END FROM open"
+    ),
     types: &[Type::UUID, Type::BYTEA],
 };
 

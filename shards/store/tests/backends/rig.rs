@@ -207,10 +207,12 @@ impl Rig {
     /// Waits until a query returns this number.
     pub async fn until_count(&self, sql: &str, count: u64) {
         for _ in 0..3000 {
+            let started = std::time::Instant::now();
             if self.count(sql) == count {
                 return;
             }
-            rt::sleep(Duration::from_millis(10)).await;
+            // The query blocks the store's executor, which has to get its share on a busy machine.
+            rt::sleep(started.elapsed().max(Duration::from_millis(10))).await;
         }
         panic!("{sql} does not return {count}");
     }

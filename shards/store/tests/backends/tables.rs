@@ -1,13 +1,14 @@
 //! PostgreSQL's tables of bodies: where bodies go, when a table is emptied, and what other clients may do meanwhile.
 
-use std::{io::Write as _, path::Path, process::Child};
+use std::{io::Write as _, path::Path, process::Child, time::Duration};
 
-use queen_contracts::{ControlAsk, Feature, Features};
+use queen_contracts::{ControlAsk, Feature, Features, store::StoreFault};
 use queen_log::{
     bundle::Bundle,
     row::PartitionRow,
     store::{Admin, AdminOutcome, Append, Batch, Loaded, Work},
 };
+use queen_runtime as rt;
 use queen_store::{DatabaseConfig, DatabaseInit, Job, Reference};
 
 use crate::{
@@ -100,13 +101,17 @@ async fn assert_whole(rig: &Rig, partition: &PartitionRow, count: u64) {
     assert!(stored(rig, partition).await == expected);
 }
 
-/// What a slow append would write to the first table: a copy of the first segment of `of`, in `to`.
-fn slow_append(of: &PartitionRow, to: &PartitionRow) -> String {
-    let (of, to) = (of.id, to.id);
+/// Begins the transaction of an append that has found the first table open. It has its lock, and has yet to write.
+const SLOW_APPEND_BEGINS: &str = "CREATE TEMPORARY TABLE copy AS
+        SELECT s.data AS reference, b.data FROM queen.segment s JOIN queen.body b USING (partition_id, base);
+    BEGIN; LOCK ONLY queen.body IN ROW EXCLUSIVE MODE";
+
+/// The rest of it: gives a partition a copy of the only segment that there was.
+fn slow_append_writes(PartitionRow { id, .. }: &PartitionRow) -> String {
     format!(
         "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, hashes, data, bytes, holder)
-            SELECT '{to}', base, next, stamp_us, 0, hashes, data, bytes, 1 FROM queen.segment WHERE partition_id = '{of}';
-        INSERT INTO queen.body SELECT '{to}', base, 1, data FROM queen.body_2 WHERE partition_id = '{of}'"
+            SELECT '{id}', 0, 1, 0, 0, '', reference, length(data), 1 FROM copy;
+        INSERT INTO queen.body SELECT '{id}', 0, 1, data FROM copy"
     )
 }
 
@@ -172,6 +177,17 @@ fn a_role_that_may_only_read_and_write_gets_the_space_of_removed_messages_back()
     });
 }
 
+/// As on a full disk.
+#[test]
+fn a_dead_open_table_is_emptied_and_opened_again_if_no_other_can_be_made() {
+    with_broker(async |rig, _| {
+        rig.sql("ALTER TABLE @holder ADD CHECK (number = 1)");
+        rig.append_mebibytes(&rig.partition("q").await, 0..2).await;
+        delete(rig, "q").await;
+        rig.until_count(&format!("{FIRST_IS_EMPTY} AND state = 'open'"), 1).await;
+    });
+}
+
 #[test]
 fn a_table_is_not_emptied_under_an_append_and_appends_to_another_do_not_wait() {
     with_broker(async |rig, database| {
@@ -179,7 +195,9 @@ fn a_table_is_not_emptied_under_an_append_and_appends_to_another_do_not_wait() {
         seal_first(rig).await;
         until_state(rig, 1, "spare").await;
         rig.append(&partition, 0, 1).await;
-        let under_way = Transaction::after(&format!("BEGIN; {}", slow_append(&partition, &slow)), rig, database).await;
+        rig.sql("ALTER FUNCTION @empty_body_table SET lock_timeout = 0");
+        let under_way =
+            Transaction::after(&format!("{SLOW_APPEND_BEGINS}; {}", slow_append_writes(&slow)), rig, database).await;
         ask(rig, turn(true)).await;
         rig.until_count(WAITING_FOR_A_TABLE, 1).await;
         assert!(rig.append(&partition, 1, 2).await.is_some());
@@ -213,6 +231,10 @@ fn a_load_finds_a_body_that_moves_while_it_is_read() {
     with_broker(async |rig, database| {
         let partition = rig.partition("q").await;
         rig.append(&partition, 0, 1).await;
+        // Both connections for loads are open then.
+        for _ in 0..2 {
+            assert_whole(rig, &partition, 1).await;
+        }
         let moves = "BEGIN; UPDATE queen.segment SET holder = NULL, data = (SELECT data FROM queen.body_1);
             TRUNCATE queen.body_1";
         let mover = Transaction::after(moves, rig, database).await;
@@ -249,14 +271,16 @@ fn the_feature_ends_after_the_appends_under_way_and_a_broker_that_has_not_heard_
         seal_first(rig).await;
         until_state(rig, 1, "spare").await;
         unaware.append(&partition, 0, 1).await;
-        // It writes to a table that is spare by now, and leaves the other alone.
-        let sql = slow_append(&partition, &slow).replace("data FROM queen.body_2 WHERE", "data FROM copy WHERE");
-        let sql = format!("CREATE TEMPORARY TABLE copy AS TABLE queen.body_2; BEGIN; {sql}");
-        let under_way = Transaction::after(&sql, rig, database).await;
+        let mut under_way = Transaction::after(SLOW_APPEND_BEGINS, rig, database).await;
         ask(rig, turn(false)).await;
-        rig.until_count(APART, 0).await;
-        rig.until_count(WAITING_FOR_A_TABLE, 1).await;
-        assert_eq!(rig.count("SELECT version FROM @state"), 1003);
+        let has_given_up = async {
+            while !rig.database.take_faults().contains(&StoreFault::Timeout) {
+                rt::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        rt::timeout(Duration::from_secs(120), has_given_up).await.expect("it waits for the append's lock");
+        assert_eq!([APART, "SELECT version FROM @state"].map(|sql| rig.count(sql)), [0, 1003]);
+        under_way.send(&slow_append_writes(&slow));
         under_way.commit();
         turn_off_completely(rig).await;
         assert_eq!(["SELECT version FROM @state", "SELECT count(*) FROM @holder"].map(|sql| rig.count(sql)), [3, 0]);
@@ -368,7 +392,7 @@ fn the_survivors_of_a_deleted_queue_move_to_another_table_in_an_idle_store() {
         delete(other, "b").await;
         for _ in 0..120 {
             if rig.count(FIRST_IS_EMPTY) == 0 {
-                queen_runtime::sleep(std::time::Duration::from_secs(1)).await;
+                rt::sleep(Duration::from_secs(1)).await;
             }
         }
         assert_eq!([FIRST_IS_EMPTY, APART, "SELECT count(*) FROM @body_2"].map(|sql| rig.count(sql)), [1, 1500, 1500]);

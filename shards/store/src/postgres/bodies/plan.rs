@@ -39,10 +39,8 @@ pub(super) enum Step {
         number: i32,
         instead_of: Option<i32>,
     },
-    /// Seals the open table, because the feature is leaving.
-    SealOpen,
-    /// Seals a spare table that a slow statement has written to.
-    SealSpare(i32),
+    /// Seals the open table without a successor, or a spare one that a slow statement has written to.
+    Seal(i32, State),
     Condemn(i32),
     Empty(i32),
     /// Ends the feature.
@@ -57,8 +55,9 @@ pub(super) fn steps(tables: &[Table], is_leaving: bool, to_clear: Option<i32>) -
         steps.extend(free_number(tables).map(|number| Step::Open { number, instead_of }));
     }
     steps.extend(tables.iter().filter_map(|table| match table.state {
-        State::Spare if !table.is_free() => Some(Step::SealSpare(table.number)),
-        State::Open if is_leaving => Some(Step::SealOpen),
+        State::Spare if !table.is_free() => Some(Step::Seal(table.number, State::Spare)),
+        // On a full disk, a further table may not be made before this one is emptied.
+        State::Open if is_leaving || table.is_all_dead() => Some(Step::Seal(table.number, State::Open)),
         State::Sealed if !table.is_live => Some(Step::Condemn(table.number)),
         State::Condemned => Some(Step::Empty(table.number)),
         State::Spare | State::Open | State::Sealed => None,
@@ -74,6 +73,10 @@ impl Table {
         self.state == State::Spare && self.bytes == 0 && !self.is_live
     }
 
+    fn is_all_dead(&self) -> bool {
+        !self.is_live && self.bytes >= DEAD_BYTES_MIN
+    }
+
     /// Whether `Rewrite` has work there.
     pub(super) fn has_survivors(&self) -> bool {
         self.state == State::Sealed && self.is_live
@@ -86,9 +89,7 @@ fn open(tables: &[Table]) -> Option<&Table> {
 
 fn needs_new_table(tables: &[Table]) -> bool {
     let all_bytes: u64 = tables.iter().map(|table| table.bytes).sum();
-    open(tables).is_none_or(|open| {
-        open.bytes >= FULL_BYTES.max(all_bytes / FULL_SHARE) || !open.is_live && open.bytes >= DEAD_BYTES_MIN
-    })
+    open(tables).is_none_or(|open| open.bytes >= FULL_BYTES.max(all_bytes / FULL_SHARE) || open.is_all_dead())
 }
 
 /// The lowest number that is free or not in use yet, so that as few tables as possible are made.
@@ -171,7 +172,7 @@ mod tests {
         assert_eq!(steps(&[], false, None), [Step::Open { number: 1, instead_of: None }]);
         let steps = |first| steps(&tables(&[first, (Open, GIB)]), false, None);
         assert_eq!(steps((Spare, 0)), [Step::Open { number: 1, instead_of: Some(2) }]);
-        assert_eq!(steps((Spare, 1)), [Step::Open { number: 3, instead_of: Some(2) }, Step::SealSpare(1)]);
+        assert_eq!(steps((Spare, 1)), [Step::Open { number: 3, instead_of: Some(2) }, Step::Seal(1, Spare)]);
     }
 
     #[test]
@@ -206,8 +207,8 @@ mod tests {
 
     #[test]
     fn the_feature_ends_when_all_tables_are_empty() {
-        assert_eq!(steps(&tables(&[(Open, 0), (Condemned, 1)]), true, None), [Step::SealOpen, Step::Empty(2)]);
-        assert_eq!(steps(&tables(&[(Spare, 0), (Spare, 1)]), true, None), [Step::SealSpare(2)]);
+        assert_eq!(steps(&tables(&[(Open, 0), (Condemned, 1)]), true, None), [Step::Seal(1, Open), Step::Empty(2)]);
+        assert_eq!(steps(&tables(&[(Spare, 0), (Spare, 1)]), true, None), [Step::Seal(2, Spare)]);
         assert_eq!(steps(&tables(&[(Spare, 0)]), true, None), [Step::Leave]);
     }
 }

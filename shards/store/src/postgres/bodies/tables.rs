@@ -78,9 +78,9 @@ pub(in crate::postgres) const SEAL_IF_LEAVING: Sql = Sql {
         WHERE state = 'open' AND EXISTS (SELECT FROM queen.feature WHERE name = $1 AND leaving)",
     types: &[Type::TEXT],
 };
-const SEAL_SPARE: Sql = Sql {
-    text: "UPDATE queen.holder SET state = 'sealed' WHERE number = $1 AND state = 'spare'",
-    types: &[Type::INT4],
+const SEAL: Sql = Sql {
+    text: "UPDATE queen.holder SET state = 'sealed' WHERE number = $1 AND state = $2",
+    types: &[Type::INT4, Type::TEXT],
 };
 const CONDEMN: Sql = Sql {
     text: concat!(
@@ -149,15 +149,21 @@ pub(super) async fn status(session: &Session) -> Result<Option<Status>, QueryErr
 /// All tables that are in use, by number. It reads one entry of the index for each.
 pub(super) async fn list(session: &Session) -> Result<Vec<Table>, QueryError> {
     let table = |row: &Row| {
-        let state = match get(row, 1)? {
-            "spare" => State::Spare,
-            "open" => State::Open,
-            "condemned" => State::Condemned,
-            _ => State::Sealed,
-        };
+        let stored: &str = get(row, 1)?;
+        let others = [State::Spare, State::Open, State::Condemned];
+        let state = others.into_iter().find(|&state| name(state) == stored).unwrap_or(State::Sealed);
         Ok(Table { number: get(row, 0)?, state, bytes: count(row, 2)?, is_live: get(row, 3)? })
     };
     session.query(&TABLES, &[]).await?.iter().map(table).collect()
+}
+
+fn name(state: State) -> &'static str {
+    match state {
+        State::Spare => "spare",
+        State::Open => "open",
+        State::Sealed => "sealed",
+        State::Condemned => "condemned",
+    }
 }
 
 /// The size of the bodies in a table that rows name.
@@ -179,8 +185,7 @@ pub(super) async fn take(session: &Session, step: Step) -> Result<bool, QueryErr
                 ([&instead_of, &number], [&number, &FEATURE]);
             session.transaction(&[(&LOCK_FEATURE, &feature), (&SEAL_FOR, &seal), (&OPEN, &open)]).await?;
         }
-        Step::SealOpen => drop(session.query(&SEAL_IF_LEAVING, &feature).await?),
-        Step::SealSpare(number) => drop(session.query(&SEAL_SPARE, &[&number]).await?),
+        Step::Seal(number, from) => drop(session.query(&SEAL, &[&number, &name(from)]).await?),
         Step::Condemn(number) => drop(session.query(&CONDEMN, &[&number]).await?),
         Step::Empty(number) => return empty(session, number).await,
         Step::Leave => {

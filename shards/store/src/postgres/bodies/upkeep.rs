@@ -203,21 +203,25 @@ impl Keeper {
             return Ok(Next::Later);
         }
         let tables = if status.has_tables { tables::list(session).await? } else { Vec::new() };
-        let (mut has_changed, mut is_held_up) = (false, false);
+        // A step that fails must not keep the others from freeing space.
+        let mut outcomes = Vec::new();
         for step in plan::steps(&tables, status.is_leaving, self.to_clear) {
-            let is_done = tables::take(session, step).await?;
-            (has_changed, is_held_up) = (has_changed || is_done, is_held_up || !is_done);
-            if is_done && step == Step::Leave {
+            let outcome = tables::take(session, step).await;
+            if step == Step::Leave && matches!(outcome, Ok(true)) {
                 tracing::info!("all bodies are in their rows again, and the store feature bodiesApart is off");
             }
+            outcomes.push(outcome);
         }
-        if has_changed {
+        let are_done = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+        if are_done.contains(&true) {
             return Ok(Next::Now);
         }
-        let has_survivors = |number| tables.iter().any(|table| table.number == number && table.has_survivors());
         // While no table can be emptied, to clear another would only take more space.
+        if !are_done.is_empty() {
+            return Ok(Next::Later);
+        }
+        let has_survivors = |number| tables.iter().any(|table| table.number == number && table.has_survivors());
         self.to_clear = match status.is_leaving {
-            _ if is_held_up => return Ok(Next::Later),
             true => tables.iter().find(|table| table.has_survivors()).map(|table| table.number),
             false => self.to_clear.filter(|&number| has_survivors(number)),
         };

@@ -29,11 +29,13 @@ use queen_store::{Job, JobOutput, SurveyPage};
 
 use super::{OTHERS, meter::Meter};
 use crate::{
+    mode::{turn, turn_off_completely},
     rig::{TENANT, append, cursor, id, partition, queue},
     suite::{
         transactions::{group, named, offset, plain, row, staged},
         visibility::aborts,
     },
+    tables::until_state,
 };
 
 const PAGE: Page = Page { offset: 0, limit: 10 };
@@ -74,6 +76,7 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.whole_tables().await;
     subject.starts().await;
     subject.long_log().await;
+    subject.rewrite().await;
     subject.removals().await;
 }
 
@@ -140,7 +143,7 @@ impl Subject<'_> {
         self.partitions[0].queue
     }
 
-    /// The size of a job that passes all segments, of which each partition has six in the end.
+    /// The size of a job that passes all segments, of which each partition has seven in the end.
     fn all_segments(&self) -> u64 {
         2 * self.width
     }
@@ -152,13 +155,18 @@ impl Subject<'_> {
         for _ in 0..2 {
             commit(Batch { appends: self.each(|row| append(row, 0, 1)), ..Batch::default() }).await;
         }
-        commit(Batch { cursors: self.each(|row| cursor(row, "g", 0)), ..Batch::default() }).await;
+        commit(Batch { cursors: self.each(|row| cursor(row, "g", 0)), may_be_cached: true, ..Batch::default() }).await;
         let lease = Some(LeaseWrite { id: self.queue(), floor_us: 0, for_us: 600_000_000, length_us: None });
         let moved = |row: &PartitionRow| CursorWrite { expect: Some(1), version: 2, lease, ..cursor(row, "g", 1) };
         let dead: Vec<_> = self.each(letter).into_iter().enumerate().collect();
         let letters = dead.iter().map(|(_, letter)| letter.id).collect();
-        commit(Batch { appends: self.each(|row| append(row, 1, 2)), cursors: self.each(moved), dead, behind: None })
-            .await;
+        commit(Batch {
+            appends: self.each(|row| append(row, 1, 2)),
+            cursors: self.each(moved),
+            dead,
+            ..Batch::default()
+        })
+        .await;
         letters
     }
 
@@ -215,7 +223,7 @@ impl Subject<'_> {
             Load::Partitions { queue, after: 0, limit: 5 },
             Load::CursorsOf { queue, group: "g".into(), after: 0, limit: 5 },
             Load::Cursor { partition, group: "g".into() },
-            Load::Segments { partition, from: 0, max_bytes: 1000 },
+            Load::Segments { partition, from: 0, max_bytes: 10_000, limit: 3 },
             Load::Indexes { partition, since_us: i64::MAX, below: 3 },
             Load::OffsetAt { partition, stamp_us: i64::MAX },
             Load::Aborted { partition, from: 0 },
@@ -386,7 +394,7 @@ impl Subject<'_> {
     async fn notes(&self) {
         self.meter.admin(1, Admin::NoteQueueMode(vec![self.queue()])).await;
         let ends = vec![LogEnd { next: u64::MAX, stamp_us: i64::MAX / 2 }];
-        let loss = SuspectedLoss { partition: "0".into(), ends, epochs: LeaderEpochs::default() };
+        let loss = SuspectedLoss { partition: "0".into(), ends, epochs: LeaderEpochs::default(), restart_us: 0 };
         self.meter.admin(1, Admin::BeginEpochs(self.queue(), vec![(id(), loss)])).await;
         self.meter.read(self.width, Read::Topics { tenant: TENANT, id: Some(self.queue()) }).await;
     }
@@ -463,6 +471,16 @@ impl Subject<'_> {
         let (age_us, consumed_age_us) = (Some(1 << 50), Some(1 << 50));
         let step = Retain { queue: wide.id, after: long.number - 1, age_us, consumed_age_us, limit: 100 };
         meter.admin(100, Admin::Retain(step)).await;
+    }
+
+    /// Turning the feature off takes the bodies through every step of the upkeep. Its statements count for the next job.
+    async fn rewrite(&self) {
+        let (meter, rig) = (self.meter, self.meter.rig);
+        turn_off_completely(rig).await;
+        meter.job(6 * self.width, turn(true)).await;
+        until_state(rig, 1, "open").await;
+        let appends = self.each(|row| append(row, 6, 7));
+        meter.work(self.width, Work::Commit(Batch { appends, ..Batch::default() })).await;
     }
 
     async fn removals(&self) {

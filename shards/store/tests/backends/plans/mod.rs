@@ -4,12 +4,10 @@
 mod jobs;
 mod meter;
 
+use queen_contracts::Features;
+
 use self::meter::Meter;
-use crate::{
-    cluster::{TestDatabase, config_for},
-    rig,
-    server::{open, rig_on},
-};
+use crate::{cluster::TestDatabase, rig, server::rig_on, tables::open};
 
 /// How many other rows of each kind there are.
 const OTHERS: u64 = 2000;
@@ -18,7 +16,8 @@ const OTHERS: u64 = 2000;
 fn on_all_tables(statement: &str) -> String {
     format!(
         "SELECT format('{statement}', oid::regclass) FROM pg_class
-        WHERE relnamespace = 'queen'::regnamespace AND relkind = 'r' AND relname <> 'state' \\gexec\n"
+        WHERE relnamespace = 'queen'::regnamespace AND relkind = 'r' AND relname NOT IN ('state', 'feature', 'holder')
+        \\gexec\n"
     )
 }
 
@@ -32,7 +31,7 @@ fn other_rows(count: u64) -> String {
 fn check_jobs_after(history: &str) {
     let database = TestDatabase::new();
     Meter::prepare(&database);
-    let inits = [open(config_for(&database)).init, open(config_for(&database)).init];
+    let inits = [open(&database, Features::ALL), open(&database, Features::ALL)];
     database.sql(&on_all_tables("ALTER TABLE %s SET (autovacuum_enabled = off)"));
     database.sql(history);
     rig::run(async move || {
