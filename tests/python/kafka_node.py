@@ -101,10 +101,10 @@ class Node(Broker):
         return data
 
     def stored_bytes(self):
-        """Stops the broker and returns the size of all segments in its SQLite file."""
+        """Stops the broker and returns the size of all segments in its embedded store."""
         self.stop()
         with contextlib.closing(sqlite3.connect(self._data_dir / "queen.db")) as database:
-            return database.execute("SELECT sum(length(data)) FROM segment").fetchone()[0]
+            return database.execute("SELECT sum(coalesce(bytes, length(data))) FROM segment").fetchone()[0]
 
     def peak_memory_mib(self):
         return peak_memory_mib(self._process.pid)

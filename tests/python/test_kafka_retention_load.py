@@ -69,7 +69,7 @@ def test_streams_purges_its_repartition_topic(store, start_node, tmp_path, recor
     node = start_node(**store)
     written, left = run_streams(node.port, tmp_path / "state")
     stored_bytes = int(run_sql(node, store, f"""
-        SELECT sum(length(s.data)) FROM @segment s JOIN @partition p ON p.id = s.partition_id
+        SELECT sum(coalesce(s.bytes, length(s.data))) FROM @segment s JOIN @partition p ON p.id = s.partition_id
         JOIN @queue q ON q.id = p.queue_id WHERE q.name = '{REPARTITION}'"""))
     record_property("records left", f"{left} of {written}, in {stored_bytes} bytes")
     assert left < written / 10 and stored_bytes < written * VALUE_BYTES / 10
@@ -94,7 +94,7 @@ def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(store,
     def store_bytes():
         if store:
             return int(query(store["DATABASE_URL"], "SELECT pg_database_size(current_database())"))
-        return sum(file.stat().st_size for file in node._data_dir.glob("queen.db*"))
+        return int(node.metric("queen_store_size_bytes"))
 
     records, in_flight = 100, 5
     batches = [random_batch(records) for _ in range(10 * in_flight)]
