@@ -1,6 +1,6 @@
 //! Bodies come back as they were written, wherever they lie.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use queen_log::{
     bundle::Bundle,
@@ -56,8 +56,9 @@ pub async fn the_body_of_a_skipped_append_never_replaces_the_stored_one(rig: &Ri
     let stamps = rig.commit(Batch { appends: vec![stale(), beside.clone()], ..Batch::default() }).await.stamps;
     assert!(stamps[0].is_none() && stamps[1].is_some());
     let failing = vec![stale(), Append { data: body(98, BODY_BYTES), ..append(&other, 1, 2) }];
-    let bundles = [failing, vec![bundled.clone()]].map(|appends| Bundle { appends, ..Bundle::default() });
-    rig.run(Work::Bundles(bundles.into())).await.expect("it is done");
+    for appends in [failing, vec![bundled.clone()]] {
+        rig.run(Work::Bundles(vec![Bundle { appends, ..Bundle::default() }])).await.expect("it is done");
+    }
     for (partition, written) in [(&partition, vec![first]), (&other, vec![beside, bundled])] {
         let found = rows(rig, all_segments(partition.id, 0)).await;
         assert!(found.into_iter().map(|row| StoredBody::from(row.data)).eq(written.into_iter().map(|it| it.data)));
@@ -101,6 +102,7 @@ pub async fn the_feature_goes_off_and_on_under_load(rig: &Rig) {
     for name in ["kept", "also kept", "deleted"] {
         models.push(Model { partition: rig.partition(name).await, start: 0, bodies: VecDeque::new() });
     }
+    let probe = rig.partition("probe").await;
     for (on, finishes) in [(true, true), (false, false), (true, true), (false, true), (true, true), (false, true)] {
         let change = rig.start(turn(on));
         write_and_read(rig, &mut models, &mut random).await;
@@ -108,16 +110,32 @@ pub async fn the_feature_goes_off_and_on_under_load(rig: &Rig) {
         if !on && finishes {
             turn_off_completely(rig).await;
         }
-        let before = rig.count(APART);
-        let kept = &mut models[..2];
-        write_and_read(rig, kept, &mut random).await;
-        let after = rig.count(APART);
-        assert!(if on { after > before } else { after <= before }, "{before} bodies were apart, and now {after}");
+        if on {
+            until_a_body_goes_apart(rig, &probe).await;
+        }
+        let last = rig.count("SELECT max(stamp_us) FROM @segment");
+        write_and_read(rig, &mut models, &mut random).await;
+        assert_eq!(rig.count(&format!("{APART} AND stamp_us > {last}")) > 0, on, "whether new bodies go apart");
         models[2].delete_all_but(rig, 1).await;
     }
     for model in &models {
         model.check(rig, model.bodies.len()).await;
     }
+}
+
+/// PostgreSQL builds an index and opens a table first.
+async fn until_a_body_goes_apart(rig: &Rig, partition: &PartitionRow) {
+    let first = rig.partition_now(partition.id).await.expect("it exists").next;
+    for base in first..first + 1200 {
+        let append = append(partition, base, base + 1);
+        let is_apart = format!("{APART} AND mark = {}", append.mark);
+        rig.commit(Batch { appends: vec![append], ..Batch::default() }).await.stamps[0].expect("stored");
+        if rig.count(&is_apart) == 1 {
+            return;
+        }
+        queen_runtime::sleep(Duration::from_millis(50)).await;
+    }
+    panic!("the feature is on, and bodies stay in their rows");
 }
 
 async fn write_and_read(rig: &Rig, models: &mut [Model], random: &mut Random) {

@@ -1,14 +1,15 @@
 //! Switches and grants.
 
-use queen_contracts::{Control, ControlAsk, Grant, Switch};
+use queen_contracts::{Control, ControlAsk, Features, Grant, Switch};
 use queen_ids::TenantId;
 use queen_store::{Job, JobOutput};
 
 use crate::rig::{Rig, TENANT};
 
-async fn control(rig: &Rig, ask: ControlAsk) -> (Control, bool) {
+/// Runs a job. The result leaves out the features, which depend on the mode.
+pub async fn control(rig: &Rig, ask: ControlAsk) -> (Control, bool) {
     match rig.outcome(rig.start(Job::Control(ask))).await {
-        Ok(JobOutput::Control { control, changed }) => (control, changed),
+        Ok(JobOutput::Control { control, changed }) => (Control { features: Features::NONE, ..control }, changed),
         other => panic!("{other:?}"),
     }
 }

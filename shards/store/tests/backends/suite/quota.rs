@@ -8,16 +8,10 @@ use queen_log::{
 };
 use queen_store::{GroupFindings, Job, JobOutput, SurveyFindings, SurveyPage};
 
+use super::control::control;
 use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, cursor, id};
 
 const OTHER: TenantId = TenantId([9; 16]);
-
-async fn control(rig: &Rig, ask: ControlAsk) -> (Control, bool) {
-    match rig.outcome(rig.start(Job::Control(ask))).await {
-        Ok(JobOutput::Control { control, changed }) => (control, changed),
-        other => panic!("{other:?}"),
-    }
-}
 
 async fn usage(rig: &Rig, job: Job) -> Vec<(TenantId, DurableUsage)> {
     match rig.outcome(rig.start(job)).await {

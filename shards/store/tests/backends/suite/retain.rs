@@ -9,7 +9,10 @@ use queen_log::{
     store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, Load, Loaded},
 };
 
-use crate::rig::{Rig, STORED_BYTES, TENANT, all_segments, cursor, partition};
+use crate::{
+    mode::APART,
+    rig::{Rig, STORED_BYTES, TENANT, all_segments, cursor, partition},
+};
 
 const HOUR_US: i64 = 3_600_000_000;
 
@@ -154,10 +157,16 @@ pub async fn large_segments_lose_their_data_at_once_and_eight_mebibytes_at_a_tim
     rig.append_mebibytes(&partition, 0..20).await;
     rig.sql("UPDATE @segment SET stamp_us = 1");
     step(rig, &partition, Some(1), None).await;
-    for (left, more) in [(12, true), (4, true), (0, false)] {
-        assert_eq!(reclaim(rig, 100).await, more);
-        assert_eq!(rig.count("SELECT count(*) FROM @segment WHERE length(data) > 0"), left);
+    if rig.count(APART) == 0 {
+        for (left, more) in [(12, true), (4, true), (0, false)] {
+            assert_eq!(reclaim(rig, 100).await, more);
+            assert_eq!(rig.count("SELECT count(*) FROM @segment WHERE length(data) > 0"), left);
+        }
+    } else {
+        // A body outside its row is not touched, so a step may take more of them.
+        while reclaim(rig, 100).await {}
     }
+    assert_eq!((rig.count(STORED_BYTES), rig.count(APART)), (0, 0));
     assert_eq!(rig.append(&partition, 3, 4).await, None, "an old head is stale");
     reclaim_all(rig, 100).await;
     assert_eq!(rig.count("SELECT count(*) FROM @partition WHERE removed_start = 20"), 1);
