@@ -122,9 +122,10 @@ fn round_with_bodies_apart(
 ) -> Result<(), RunError> {
     let (holders, addresses) = (context.holders(), older_brokers.addresses);
     let (first, last) = (addresses[0], addresses[addresses.len() - 1]);
-    context.wait(SETTLED)?;
-    let written_by_older = load.ends();
+    let mut written_by_older = Vec::new();
     for (number, broker) in brokers.iter_mut().enumerate() {
+        context.wait(SETTLED)?;
+        written_by_older = load.ends();
         older_brokers.replace(broker, &context.common.broker, true, load)?;
         if let Some(&still_older) = addresses.get(number + 1) {
             check_refusal(broker.address(), bodies::FEATURE, still_older)?;
@@ -145,6 +146,7 @@ fn round_with_bodies_apart(
     println!("{bytes} bytes went apart, which kept the older version out, and are back in their rows");
 
     for broker in brokers {
+        context.wait(SETTLED)?;
         older_brokers.replace(broker, older, false, load)?;
     }
     audit::check_up_to(first, "downgraded", &load.ends())?;
