@@ -10,8 +10,8 @@ import urllib.parse
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, eventually
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
+from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_clients import PROGRAMS, with_clients
 from kafka_cluster import query
