@@ -17,11 +17,19 @@ pub fn run(settings: &Settings, to: &Path) -> Exit {
         return boot::refuse(Program::Broker, [fault]);
     }
     match back_up(&settings.process.data_dir, to) {
-        Ok(BackupReport { database_bytes, files_copied, copied_bytes, files_kept }) => boot::print(&format!(
-            "backed up {from:?} to {to:?}\ndatabase: {database_bytes} bytes\n\
-             files: {files_copied} copied ({copied_bytes} bytes), {files_kept} unchanged\n",
-            from = settings.process.data_dir,
-        )),
+        Ok(BackupReport { database_bytes, files_copied, copied_bytes, files_kept, damaged_bodies }) => {
+            let exit = boot::print(&format!(
+                "backed up {from:?} to {to:?}\ndatabase: {database_bytes} bytes\n\
+                 files: {files_copied} copied ({copied_bytes} bytes), {files_kept} unchanged\n",
+                from = settings.process.data_dir,
+            ));
+            if damaged_bodies == 0 {
+                return exit;
+            }
+            let fault = format!("segments that are damaged in the store, and so in the backup: {damaged_bodies}");
+            boot::print_error(Program::Broker, &fault);
+            Exit::Failure
+        }
         Err(error) => {
             boot::print_error(Program::Broker, &error.to_string());
             if error.is_configuration_error() { Exit::Configuration } else { Exit::Failure }

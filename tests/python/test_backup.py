@@ -11,8 +11,9 @@ import threading
 
 import pytest
 from conftest import TIMEOUT_S, eventually
-from kafka_batches import batch
+from kafka_batches import batch, values
 from kafka_node import Node
+from kafka_wire import ok
 
 # Large enough to go into a file.
 VALUE_BYTES = 400_000
@@ -35,8 +36,8 @@ def backed_up(data_dir, to):
 
 
 @contextlib.contextmanager
-def serving(data_dir):
-    node = Node(data_dir)
+def serving(data_dir, **settings):
+    node = Node(data_dir, **settings)
     try:
         yield node
     finally:
@@ -94,11 +95,11 @@ def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(source, dat
         producer.result()
     with restored(tmp_path / "backup") as copy:
         again = copy.connect()
-        values = again.values()
-        assert len(values) >= before and values == [value(number) for number in range(len(values))]
+        found = again.values()
+        assert len(found) >= before and found == [value(number) for number in range(len(found))]
         assert copy.push("next", queue="other") == 1
-        assert again.append(batch(value(0))) == len(values)
-        assert again.values() == [*values, value(0)]
+        assert again.append(batch(value(0))) == len(found)
+        assert again.values() == [*found, value(0)]
 
 
 def test_a_repeated_backup_copies_only_what_has_changed_and_drops_what_is_gone(source, data, tmp_path):
@@ -118,28 +119,57 @@ def test_a_repeated_backup_copies_only_what_has_changed_and_drops_what_is_gone(s
     assert sorted(os.listdir(backup)) == ["bodies", "queen.backup", "queen.db"]
 
 
-def test_a_file_of_the_same_name_from_an_earlier_store_is_replaced(source, data, tmp_path):
-    source[0].kill()
-    backed_up(data, tmp_path / "backup")
-    shutil.rmtree(data)
+def test_a_file_of_the_same_name_is_replaced_after_the_store_has_gone_back(data, tmp_path):
     with serving(data) as node:
-        wire = node.connect()
-        wire.create()
-        wire.append(batch(value(7)))
-        assert "files: 1 copied" in backed_up(data, tmp_path / "backup")
+        node.connect().create()
+    backed_up(data, tmp_path / "empty")
+    for number in (6, 7):
+        shutil.rmtree(data)
+        with serving(shutil.copytree(tmp_path / "empty", data)) as node:
+            node.connect().append(batch(value(number)))
+            assert "files: 1 copied" in backed_up(data, tmp_path / "backup")
     with restored(tmp_path / "backup") as copy:
         assert copy.connect().values() == [value(7)]
 
 
-def test_a_failed_backup_leaves_the_earlier_one_whole(source, data, tmp_path):
+def test_a_new_store_in_the_same_place_does_not_replace_the_backup(source, data, tmp_path):
+    source[0].kill()
+    backed_up(data, tmp_path / "backup")
+    shutil.rmtree(data)
+    with serving(data):
+        refused = back_up(data, tmp_path / "backup")
+    assert refused.returncode == 2 and "the backup of another store" in refused.stderr
+    assert files(tmp_path / "backup")
+
+
+def test_damage_in_the_store_is_reported_and_never_replaces_a_sound_copy(source, data, tmp_path):
     node, wire = source
     backup = tmp_path / "backup"
     backed_up(data, backup)
     wire.append(batch(value(3)))
     node.kill()
-    os.truncate(data / "bodies" / files(backup)[0], 3 * VALUE_BYTES)
-    failed = back_up(data, backup)
-    assert failed.returncode == 1 and "shorter than the database says" in failed.stderr
+    os.truncate(data / "bodies" / files(backup)[0], 3 * VALUE_BYTES // 2)
+    done = back_up(data, backup)
+    assert done.returncode == 1 and "damaged in the store, and so in the backup: 1" in done.stderr
+    with restored(backup) as copy:
+        again = copy.connect()
+        assert values(ok(again.fetch(2)).records) == [value(2)] and values(ok(again.fetch(1)).records)[0] == value(1)
+        assert again.fetch(3).error_code
+
+
+@pytest.mark.parametrize("is_put_back", [False, True])
+def test_a_file_whose_loss_was_accepted_stays_in_the_backup(source, data, tmp_path, is_put_back):
+    source[0].kill()
+    backup = tmp_path / "backup"
+    backed_up(data, backup)
+    file = data / "bodies" / files(backup)[0]
+    away = file.rename(tmp_path / "away")
+    with serving(data, QUEEN_ACCEPT_LOST_BODIES="true") as node:
+        node.push("after the rows of the files", queue="other")
+        if is_put_back:
+            away.rename(file)
+            shutil.rmtree(backup)
+        backed_up(data, backup)
     with restored(backup) as copy:
         assert copy.connect().values() == [value(number) for number in range(3)]
 
@@ -151,7 +181,8 @@ def test_a_backup_refuses_what_it_would_destroy_or_miss(source, data, tmp_path):
         pass
     for refused, fault in [
         (back_up(tmp_path / "none", tmp_path / "new"), "has no queen.db"),
-        (back_up(data, data), "which no backup has put there"),
+        (back_up(data, data), "is within the data directory"),
+        (back_up(data, data / "bodies" / "000000000099"), "is within the data directory"),
         (back_up(data, used), "which no backup has put there"),
         (back_up(other, backup), "has a backup of another data directory"),
         (back_up(data, tmp_path / "new", PG_HOST=str(tmp_path)), "pg_basebackup"),

@@ -4,6 +4,10 @@ PRAGMA writable_schema = ON;
 UPDATE sqlite_schema SET sql = replace(sql, ') STRICT', ', holder INTEGER) STRICT') WHERE name = 'segment';
 PRAGMA writable_schema = RESET;
 
+-- Tells this store from any other, so that a backup never replaces that of another.
+ALTER TABLE state ADD COLUMN store_id BLOB;
+UPDATE state SET store_id = randomblob(16);
+
 -- Set while a feature is being turned off.
 ALTER TABLE feature ADD COLUMN leaving INTEGER NOT NULL DEFAULT 0;
 

@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rusqlite::{Connection, OpenFlags};
+
 use super::{BackupError, cannot};
 use crate::sqlite::{
     DATABASE_FILE,
@@ -36,11 +38,15 @@ pub(super) struct Destination {
 impl Destination {
     /// Takes a directory that is new, empty, or has nothing but an earlier backup of `data_dir`.
     pub(super) fn open(path: &Path, data_dir: &Path) -> Result<Self, BackupError> {
+        let data_dir = data_dir.canonicalize().map_err(cannot("read", data_dir))?;
+        let absolute = std::path::absolute(path).map_err(cannot("read", path))?;
+        if absolute.ancestors().find_map(|part| part.canonicalize().ok()).is_some_and(|it| it.starts_with(&data_dir)) {
+            return Err(BackupError::Destination { path: absolute, reason: "is within the data directory".into() });
+        }
         // It will hold all messages.
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(cannot("create", path))?;
         // An absolute path, so that SQLite never takes it for a URI.
         let path = &path.canonicalize().map_err(cannot("read", path))?;
-        let data_dir = data_dir.canonicalize().map_err(cannot("read", data_dir))?;
         check_entries(path)?;
         let mark = lock_mark(path, &data_dir)?;
         let stage = path.join(STAGE_DIRECTORY);
@@ -50,6 +56,11 @@ impl Destination {
         }
         let (files, staged_files) = (Directory::of(path), Directory::of(&stage));
         Ok(Self { path: path.clone(), stage, files, staged_files, _mark: mark })
+    }
+
+    /// The database of the earlier backup.
+    pub(super) fn open_database(&self) -> Option<Connection> {
+        Connection::open_with_flags(self.path.join(DATABASE_FILE), OpenFlags::SQLITE_OPEN_READ_ONLY).ok()
     }
 
     /// The files of the earlier backup.

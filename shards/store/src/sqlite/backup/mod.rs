@@ -4,30 +4,31 @@
 //! meanwhile, and never overwrites a byte that a row has named. So the files can be copied at leisure after the snapshot.
 
 mod destination;
+mod files;
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     fs::File,
-    io::{self, Read as _},
+    io,
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{FileExt as _, MetadataExt as _, fchown},
+        fs::{MetadataExt as _, fchown},
     },
     path::{Path, PathBuf},
 };
 
 use rusqlite::{Connection, OpenFlags};
 
-use self::destination::Destination;
+use self::{destination::Destination, files::Bodies};
 use super::{
     APPLICATION_ID, BUSY_TIMEOUT, DATABASE_FILE, VERSION,
     bodies::{
         directory::Directory,
         holders::{self, Holder, State},
     },
-    columns, features, identity,
+    features, identity,
 };
-use crate::{StoreError, bodies::Reference};
+use crate::StoreError;
 
 /// A backup has a shared lock on this file in the data directory. The broker needs an exclusive one to free a file.
 pub(super) const LOCK_FILE: &str = "queen.backup.lock";
@@ -43,6 +44,8 @@ pub struct BackupReport {
     pub copied_bytes: u64,
     /// How many files an earlier backup had copied already.
     pub files_kept: u64,
+    /// How many bodies are damaged in the store, and were not in the earlier backup either.
+    pub damaged_bodies: u64,
 }
 
 /// Why a backup failed. An earlier one in the same directory is then still whole.
@@ -52,7 +55,7 @@ pub enum BackupError {
     #[error("{0:?} has no {DATABASE_FILE}: set QUEEN_DATA_DIR to the broker's data directory")]
     NoStore(PathBuf),
     /// The directory for the backup must not be written to.
-    #[error("{path:?} {reason}: choose a new or an empty directory")]
+    #[error("{path:?} {reason}: choose a new or an empty directory elsewhere")]
     Destination {
         /// The directory.
         path: PathBuf,
@@ -109,24 +112,72 @@ fn cannot(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupEr
 pub fn back_up(data_dir: &Path, to: &Path) -> Result<BackupReport, BackupError> {
     let source = open_source(data_dir)?;
     let destination = Destination::open(to, data_dir)?;
+    if let Some(earlier) = destination.open_database()
+        && store_id(&earlier).is_some_and(|id| Some(id) != store_id(&source))
+    {
+        let reason = format!("has the backup of another store than the one that is in {data_dir:?} now");
+        return Err(BackupError::Destination { path: to.to_owned(), reason });
+    }
     let _keeps_files = keep_files(data_dir)?;
-    let copy = destination.staged_database();
-    let last_bodies =
-        copy_database(source, &copy).map_err(|source| BackupError::Database { path: copy.clone(), source })?;
-    let database_bytes = copy.metadata().map_err(cannot("read", &copy))?.len();
-    let mut report = BackupReport { database_bytes, ..BackupReport::default() };
-    let files = Directory::of(data_dir);
-    for (&number, last) in &last_bodies {
-        if last.is_in(destination.files(), number) {
-            report.files_kept += 1;
-        } else {
-            copy_file(&files, destination.staged_files(), number, last.end())?;
-            report.files_copied += 1;
-            report.copied_bytes += last.end();
+    let path = destination.staged_database();
+    let failed = |source| BackupError::Database { path: path.clone(), source };
+    source.execute("VACUUM INTO CAST(?1 AS TEXT)", [path.as_os_str().as_bytes()]).map_err(failed)?;
+    drop(source);
+    let (mut report, mut needed) = (BackupReport::default(), BTreeSet::new());
+    let mut copy = Connection::open(&path).map_err(failed)?;
+    let rows = copy.transaction().map_err(failed)?;
+    let has_holders = rows.table_exists(None, "holder").map_err(failed)?;
+    for holder in if has_holders { holders::all(&rows).map_err(failed)? } else { Vec::new() } {
+        let bodies = Bodies::of(&rows, holder.number).map_err(failed)?;
+        if bodies.end() == 0 {
+            holders::remove(&rows, holder.number).map_err(failed)?;
+        } else if take_file(holder, &bodies, &Directory::of(data_dir), &destination, &mut report)? {
+            holders::update(&rows, Holder { state: State::Sealed, bytes: bodies.end(), ..holder }).map_err(failed)?;
+            needed.insert(holder.number);
         }
     }
-    destination.publish(|number| last_bodies.contains_key(&number))?;
+    rows.commit().map_err(failed)?;
+    drop(copy);
+    report.database_bytes = path.metadata().map_err(cannot("read", &path))?.len();
+    destination.publish(|number| needed.contains(&number))?;
     Ok(report)
+}
+
+/// Gets a file into the backup. False if the operator has accepted its loss, and it is nowhere.
+fn take_file(
+    Holder { number, state, .. }: Holder,
+    bodies: &Bodies,
+    files: &Directory,
+    destination: &Destination,
+    report: &mut BackupReport,
+) -> Result<bool, BackupError> {
+    let earlier = destination.files().open(number).ok();
+    if earlier.as_ref().is_some_and(|earlier| bodies.ends_in(earlier)) {
+        report.files_kept += 1;
+        return Ok(true);
+    }
+    let source = match files.open(number) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        opened => Some(opened.map_err(cannot("read", &files.path_of(number)))?),
+    };
+    if state == State::Lost && source.is_none() && earlier.is_none() {
+        return Ok(false);
+    }
+    let staged = destination.staged_files();
+    let copy = || {
+        staged.create(number)?;
+        let copy = File::options().read(true).write(true).open(staged.path_of(number))?;
+        bodies.copy(source, earlier.as_ref(), copy)
+    };
+    report.damaged_bodies += copy().map_err(cannot("make the copy", &staged.path_of(number)))?;
+    report.files_copied += 1;
+    report.copied_bytes += bodies.end();
+    Ok(true)
+}
+
+/// What tells a store from any other. One of a release from before backups has nothing.
+fn store_id(connection: &Connection) -> Option<[u8; 16]> {
+    connection.query_row("SELECT store_id FROM state", [], |row| row.get(0)).ok()
 }
 
 /// Opens the database without changing it, if this program knows where all its messages are.
@@ -167,73 +218,4 @@ fn keep_files(data_dir: &Path) -> Result<File, BackupError> {
         file.lock_shared().map(|()| file)
     };
     lock().map_err(cannot("lock", &path))
-}
-
-/// Writes a snapshot of the database to `path`. Returns the last body that it names in each file, by the file's number.
-fn copy_database(source: Connection, path: &Path) -> rusqlite::Result<BTreeMap<u64, Body>> {
-    source.execute("VACUUM INTO CAST(?1 AS TEXT)", [path.as_os_str().as_bytes()])?;
-    drop(source);
-    let mut copy = Connection::open(path)?;
-    if !copy.table_exists(None, "holder")? {
-        return Ok(BTreeMap::new());
-    }
-    let transaction = copy.transaction()?;
-    let mut last_bodies = BTreeMap::new();
-    for holder in holders::all(&transaction)?.into_iter().filter(|holder| holder.state != State::Lost) {
-        match last_body(&transaction, holder.number)? {
-            Some(last) => {
-                holders::update(&transaction, Holder { state: State::Sealed, bytes: last.end(), ..holder })?;
-                last_bodies.insert(holder.number, last);
-            }
-            None => holders::remove(&transaction, holder.number)?,
-        }
-    }
-    transaction.commit()?;
-    Ok(last_bodies)
-}
-
-fn last_body(connection: &Connection, holder: u64) -> rusqlite::Result<Option<Body>> {
-    let mut statement = connection.prepare_cached("SELECT data, bytes FROM segment WHERE holder = ?1")?;
-    let mut rows = statement.query([holder.cast_signed()])?;
-    let mut last: Option<Body> = None;
-    while let Some(row) = rows.next()? {
-        // A damaged reference leads nowhere, in the backup as in the store.
-        let Some(reference) = Reference::decode(row.get_ref(0)?.as_bytes()?) else { continue };
-        let body = Body { reference, bytes: columns::count(row, 1)? };
-        last = last.filter(|last| last.end() > body.end()).or(Some(body));
-    }
-    Ok(last)
-}
-
-/// A body in a file.
-#[derive(Clone, Copy)]
-struct Body {
-    reference: Reference,
-    bytes: u64,
-}
-
-impl Body {
-    fn end(self) -> u64 {
-        self.reference.at.saturating_add(self.bytes)
-    }
-
-    /// Whether this file has it. Files only grow, so it then has all the bodies before it, too.
-    fn is_in(self, files: &Directory, number: u64) -> bool {
-        let Ok(file) = files.open(number) else { return false };
-        file.metadata().is_ok_and(|file| file.len() >= self.end()) && {
-            let mut body = vec![0; self.bytes as usize];
-            file.read_exact_at(&mut body, self.reference.at).is_ok() && self.reference.matches(&body)
-        }
-    }
-}
-
-/// Copies the first `bytes` of a file, and syncs the copy.
-fn copy_file(from: &Directory, to: &Directory, number: u64, bytes: u64) -> Result<(), BackupError> {
-    let (source_path, copy_path) = (from.path_of(number), to.path_of(number));
-    let source = from.open(number).map_err(cannot("read", &source_path))?;
-    let mut copy = to.create(number).map_err(cannot("create", &copy_path))?;
-    if io::copy(&mut source.take(bytes), &mut copy).map_err(cannot("copy to", &copy_path))? < bytes {
-        return Err(cannot("read", &source_path)(io::Error::other("it is shorter than the database says")));
-    }
-    copy.sync_all().map_err(cannot("sync", &copy_path))
 }
