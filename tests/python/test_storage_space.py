@@ -377,6 +377,29 @@ def test_turning_the_feature_off_survives_a_restart_and_can_be_cancelled(thin):
     thin.assert_whole("goes")
 
 
+def test_a_lost_file_that_was_put_back_is_moved_into_the_rows(thin, tmp_path):
+    [(path, _)] = thin.copies_of("kept", 0)
+    thin.node.kill()
+    away = path.rename(tmp_path / "away")
+    thin.node._settings["QUEEN_ACCEPT_LOST_BODIES"] = "true"
+    thin.restart()
+    away.rename(path)
+    thin.feature("disable")
+    thin.wait_until_off()
+    thin.assert_whole("kept")
+
+
+def test_nothing_is_acknowledged_into_an_open_file_that_was_replaced(store, tmp_path):
+    store.create("kept")
+    store.append("kept")
+    [(path, _)] = store.copies_of("kept", 0)
+    os.replace(shutil.copy(path, tmp_path / "copy"), path)
+    assert not store.try_append("kept")
+    eventually("an append", lambda: store.try_append("kept"))
+    store.restart()
+    store.assert_whole("kept")
+
+
 def test_the_feature_is_turned_off_although_a_file_is_lost(thin):
     [(path, _)] = thin.copies_of("kept", 0)
     thin.node.kill()

@@ -6,6 +6,7 @@
 use std::{
     fs::File,
     io::{self, IoSlice, Write},
+    os::unix::fs::MetadataExt as _,
 };
 
 use queen_log::stored::StoredBody;
@@ -81,6 +82,9 @@ impl BodyFile {
             bodies.iter().flat_map(|body| body.parts()).chain([padding]).map(IoSlice::new).collect();
         write_all(&mut self.file, &mut slices)?;
         self.file.sync_data()?;
+        if self.file.metadata()?.nlink() == 0 {
+            return Err(io::Error::other("another program has removed or replaced it"));
+        }
         self.bytes = padded_end;
         Ok(places)
     }

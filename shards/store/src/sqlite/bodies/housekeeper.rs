@@ -20,7 +20,7 @@ use rusqlite::Connection;
 pub(in crate::sqlite) use super::signal::Signal;
 use super::{
     freeing::{self, Freed},
-    holders::{self, State},
+    holders::{self, Holder, State},
     liveness::{self, FileUse},
     open_files::OpenFiles,
     reader::BodyReader,
@@ -269,7 +269,11 @@ impl Housekeeping {
             return Ok(Next::Step);
         }
         if let Some(&FileUse { number, .. }) = files.iter().find(|file| file.state == State::Lost) {
-            self.writers.transact(Growth::Freeing, move |writer| rewrite::disown(writer, number))?;
+            let back = self.open_files.directory().path_of(number).metadata().ok();
+            self.writers.transact(Growth::Freeing, move |writer| match &back {
+                Some(file) => holders::update(writer, Holder { number, state: State::Sealed, bytes: file.len() }),
+                None => rewrite::disown(writer, number),
+            })?;
             return Ok(Next::Step);
         }
         if files.iter().any(|file| !file.is_final()) {

@@ -174,7 +174,7 @@ impl BodyReader {
         }
         if self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
-            tracing::error!("{failure}; restore the file from a backup");
+            tracing::error!("{failure}; restore it from a backup");
         }
         Ok(())
     }
