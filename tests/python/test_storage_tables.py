@@ -1,9 +1,10 @@
 """PostgreSQL's tables of bodies, from the outside: behind a pooler, with rights missing, and what they write to the WAL."""
 
+import subprocess
 from random import Random
 
 import pytest
-from conftest import eventually
+from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, decode
 from kafka_cluster import query
 from kafka_wire import EARLIEST, TOPIC, ok
@@ -70,3 +71,19 @@ def test_a_byte_that_retention_removes_has_passed_through_the_wal_once(start_nod
     ratio = number(database, f"SELECT pg_current_wal_insert_lsn() - '{start}'") / (times * len(value))
     record_property("bytes of WAL per byte", round(ratio, 3))
     assert ratio < 1.2
+
+
+def test_a_dump_is_restored_over_the_store_and_begins_an_epoch_where_writes_are_cached(start_node, database, tmp_path):
+    node = start_node(DATABASE_URL=database)
+    wire = node.connect()
+    ok(wire.create(TOPIC, configs={"write.caching": "true"}))
+    eventually("a body in a table", lambda: produce(wire) or number(database, APART))
+    dumped, dump = wire.ends()[0], tmp_path / "dump"
+    subprocess.run(["pg_dump", "-Fc", "-n", "queen", "-f", dump, database], check=True, timeout=TIMEOUT_S)
+    produce(wire)
+    node.stop()
+    subprocess.run(["pg_restore", "--clean", "--if-exists", "-1", "-d", database, dump], check=True, timeout=TIMEOUT_S)
+    node.restart()
+    wire = node.connect()
+    assert wire.values() == [NOISE] * dumped
+    assert ok(wire.describe()).partitions[0].leader_epoch > 0

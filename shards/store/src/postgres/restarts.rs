@@ -1,5 +1,5 @@
-//! Notices that the server may have lost [cached](super::caching) commits: it has restarted, recovered from a crash, or
-//! been replaced, whether or not a broker was running.
+//! Notices that the server may have lost [cached](super::caching) commits: it has restarted, recovered from a crash, been
+//! replaced, or has restored a dump, whether or not a broker was running.
 //!
 //! All of these end every connection, so each new one looks at `queen.server_run` before it is used. The first to find
 //! another run there, or none, notes a [`Restart`] for all brokers. A connection to a pooler outlives a crash, so each of
@@ -47,7 +47,7 @@ const TABLES: Sql = Sql {
 const READ: Sql = Sql {
     text: concat!(
         "SELECT coalesce(max(at_us), 0), coalesce(max(last_partition), 0),
-            (SELECT noted_us FROM queen.server_run WHERE one AND started_us = ",
+            (SELECT noted_us FROM queen.server_run WHERE one AND relation = tableoid::int8 AND started_us = ",
         started_us!(),
         ") FROM queen.restart WHERE one"
     ),
@@ -59,12 +59,13 @@ const READ: Sql = Sql {
 const NOTE: Sql = Sql {
     text: concat!(
         "WITH run AS (
-            INSERT INTO queen.server_run AS r (started_us, noted_us)
-            SELECT ",
+            INSERT INTO queen.server_run AS r (relation, started_us, noted_us)
+            SELECT 'queen.server_run'::regclass::oid::int8, ",
         started_us!(),
         ", (extract(epoch FROM clock_timestamp()) * 1000000)::int8 FROM set_config('synchronous_commit', 'off', true)
-            ON CONFLICT (one) DO UPDATE SET started_us = excluded.started_us, noted_us = excluded.noted_us
-            WHERE r.started_us <> excluded.started_us
+            ON CONFLICT (one) DO UPDATE
+            SET relation = excluded.relation, started_us = excluded.started_us, noted_us = excluded.noted_us
+            WHERE (r.relation, r.started_us) <> (excluded.relation, excluded.started_us)
             RETURNING noted_us)
         INSERT INTO queen.restart AS r (at_us, last_partition) SELECT noted_us, ",
         last_partition!(),

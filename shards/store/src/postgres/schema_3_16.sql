@@ -17,9 +17,10 @@ CREATE TABLE queen.body (
     partition_id uuid NOT NULL,
     base int8 NOT NULL,
     holder int4 NOT NULL,
-    data bytea NOT NULL,
-    PRIMARY KEY (partition_id, base, holder)
+    data bytea NOT NULL
 ) PARTITION BY LIST (holder);
+-- Not a primary key, which `pg_restore --clean` fails to drop from the partitions.
+CREATE UNIQUE INDEX body_key ON queen.body (partition_id, base, holder);
 ALTER TABLE queen.body ALTER COLUMN data SET STORAGE EXTERNAL;
 
 -- Gives every role the rights on a table that it has on queen.segment.
@@ -56,6 +57,8 @@ BEGIN
     IF NOT EXISTS (SELECT FROM pg_class WHERE relname = ('body_' || wanted)::name AND relnamespace = 'queen'::regnamespace) THEN
         EXECUTE format('CREATE TABLE %s (LIKE queen.body INCLUDING STORAGE)
             WITH (autovacuum_enabled = off, toast.autovacuum_enabled = off)', name);
+        -- Without a primary key, a publication would refuse the rare update of a body.
+        EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL', name);
         EXECUTE format('ALTER TABLE queen.body ATTACH PARTITION %s FOR VALUES IN (%s)', name, wanted);
         PERFORM queen.grant_like_segment(name::regclass);
     END IF;

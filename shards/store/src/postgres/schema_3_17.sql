@@ -11,7 +11,10 @@ CREATE TABLE queen.restart (
 CREATE UNLOGGED TABLE queen.server_run (
     one boolean PRIMARY KEY DEFAULT true CHECK (one),
     started_us int8 NOT NULL,
-    noted_us int8 NOT NULL
+    noted_us int8 NOT NULL,
+    -- This table's own id. A dump that is restored has the row, in a table with another id.
+    relation int8 NOT NULL
 );
-INSERT INTO queen.server_run (started_us, noted_us)
-VALUES (extract(epoch FROM pg_postmaster_start_time()) * 1000000, extract(epoch FROM clock_timestamp()) * 1000000);
+INSERT INTO queen.server_run (started_us, noted_us, relation)
+VALUES (extract(epoch FROM pg_postmaster_start_time()) * 1000000, extract(epoch FROM clock_timestamp()) * 1000000,
+    'queen.server_run'::regclass::oid::int8);

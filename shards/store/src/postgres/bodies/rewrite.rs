@@ -113,6 +113,14 @@ pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, Que
         read = Bodies::read(session, holder, &keys).await?;
         is_sound = check(&segments, &read)?;
     }
+    for (Segment { key: (partition_id, first_offset), .. }, _) in segments.iter().zip(&is_sound).filter(|(_, is)| !**is)
+    {
+        tracing::error!(
+            %partition_id,
+            first_offset,
+            "a body in queen.body_{holder} is damaged or missing; turning bodiesApart off drops what is left of it"
+        );
+    }
     let mut bodies = read.in_order()?;
     bodies.resize(segments.len(), &[]);
     is_sound.resize(segments.len(), false);

@@ -35,6 +35,8 @@ const LOOK_AFTER_BYTES: usize = 32 << 20;
 /// The shortest pause between two turns, unless the first has left work. It doubles while they are held up.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How often the log says that others are in the way.
+const HELD_UP_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest time between two measurements. Retention comes by several times meanwhile.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 /// Measuring takes at most one part in this many of the time.
@@ -139,6 +141,8 @@ struct Keeper {
     to_clear: Option<i32>,
     /// The connection for that. Both of its ends keep buffers of a step's size, so it is closed afterwards.
     rewriter: Option<PooledSession>,
+    /// Since when others are in the way of a step, or when that was last logged.
+    held_up_since: Option<Instant>,
     /// The last error that was logged.
     failure: Option<String>,
 }
@@ -218,8 +222,16 @@ impl Keeper {
         }
         // While no table can be emptied, to clear another would only take more space.
         if !are_done.is_empty() {
+            if self.held_up_since.get_or_insert_with(Instant::now).elapsed() >= HELD_UP_LOG_INTERVAL {
+                self.held_up_since = None;
+                tracing::info!(
+                    "a table of bodies waits to be emptied: look for pg_dump or a long transaction in pg_stat_activity, \
+                     and for an old xmin in pg_replication_slots"
+                );
+            }
             return Ok(Next::Later);
         }
+        self.held_up_since = None;
         let has_survivors = |number| tables.iter().any(|table| table.number == number && table.has_survivors());
         self.to_clear = match status.is_leaving {
             true => tables.iter().find(|table| table.has_survivors()).map(|table| table.number),
