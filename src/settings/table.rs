@@ -427,7 +427,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         0..=17_592_186_044_416,
         storage.files.group_bytes,
-        "The size from which the embedded store puts a commit's messages into a file instead of the database; three times that with write caching. That takes a second sync, so raise it on a disk with slow syncs."
+        "The size from which the embedded store puts a commit's messages into a file instead of the database. That takes a second sync, so raise it on a disk with slow syncs."
     ),
     Setting {
         name: "QUEEN_ACCEPT_LOST_BODIES",

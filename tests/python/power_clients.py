@@ -186,8 +186,8 @@ class Trimmed(KafkaClient):
 class Cached(KafkaClient):
     """Its topic has write caching. Commits of offsets are synced all the same."""
 
-    # A cached commit has to be three times as large to go into a file.
-    most_bytes = 6 * GROUP_BYTES
+    # About half of its commits go into a file, and have to wait for that.
+    most_bytes = 2 * GROUP_BYTES
     configs = (("write.caching", "true"),)
     is_cached = True
 

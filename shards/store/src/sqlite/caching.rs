@@ -46,6 +46,8 @@ pub(super) struct WriteCache {
     is_noted: bool,
     /// Whether the connection has `synchronous = NORMAL`.
     is_on: bool,
+    /// Whether it has had that since the last [`take_use`](Self::take_use).
+    was_on: bool,
     progress: Arc<Progress>,
     /// Started at the first cached commit. It gets the time by which to start each sync.
     syncer: Option<Worker<Instant>>,
@@ -70,7 +72,8 @@ impl WriteCache {
             tracing::warn!("checkpoint failed, and will be tried again: {error}");
         }
         let (wal_path, progress) = (wal_path(database), Arc::default());
-        let mut cache = Self { wal_path, restart, is_noted: false, is_on: false, progress, syncer: None };
+        let mut cache =
+            Self { wal_path, restart, is_noted: false, is_on: false, was_on: false, progress, syncer: None };
         // A full disk must not prevent the start.
         cache.is_noted = cache.note(connection, true).is_ok();
         Ok(cache)
@@ -90,11 +93,17 @@ impl WriteCache {
     /// Chooses whether the next transactions are cached. They wait for the disk if caching cannot be set up.
     pub(super) fn choose(&mut self, connection: &Connection, may_be_cached: bool) -> Result<()> {
         let is_on = may_be_cached && (self.is_on || self.prepare(connection));
+        self.was_on |= is_on;
         if is_on != self.is_on {
             connection.pragma_update(None, "synchronous", if is_on { "NORMAL" } else { "FULL" })?;
             self.is_on = is_on;
         }
         Ok(())
+    }
+
+    /// Whether a transaction was cached since the last call.
+    pub(super) fn take_use(&mut self) -> bool {
+        std::mem::take(&mut self.was_on)
     }
 
     fn prepare(&mut self, connection: &Connection) -> bool {

@@ -13,12 +13,22 @@ use crate::StoreError;
 // In older versions, a checkpoint beside another connection's commit could corrupt the database.
 const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
 
-/// The WAL is full with this many pages of 4 KiB. No step is requested from there on: while one runs, a commit skips its
-/// checkpoint, and the WAL cannot start over.
-pub(super) const WAL_PAGES: u64 = 2000;
+/// How often the WAL is copied, in its pages of 4 KiB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Pace {
+    /// The WAL is full with this many. No step is requested from there on: while one runs, a commit skips its checkpoint,
+    /// and the WAL cannot start over.
+    pub(super) wal_pages: u64,
+    /// A step starts when the WAL has grown by this many.
+    step_pages: u64,
+}
 
-/// A step starts when the WAL has grown by this many pages. Commits share the disk with it, so it has to be short.
-const STEP_PAGES: u64 = 256;
+impl Pace {
+    /// Commits share the disk with a step, so it has to be short.
+    pub(super) const SYNCED: Self = Self { wal_pages: 2000, step_pages: 256 };
+    /// With write caching, only the commit that fills the WAL waits for the disk. So that has to be rare.
+    pub(super) const CACHED: Self = Self { wal_pages: 16_000, step_pages: 1000 };
+}
 
 /// The writing thread's handle of the thread that runs the steps.
 #[derive(Debug)]
@@ -32,14 +42,22 @@ impl Checkpoints {
     pub(super) fn start(path: &Path, database: &'static File) -> Result<Self, StoreError> {
         let connection = open_query_only(path)?;
         let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
-        Ok(Self { worker, schedule: Schedule::default() })
+        Ok(Self { worker, schedule: Schedule::new(Pace::SYNCED) })
     }
 
-    /// Starts a step if one is due, after a commit that has left the WAL at this size.
-    pub(super) fn step_if_due(&mut self, wal_pages: u64) {
+    /// Starts a step if one is due, after a commit that has left the WAL at this size. Then it goes on at the next pace.
+    pub(super) fn step_if_due(&mut self, connection: &Connection, wal_pages: u64, next_pace: impl FnOnce() -> Pace) {
         if self.schedule.is_due(wal_pages) {
             self.worker.send(());
+            let pace = next_pace();
+            if connection.pragma_update(None, "wal_autocheckpoint", pace.wal_pages.cast_signed()).is_ok() {
+                self.schedule.pace = pace;
+            }
         }
+    }
+
+    pub(super) fn pace(&self) -> Pace {
+        self.schedule.pace
     }
 }
 
@@ -52,19 +70,24 @@ pub(super) fn open_for_good(path: &Path) -> io::Result<&'static File> {
 }
 
 /// Tells when to start a step.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Schedule {
+    pace: Pace,
     /// The size of the WAL at the last step, or 0 if the WAL has started over since.
     stepped_at_pages: u64,
 }
 
 impl Schedule {
+    fn new(pace: Pace) -> Self {
+        Self { pace, stepped_at_pages: 0 }
+    }
+
     /// Whether to start a step, after a commit that has left the WAL at this size.
     fn is_due(&mut self, wal_pages: u64) -> bool {
         if wal_pages < self.stepped_at_pages {
             self.stepped_at_pages = 0;
         }
-        let is_due = (self.stepped_at_pages + STEP_PAGES..WAL_PAGES).contains(&wal_pages);
+        let is_due = (self.stepped_at_pages + self.pace.step_pages..self.pace.wal_pages).contains(&wal_pages);
         if is_due {
             self.stepped_at_pages = wal_pages;
         }
@@ -110,7 +133,7 @@ mod tests {
 
     #[test]
     fn steps_follow_the_growth_of_the_wal_and_pause_while_it_is_full() {
-        let mut schedule = Schedule::default();
+        let mut schedule = Schedule::new(Pace::SYNCED);
         let sizes = [100, 300, 500, 600, 1900, 2200, 2600, 10, 280];
         let due: Vec<_> = sizes.into_iter().filter(|&pages| schedule.is_due(pages)).collect();
         assert_eq!(due, [300, 600, 1900, 280]);

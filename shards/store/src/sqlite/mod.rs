@@ -236,7 +236,7 @@ fn plan_once(connection: &Connection) -> rusqlite::Result<()> {
 fn configure(connection: &Connection) -> rusqlite::Result<()> {
     plan_once(connection)?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
-    connection.pragma_update(None, "wal_autocheckpoint", checkpoint::WAL_PAGES.cast_signed())?;
+    connection.pragma_update(None, "wal_autocheckpoint", checkpoint::Pace::SYNCED.wal_pages.cast_signed())?;
     connection.pragma_update(None, "synchronous", "FULL")
 }
 

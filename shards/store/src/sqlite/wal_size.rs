@@ -12,12 +12,9 @@ use std::{
 
 use rusqlite::{Connection, Result};
 
-use super::{BUSY_TIMEOUT, checkpoint::WAL_PAGES};
+use super::{BUSY_TIMEOUT, checkpoint::Pace};
 
 const PAGE_BYTES: u64 = 4096;
-
-/// A file of this size is never shrunk: a full WAL, and half as much for the commit that fills it.
-const KEPT_BYTES: u64 = WAL_PAGES * PAGE_BYTES * 3 / 2;
 
 /// Asking for the size costs a sixth of a small commit. So it waits until this many rows have changed, or this many bytes
 /// were added.
@@ -64,8 +61,9 @@ impl WalSize {
     }
 
     /// Shrinks the file if the commits since the last call have used less than half of it. This waits for no reader.
-    pub(super) fn shrink(&mut self, connection: &Connection) -> Result<()> {
-        let limit_bytes = KEPT_BYTES.max(2 * std::mem::take(&mut self.peak_pages) * PAGE_BYTES);
+    pub(super) fn shrink(&mut self, connection: &Connection, pace: Pace) -> Result<()> {
+        // A full WAL always stays, and half as much for the commit that fills it.
+        let limit_bytes = (pace.wal_pages * 3 / 2).max(2 * std::mem::take(&mut self.peak_pages)) * PAGE_BYTES;
         if fs::metadata(&self.path).is_ok_and(|file| file.len() > limit_bytes) {
             connection.busy_timeout(Duration::ZERO)?;
             let is_blocked = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));

@@ -25,7 +25,7 @@ use super::{
     STATEMENT_CACHE_SIZE, Sqlite, admin,
     bodies::{holders, status::Status},
     caching::{self, WriteCache},
-    checkpoint::{self, Checkpoints},
+    checkpoint::{self, Checkpoints, Pace},
     clock::Clock,
     disk_space::{self, DiskSpace, Growth},
     failure::{failure, is_unavailable, unavailable},
@@ -148,7 +148,9 @@ impl Writer {
         self.wal.note(wal_pages, rows);
         // On a full disk the WAL must start over in time, which a step of a checkpoint might prevent.
         if !self.space.is_low() {
-            self.checkpoints.step_if_due(wal_pages);
+            self.checkpoints.step_if_due(&self.connection, wal_pages, || {
+                if self.cache.take_use() && self.space.has_room_for_long_wal() { Pace::CACHED } else { Pace::SYNCED }
+            });
         }
     }
 
@@ -274,7 +276,7 @@ impl Writer {
     /// Shrinks the WAL if it is too large, checks whether a full disk has space again, and reports how much it has.
     pub(super) fn check_disk(&mut self) {
         let Self { connection, space, .. } = self;
-        if let Err(error) = self.wal.shrink(connection) {
+        if let Err(error) = self.wal.shrink(connection, self.checkpoints.pace()) {
             tracing::debug!("the write-ahead log was not shrunk yet: {error}");
         }
         if space.is_low()

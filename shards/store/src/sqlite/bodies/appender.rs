@@ -30,10 +30,6 @@ use crate::{
 /// Commits join a group until it has this size, or that of a file. A larger group saves nothing, and delays the first.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
 
-/// A commit with write caching needs no sync at all if its bodies stay in their rows. So it has to be this many times
-/// larger than others before a file pays.
-const CACHED_FACTOR: u64 = 3;
-
 /// Makes the writer's order for bodies that were written again, or reports that they were not.
 pub(super) type Rewritten = Box<dyn FnOnce(io::Result<Vec<Place>>) -> Option<Order> + Send>;
 
@@ -118,8 +114,7 @@ fn large_bytes(write: &Write) -> u64 {
 
 /// Whether a job's bodies are worth a sync of their own.
 fn is_large(write: &Write, options: FileOptions) -> bool {
-    let is_cached = matches!(&write.job, Job::Log(Work::Commit(batch)) if batch.may_be_cached);
-    large_bytes(write) >= options.group_bytes.saturating_mul(if is_cached { CACHED_FACTOR } else { 1 }).max(1)
+    large_bytes(write) >= options.group_bytes.max(1)
 }
 
 /// The state of the thread.

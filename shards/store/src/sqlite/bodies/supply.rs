@@ -5,7 +5,7 @@
 //! [full disk](crate::sqlite::disk_space). On a small disk there never is a file.
 
 use std::{
-    io, mem,
+    io,
     sync::{Arc, mpsc::SyncSender},
     time::{Duration, Instant},
 };
@@ -146,7 +146,7 @@ impl Supply {
 
     fn pause(&mut self, error: &io::Error) {
         let now = Instant::now();
-        let before = mem::replace(&mut self.paused_until, Some(now + PAUSE));
+        let before = self.paused_until.replace(now + PAUSE);
         if before.is_none_or(|until| now > until + 60 * PAUSE) && self.status.are_wanted() {
             let directory = self.status.directory.path();
             tracing::warn!("no file for bodies in {directory:?}: {error}; they go into the database, which is slower");
