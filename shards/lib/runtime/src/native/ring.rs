@@ -189,12 +189,20 @@ mod tests {
         time::Duration,
     };
 
+    use std::sync::{Mutex, MutexGuard, PoisonError};
+
     use rustix::{
         event::{EventfdFlags, eventfd},
         io::fcntl_dupfd_cloexec,
     };
 
     use super::*;
+
+    /// These tests take turns: one of them opens so many descriptors that it would take the others' numbers.
+    fn take_turn() -> MutexGuard<'static, ()> {
+        static TURN: Mutex<()> = Mutex::new(());
+        TURN.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 
     /// An eventfd with a descriptor number that no other test uses.
     fn counter(number: i32) -> OwnedFd {
@@ -228,6 +236,7 @@ mod tests {
     /// Otherwise the descriptor would never report an event again, and it may be the one that wakes the executor.
     #[test]
     fn a_poll_that_ended_with_an_error_is_started_once_more() {
+        let _turn = take_turn();
         for (form, number) in [(RingForm::Newest, 800), (RingForm::Interrupting, 801)] {
             let Some((mut ring, mut watches)) = new_ring(form) else { return };
             let closed = counter(number);
@@ -247,6 +256,7 @@ mod tests {
 
     #[test]
     fn a_descriptor_that_cannot_be_polled_has_ended() {
+        let _turn = take_turn();
         let Some((mut ring, mut watches)) = new_ring(RingForm::Newest) else { return };
         let closed = counter(802);
         let watch = watch(&mut ring, &mut watches, &closed);
@@ -258,6 +268,7 @@ mod tests {
 
     #[test]
     fn requests_beyond_the_room_of_the_ring_are_submitted_later() {
+        let _turn = take_turn();
         let Some((mut ring, mut watches)) = new_ring(RingForm::Newest) else { return };
         let counters: Vec<_> = (0..3 * SUBMISSIONS_MAX)
             .map(|_| eventfd(1, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).expect("a counter"))
