@@ -63,7 +63,7 @@ def test_a_feature_is_turned_on_once_for_good_and_works_at_once(start_node, stor
     assert [(status, body["features"][0]["enabled"]) for status, body in answers] == [(200, True)] * 3
     assert init_producer(other) == 0
     assert other.metric("queen_store_feature_enabled") == 1
-    logged(node, "features_enable")
+    logged(node, "features_change")
     node.restart()
     assert is_on(node) and init_producer(node) == 0
     logged(node, "features of the store stay on")
@@ -91,7 +91,7 @@ def test_a_new_file_has_all_features_and_one_of_the_future_is_refused(node, boot
     node.stop()
     with contextlib.closing(sqlite3.connect(tmp_path / "node-0" / "queen.db")) as file, file:
         assert file.execute("PRAGMA user_version").fetchone() == (1005,)
-        file.execute("INSERT INTO feature VALUES ('time-travel')")
+        file.execute("INSERT INTO feature (name) VALUES ('time-travel')")
     assert 'does not know ("time-travel")' in boot_error(QUEEN_DATA_DIR=tmp_path / "node-0")
 
 

@@ -1,5 +1,5 @@
 //! A rolling upgrade to another build and back. Both versions share a store and a mesh meanwhile, and clients must not
-//! notice. In one round [bodies](crate::bodies) go apart and come back. A last upgrade ends with the [features](crate::features) of the store.
+//! notice. In one round [bodies] go apart and come back. A last upgrade ends with the [features](crate::features) of the store.
 
 use std::{
     net::SocketAddr,

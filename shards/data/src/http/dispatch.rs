@@ -278,7 +278,7 @@ impl Edge {
             Route::DurableUsage => self.durable_usage(call),
             Route::Maintenance | Route::SwitchMaintenance => self.maintenance(call),
             Route::PopMaintenance | Route::SwitchPopMaintenance => self.pop_maintenance(call),
-            Route::Features | Route::EnableFeatures => self.features(call),
+            Route::Features | Route::ChangeFeatures => self.features(call),
             Route::SharedState => self.shared_state(call),
             Route::MeshStats => Ok(self.mesh_stats(call)),
             Route::Page => Ok(self.page(call, out)),

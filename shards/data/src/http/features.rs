@@ -22,7 +22,7 @@ impl Edge {
     /// Lists the features that this broker knows, after the change in the body of a PUT.
     pub(crate) fn features(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let ask = match call.frame.route {
-            Route::EnableFeatures => change_in_body(call)?,
+            Route::ChangeFeatures => change_in_body(call)?,
             _ => ControlAsk::Load,
         };
         self.ask_control(call, ask, |control, _| {

@@ -381,7 +381,7 @@ routes! {
     /// Turns features of the store on or off for all brokers. Older brokers refuse a store that has one. While such a broker is
     /// connected, the answer is 409 `older_broker`. Only `bodiesApart` can be turned off. It is `disabling`, and stays
     /// `enabled`, until all messages are back in their rows.
-    EnableFeatures "features_enable" Put ["/api/v1/system/features"] Admin System body FEATURES =>
+    ChangeFeatures "features_change" Put ["/api/v1/system/features"] Admin System body FEATURES =>
         200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
     /// Shows the maintenance switches in the form of queen-engine's report about shared state.
     SharedState "shared_state" Read ["/api/v1/system/shared-state"] Admin System =>
@@ -460,7 +460,7 @@ impl Route {
                 | Self::DeleteDurableQuota
                 | Self::SwitchMaintenance
                 | Self::SwitchPopMaintenance
-                | Self::EnableFeatures
+                | Self::ChangeFeatures
         )
     }
 

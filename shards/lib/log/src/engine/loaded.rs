@@ -21,6 +21,9 @@ use crate::{
     stored::Packer,
 };
 
+/// A segment, and the hashes of its messages' ids.
+type HashedSegment = (Segment, Arc<[u64]>);
+
 impl<T: Copy> Log<T> {
     pub(super) fn loaded(&mut self, load: &Load, loaded: Loaded) {
         let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
@@ -140,12 +143,7 @@ impl<T: Copy> Log<T> {
 
     /// Decodes rows into segments with their hashes, and reports those that are damaged. Also returns whether the one
     /// that holds `from` is not.
-    fn unpack_rows(
-        &mut self,
-        key: PartitionSlot,
-        from: u64,
-        rows: Vec<SegmentRow>,
-    ) -> (Vec<(Segment, Arc<[u64]>)>, bool) {
+    fn unpack_rows(&mut self, key: PartitionSlot, from: u64, rows: Vec<SegmentRow>) -> (Vec<HashedSegment>, bool) {
         let (mut packer, mut is_readable) = (Packer::default(), true);
         // Segments may be small when compressed and too large for the cache when decoded. One answer, or the acks for
         // one, need no more than this.

@@ -198,7 +198,7 @@ impl World {
             seed: self.random.next_u64(),
         };
         let mut log = Log::new(config);
-        log.set_large_commit_bytes((config.seed % 2 == 0).then_some(100));
+        log.set_large_commit_bytes((config.seed.is_multiple_of(2)).then_some(100));
         log.set_retention_interval(5_000_000, 0);
         Broker { log, started_us: self.now_us, pending: HashMap::new(), jobs: Vec::new(), has_input: false }
     }
