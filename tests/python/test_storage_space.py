@@ -208,13 +208,13 @@ def on_a_small_disk(start_node, tmp_path):
     if subprocess.run([*unshare, "true"], check=False).returncode != 0:
         pytest.skip("this system does not let the test mount a disk")
 
-    def start(disk_bytes, *sizes):
+    def start(disk_bytes, *sizes, **settings):
         program = tmp_path / "queen-on-a-small-disk"
         mount = f'mkdir "$QUEEN_DATA_DIR" && mount -t tmpfs -o size={disk_bytes} tmpfs "$QUEEN_DATA_DIR"'
         queen = os.path.abspath(os.environ["QUEEN_BIN"])
         program.write_text(f"#!/bin/sh\nexec {' '.join(unshare)} sh -c '{mount} && exec \"{queen}\"'\n")
         program.chmod(0o755)
-        store = Store(start_node, *sizes, program=program)
+        store = Store(start_node, *sizes, program=program, **settings)
         store.directory = Path(f"/proc/{store.node._process.pid}/root{store.directory}")
         return store
 
@@ -251,6 +251,18 @@ def test_deleting_a_queue_frees_a_full_disk_although_it_lies_in_the_open_file(on
     fill_the_disk(store)
     ok(store.wire.delete("goes"))
     eventually("the file to go", lambda: not file.exists())
+    store.assert_whole("kept")
+
+
+def test_deleting_a_queue_frees_a_full_disk_although_a_long_wal_had_room_for_more_writes(on_a_small_disk):
+    store = on_a_small_disk(700 * MIB, 2 * MIB, 500_000, QUEEN_STORE_FEATURES="none")
+    store.create("goes", "kept", configs={"write.caching": "true"})
+    # The WAL fills and starts over.
+    store.append("goes", times=150)
+    assert (store.directory / "queen.db-wal").stat().st_size > 50 * MIB
+    fill_the_disk(store)
+    ok(store.wire.delete("goes"))
+    eventually("room", lambda: store.try_append("kept"))
     store.assert_whole("kept")
 
 

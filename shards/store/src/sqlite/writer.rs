@@ -132,13 +132,13 @@ impl Writer {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             self.has_dropped = self.has_dropped && self.remove_dropped();
-            self.files.set_reserve_gone(self.space.is_low());
             self.watch_wal();
+            self.files.set_reserve_gone(self.space.is_low());
         }
         self.close();
     }
 
-    /// Starts a step of a checkpoint if one is due.
+    /// Starts a step of a checkpoint if one is due, and notices when checkpoints find the disk full.
     fn watch_wal(&mut self) {
         let rows = self.connection.total_changes();
         if !self.wal.may_have_grown(rows) {
@@ -147,11 +147,19 @@ impl Writer {
         let Ok(wal_pages) = checkpoint::wal_pages(&self.connection) else { return };
         self.wal.note(wal_pages, rows);
         // On a full disk the WAL must start over in time, which a step of a checkpoint might prevent.
-        if !self.space.is_low() {
-            self.checkpoints.step_if_due(&self.connection, wal_pages, || {
-                if self.cache.take_use() && self.space.has_room_for_long_wal() { Pace::CACHED } else { Pace::SYNCED }
-            });
+        if self.space.is_low() {
+            return;
         }
+        if self.checkpoints.have_met_full_disk(&self.connection, wal_pages) {
+            // The reserve only has room for what a short WAL adds to the database.
+            if let Err(error) = self.space.on_disk_full(&self.connection) {
+                tracing::warn!("the database may still grow on a full disk: {error}");
+            }
+            return;
+        }
+        self.checkpoints.step_if_due(&self.connection, wal_pages, || {
+            if self.cache.take_use() && self.space.has_room_for_long_wal() { Pace::CACHED } else { Pace::SYNCED }
+        });
     }
 
     fn close(self) {
