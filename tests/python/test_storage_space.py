@@ -23,6 +23,8 @@ VALUE_BYTES = 50_000
 KAFKA_STORAGE_ERROR = 56
 FEATURE = "bodiesApart"
 NOISE = Random(1).randbytes(MIB)
+# A byte in the index of SQLite's WAL.
+LAST_READ_LOCK = 127
 
 
 class Store:
@@ -257,8 +259,11 @@ def test_deleting_a_queue_frees_a_full_disk_although_it_lies_in_the_open_file(on
 def test_deleting_a_queue_frees_a_full_disk_although_a_long_wal_had_room_for_more_writes(on_a_small_disk):
     store = on_a_small_disk(700 * MIB, 2 * MIB, 500_000, QUEEN_STORE_FEATURES="none")
     store.create("goes", "kept", configs={"write.caching": "true"})
-    # The WAL fills and starts over.
-    store.append("goes", times=150)
+    with open(store.directory / "queen.db-shm", "rb") as index:
+        # As a reader would, this keeps the WAL from starting over.
+        fcntl.lockf(index, fcntl.LOCK_SH, 1, LAST_READ_LOCK)
+        store.append("goes", times=110)
+    store.append("goes", times=20)
     assert (store.directory / "queen.db-wal").stat().st_size > 50 * MIB
     fill_the_disk(store)
     ok(store.wire.delete("goes"))

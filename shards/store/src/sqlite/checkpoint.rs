@@ -3,20 +3,11 @@
 //! SQLite runs a checkpoint in the commit that fills the WAL, and all writes wait for it. So another thread copies most
 //! pages before that, in small steps. The commit that fills the WAL only has the last few pages left.
 
-use std::{
-    fs::File,
-    io,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-        mpsc::Receiver,
-    },
-};
+use std::{fs::File, io, path::Path, sync::mpsc::Receiver};
 
 use rusqlite::{Connection, Result};
 
-use super::{disk_space::is_disk_full, readers::open_query_only, worker::Worker};
+use super::{readers::open_query_only, worker::Worker};
 use crate::StoreError;
 
 // In older versions, a checkpoint beside another connection's commit could corrupt the database.
@@ -44,36 +35,26 @@ impl Pace {
 pub(super) struct Checkpoints {
     worker: Worker<()>,
     schedule: Schedule,
-    /// Whether the last step has failed for lack of space.
-    lacks_space: Arc<AtomicBool>,
 }
 
 impl Checkpoints {
     /// Starts the thread on the `database` at `path`.
     pub(super) fn start(path: &Path, database: &'static File) -> Result<Self, StoreError> {
         let connection = open_query_only(path)?;
-        let lacks_space = Arc::<AtomicBool>::default();
-        let shared = Arc::clone(&lacks_space);
-        let worker =
-            Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests, &shared))?;
-        Ok(Self { worker, schedule: Schedule::new(Pace::SYNCED), lacks_space })
+        let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
+        Ok(Self { worker, schedule: Schedule::new(Pace::SYNCED) })
     }
 
-    /// Whether the WAL, which has this size, cannot be copied because the disk is full. No commit would notice that while
-    /// the WAL's file has room, and SQLite does not report the checkpoint of a full WAL.
-    pub(super) fn have_met_full_disk(&self, connection: &Connection, wal_pages: u64) -> bool {
-        let is_suspect = self.lacks_space.swap(false, Ordering::Relaxed) || wal_pages >= self.pace().wal_pages;
-        is_suspect && copy_wal(connection).is_err_and(|error| is_disk_full(&error))
+    /// Whether to start a step, after a commit that has left the WAL at this size.
+    pub(super) fn is_due(&mut self, wal_pages: u64) -> bool {
+        self.schedule.is_due(wal_pages)
     }
 
-    /// Starts a step if one is due, after a commit that has left the WAL at this size. Then it goes on at the next pace.
-    pub(super) fn step_if_due(&mut self, connection: &Connection, wal_pages: u64, next_pace: impl FnOnce() -> Pace) {
-        if self.schedule.is_due(wal_pages) {
-            self.worker.send(());
-            let pace = next_pace();
-            if connection.pragma_update(None, "wal_autocheckpoint", pace.wal_pages.cast_signed()).is_ok() {
-                self.schedule.pace = pace;
-            }
+    /// Starts a step, and goes on at this pace.
+    pub(super) fn step(&mut self, connection: &Connection, pace: Pace) {
+        self.worker.send(());
+        if connection.pragma_update(None, "wal_autocheckpoint", pace.wal_pages.cast_signed()).is_ok() {
+            self.schedule.pace = pace;
         }
     }
 
@@ -132,12 +113,11 @@ pub(super) fn copy_wal(connection: &Connection) -> Result<()> {
 /// # Panics
 /// If the database cannot be synced. Linux may have dropped the pages then, while SQLite counts them as copied. The WAL
 /// still has them, and the next start copies them again.
-fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>, lacks_space: &AtomicBool) {
+fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>) {
     while requests.recv().is_ok() {
         // One step serves all requests that have piled up.
         requests.try_iter().for_each(drop);
         if let Err(error) = copy_wal(connection) {
-            lacks_space.store(is_disk_full(&error), Ordering::Relaxed);
             tracing::warn!("checkpoint failed, and will be tried again: {error}");
         }
         // SQLite only syncs the database if no commit has come in between.

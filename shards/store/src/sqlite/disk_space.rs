@@ -117,6 +117,17 @@ impl DiskSpace {
         free_bytes(&self.dir).is_some_and(|free| free >= LONG_WAL_FREE_BYTES)
     }
 
+    /// Copies the WAL if the disk is nearly full, to see whether it is. No commit notices that while the WAL's file has room,
+    /// and the changes there must not outgrow the reserve.
+    pub(super) fn try_checkpoint(&mut self, connection: &Connection) {
+        if free_bytes(&self.dir).is_some_and(|free| free < RESERVE_BYTES)
+            && checkpoint::copy_wal(connection).is_err_and(|error| is_disk_full(&error))
+            && let Err(error) = self.on_disk_full(connection)
+        {
+            tracing::warn!("the database may still grow on a full disk: {error}");
+        }
+    }
+
     /// Removes the reserve after a write failed because the disk is full.
     pub(super) fn on_disk_full(&mut self, connection: &Connection) -> Result<()> {
         tracing::error!("{DISK_FULL}");

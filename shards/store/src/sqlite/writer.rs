@@ -150,16 +150,14 @@ impl Writer {
         if self.space.is_low() {
             return;
         }
-        if self.checkpoints.have_met_full_disk(&self.connection, wal_pages) {
-            // The reserve only has room for what a short WAL adds to the database.
-            if let Err(error) = self.space.on_disk_full(&self.connection) {
-                tracing::warn!("the database may still grow on a full disk: {error}");
-            }
-            return;
+        let is_due = self.checkpoints.is_due(wal_pages);
+        if is_due || wal_pages >= self.checkpoints.pace().wal_pages {
+            self.space.try_checkpoint(&self.connection);
         }
-        self.checkpoints.step_if_due(&self.connection, wal_pages, || {
-            if self.cache.take_use() && self.space.has_room_for_long_wal() { Pace::CACHED } else { Pace::SYNCED }
-        });
+        if is_due && !self.space.is_low() {
+            let may_be_long = self.cache.take_use() && self.space.has_room_for_long_wal();
+            self.checkpoints.step(&self.connection, if may_be_long { Pace::CACHED } else { Pace::SYNCED });
+        }
     }
 
     fn close(self) {
