@@ -15,6 +15,7 @@ pub fn connection_string(data: &[u8]) {
             ssl_mode: SslMode::Prefer,
             ssl_root_cert: None,
             pool_size: 1,
+            body_group_bytes: 0,
             named_statements: None,
             apply_schema: true,
         };

@@ -31,6 +31,8 @@ pub struct Storage {
     pub url: Option<Secret>,
     /// `DB_POOL_SIZE`: connections that commit.
     pub pool_size: u64,
+    /// `QUEEN_PG_BODY_GROUP_BYTES`: the size from which a commit's bodies go into a table of bodies.
+    pub pg_body_group_bytes: u64,
     /// `QUEEN_PG_PREPARE`: whether statements are prepared by name; found out with each connection when absent.
     pub named_statements: Option<bool>,
     /// `QUEEN_APPLY_SCHEMA`: whether the schema is created and migrated, or only checked.
@@ -113,6 +115,7 @@ impl Storage {
             ssl_mode: self.ssl_mode,
             ssl_root_cert: self.ssl_root_cert.as_ref().map(PathBuf::from),
             pool_size: usize::try_from(self.pool_size).unwrap_or(usize::MAX),
+            body_group_bytes: usize::try_from(self.pg_body_group_bytes).unwrap_or(usize::MAX),
             named_statements: self.named_statements,
             apply_schema: self.apply_schema,
         };

@@ -429,6 +429,14 @@ pub(super) const TABLE: &[Setting] = &[
         storage.files.group_bytes,
         "The size from which the embedded store puts a commit's messages into a file instead of the database. That takes a second sync, so raise it on a disk with slow syncs."
     ),
+    integer!(
+        "QUEEN_PG_BODY_GROUP_BYTES",
+        "65536",
+        "bytes",
+        0..=17_592_186_044_416,
+        storage.pg_body_group_bytes,
+        "The size from which a commit's messages go into a table of bodies on PostgreSQL. Smaller commits are faster with them in their rows, but pass through the WAL again when they are removed."
+    ),
     Setting {
         name: "QUEEN_ACCEPT_LOST_BODIES",
         aliases: &[],

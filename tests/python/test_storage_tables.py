@@ -43,6 +43,19 @@ def test_behind_a_pooler_with_one_connection_the_feature_goes_on_and_off(start_n
     assert number(database, "SELECT version FROM queen.state") == 3
 
 
+@pytest.mark.parametrize(("settings", "apart"), [({}, 1), ({"QUEEN_PG_BODY_GROUP_BYTES": "16000"}, 2)])
+def test_the_bodies_of_a_small_commit_stay_in_their_rows(start_node, database, settings, apart):
+    node = start_node(DATABASE_URL=database, **settings)
+    wire = node.connect()
+    ok(wire.create(TOPIC))
+    values = [NOISE[:size] for size in (4000, 60_000, 70_000)]
+    for value in values:
+        produce(wire, value=value)
+    assert number(database, APART) == apart
+    node.restart()
+    assert node.connect().values() == values
+
+
 def test_the_log_names_the_grant_without_which_no_table_is_emptied(start_node, database):
     query(database, "CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE SCHEMA queen AUTHORIZATION app")
     node = start_node(DATABASE_URL=database.replace("//queen:", "//app:"))
@@ -61,7 +74,7 @@ def test_the_log_names_the_grant_without_which_no_table_is_emptied(start_node, d
 def test_a_byte_that_retention_removes_has_passed_through_the_wal_once(start_node, database, record_property):
     query(database, "ALTER SYSTEM SET autovacuum_naptime = 1")
     query(database, "SELECT pg_reload_conf()")
-    node = start_node(DATABASE_URL=database, RETENTION_INTERVAL_MS="200")
+    node = start_node(DATABASE_URL=database, RETENTION_INTERVAL_MS="200", QUEEN_PG_BODY_GROUP_BYTES="0")
     wire = node.connect()
     ok(wire.create(TOPIC, configs={"retention.ms": "1000"}))
     start, times, value = query(database, "SELECT pg_current_wal_insert_lsn()"), 4000, NOISE[:16_000]

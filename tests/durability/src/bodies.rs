@@ -20,8 +20,9 @@ use crate::{
 /// The name of the feature.
 pub const FEATURE: &str = "bodiesApart";
 
-/// On SQLite, these send the longer messages of the load to files, and make a run fill several.
-pub const SETTINGS: [(&str, &str); 2] = [("QUEEN_BODY_GROUP_BYTES", "6000"), ("QUEEN_BODY_FILE_BYTES", "1048576")];
+/// These send the longer messages of the load to files or tables, and make a run fill several files.
+pub const SETTINGS: [(&str, &str); 3] =
+    [("QUEEN_BODY_GROUP_BYTES", "6000"), ("QUEEN_PG_BODY_GROUP_BYTES", "6000"), ("QUEEN_BODY_FILE_BYTES", "1048576")];
 
 /// How long it may take until the first body goes apart, or the last one is back in its row.
 const CHANGE_MAX: Duration = Duration::from_secs(300);

@@ -104,6 +104,7 @@ pub struct PostgresConfig {
     pub(super) tcp: TcpConfig,
     pub(super) tls: TlsConfig,
     pub(super) pool_size: usize,
+    pub(super) body_group_bytes: usize,
     pub(super) named_statements: Option<bool>,
     pub(super) apply_schema: bool,
 }
@@ -162,6 +163,8 @@ pub struct PostgresOptions {
     pub ssl_root_cert: Option<PathBuf>,
     /// The maximum number of connections that commit.
     pub pool_size: usize,
+    /// A commit's bodies go into a table of bodies if they have this size together, not counting those that fit into a row.
+    pub body_group_bytes: usize,
     /// Whether to use named prepared statements, which do not work behind a pooler in transaction mode. `None` detects
     /// a pooler on each connection.
     pub named_statements: Option<bool>,
@@ -214,7 +217,8 @@ impl PostgresConfig {
     }
 
     fn new(parameters: Vec<Parameter>, options: PostgresOptions) -> Result<Self, PostgresConfigError> {
-        let PostgresOptions { ssl_mode, ssl_root_cert, pool_size, named_statements, apply_schema } = options;
+        let PostgresOptions { ssl_mode, ssl_root_cert, pool_size, body_group_bytes, named_statements, apply_schema } =
+            options;
         let mut config = Self {
             hosts: Vec::new(),
             user: String::new(),
@@ -235,6 +239,7 @@ impl PostgresConfig {
                 channel_binding: ChannelBinding::Disable,
             },
             pool_size: pool_size.max(1),
+            body_group_bytes,
             named_statements,
             apply_schema,
         };
@@ -283,6 +288,7 @@ mod tests {
             ssl_mode: SslMode::Prefer,
             ssl_root_cert: None,
             pool_size: 4,
+            body_group_bytes: 0,
             named_statements: None,
             apply_schema: true,
         }

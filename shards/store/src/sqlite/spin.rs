@@ -54,7 +54,7 @@ impl Spinner {
         self.credit_us >= SPIN_MAX_US
     }
 
-    /// Takes in a wait of `waited_us`, of which the thread has spun for `spun_us`.
+    /// Updates the credit after a wait of `waited_us`. The thread spun for the first `spun_us` of it.
     fn learn(&mut self, waited_us: i64, spun_us: i64) {
         let earned_us = if waited_us <= SPIN_MAX_US { GAIN_US } else { -spun_us };
         self.credit_us = self.credit_us.saturating_add(earned_us).clamp(-DEBT_MAX_US, CREDIT_MAX_US);

@@ -14,6 +14,8 @@ pub fn options() -> PostgresOptions {
         ssl_mode: SslMode::Prefer,
         ssl_root_cert: None,
         pool_size: 4,
+        // Every large body goes apart.
+        body_group_bytes: 0,
         named_statements: None,
         apply_schema: true,
     }

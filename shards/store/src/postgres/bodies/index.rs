@@ -1,4 +1,4 @@
-//! The index that finds the segments of a table of bodies. No table is opened before it is there.
+//! The index that finds the segments of a table of bodies. Bodies stay in their rows until it is built.
 //!
 //! On a store that has segments it is built concurrently, which holds up no commit but may take hours. A build that fails
 //! leaves an invalid index, which the next one drops. Two builds at once would deadlock, and a pooler keeps no lock between

@@ -1,5 +1,5 @@
-//! Tables of bodies. With the feature `bodiesApart`, a large body lies in one of up to 64 tables, which are used in turn
-//! and emptied by `TRUNCATE`. Unlike `DELETE` and vacuum, that writes nothing to the WAL for each byte.
+//! Tables of bodies. With the feature `bodiesApart`, the bodies of a large commit lie in one of up to 64 tables, which
+//! are used in turn and emptied by `TRUNCATE`. Unlike `DELETE` and vacuum, that writes nothing to the WAL for each byte.
 //!
 //! ```text
 //! spare ──► open ──► sealed ──► condemned ──► spare
@@ -38,9 +38,6 @@ pub(super) use self::{
 
 /// The maximum number of tables, as in `schema_3_16.sql`.
 const TABLES_MAX: i32 = 64;
-
-/// The store role's thread runs zstd on this much by itself. That takes about as long as the hop to another thread.
-const ZSTD_IN_PLACE_BYTES_MAX: usize = 16 * 1024;
 
 thread_local! {
     static PACKER: RefCell<Packer> = RefCell::default();

@@ -11,14 +11,15 @@ use queen_log::{
 };
 use queen_runtime as rt;
 
-use super::{PACKER, ZSTD_IN_PLACE_BYTES_MAX, write::Apart};
+use super::{PACKER, write::Apart};
 use crate::postgres::{
     Server,
     lane::{self, LaneWork},
 };
 
-/// The store role's thread computes the checksums of this much by itself.
-const CHECKSUM_IN_PLACE_BYTES_MAX: usize = 128 * 1024;
+/// The store role's thread packs this much by itself. The helper may have to wait for a core, and the commit with it. Commits
+/// grow under load, so the helper takes over when this thread gets busy.
+const IN_PLACE_BYTES_MAX: usize = 128 * 1024;
 
 /// A commit as the log hands it out.
 pub(in crate::postgres) enum Unpacked {
@@ -46,11 +47,11 @@ struct Waiting {
 
 /// Packs a commit and hands it to a lane.
 pub(in crate::postgres) fn start(server: &Rc<Server>, job: JobId, mut commit: Unpacked) {
-    let (failovers, goes_apart) = (server.access.primary.failovers(), server.upkeep.takes_bodies());
+    let (failovers, group_bytes) = (server.access.primary.failovers(), group_bytes(server));
     let mut queue = server.packing.0.borrow_mut();
     let is_queued = |job| queue.current == Some(job) || queue.waiting.iter().any(|waiting| waiting.job == job);
-    if commit.is_light(goes_apart) && !commit.behind().is_some_and(is_queued) {
-        let apart = commit.pack(goes_apart);
+    if commit.is_light(group_bytes.is_some()) && !commit.behind().is_some_and(is_queued) {
+        let apart = commit.pack(group_bytes);
         return to_lane(server, Waiting { job, commit, failovers }, apart);
     }
     let waiting = Waiting { job, commit, failovers };
@@ -61,13 +62,19 @@ pub(in crate::postgres) fn start(server: &Rc<Server>, job: JobId, mut commit: Un
     rt::spawn_local(pack_in_order(Rc::clone(server), waiting)).detach();
 }
 
+/// The size from which the bodies of a commit go into a table, if any do. For fewer, the larger statement costs more than
+/// `TRUNCATE` saves.
+fn group_bytes(server: &Server) -> Option<usize> {
+    server.upkeep.takes_bodies().then_some(server.access.config.body_group_bytes.max(1))
+}
+
 /// Packs a commit, and then those that wait.
 async fn pack_in_order(server: Rc<Server>, first: Waiting) {
     let mut next = Some(first);
     while let Some(mut waiting) = next {
-        let goes_apart = server.upkeep.takes_bodies();
-        let is_light = waiting.commit.is_light(goes_apart);
-        let pack = move || (waiting.commit.pack(goes_apart), waiting);
+        let group_bytes = group_bytes(&server);
+        let is_light = waiting.commit.is_light(group_bytes.is_some());
+        let pack = move || (waiting.commit.pack(group_bytes), waiting);
         let (apart, packed) = if is_light {
             // Once the lane has sent the commit before, this one is sent right behind it.
             rt::yield_now().await;
@@ -108,18 +115,20 @@ impl Unpacked {
     }
 
     /// Whether packing it costs less than a hop.
-    fn is_light(&mut self, goes_apart: bool) -> bool {
+    fn is_light(&mut self, needs_checksums: bool) -> bool {
         let (mut bytes, mut to_compress_bytes) = (0, 0);
         for Append { data, .. } in self.appends() {
             bytes += data.len();
             to_compress_bytes += if data.may_compress() { data.len() } else { 0 };
         }
-        to_compress_bytes <= ZSTD_IN_PLACE_BYTES_MAX && (!goes_apart || bytes <= CHECKSUM_IN_PLACE_BYTES_MAX)
+        (if needs_checksums { bytes } else { to_compress_bytes }) <= IN_PLACE_BYTES_MAX
     }
 
-    fn pack(&mut self, goes_apart: bool) -> Apart {
+    fn pack(&mut self, group_bytes: Option<usize>) -> Apart {
         PACKER.with_borrow_mut(|packer| self.appends().for_each(|append| packer.compress(&mut append.data)));
-        if goes_apart && self.appends().any(|append| Apart::takes(&append.data)) {
+        let large = self.appends().filter(|append| Apart::takes(&append.data));
+        let large_bytes: usize = large.map(|append| append.data.len()).sum();
+        if group_bytes.is_some_and(|group_bytes| large_bytes >= group_bytes) {
             return Apart::take_from(self.appends());
         }
         Apart::default()

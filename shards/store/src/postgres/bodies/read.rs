@@ -13,7 +13,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::{PACKER, TABLES_MAX, ZSTD_IN_PLACE_BYTES_MAX};
+use super::{PACKER, TABLES_MAX};
 use crate::{
     bodies::Reference,
     postgres::{
@@ -123,11 +123,12 @@ impl Bodies {
 
 /// Decompresses the segments of a load, on the helper thread unless they are small.
 pub(in crate::postgres) async fn decompress(mut segments: Vec<SegmentRow>) -> Vec<SegmentRow> {
+    /// This much takes about as long as the hop to another thread.
+    const IN_PLACE_BYTES_MAX: usize = 64 * 1024;
     let bytes: usize = segments.iter().filter_map(decompressed_bytes).sum();
     let decompress = move || {
         PACKER.with_borrow_mut(|packer| packer.decompress_load(&mut segments));
         segments
     };
-    // It is four times as fast as compression.
-    if bytes <= 4 * ZSTD_IN_PLACE_BYTES_MAX { decompress() } else { rt::offload(decompress).await }
+    if bytes <= IN_PLACE_BYTES_MAX { decompress() } else { rt::offload(decompress).await }
 }

@@ -1,4 +1,4 @@
-//! Cached commits, of which a crash loses the newest.
+//! Cached commits. A crash loses the newest ones.
 
 use std::mem;
 
