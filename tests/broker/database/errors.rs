@@ -82,26 +82,31 @@ fn a_restored_schema_is_used_once_it_is_complete() {
 /// to report nothing while every push failed.
 #[test]
 fn the_broker_is_degraded_while_the_server_rejects_messages() {
-    const ALLOWS_SMALL_ROWS: &str = "CREATE FUNCTION queen.no_room() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    const NO_ROOM: &str = "CREATE FUNCTION queen.no_room() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             IF octet_length(NEW.data) > 10000 THEN
                 RAISE EXCEPTION 'could not extend file' USING ERRCODE = 'disk_full';
             END IF;
             RETURN NEW;
-        END $$;
-        CREATE TRIGGER no_room BEFORE INSERT ON queen.body FOR EACH ROW EXECUTE FUNCTION queen.no_room()";
+        END $$";
+    let fill = |table| {
+        format!("CREATE TRIGGER no_room BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION queen.no_room()")
+    };
     let database = Database::new();
     let broker = start(&database);
     let mut client = broker.connect();
     assert_eq!(push(&mut client, "q").status, 201);
     let mut random = Random::new(1);
     let numbers: Vec<_> = (0..20_000).map(|_| random.below(1 << 24)).collect();
-    let large = json!({ "items": [{ "queue": "q", "payload": numbers }] }).to_string();
-    for (damage, repair) in [
-        (ALLOWS_SMALL_ROWS, "DROP TRIGGER no_room ON queen.body"),
-        ("ALTER TABLE queen.segment RENAME data TO gone", "ALTER TABLE queen.segment RENAME gone TO data"),
+    let push_of = |numbers: &[u64]| json!({ "items": [{ "queue": "q", "payload": numbers }] }).to_string();
+    let (for_table, for_row) = (push_of(&numbers), push_of(&numbers[..4_000]));
+    database.sql(NO_ROOM);
+    for (large, damage, repair) in [
+        (&for_table, &*fill("queen.body"), "DROP TRIGGER no_room ON queen.body"),
+        (&for_row, &*fill("queen.segment"), "DROP TRIGGER no_room ON queen.segment"),
+        (&for_table, "ALTER TABLE queen.segment RENAME data TO gone", "ALTER TABLE queen.segment RENAME gone TO data"),
     ] {
         database.sql(damage);
-        assert_unavailable(&client.post("/api/v1/push", &large));
+        assert_unavailable(&client.post("/api/v1/push", large));
         eventually("a degraded broker", || (client.health() == "degraded").then_some(()));
         for _ in 0..30 {
             assert_eq!(client.health(), "degraded");
@@ -109,7 +114,7 @@ fn the_broker_is_degraded_while_the_server_rejects_messages() {
         }
         database.sql(repair);
         broker.wait_until_healthy();
-        assert_eq!(client.post("/api/v1/push", &large).status, 201);
+        assert_eq!(client.post("/api/v1/push", large).status, 201);
     }
 }
 

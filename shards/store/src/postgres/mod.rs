@@ -559,7 +559,8 @@ impl Server {
         })?;
         self.had_schema.set(true);
         declarations::import(&session, &self.local_declarations).await.map_err(|error| error.to_string())?;
-        let written = write_check::check_write(&session, self.failed_batch_bytes.get(), pooled.is_shared()).await;
+        let (bytes, body_group_bytes) = (self.failed_batch_bytes.get(), self.access.config.body_group_bytes);
+        let written = write_check::check_write(&session, bytes, body_group_bytes, pooled.is_shared()).await;
         self.pool.add(&pooled);
         self.changer.pooled.replace(Some(pooled));
         Ok(written)
