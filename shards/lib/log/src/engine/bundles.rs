@@ -11,6 +11,7 @@ use queen_ids::TenantId;
 
 use super::{
     batch::{AppendPlan, CursorPlan},
+    contention::ContentionBackoff,
     locks::Lock,
     operations::OpKey,
     table::PartitionSlot,
@@ -30,52 +31,12 @@ const BUNDLES_MAX: usize = 256;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The bundles that wait for a commit, and the number of their commits in flight.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Bundles {
     next: Vec<BundlePlan>,
     commits: usize,
-    backoff: ContentionBackoff,
-}
-
-/// Lets other brokers have a turn when they write the same rows.
-///
-/// A bundle is planned on rows that were read before, and rejected if another broker has written them since. A broker
-/// that begins the next transaction as soon as the last one is committed can keep another one from ever being in time.
-/// So after some commits in a row it pauses for long enough that the other one can read and commit.
-#[derive(Debug, Default)]
-struct ContentionBackoff {
-    /// Until then, other brokers are taken to write the same rows.
-    contended_until_us: u64,
-    commits: u32,
-    pause_until_us: u64,
-}
-
-/// How long after a rejected bundle other brokers are taken into account.
-const CONTENDED_US: u64 = 60_000_000;
-
-/// The commits between two pauses, how many times as long as a commit a pause is, and its limit.
-const PAUSE_AFTER_COMMITS: u32 = 8;
-const PAUSE_COMMITS: u64 = 3;
-const PAUSE_MAX_US: u64 = 50_000;
-
-impl ContentionBackoff {
-    /// When the next transaction may begin, if not now.
-    fn pause_until_us(&self, mono_us: u64) -> Option<u64> {
-        (mono_us < self.pause_until_us).then_some(self.pause_until_us)
-    }
-
-    fn rejected(&mut self, mono_us: u64) {
-        self.contended_until_us = mono_us + CONTENDED_US;
-    }
-
-    /// Notes a commit that took this long.
-    fn committed(&mut self, mono_us: u64, took_us: u64) {
-        self.commits += 1;
-        if self.commits >= PAUSE_AFTER_COMMITS && mono_us < self.contended_until_us {
-            self.commits = 0;
-            self.pause_until_us = mono_us + (PAUSE_COMMITS * took_us).min(PAUSE_MAX_US);
-        }
-    }
+    /// `None` if no other broker uses the store.
+    backoff: Option<ContentionBackoff>,
 }
 
 /// A bundle that is being built or committed.
@@ -138,6 +99,10 @@ impl BundlePlan {
 }
 
 impl Bundles {
+    pub(super) fn new(is_store_shared: bool) -> Self {
+        Self { next: Vec::new(), commits: 0, backoff: is_store_shared.then(ContentionBackoff::default) }
+    }
+
     /// The segment that a bundle is building for a partition.
     pub(super) fn open_append(&self, partition: PartitionSlot) -> Option<&AppendPlan> {
         self.next.iter().flat_map(|plan| &plan.appends).find(|append| append.partition == partition)
@@ -190,17 +155,17 @@ impl Bundles {
     /// Notes the outcome of a commit that started at `started_us`.
     pub(super) fn commit_ended(&mut self, outcome: &Result<Bundled, StoreFailure>, started_us: u64, mono_us: u64) {
         self.commits -= 1;
-        if let Ok(Bundled { outcomes, .. }) = outcome {
-            self.backoff.committed(mono_us, mono_us - started_us);
+        if let (Some(backoff), Ok(Bundled { outcomes, .. })) = (&mut self.backoff, outcome) {
+            backoff.committed(started_us, mono_us);
             if outcomes.iter().any(Result::is_err) {
-                self.backoff.rejected(mono_us);
+                backoff.rejected(mono_us);
             }
         }
     }
 
     /// When the next transaction may begin, if other brokers have their turn now.
     pub(super) fn pause_until_us(&self, mono_us: u64) -> Option<u64> {
-        self.backoff.pause_until_us(mono_us)
+        self.backoff.as_ref()?.pause_until_us(mono_us)
     }
 }
 

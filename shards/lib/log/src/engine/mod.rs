@@ -37,6 +37,7 @@ mod clock;
 mod commits;
 mod committed;
 mod consume;
+mod contention;
 mod damage;
 mod dedup;
 mod deliveries;
@@ -283,7 +284,7 @@ impl<T: Copy> Log<T> {
             locks: Locks::default(),
             jobs: Jobs::default(),
             commits: Commits::new(config.commits_max),
-            bundles: Bundles::default(),
+            bundles: Bundles::new(config.refresh_intervals_us.is_some()),
             read_ahead: ReadAhead::default(),
             key_reads: KeyReads::default(),
             large_reads: LargeReads::default(),
