@@ -53,6 +53,21 @@ fn a_silent_first_host_does_not_delay_the_second() {
 
 #[test]
 fn connections_that_fall_silent_are_replaced_by_ones_through_another_host() {
+    fall_silent_after(|_| {});
+}
+
+#[test]
+fn silent_connections_are_replaced_also_if_the_one_that_checks_the_server_was_closed() {
+    fall_silent_after(|database| {
+        database.sql(
+            "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity
+             WHERE datname = current_database() AND application_name = 'queen watch'",
+        );
+    });
+}
+
+/// Makes the first of two hosts silent, and then lets the second lead to the same server.
+fn fall_silent_after(prepare: impl FnOnce(&Database)) {
     let database = Database::new();
     let relay = Relay::to(port_of(&database));
     let other = Relay::silent();
@@ -64,6 +79,7 @@ fn connections_that_fall_silent_are_replaced_by_ones_through_another_host() {
     eventually("the check", || {
         (database.sql(&format!("{CONNECTIONS} AND application_name = 'queen watch'")) != "0").then_some(())
     });
+    prepare(&database);
     relay.redirect(0);
     until_readiness(&broker, 503);
     other.redirect(port_of(&database));

@@ -5,6 +5,7 @@
 //! hosts are searched for as long as it does.
 
 use std::{
+    mem,
     pin::pin,
     rc::{Rc, Weak},
     time::Duration,
@@ -16,7 +17,7 @@ use queen_runtime::{self as rt, timeout};
 use super::{
     Server,
     access::Purpose,
-    dial::ConnectError,
+    dial::{Address, ConnectError},
     pool::PooledSession,
     search::{self, Wanted},
     session::{QueryError, Session, Sql},
@@ -48,7 +49,7 @@ struct Status {
 
 /// Checks the primary until the database is dropped.
 pub(super) async fn run(server: Weak<Server>) {
-    let mut watch = Watch::default();
+    let mut watch = Watch { address: server.upgrade().and_then(|server| address_of(&server)), ..Watch::default() };
     loop {
         rt::sleep(INTERVAL).await;
         let Some(server) = server.upgrade() else { return };
@@ -65,13 +66,15 @@ pub(super) async fn run(server: Weak<Server>) {
 #[derive(Default)]
 struct Watch {
     pooled: Option<PooledSession>,
+    /// Where its last connection found the primary.
+    address: Option<Address>,
     configured_us: Option<i64>,
 }
 
 impl Watch {
     async fn check(&mut self, server: &Rc<Server>) {
         let Some(session) = self.session(server).await else { return };
-        let status = match unless_slow(status(&session), reconnect(server)).await {
+        let status = match unless_slow(status(&session), self.reconnect(server)).await {
             Either::Left(Ok(status)) => status,
             Either::Left(Err(_)) => return server.start_recovery(),
             Either::Right(()) => {
@@ -104,12 +107,33 @@ impl Watch {
         }
         match connect(server, server.acquire(Purpose::Watch)).await {
             Ok(pooled) => {
+                self.follow_primary(server);
                 server.pool.add(&pooled);
                 self.pooled.insert(pooled).session()
             }
             Err(_) => None,
         }
     }
+
+    /// Opens a new connection, because its own is silent.
+    async fn reconnect(&mut self, server: &Rc<Server>) {
+        if connect(server, server.access.connect(Purpose::Watch)).await.is_ok() {
+            self.follow_primary(server);
+        }
+    }
+
+    /// If another address leads to the primary now, the connections through the old one are given up. They may be silent,
+    /// and nothing would check them any more.
+    fn follow_primary(&mut self, server: &Server) {
+        let before = mem::replace(&mut self.address, address_of(server));
+        if self.address != before {
+            server.access.primary.cut(|address| Some(address) == before);
+        }
+    }
+}
+
+fn address_of(server: &Server) -> Option<Address> {
+    server.access.primary.location().map(|(address, _)| address)
 }
 
 async fn status(session: &Session) -> Result<Status, QueryError> {
@@ -151,17 +175,6 @@ async fn connect<T>(
         Some(_) if error.is_connection_limit() => {}
         Some(_) => server.start_recovery(),
     })
-}
-
-/// Opens a new connection, because an open one is silent. If another address leads to the primary now, the connections
-/// through the old one are given up.
-async fn reconnect(server: &Rc<Server>) {
-    let primary = &server.access.primary;
-    let address = || primary.location().map(|(address, _)| address);
-    let before = address();
-    if connect(server, server.access.connect(Purpose::Watch)).await.is_ok() && address() != before {
-        primary.cut(|address| Some(address) == before);
-    }
 }
 
 /// Ends when another server has replaced the primary.
