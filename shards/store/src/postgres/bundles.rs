@@ -38,6 +38,7 @@ use super::{
     lookup::{letter_place, segment_at},
     session::{QueryError, Session, Sql},
     values::{Id, newest_cursor},
+    write_check::CommitSize,
 };
 
 /// The time of the commit. Nothing is written if the lane's row is not as expected.
@@ -398,8 +399,8 @@ impl<'a> Parts<'a> {
     }
 
     /// Size in bytes of the messages.
-    pub(super) fn bytes(&self) -> usize {
-        self.appends.iter().map(|(_, append)| append.data.len()).sum::<usize>() + self.apart.bytes()
+    pub(super) fn size(&self) -> CommitSize {
+        CommitSize::of(self.appends.iter().map(|(_, append)| *append), self.apart)
     }
 
     /// Commits the bundles. Returns `None` if the lane's row is not as expected.

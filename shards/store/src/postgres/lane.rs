@@ -36,6 +36,7 @@ use super::{
     session::{QueryError, Session, Sql},
     standby,
     values::Id,
+    write_check::CommitSize,
 };
 use crate::{database::JobOutput, random, retention::REMOVAL_DELAY_US};
 
@@ -201,24 +202,24 @@ impl Lane {
         match &pending.work {
             LaneWork::Batch(batch) if batch.cursors.is_empty() => {
                 let (batch, pipelined) = (Rc::clone(batch), pending.pipelined.take());
-                self.largest_bytes = self.largest_bytes.max(size_of_bodies(&batch, apart));
+                self.largest_bytes = self.largest_bytes.max(CommitSize::of(batch.appends.iter(), apart).bytes());
                 self.append(server, job, failovers, &batch, apart, pipelined).await.map(Done::Committed)
             }
             LaneWork::Batch(batch) => {
                 let (statement, columns) = commit::statement(batch, apart);
-                let bytes = size_of_bodies(batch, apart);
+                let size = CommitSize::of(batch.appends.iter(), apart);
                 let send = async |session: &Session, id: Id, number: i64| {
                     let parameters = columns.after(&[&id, &number]);
                     let rows = aborted::commit_with(session, statement, &parameters, batch).await?;
                     rows.first().map(Outcome::of).transpose()
                 };
-                let outcome = self.commit_with_row(server, job, failovers, bytes, send).await?;
+                let outcome = self.commit_with_row(server, job, failovers, size, send).await?;
                 Ok(Done::Committed(outcome.committed(batch)))
             }
             LaneWork::Bundles(bundles) => {
                 let parts = Parts::of(bundles, apart);
                 let send = async |session: &Session, id: Id, number: i64| parts.commit(session, id, number).await;
-                let outcome = self.commit_with_row(server, job, failovers, parts.bytes(), send).await?;
+                let outcome = self.commit_with_row(server, job, failovers, parts.size(), send).await?;
                 Ok(Done::Bundled(parts.bundled(&outcome)))
             }
         }
@@ -287,7 +288,7 @@ impl Lane {
                     in_doubt = true;
                 }
                 QueryError::Unavailable(reason) => {
-                    server.commit_failed(size_of_bodies(batch, apart));
+                    server.commit_failed(CommitSize::of(batch.appends.iter(), apart));
                     if !in_doubt {
                         return Err(StoreFailure::Unavailable(reason));
                     }
@@ -300,17 +301,17 @@ impl Lane {
         }
     }
 
-    /// Commits something that notes its outcome in the lane's row, `bytes` large. `send` gets the row's id and the number
+    /// Commits something that notes its outcome in the lane's row. `send` gets the row's id and the number
     /// of this commit there, and returns `None` if the row is not as expected.
     async fn commit_with_row(
         &mut self,
         server: &Rc<Server>,
         job: JobId,
         failovers: u64,
-        bytes: usize,
+        size: CommitSize,
         send: impl AsyncFn(&Session, Id, i64) -> Result<Option<Outcome>, QueryError>,
     ) -> Result<Outcome, StoreFailure> {
-        self.largest_bytes = self.largest_bytes.max(bytes);
+        self.largest_bytes = self.largest_bytes.max(size.bytes());
         let deadline = Instant::now() + UNREACHABLE_TIMEOUT;
         let mut tries = 0;
         loop {
@@ -358,7 +359,7 @@ impl Lane {
             match error {
                 QueryError::Rejected(reason) => return Err(StoreFailure::Refused(reason)),
                 QueryError::Unavailable(reason) => {
-                    server.commit_failed(bytes);
+                    server.commit_failed(size);
                     return Err(StoreFailure::Unavailable(reason));
                 }
                 QueryError::Conflict(_) | QueryError::ConnectionLost(_) if tries == TRIES_MAX => {
@@ -398,10 +399,6 @@ impl Lane {
         self.row = Some((id, last));
         Ok((session, id, last))
     }
-}
-
-fn size_of_bodies(batch: &Batch, apart: &Apart) -> usize {
-    batch.appends.iter().map(|append| append.data.len()).sum::<usize>() + apart.bytes()
 }
 
 /// Closes a lane's row and returns its last outcome, however long the server is unreachable. `None` if the row is gone.

@@ -120,6 +120,7 @@ use self::{
     primary::{Location, Primary},
     schema::{Apply, SchemaError},
     session::{QueryError, Session},
+    write_check::CommitSize,
 };
 pub use self::{
     config::{PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, UnknownSslMode},
@@ -298,8 +299,8 @@ struct Server {
     is_sweeping: Cell<bool>,
     /// Whether the server answered last time. It may still refuse writes.
     is_reachable: Cell<bool>,
-    /// Bytes of the largest batch that failed, until a test write of that size succeeds.
-    failed_batch_bytes: Cell<usize>,
+    /// The size of the largest commit that failed, until a test write of that size succeeds.
+    failed_size: Cell<CommitSize>,
     /// Tasks that wait for the server to answer.
     waiting: RefCell<Vec<Waker>>,
 }
@@ -332,7 +333,7 @@ impl Postgres {
             recovering: Cell::new(false),
             is_sweeping: Cell::new(false),
             is_reachable: Cell::new(!was_unavailable),
-            failed_batch_bytes: Cell::new(0),
+            failed_size: Cell::default(),
             waiting: RefCell::default(),
         });
         rt::spawn_local(sweep_periodically(Rc::downgrade(&server))).detach();
@@ -522,8 +523,8 @@ impl Server {
     }
 
     /// Notes the size of a commit that the server did not write, and starts the recovery.
-    fn commit_failed(self: &Rc<Self>, bytes: usize) {
-        self.failed_batch_bytes.set(self.failed_batch_bytes.get().max(bytes));
+    fn commit_failed(self: &Rc<Self>, size: CommitSize) {
+        self.failed_size.set(self.failed_size.get().max(size));
         self.start_recovery();
     }
 
@@ -559,8 +560,7 @@ impl Server {
         })?;
         self.had_schema.set(true);
         declarations::import(&session, &self.local_declarations).await.map_err(|error| error.to_string())?;
-        let (bytes, body_group_bytes) = (self.failed_batch_bytes.get(), self.access.config.body_group_bytes);
-        let written = write_check::check_write(&session, bytes, body_group_bytes, pooled.is_shared()).await;
+        let written = write_check::check_write(&session, self.failed_size.get(), pooled.is_shared()).await;
         self.pool.add(&pooled);
         self.changer.pooled.replace(Some(pooled));
         Ok(written)
@@ -606,7 +606,7 @@ async fn recover(server: Weak<Server>) {
                 if server.outcomes.health() != Health::Connected {
                     server.access.faults.forget();
                 }
-                server.failed_batch_bytes.set(0);
+                server.failed_size.set(CommitSize::default());
                 server.outcomes.set_health(Health::Connected);
                 server.recovering.set(false);
                 return;
