@@ -6,6 +6,7 @@ import fcntl
 import os
 import random
 import shutil
+import sqlite3
 import subprocess
 import threading
 
@@ -142,6 +143,33 @@ def test_a_new_store_in_the_same_place_does_not_replace_the_backup(source, data,
     assert files(tmp_path / "backup")
 
 
+def test_a_backup_of_a_store_without_an_id_is_not_replaced_by_one_with_an_id(source, data, tmp_path):
+    backed_up(data, tmp_path / "backup")
+    with contextlib.closing(sqlite3.connect(tmp_path / "backup" / "queen.db")) as database:
+        database.executescript("ALTER TABLE state DROP COLUMN store_id")
+    refused = back_up(data, tmp_path / "backup")
+    assert refused.returncode == 2 and "a backup from an older release" in refused.stderr
+
+
+def test_a_backup_can_be_repeated_after_it_was_backed_up_itself(source, data, tmp_path):
+    backed_up(data, tmp_path / "backup")
+    backed_up(tmp_path / "backup", tmp_path / "second")
+    assert "0 copied" in backed_up(data, tmp_path / "backup")
+
+
+def test_damage_is_reported_by_every_backup_until_the_store_is_mended(source, data, tmp_path):
+    source[0].kill()
+    backup, file = tmp_path / "backup", data / "bodies" / files(data)[0]
+    sound = file.read_bytes()
+    file.write_bytes(sound[:5000] + b"damage" + sound[5006:])
+    assert [back_up(data, backup).returncode for _ in range(2)] == [1, 1]
+    file.write_bytes(sound)
+    assert "1 copied" in backed_up(data, backup)
+    assert not (backup / "queen.backup.damaged").exists()
+    with restored(backup) as copy:
+        assert copy.connect().values() == [value(number) for number in range(3)]
+
+
 def test_damage_in_the_store_is_reported_and_never_replaces_a_sound_copy(source, data, tmp_path):
     node, wire = source
     backup = tmp_path / "backup"
@@ -183,6 +211,8 @@ def test_a_backup_refuses_what_it_would_destroy_or_miss(source, data, tmp_path):
         (back_up(tmp_path / "none", tmp_path / "new"), "has no queen.db"),
         (back_up(data, data), "is within the data directory"),
         (back_up(data, data / "bodies" / "000000000099"), "is within the data directory"),
+        (back_up(data, tmp_path / "new" / ".." / "data" / "inside"), "behind a directory that does not exist"),
+        (back_up(data, backup / "queen.db"), "is a file"),
         (back_up(data, used), "which no backup has put there"),
         (back_up(other, backup), "has a backup of another data directory"),
         (back_up(data, tmp_path / "new", PG_HOST=str(tmp_path)), "pg_basebackup"),

@@ -5,12 +5,12 @@ use std::{
     fs::{self, DirBuilder, File, TryLockError},
     io::{self, Read as _, Write as _},
     os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use rusqlite::{Connection, OpenFlags};
 
-use super::{BackupError, cannot};
+use super::{BackupError, LOCK_FILE, cannot};
 use crate::sqlite::{
     DATABASE_FILE,
     bodies::directory::{BODIES_DIRECTORY, Directory},
@@ -18,6 +18,9 @@ use crate::sqlite::{
 
 /// Marks a directory as a backup, and has the path of the data directory. A backup that writes there locks it.
 const MARK_FILE: &str = "queen.backup";
+
+/// Exists while the backup has damaged bodies, so that the next one does not trust the files that are there.
+const DAMAGE_FILE: &str = "queen.backup.damaged";
 
 /// The folder in which the new backup is gathered.
 const STAGE_DIRECTORY: &str = "incomplete";
@@ -31,6 +34,7 @@ pub(super) struct Destination {
     stage: PathBuf,
     files: Directory,
     staged_files: Directory,
+    has_damage: bool,
     /// Keeps the lock.
     _mark: File,
 }
@@ -39,10 +43,7 @@ impl Destination {
     /// Takes a directory that is new, empty, or has nothing but an earlier backup of `data_dir`.
     pub(super) fn open(path: &Path, data_dir: &Path) -> Result<Self, BackupError> {
         let data_dir = data_dir.canonicalize().map_err(cannot("read", data_dir))?;
-        let absolute = std::path::absolute(path).map_err(cannot("read", path))?;
-        if absolute.ancestors().find_map(|part| part.canonicalize().ok()).is_some_and(|it| it.starts_with(&data_dir)) {
-            return Err(BackupError::Destination { path: absolute, reason: "is within the data directory".into() });
-        }
+        check_place(path, &data_dir)?;
         // It will hold all messages.
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(cannot("create", path))?;
         // An absolute path, so that SQLite never takes it for a URI.
@@ -55,7 +56,13 @@ impl Destination {
             _ => fs::create_dir(&stage).map_err(cannot("create", &stage))?,
         }
         let (files, staged_files) = (Directory::of(path), Directory::of(&stage));
-        Ok(Self { path: path.clone(), stage, files, staged_files, _mark: mark })
+        let has_damage = path.join(DAMAGE_FILE).exists();
+        Ok(Self { path: path.clone(), stage, files, staged_files, has_damage, _mark: mark })
+    }
+
+    /// Whether the earlier backup had damaged bodies.
+    pub(super) fn has_damage(&self) -> bool {
+        self.has_damage
     }
 
     /// The database of the earlier backup.
@@ -80,8 +87,12 @@ impl Destination {
 
     /// Puts the new backup in place: its files, then the database that names them. Then removes the files that it does
     /// not need.
-    pub(super) fn publish(self, is_needed: impl Fn(u64) -> bool) -> Result<(), BackupError> {
+    pub(super) fn publish(self, has_damage: bool, is_needed: impl Fn(u64) -> bool) -> Result<(), BackupError> {
         let publish = || {
+            if has_damage {
+                File::create(self.path.join(DAMAGE_FILE))?;
+                File::open(&self.path)?.sync_all()?;
+            }
             File::open(self.staged_database())?.sync_all()?;
             fs::create_dir_all(self.files.path())?;
             for number in self.staged_files.numbers()? {
@@ -91,6 +102,9 @@ impl Destination {
             fs::rename(self.staged_database(), self.path.join(DATABASE_FILE))?;
             for directory in self.path.ancestors().take(2) {
                 File::open(directory)?.sync_all()?;
+            }
+            if self.has_damage && !has_damage {
+                fs::remove_file(self.path.join(DAMAGE_FILE))?;
             }
             let mut stale = self.files.numbers()?.into_iter().filter(|&number| !is_needed(number));
             stale.try_for_each(|number| self.files.remove(number))
@@ -106,12 +120,29 @@ impl Drop for Destination {
     }
 }
 
+/// Refuses a path that cannot become a directory outside the data directory.
+fn check_place(path: &Path, data_dir: &Path) -> Result<(), BackupError> {
+    let path = std::path::absolute(path).map_err(cannot("read", path))?;
+    let existing = path.ancestors().find_map(|part| Some((part.canonicalize().ok()?, path.strip_prefix(part).ok()?)));
+    let reason = match existing {
+        Some((existing, _)) if existing.starts_with(data_dir) => "is within the data directory",
+        Some((existing, _)) if !existing.is_dir() => "is a file, or lies below one",
+        Some((_, new)) if new.components().any(|part| part == Component::ParentDir) => {
+            "has `..` behind a directory that does not exist"
+        }
+        _ => return Ok(()),
+    };
+    Err(BackupError::Destination { path, reason: reason.into() })
+}
+
 /// Refuses a directory with anything that a backup has not put there, such as the files of a broker that has used it.
 fn check_entries(path: &Path) -> Result<(), BackupError> {
     let names = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     let names: Vec<_> = names.map_err(cannot("read", path))?;
     let is_backup = names.iter().any(|name| name == MARK_FILE);
-    let of_backup = [MARK_FILE, STAGE_DIRECTORY, DATABASE_FILE, BODIES_DIRECTORY].map(OsStr::new);
+    // The lock is left by a backup of this backup.
+    let of_backup =
+        [MARK_FILE, DAMAGE_FILE, LOCK_FILE, STAGE_DIRECTORY, DATABASE_FILE, BODIES_DIRECTORY].map(OsStr::new);
     match names.iter().find(|&name| name != LOST_AND_FOUND && !(is_backup && of_backup.contains(&name.as_os_str()))) {
         Some(name) => {
             let reason = format!("has {name:?}, which no backup has put there");

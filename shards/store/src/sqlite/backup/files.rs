@@ -43,6 +43,11 @@ impl Bodies {
         self.0.last().is_some_and(|last| last.read(earlier).is_some())
     }
 
+    /// Whether an earlier copy has them all. This reads each.
+    pub(super) fn are_sound_in(&self, earlier: &File) -> bool {
+        self.0.iter().all(|body| body.read(earlier).is_some())
+    }
+
     /// Copies them and syncs the copy. One that is damaged in `source` is taken from the `earlier` copy. Returns how many
     /// are in neither.
     pub(super) fn copy(&self, source: Option<File>, earlier: Option<&File>, mut copy: File) -> io::Result<u64> {

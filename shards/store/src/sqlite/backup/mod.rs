@@ -112,10 +112,13 @@ fn cannot(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupEr
 pub fn back_up(data_dir: &Path, to: &Path) -> Result<BackupReport, BackupError> {
     let source = open_source(data_dir)?;
     let destination = Destination::open(to, data_dir)?;
-    if let Some(earlier) = destination.open_database()
-        && store_id(&earlier).is_some_and(|id| Some(id) != store_id(&source))
+    if let Some(earlier) = destination.open_database().map(|earlier| store_id(&earlier))
+        && earlier != store_id(&source)
     {
-        let reason = format!("has the backup of another store than the one that is in {data_dir:?} now");
+        let reason = match earlier {
+            Some(_) => format!("has the backup of another store than the one that is in {data_dir:?} now"),
+            None => "has a backup from an older release, which may be of another store".into(),
+        };
         return Err(BackupError::Destination { path: to.to_owned(), reason });
     }
     let _keeps_files = keep_files(data_dir)?;
@@ -139,7 +142,7 @@ pub fn back_up(data_dir: &Path, to: &Path) -> Result<BackupReport, BackupError> 
     rows.commit().map_err(failed)?;
     drop(copy);
     report.database_bytes = path.metadata().map_err(cannot("read", &path))?.len();
-    destination.publish(|number| needed.contains(&number))?;
+    destination.publish(report.damaged_bodies > 0, |number| needed.contains(&number))?;
     Ok(report)
 }
 
@@ -152,7 +155,8 @@ fn take_file(
     report: &mut BackupReport,
 ) -> Result<bool, BackupError> {
     let earlier = destination.files().open(number).ok();
-    if earlier.as_ref().is_some_and(|earlier| bodies.ends_in(earlier)) {
+    let has_all = |file| if destination.has_damage() { bodies.are_sound_in(file) } else { bodies.ends_in(file) };
+    if earlier.as_ref().is_some_and(has_all) {
         report.files_kept += 1;
         return Ok(true);
     }
