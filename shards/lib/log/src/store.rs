@@ -633,3 +633,12 @@ pub enum StoreFailure {
     #[error("the store refused: {0}")]
     Refused(Box<str>),
 }
+
+impl StoreFailure {
+    /// The reason alone, for a message that says itself what kind of failure it is.
+    #[must_use]
+    pub fn into_reason(self) -> Box<str> {
+        let (Self::Unavailable(reason) | Self::InDoubt(reason) | Self::Refused(reason)) = self;
+        reason
+    }
+}

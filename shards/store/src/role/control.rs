@@ -18,6 +18,7 @@ use queen_contracts::{
 use queen_fabric::port::{Port, Ticket};
 use queen_log::store::StoreFailure;
 
+use super::TIMED_OUT;
 use crate::database::{Database, Job, JobOutput};
 
 /// The job number for all jobs of this module.
@@ -207,7 +208,7 @@ impl ControlState {
                 if !matches!(ask, ControlAsk::Load | ControlAsk::LoadFeatures) {
                     tracing::error!("change of a switch, grant or feature not stored: {failure}");
                 }
-                StoreAnswer::Unavailable(failure.to_string().into())
+                StoreAnswer::Unavailable(failure.into_reason())
             }
         };
         // No request waits for a reload. If it fails, the next one is due as usual.
@@ -229,11 +230,7 @@ impl ControlState {
             if job.since > since || job.ticket.is_none() {
                 return true;
             }
-            let failure = StoreFailure::Unavailable("the database did not answer in time".into());
-            port.answer(
-                job.ticket.take().expect("checked above"),
-                StoreAnswer::Unavailable(failure.to_string().into()),
-            );
+            port.answer(job.ticket.take().expect("checked above"), StoreAnswer::Unavailable(TIMED_OUT.into()));
             is_first
         });
     }

@@ -57,6 +57,9 @@ use crate::{
     database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase},
 };
 
+/// Why a request that the log does not handle has failed at its timeout.
+const TIMED_OUT: &str = "the database did not answer in time";
+
 /// The number of envelopes to process before other tasks on the executor get their turn. Each takes some microseconds.
 const ENVELOPES_PER_TURN: usize = 64;
 
@@ -402,8 +405,7 @@ impl Role {
             self.control.expire_requests(since, &self.port);
             let timed_out = |(&job, &(_, asked)): (&u64, &(Ticket, Instant))| (asked <= since).then_some(job);
             for job in self.declarations.jobs.iter().filter_map(timed_out).collect::<Vec<_>>() {
-                let failure = StoreFailure::Unavailable("the database did not answer in time".into());
-                self.answer_job(job, StoreAnswer::Unavailable(failure.to_string().into()));
+                self.answer_job(job, StoreAnswer::Unavailable(TIMED_OUT.into()));
             }
         }
         let declarations = self.declarations.jobs.values().map(|&(_, asked)| asked).min();
@@ -509,7 +511,7 @@ impl Role {
             }
             Err(failure) if self.declarations.jobs.contains_key(&job) => {
                 tracing::error!("declaration not stored, or usage not read: {failure}");
-                self.answer_job(job, StoreAnswer::Unavailable(failure.to_string().into()));
+                self.answer_job(job, StoreAnswer::Unavailable(failure.into_reason()));
             }
             // `load_declarations` tries again at the next refresh, or once the database is back.
             Err(_) if self.declarations.loading == Some(job) => self.declarations.loading = None,
