@@ -109,7 +109,8 @@ class Loads:
         """Writes at a fixed rate for minutes, while retention removes what was written. Only the end counts."""
         arguments = f"push --size 1000 --partitions {PARTITIONS} --spread turns --batch 256 --connections 4 --depth 5"
         arguments += f" --rate {RETENTION_RECORDS_PER_S} --arrivals constant"
-        wal = Meter(server.wal_bytes, RETENTION_LEAD_S, RETENTION_MEASURED_S, at_the_end=server.disk_bytes)
+        # It ends a second early, so that it is done before the load is.
+        wal = Meter(server.wal_bytes, RETENTION_LEAD_S, RETENTION_MEASURED_S - 1, at_the_end=server.disk_bytes)
         configs = [f"retention.ms={RETENTION_MS}"]
         report = self._loadgen(server, arguments, RETENTION_MEASURED_S, RETENTION_LEAD_S, configs, wal)
         figures = reported_throughput(report, 1000) | reported_latencies(report) | {"disk_mb": wal.last / 1e6}
