@@ -17,7 +17,7 @@ const PAUSE_MAX_US: u64 = 50_000;
 
 /// How long a broker that knows of no other commits without a pause. A request of another gets several turns before its
 /// timeout.
-const UNBROKEN_MAX_US: u64 = 500_000;
+const UNBROKEN_MAX_US: u64 = 1_000_000;
 
 /// When a broker's transactions pause.
 #[derive(Debug, Default)]
@@ -74,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_is_never_rejected_pauses_twice_a_second() {
-        assert_eq!(pauses(ContentionBackoff::default(), 0), 3);
+    fn a_broker_that_is_never_rejected_pauses_once_a_second() {
+        assert_eq!(pauses(ContentionBackoff::default(), 0), 1);
     }
 
     #[test]
