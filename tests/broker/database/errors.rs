@@ -101,7 +101,8 @@ fn the_broker_is_degraded_while_the_server_rejects_messages() {
     let (for_table, for_row) = (push_of(&numbers), push_of(&numbers[..4_000]));
     database.sql(NO_ROOM);
     for (large, damage, repair) in [
-        (&for_table, &*fill("queen.body"), "DROP TRIGGER no_room ON queen.body"),
+        // By itself, it would lock the partitions before their parent, and deadlock with an insert.
+        (&for_table, &*fill("queen.body"), "BEGIN; LOCK queen.body; DROP TRIGGER no_room ON queen.body; COMMIT"),
         (&for_row, &*fill("queen.segment"), "DROP TRIGGER no_room ON queen.segment"),
         (&for_table, "ALTER TABLE queen.segment RENAME data TO gone", "ALTER TABLE queen.segment RENAME gone TO data"),
     ] {
