@@ -1,0 +1,1 @@
+//! Reads a host's settings, and says which of them cost latency.

@@ -1,0 +1,1 @@
+//! The operator's commands: they call a broker over HTTP, and print for people or programs.
