@@ -1,5 +1,5 @@
-//! The reference of the HTTP API, made from the tables of routes and error codes: as OpenAPI 3.1 for programs, and as
-//! Markdown for `docs/reference`.
+//! The reference of the HTTP API, made from the tables of routes, answers and error codes: as OpenAPI 3.1 for programs,
+//! and as Markdown for `docs/reference`.
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::LazyLock};
 
@@ -7,8 +7,8 @@ use queen_auth::Access;
 use queen_wire::json::write::{Value, element, member};
 
 use super::{
+    answers::{self, Body, render, shape},
     fields::{Field, Kind},
-    observe::is_probe,
     routes::{self, Route, Row, Surface},
 };
 use crate::shard::error::Code;
@@ -26,14 +26,8 @@ fn error_statuses(surface: Surface) -> &'static [u16] {
     }
 }
 
-/// The type of a route's successful responses. `None` is JSON.
-fn text_type(route: Route) -> Option<&'static str> {
-    match route {
-        Route::Page => Some("text/html"),
-        Route::Prometheus => Some("text/plain"),
-        _ => None,
-    }
-}
+/// What clients have to expect of later releases.
+const LATER_RELEASES: &str = "Later releases may add members to any answer, and words to any list of words.";
 
 fn summary(row: &Row) -> String {
     row.summary.concat().trim().to_owned()
@@ -49,12 +43,13 @@ fn routes_by_path() -> BTreeMap<&'static str, Vec<Route>> {
 }
 
 fn openapi() -> Vec<u8> {
-    let mut out = Vec::with_capacity(64 * 1024);
+    let mut out = Vec::with_capacity(256 * 1024);
     Value::new(&mut out).object(|out| {
         member(out, "openapi").plain("3.1.0");
         member(out, "info").object(|out| {
             member(out, "title").plain("Queen, thread-per-core");
             member(out, "version").plain(env!("CARGO_PKG_VERSION"));
+            member(out, "description").plain(LATER_RELEASES);
             member(out, "license").object(|out| {
                 member(out, "name").plain("Apache-2.0");
                 member(out, "identifier").plain("Apache-2.0");
@@ -78,17 +73,7 @@ fn openapi() -> Vec<u8> {
         });
         member(out, "components").object(|out| {
             member(out, "securitySchemes").json(br#"{"token":{"type":"http","scheme":"bearer","bearerFormat":"JWT"}}"#);
-            member(out, "schemas").object(|out| {
-                member(out, "Error").object(|out| {
-                    member(out, "type").plain("object");
-                    member(out, "required").json(br#"["error","code"]"#);
-                    member(out, "properties").object(|out| {
-                        member(out, "error").json(br#"{"type":"string","description":"What is wrong, for people."}"#);
-                        member(out, "code").json(br#"{"type":"string","description":"The same for programs."}"#);
-                        member(out, "hint").json(br#"{"type":"string","description":"What was probably meant."}"#);
-                    });
-                });
-            });
+            member(out, "schemas").object(render::append_components);
         });
     });
     out
@@ -134,36 +119,44 @@ fn append_operation(out: &mut Vec<u8>, route: Route, path: &str) {
             });
         });
     }
-    member(out, "responses").object(|out| {
-        for (status, example) in row.answers {
-            member(out, &status.to_string()).object(|out| {
-                member(out, "description").plain(if *status == 204 { "Nothing to return." } else { "Success." });
-                if let Some(text) = text_type(route) {
-                    return member(out, "content").object(|out| member(out, text).json(br#"{"schema":{"type":"string"}}"#));
-                }
-                if !example.is_empty() {
-                    member(out, "content").object(|out| {
-                        member(out, "application/json").object(|out| {
-                            let kind: &[u8] = if example.starts_with('[') { br#"{"type":"array"}"# } else { br#"{"type":"object"}"# };
-                            member(out, "schema").json(kind);
-                            member(out, "example").json(example.as_bytes());
-                        });
-                    });
-                }
-            });
-        }
-        let errors = error_statuses(row.surface).iter().map(u16::to_string).chain(["default".to_owned()]);
-        for status in errors {
-            if status == "503" && is_probe(path) {
-                member(out, &status).json(
-                    br#"{"description":"What is wrong.","content":{"application/json":{"schema":{"type":"object"}}}}"#,
-                );
-                continue;
+    member(out, "responses").object(|out| append_responses(out, route));
+}
+
+fn append_responses(out: &mut Vec<u8>, route: Route) {
+    let row = route.row();
+    for &(status, example) in row.answers {
+        member(out, &status.to_string()).object(|out| match answers::success(route).filter(|_| status != 204) {
+            None => member(out, "description").plain("Nothing to return."),
+            Some(Body::Json(kind)) => append_json(out, "Success.", kind, example),
+            Some(Body::Text(types)) => {
+                member(out, "description").plain("Success.");
+                member(out, "content").object(|out| {
+                    types.iter().for_each(|name| member(out, name).json(br#"{"schema":{"type":"string"}}"#));
+                });
             }
-            member(out, &status).json(
-                br##"{"description":"An error.","content":{"application/json":{"schema":{"$ref":"#/components/schemas/Error"}}}}"##,
-            );
-        }
+        });
+    }
+    if answers::has_etag(route) {
+        member(out, "304").json(br#"{"description":"`If-None-Match` has its `etag`."}"#);
+    }
+    for status in error_statuses(row.surface) {
+        let own = answers::own_errors(route).filter(|(statuses, _)| statuses.contains(status));
+        let kind = own.map_or(&answers::ERROR, |(_, kind)| kind);
+        member(out, &status.to_string()).object(|out| append_json(out, "An error.", kind, ""));
+    }
+    member(out, "default").object(|out| append_json(out, "An error.", &answers::ERROR, ""));
+}
+
+/// Appends the members of a response with a JSON body. `example` may be empty.
+fn append_json(out: &mut Vec<u8>, description: &str, kind: &shape::Kind, example: &str) {
+    member(out, "description").plain(description);
+    member(out, "content").object(|out| {
+        member(out, "application/json").object(|out| {
+            member(out, "schema").object(|out| render::append_schema(out, kind));
+            if !example.is_empty() {
+                member(out, "example").json(example.as_bytes());
+            }
+        });
     });
 }
 
@@ -220,19 +213,27 @@ pub fn routes_markdown() -> String {
     for (surface, title) in parts {
         let _ = write!(text, "\n## {title}\n");
         for route in Route::ALL.iter().filter(|route| route.row().surface == surface && !route.row().paths.is_empty()) {
-            append_route(&mut text, route.row());
+            append_route(&mut text, *route);
         }
     }
+    let _ = write!(
+        text,
+        "\n## Objects in answers\n\n\
+         A member is always there unless it is optional. A time is a string as in RFC 3339, and a map is an object with any \
+         names. {LATER_RELEASES}\n"
+    );
+    render::append_tables(&mut text);
     text
 }
 
-fn append_route(text: &mut String, row: &Row) {
+fn append_route(text: &mut String, route: Route) {
+    let row = route.row();
     let _ = write!(text, "\n### {} {}\n\n{} ", row.method(), row.paths[0], summary(row));
     for path in &row.paths[1..] {
         let _ = write!(text, "Also `{path}`. ");
     }
     let role = match row.access {
-        Access::Open if matches!(row.paths[0], "/livez" | "/readyz") => "none, and no token is needed",
+        Access::Open if matches!(row.paths[0], "/livez" | "/readyz" | "/page/:file") => "none, and no token is needed",
         Access::Open => "any token, if tokens are required",
         Access::Read => "`read-only`, `read-write` or `admin`",
         Access::Push => "`write-only`, `read-write` or `admin`",
@@ -246,11 +247,24 @@ fn append_route(text: &mut String, row: &Row) {
             append_fields(text, "", fields);
         }
     }
-    for (status, example) in row.answers {
-        let _ = match *example {
-            "" => write!(text, "\nAnswer: {status}.\n"),
-            example => write!(text, "\nAnswer: {status}, such as\n\n```json\n{example}\n```\n"),
+    append_answers(text, route);
+}
+
+fn append_answers(text: &mut String, route: Route) {
+    for &(status, example) in route.row().answers {
+        let body = match answers::success(route).filter(|_| status != 204) {
+            None => String::new(),
+            Some(Body::Json(kind)) => format!(", {}", render::in_words(kind)),
+            Some(Body::Text(types)) => format!(", `{}`", types.join("` or `")),
         };
+        let _ = match example {
+            "" => write!(text, "\nAnswer: {status}{body}.\n"),
+            example => write!(text, "\nAnswer: {status}{body}, such as\n\n```json\n{example}\n```\n"),
+        };
+    }
+    if let Some((statuses, kind)) = answers::own_errors(route) {
+        let statuses: Vec<_> = statuses.iter().map(u16::to_string).collect();
+        let _ = write!(text, "\nWith {}: {}.\n", statuses.join(", "), render::in_words(kind));
     }
 }
 

@@ -1,0 +1,81 @@
+//! The bodies of errors. A route's own members are optional, because errors that come before its handler lack them.
+
+use super::{
+    node::{HEALTH, LIVENESS, READINESS},
+    shape::{
+        Entry::{self, AllOf},
+        Kind::{self, Any, Boolean, Count, Either, Is, List, OrNull, Text, Time, Uuid, Word},
+        always, maybe, shape,
+    },
+};
+
+const MEMBERS: &[Entry] =
+    &[always("error", Text, "What is wrong, for people."), always("code", Text, "The same for programs.")];
+
+const HINT: Entry = maybe("hint", Text, "What was probably meant.");
+
+const FAILED: Entry = maybe("success", Is(false), "Always false.");
+
+pub(super) const ERROR: Kind = shape("Error", "An error.", &[AllOf(MEMBERS), HINT]);
+
+pub(super) const POP: Kind = shape(
+    "PopError",
+    "A durable pop that is not valid.",
+    &[AllOf(MEMBERS), HINT, FAILED, maybe("messages", List(&Any), "Always empty.")],
+);
+
+pub(super) const TRANSACTION: Kind = shape(
+    "TransactionError",
+    "A transaction that is not valid, or that the store has not answered.",
+    &[
+        AllOf(MEMBERS),
+        maybe("transactionId", Uuid, "An id of this answer."),
+        FAILED,
+        maybe("reason", Word(&["bad_request", "payload_too_large", "db_error"]), "The class of the error."),
+        maybe("results", List(&Any), "Always empty."),
+    ],
+);
+
+pub(super) const KEYS: Kind = shape(
+    "KeyError",
+    "An error of a call on keys. If it has a `detail`, `error` is the same as `code`.",
+    &[
+        AllOf(MEMBERS),
+        maybe("reason", Text, "The exact cause, for programs."),
+        maybe("detail", Text, "The same for people."),
+    ],
+);
+
+pub(super) const SEEK: Kind = shape(
+    "SeekError",
+    "A seek that has found no partition.",
+    &[
+        AllOf(MEMBERS),
+        FAILED,
+        maybe("consumerGroup", Text, "The group's name."),
+        maybe("queueName", Text, "The queue."),
+        maybe("partitionsUpdated", Count, "Of a seek in a queue: always 0."),
+        maybe("partitionName", Text, "Of a seek in a partition: its name."),
+        maybe("updated", Is(false), "Of a seek in a partition: always false."),
+        maybe("seekToEnd", Boolean, "Whether the seek was to the end."),
+        maybe("targetTimestamp", OrNull(&Time), "The time of a seek by time, or null."),
+    ],
+);
+
+pub(super) const LETTER: Kind = shape(
+    "DeadLetterError",
+    "The message has no dead letter.",
+    &[
+        AllOf(MEMBERS),
+        FAILED,
+        maybe("message", Text, "More about it, for people."),
+        maybe("partitionId", Uuid, "As in the path."),
+        maybe("transactionId", Text, "As in the path."),
+    ],
+);
+
+pub(super) const NOT_ALIVE: Kind = Either(&[LIVENESS, ERROR]);
+
+pub(super) const NOT_READY: Kind = Either(&[READINESS, ERROR]);
+
+pub(super) const NOT_HEALTHY: Kind = Either(&[HEALTH, ERROR]);

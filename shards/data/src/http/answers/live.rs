@@ -1,0 +1,249 @@
+//! The answers that the live page and the `queen` command read: the live view, and the slowest requests.
+
+use super::{
+    node::{CPU, DATABASE_STATE, MEMBER_ADDRESS, ROLE, VERSION},
+    shape::{
+        Entry::{self, AllOf},
+        Kind::{self, Boolean, Count, List, Number, Object, OrNull, Text, Uuid, Word},
+        always, shape,
+    },
+};
+
+const SERVER_ID: Entry = always("serverId", Text, "This broker's id.");
+
+const NOW: Entry = always("nowMs", Count, "The broker's time, in milliseconds since 1970.");
+
+const TENANT: Entry = always("tenant", OrNull(&Uuid), "The tenant. Null on a broker without tenants.");
+
+const QUEUE_KIND: Entry = always("kind", Word(&["ephemeral", "durable"]), "The kind of the queue.");
+
+const OLDEST_AGE: Entry =
+    always("oldestAgeMs", OrNull(&Count), "The age of the oldest message that waits. Null if none does.");
+
+const PERCENTILES: Kind = shape(
+    "Percentiles",
+    "A summary of times.",
+    &[
+        always("count", Count, "The number of times."),
+        always("p50Us", OrNull(&Count), "Their median. Null if there are none."),
+        always("p99Us", OrNull(&Count), "Their 99th percentile. Null if there are none."),
+        always("p999Us", OrNull(&Count), "Their 99.9th percentile. Null if there are none."),
+    ],
+);
+
+const SERIES: Kind = shape(
+    "PercentileSeries",
+    "A summary of the times in each step of `timeMs`.",
+    &[
+        always("count", List(&Count), "The number of times."),
+        always("p50Us", List(&OrNull(&Count)), "Their median. Null in a step without any."),
+        always("p99Us", List(&OrNull(&Count)), "Their 99th percentile. Null in a step without any."),
+        always("p999Us", List(&OrNull(&Count)), "Their 99.9th percentile. Null in a step without any."),
+    ],
+);
+
+const HISTORY: Kind = shape(
+    "LiveHistory",
+    "The last ten minutes, as columns of equal length. The oldest point is first.",
+    &[
+        always(
+            "timeMs",
+            List(&Count),
+            "The end of each step, in milliseconds since 1970. The last is the next `sinceMs`.",
+        ),
+        always("stepMs", Count, "The length of a step."),
+        always("requests", SERIES, "The times to answer a request."),
+        always("deliveries", SERIES, "The times from a push to its delivery."),
+        always(
+            "rates",
+            Object(&[
+                always("http", List(&Number), "HTTP, without the routes for monitoring."),
+                always("kafka", List(&Number), "Kafka."),
+                always("rembus", List(&Number), "Rembus: calls and publications."),
+            ]),
+            "Requests per second, by protocol.",
+        ),
+    ],
+);
+
+const CORE: Kind = shape(
+    "LiveCore",
+    "A role of the broker, and its load.",
+    &[
+        ROLE,
+        always(
+            "shard",
+            OrNull(&Count),
+            "The data shard that it is, or runs on. Null for a role with a thread of its own.",
+        ),
+        CPU,
+        always(
+            "load",
+            OrNull(&Number),
+            "How busy it was in the last seconds, from 0 to 1. Null for a guest of a data shard.",
+        ),
+        always(
+            "stalls",
+            OrNull(&Count),
+            "How often a request has held it for 5 ms or longer. Null but for a data shard.",
+        ),
+        always("connections", OrNull(&Count), "The number of open connections. Null but for a data shard."),
+    ],
+);
+
+const QUEUE: Kind = shape(
+    "LiveQueue",
+    "A queue, and how long its messages wait.",
+    &[
+        TENANT,
+        QUEUE_KIND,
+        always("name", Text, "Its name."),
+        always(
+            "messages",
+            Count,
+            "The number of its messages. If it is durable and has groups, the slowest one's lag.",
+        ),
+        OLDEST_AGE,
+    ],
+);
+
+const GROUP: Kind = shape(
+    "LiveGroup",
+    "A consumer group, and how far it is behind.",
+    &[
+        TENANT,
+        QUEUE_KIND,
+        always("queue", Text, "The queue's name."),
+        always("group", Text, "The group's name. `__QUEUE_MODE__` stands for none."),
+        always("lag", Count, "The number of messages that it has yet to consume."),
+        OLDEST_AGE,
+        always("deadLetters", OrNull(&Count), "The number of its dead letters. Null on an ephemeral queue."),
+    ],
+);
+
+const MEMBER: Kind = shape(
+    "LiveMember",
+    "A broker of the cluster.",
+    &[AllOf(MEMBER_ADDRESS), always("isSelf", Boolean, "Whether it is this one.")],
+);
+
+const REFUSAL: Kind = shape(
+    "Refusals",
+    "The requests that were refused for one reason.",
+    &[
+        always("protocol", Word(&["http", "kafka", "rembus"]), "Their protocol."),
+        always("code", Text, "The protocol's error code."),
+        always("total", Count, "Their number since the start."),
+        always("lastMinute", Count, "Their number in the last minute."),
+    ],
+);
+
+pub(super) const LIVE: Kind = shape(
+    "LiveView",
+    "This broker now and in the last minutes. Durable queues and groups are those of its database.",
+    &[
+        SERVER_ID,
+        VERSION,
+        NOW,
+        always("asOfMs", Count, "When the figures were gathered. Readers share them for up to 500 ms."),
+        always("uptimeSeconds", Count, "The time since its start."),
+        always("health", Word(&["healthy", "degraded", "stopping"]), "Whether it is well."),
+        always(
+            "database",
+            Object(&[
+                always("kind", OrNull(&Word(&["sqlite", "postgres"])), "Null until the store has answered once."),
+                always("state", DATABASE_STATE, "Its state."),
+            ]),
+            "Its store.",
+        ),
+        always(
+            "maintenance",
+            Object(&[
+                always("push", Boolean, "Whether durable pushes are refused."),
+                always("pop", Boolean, "Whether durable pops are paused."),
+            ]),
+            "The maintenance switches.",
+        ),
+        always(
+            "messages",
+            Object(&[always("pushed", Count, "Those that came in."), always("popped", Count, "Those that went out.")]),
+            "The numbers of messages since the start, over all protocols.",
+        ),
+        always(
+            "latency",
+            Object(&[
+                always("windowSeconds", Count, "The span that they are from."),
+                always(
+                    "requests",
+                    PERCENTILES,
+                    "The times to answer, without monitoring and requests that wait by wish.",
+                ),
+                always("deliveries", PERCENTILES, "The times from a push to its delivery."),
+            ]),
+            "The times of the last `windowSeconds`.",
+        ),
+        always("history", HISTORY, "The same, second by second."),
+        always("cores", List(&CORE), "Its roles."),
+        always(
+            "queueCount",
+            Object(&[
+                always("ephemeral", Count, "Ephemeral ones."),
+                always("durable", OrNull(&Count), "Durable ones. Null until the store has answered once."),
+            ]),
+            "The numbers of all queues.",
+        ),
+        always("queues", List(&QUEUE), "At most 100, the one with the oldest waiting message first."),
+        always("groups", List(&GROUP), "At most 100, the one furthest behind first."),
+        always("countedAtMs", OrNull(&Count), "When all durable queues were last counted. Null before the first time."),
+        always("members", List(&MEMBER), "The brokers of its cluster."),
+        always("refusals", List(&REFUSAL), "The most frequent of the last minute first."),
+    ],
+);
+
+const PARTS: Kind = shape(
+    "SlowParts",
+    "Where the time of a request went, in microseconds.",
+    &[
+        always("turn", Count, "Waiting for its turn on the shard."),
+        always("work", Count, "Its own work."),
+        always("lane", Count, "Waiting for another shard."),
+        always("store", Count, "Waiting for the store."),
+        always("socket", Count, "Waiting for the client to send or read."),
+        always("kernel", Count, "The kernel ran something else on the core."),
+        always("peer", Count, "Waiting for another broker."),
+    ],
+);
+
+const SLOW_REQUEST: Kind = shape(
+    "SlowRequest",
+    "A request that took long.",
+    &[
+        always("atMs", Count, "Its time, in milliseconds since 1970."),
+        always("shard", Count, "The data shard of its connection."),
+        always("protocol", Word(&["http", "kafka"]), "Its protocol."),
+        always("route", Text, "Its route as in the metrics, or its kind of Kafka request."),
+        TENANT,
+        always("queue", OrNull(&Text), "Its queue. Null if that is not known."),
+        always("bytes", Count, "Its size."),
+        always("totalUs", Count, "The time that it took, without `waitedUs`."),
+        always("waitedUs", Count, "The wait that the client had asked for."),
+        always(
+            "cause",
+            Word(&["turn", "work", "lane", "store", "socket", "kernel", "peer"]),
+            "The largest of the parts.",
+        ),
+        always("partsUs", PARTS, "The parts of `totalUs`."),
+    ],
+);
+
+pub(super) const SLOW: Kind = shape(
+    "SlowRequestList",
+    "This broker's slowest requests.",
+    &[
+        SERVER_ID,
+        NOW,
+        always("windowSeconds", Count, "How long a request is kept."),
+        always("thresholdUs", Count, "The time from which a request counts as slow."),
+        always("requests", List(&SLOW_REQUEST), "The slowest first."),
+    ],
+);
