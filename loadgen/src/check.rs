@@ -175,6 +175,11 @@ impl Ledger {
         self.sent[producer * self.keys + key].store(sent, Ordering::Release);
     }
 
+    /// How many messages of each sequence were sent, by producer and then by key.
+    pub fn sent_by_sequence(&self) -> impl Iterator<Item = u64> {
+        self.sent.iter().map(|sent| sent.load(Ordering::Acquire))
+    }
+
     /// Records that a message has arrived. [`UnknownMessage`] if it was never sent, which counts as corrupted.
     pub fn record_arrival(
         &self,

@@ -4,6 +4,7 @@
 //! result. [`cli`] builds the user interface on these three: the command line, files, progress, reports, plots and
 //! SLAs.
 
+pub mod access;
 mod check;
 pub mod cli;
 mod driver;

@@ -37,6 +37,8 @@ pub struct Outcome {
     pub seconds: Vec<Second>,
     /// Whether the run was interrupted.
     pub interrupted: bool,
+    /// Which of its queues could not be removed, and why.
+    pub left_behind: Option<String>,
 }
 
 /// Messages that did not arrive as they were sent.

@@ -2,6 +2,8 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+use crate::access::{Credentials, Tls};
+
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -110,7 +112,7 @@ pub enum DriverKind {
     Rembus,
 }
 
-/// The address of the broker.
+/// The address of the broker, and how to get in.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The URL as the user wrote it, for reports.
@@ -119,6 +121,20 @@ pub struct Target {
     pub address: SocketAddr,
     /// The value of the HTTP header `Host`.
     pub host: String,
+    /// Its TLS, if it speaks that.
+    pub tls: Option<Tls>,
+    /// What is shown to it.
+    pub credentials: Credentials,
+}
+
+impl Target {
+    /// What follows `Host: ` in a request: its value, and the lines of the credentials. The last line is not ended.
+    pub(crate) fn headers(&self) -> String {
+        let Credentials { token, tenant, .. } = &self.credentials;
+        let token = token.iter().map(|token| format!("\r\nAuthorization: Bearer {}", token.reveal()));
+        let tenant = tenant.iter().map(|tenant| format!("\r\nx-queen-tenant: {tenant}"));
+        std::iter::once(self.host.clone()).chain(token).chain(tenant).collect()
+    }
 }
 
 /// When requests are sent.

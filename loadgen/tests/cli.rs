@@ -137,7 +137,7 @@ fn an_error_names_the_invalid_flag() {
         ("push --cpus 3-1", ["--cpus", "backwards"]),
         ("push --seed x", ["--seed", ""]),
         ("push --allow everything", ["--allow", "duplicated"]),
-        ("push --target https://127.0.0.1", ["--target", "http://"]),
+        ("push --target smtp://127.0.0.1", ["--target", "http://"]),
         ("push --target http://127.0.0.1:1/queue", ["--target", "http://127.0.0.1:6632"]),
         ("push --server-pid 4294967295", ["--server-pid 4294967295", "no such process"]),
         ("push --ramp", ["--ramp", "--p99"]),

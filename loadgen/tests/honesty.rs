@@ -24,7 +24,13 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
     Plan {
         scenario,
         driver: DriverKind::Queen,
-        target: Target { url: format!("http://{address}"), address, host: address.to_string() },
+        target: Target {
+            url: format!("http://{address}"),
+            address,
+            host: address.to_string(),
+            tls: None,
+            credentials: Default::default(),
+        },
         pacing: OPEN,
         duration: Duration::from_secs(1),
         warmup: Duration::ZERO,

@@ -6,7 +6,8 @@ use clap::{Args, Parser, Subcommand};
 
 use super::settings::Settings;
 
-const AFTER_HELP: &str = "\
+/// The end of the help. A line that begins with two spaces is a row of a table.
+pub const AFTER_HELP: &str = "\
 Scenarios:
   push           pushes only
   pop            pops from a queue that is kept filled
@@ -23,12 +24,15 @@ Scenarios:
 A scenario can also be a .toml file. Its keys have the names of the flags (scenario = \"push-pop\", rate = 1000), and
 its limits go under [limits]. Flags override the file.
 
+A run uses only queues of its own, named lg-..., and removes them afterwards. A token needs the role read-write. Only an
+admin may delete durable queues: without that role they are emptied and named.
+
 QUEEN_IO chooses what it waits for sockets with: io_uring, epoll, or auto (the default), which falls back to epoll.
 
 Exit codes:
   0    the run passed
   1    a check failed or a limit was exceeded
-  2    the run was not possible: invalid input, or an unreachable target
+  2    the run was not possible: invalid input, an unreachable target, or a token that is refused
   130  the run was interrupted, and what it had measured passed (143 after SIGTERM)";
 
 /// Generates load on a message broker, measures its latency, and checks that every message arrives once, in order and
@@ -52,6 +56,15 @@ pub enum Command {
     Plot(PlotArgs),
     /// Runs SLA files, and reports which limits were exceeded and by how much
     Sla(Box<SlaArgs>),
+    /// Prints the manual page
+    #[command(hide = true)]
+    Man,
+    /// Prints the completions for a shell
+    #[command(hide = true)]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
 
 /// `loadgen SCENARIO`.

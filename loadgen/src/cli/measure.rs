@@ -107,6 +107,9 @@ pub fn measure(plan: &Plan, watch: &Watch) -> Result<(Report, Histogram<u64>), C
     sampler.end();
     progress.finish();
     let outcome = running.join()?;
+    if let Some(left_behind) = &outcome.left_behind {
+        eprintln!("loadgen: {left_behind}");
+    }
     let used = sampler.used(messages(plan, &outcome));
     Ok((Report::new(plan, &outcome, used), outcome.latency_ns))
 }

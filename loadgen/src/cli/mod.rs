@@ -3,16 +3,18 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | `args`, `settings`, `words`, `target` | the input, and the plan that it results in |
+//! | `args`, `settings`, `words`, `target`, `access` | the input, and the plan that it results in |
 //! | `measure`, `progress`, `server` | a run from its start to its report |
-//! | `report`, `table`, `plot`, `hgrm`, `machine`, `units` | the output |
+//! | `report`, `table`, `plot`, `hgrm`, `machine`, `units`, `manual` | the output |
 //! | `limits`, `sla`, `ramp` | checks and limits |
 
+mod access;
 mod args;
 mod error;
 mod hgrm;
 mod limits;
 mod machine;
+mod manual;
 mod measure;
 mod plot;
 mod progress;
@@ -28,6 +30,7 @@ mod words;
 
 use std::{
     env, fs,
+    io::{self, Write as _},
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -83,7 +86,13 @@ fn run() -> Result<ExitCode, CliError> {
         None => run_scenario(run),
         Some(Command::Plot(args)) => plot_reports(&args),
         Some(Command::Sla(args)) => run_slas(*args),
+        Some(Command::Man) => print(&manual::page()),
+        Some(Command::Completions { shell }) => print(&manual::completions(shell)),
     }
+}
+
+fn print(text: &[u8]) -> Result<ExitCode, CliError> {
+    io::stdout().write_all(text).map(|()| ExitCode::SUCCESS).map_err(CliError::file("stdout"))
 }
 
 /// Takes the driver that `QUEEN_IO` names, as the broker does.

@@ -356,6 +356,7 @@ pub fn example() -> Report {
             2
         ],
         interrupted: false,
+        left_behind: None,
     };
     Report::new(&settings.plan().unwrap(), &outcome, RunUsage::default())
 }
@@ -398,6 +399,7 @@ mod tests {
             latency_ns: Histogram::new(3).unwrap(),
             seconds: Vec::new(),
             interrupted: true,
+            left_behind: None,
         };
         let report = Report::new(&plan, &outcome, RunUsage::default());
         assert_eq!((report.pacing.as_str(), report.rate_per_s, report.samples()), ("closed", 0.0, 0));

@@ -1,13 +1,19 @@
 //! The settings of a run from flags and TOML files, which can override each other, and the [`Plan`] that they result
 //! in.
 
-use std::{fs, num::NonZeroUsize, path::Path, time::Duration};
+use std::{
+    fs,
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
 use queen_fabric::placement::CpuList;
 use serde::Deserialize;
 
 use super::{
+    access,
     error::CliError,
     limits::Limits,
     target,
@@ -23,9 +29,19 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(deserialize_with = "as_flag")]
     pub scenario: Option<Scenario>,
-    /// The broker [default: http://127.0.0.1:6632]
+    /// The broker: http://, https://, kafka://, kafka+tls://, ws://, wss://, nats:// or redis://, with a host and a port
+    /// [default: http://127.0.0.1:6632]
     #[arg(long, value_name = "URL")]
     pub target: Option<String>,
+    /// PEM file with the authorities to trust, instead of the system's [default: QUEEN_CA_FILE]
+    #[arg(long, value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
+    /// File with the token [default: QUEEN_TOKEN_FILE, or the token in QUEEN_TOKEN]
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    /// The tenant to act for, if the token names none [default: QUEEN_TENANT]
+    #[arg(long, value_name = "ID")]
+    pub tenant: Option<String>,
     /// Protocol: queen, durable, kafka, nats, redis or rembus [default: by the URL; for durable scenarios: durable]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
@@ -155,6 +171,9 @@ impl Settings {
         Self {
             scenario: self.scenario.or(base.scenario),
             target: self.target.or(base.target),
+            ca_file: self.ca_file.or(base.ca_file),
+            token_file: self.token_file.or(base.token_file),
+            tenant: self.tenant.or(base.tenant),
             driver: self.driver.or(base.driver),
             rate: if closed { None } else { self.rate.or(base.rate) },
             arrivals: if closed { None } else { self.arrivals.or(base.arrivals) },
@@ -195,7 +214,9 @@ impl Settings {
                 Scenario::Push.keyword()
             ))
         })?;
-        let (target, driver) = target::resolve(self.target.as_deref().unwrap_or(target::DEFAULT_URL), self.driver)?;
+        let url = self.target.as_deref().unwrap_or(target::DEFAULT_URL);
+        let (mut target, driver) = target::resolve(url, self.driver, self.ca_file.as_deref())?;
+        target.credentials = access::credentials(driver, self.token_file.as_deref(), self.tenant.as_deref())?;
         let is_durable = scenario.is_durable();
         let driver = if is_durable && driver == DriverKind::Queen { DriverKind::Durable } else { driver };
         let default_spread = if is_durable { Spread::Turns } else { Spread::Uniform };

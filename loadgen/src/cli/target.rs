@@ -1,9 +1,18 @@
 //! Resolves the URL of the broker to a [`Target`].
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::{
+    net::{SocketAddr, ToSocketAddrs},
+    path::Path,
+};
 
-use super::error::CliError;
-use crate::plan::{DriverKind, Target};
+use queen_wire::pem::HIDDEN;
+use rustls::pki_types::ServerName;
+
+use super::{access, error::CliError};
+use crate::{
+    access::Credentials,
+    plan::{DriverKind, Target},
+};
 
 /// The URL scheme of each driver, and the default port of its broker.
 const SCHEMES: [(&str, DriverKind, u16); 6] = [
@@ -16,39 +25,52 @@ const SCHEMES: [(&str, DriverKind, u16); 6] = [
     ("ws", DriverKind::Rembus, 8338),
 ];
 
+/// The same with TLS.
+const TLS_SCHEMES: [(&str, DriverKind, u16); 3] =
+    [("https", DriverKind::Queen, 443), ("kafka+tls", DriverKind::Kafka, 9092), ("wss", DriverKind::Rembus, 443)];
+
 /// A broker on this machine, on its default port.
 pub const DEFAULT_URL: &str = "http://127.0.0.1:6632";
 
-/// Resolves `url`. Its scheme determines the driver, unless `driver` is set. The default scheme is http.
+/// Resolves `url`, to a target without credentials. Its scheme determines the driver, unless `driver` is set. The default
+/// scheme is http.
 ///
 /// # Errors
 ///
-/// [`CliError::Target`], which says what a target looks like.
-pub fn resolve(url: &str, driver: Option<DriverKind>) -> Result<(Target, DriverKind), CliError> {
-    let invalid = |why: &str| CliError::Target { url: url.to_owned(), why: why.to_owned() };
-    let (scheme, rest) = url.split_once("://").map_or((None, url), |(scheme, rest)| (Some(scheme), rest));
-    let of_scheme = match scheme {
-        None => None,
-        Some(scheme) => Some(
-            SCHEMES
-                .iter()
-                .find(|(known, ..)| *known == scheme)
-                .ok_or_else(|| invalid("a target must begin with http://, kafka://, nats://, redis:// or ws://"))?
-                .1,
-        ),
-    };
-    let driver = driver.or(of_scheme).unwrap_or(DriverKind::Queen);
+/// [`CliError::Target`], which says what a target looks like, or an error about the certificates to trust.
+pub fn resolve(
+    url: &str,
+    driver: Option<DriverKind>,
+    ca_file: Option<&Path>,
+) -> Result<(Target, DriverKind), CliError> {
+    // A user or a query may have a token.
+    let shown = if url.contains(['@', '?', '#']) { HIDDEN } else { url };
+    let invalid = |why: &str| CliError::Target { url: shown.to_owned(), why: why.to_owned() };
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let is_tls = TLS_SCHEMES.iter().any(|(known, ..)| *known == scheme);
+    let &(_, of_scheme, port) = SCHEMES.iter().chain(&TLS_SCHEMES).find(|(known, ..)| *known == scheme).ok_or_else(|| {
+        invalid("a target must begin with http://, https://, kafka://, kafka+tls://, ws://, wss://, nats:// or redis://")
+    })?;
+    let driver = driver.unwrap_or(of_scheme);
     let authority = rest.strip_suffix('/').unwrap_or(rest);
     if authority.is_empty() || authority.contains(['/', '@', '?', '#']) {
         return Err(invalid("a target consists of a scheme, a host and a port, such as http://127.0.0.1:6632"));
     }
-    let port = SCHEMES.iter().find(|(_, kind, _)| *kind == driver).expect("every driver has a scheme").2;
+    let plain_port = SCHEMES.iter().find(|(_, kind, _)| *kind == driver).expect("every driver has a scheme").2;
     // A colon within brackets belongs to an IPv6 address.
-    let names_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.contains(']'));
-    let host = if names_port { authority.to_owned() } else { format!("{authority}:{port}") };
+    let (name, host) = match authority.rsplit_once(':').filter(|(_, port)| !port.contains(']')) {
+        Some((name, _)) => (name, authority.to_owned()),
+        None => (authority, format!("{authority}:{}", if is_tls { port } else { plain_port })),
+    };
     let addresses = host.to_socket_addrs().map_err(|error| invalid(&error.to_string()))?;
     let address = preferred(addresses).ok_or_else(|| invalid("the host name has no address"))?;
-    Ok((Target { url: url.to_owned(), address, host }, driver))
+    let tls = match ServerName::try_from(name.trim_matches(['[', ']']).to_owned()) {
+        _ if !is_tls && ca_file.is_some() => return Err(invalid("--ca-file needs https://, wss:// or kafka+tls://")),
+        _ if !is_tls => None,
+        Ok(name) => Some(access::tls(name, ca_file)?),
+        Err(_) => return Err(invalid("no certificate can have this host name")),
+    };
+    Ok((Target { url: url.to_owned(), address, host, tls, credentials: Credentials::default() }, driver))
 }
 
 /// Prefers IPv4 to IPv6: a broker that binds 0.0.0.0 is not reachable at ::1, to which `localhost` may resolve.
@@ -71,7 +93,7 @@ mod tests {
             ("redis://[::1]", DriverKind::Redis, "[::1]:6379"),
             ("redis://[::1]:7000", DriverKind::Redis, "[::1]:7000"),
         ] {
-            let (target, found) = resolve(url, None).unwrap();
+            let (target, found) = resolve(url, None, None).unwrap();
             assert_eq!((found, target.address.to_string().as_str()), (driver, address), "{url}");
             assert_eq!(target.url, url);
         }
@@ -79,16 +101,15 @@ mod tests {
 
     #[test]
     fn an_explicit_driver_overrides_the_scheme() {
-        let (target, driver) = resolve("127.0.0.1", Some(DriverKind::Nats)).unwrap();
+        let (target, driver) = resolve("127.0.0.1", Some(DriverKind::Nats), None).unwrap();
         assert_eq!((driver, target.host.as_str()), (DriverKind::Nats, "127.0.0.1:4222"));
     }
 
     #[test]
     fn invalid_targets_are_refused() {
-        for url in
-            ["", "http://", "https://127.0.0.1", "http://127.0.0.1:80/queue", "http://u@127.0.0.1", "127.0.0.1:x"]
+        for url in ["", "http://", "smtp://127.0.0.1", "http://127.0.0.1:80/queue", "http://u@127.0.0.1", "127.0.0.1:x"]
         {
-            assert!(resolve(url, None).is_err(), "{url}");
+            assert!(resolve(url, None, None).is_err(), "{url}");
         }
     }
 }

@@ -22,7 +22,8 @@ enum RequestKind {
 
 /// The client side of one connection.
 pub(super) struct Durable {
-    host: String,
+    /// What follows `Host: `, see [`Target::headers`](crate::plan::Target::headers).
+    headers: String,
     /// The head of a push, up to the value of its content length.
     push_head: Vec<u8>,
     exchange: Exchange<RequestKind>,
@@ -33,10 +34,10 @@ pub(super) struct Durable {
 }
 
 impl Durable {
-    pub(super) fn new(host: &str) -> Self {
+    pub(super) fn new(headers: &str) -> Self {
         Self {
-            host: host.to_owned(),
-            push_head: post_head("/api/v1/push", host),
+            headers: headers.to_owned(),
+            push_head: post_head("/api/v1/push", headers),
             exchange: Exchange::new(),
             data: memmem::Finder::new(b"\"data\":"),
             queued: memmem::Finder::new(b"\"status\":\"queued\""),
@@ -45,7 +46,14 @@ impl Durable {
     }
 
     fn send_without_body(&mut self, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
-        out.extend_from_slice(format!("{method_and_path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host).as_bytes());
+        out.extend_from_slice(format!("{method_and_path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.headers).as_bytes());
+        self.exchange.sent(RequestKind::Plain)
+    }
+
+    fn configure(&mut self, queue: &str, options: &str, out: &mut Vec<u8>) -> AnswerCount {
+        let body = format!("{{\"queue\":\"{queue}\",\"options\":{options}}}");
+        out.extend_from_slice(&post_head("/api/v1/configure", &self.headers));
+        out.extend_from_slice(format!("{}\r\n\r\n{body}", body.len()).as_bytes());
         self.exchange.sent(RequestKind::Plain)
     }
 
@@ -100,10 +108,11 @@ impl Driver for Durable {
         _overflow: OverflowPolicy,
         out: &mut Vec<u8>,
     ) -> AnswerCount {
-        let body = format!("{{\"queue\":\"{queue}\",\"options\":{{}}}}");
-        out.extend_from_slice(&post_head("/api/v1/configure", &self.host));
-        out.extend_from_slice(format!("{}\r\n\r\n{body}", body.len()).as_bytes());
-        self.exchange.sent(RequestKind::Plain)
+        self.configure(queue, "{}", out)
+    }
+
+    fn expire(&mut self, queue: &str, out: &mut Vec<u8>) -> AnswerCount {
+        self.configure(queue, r#"{"retentionEnabled":true,"retentionSeconds":1}"#, out)
     }
 
     fn remove(&mut self, queue: &str, _partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
@@ -134,7 +143,7 @@ impl Driver for Durable {
             append_number(group as u64, out);
         }
         out.extend_from_slice(b" HTTP/1.1\r\nHost: ");
-        out.extend_from_slice(self.host.as_bytes());
+        out.extend_from_slice(self.headers.as_bytes());
         out.extend_from_slice(END_OF_HEAD);
         self.exchange.sent(RequestKind::Pop)
     }

@@ -10,8 +10,9 @@ use super::{AnswerCount, Event, ProtocolError, http::Responses, scan::code_of};
 pub(super) const END_OF_HEAD: &[u8] = b"\r\n\r\n";
 
 /// The head of a request with a JSON body, up to the value of its content length.
-pub(super) fn post_head(path: &str, host: &str) -> Vec<u8> {
-    format!("POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\nContent-Length: ").into_bytes()
+pub(super) fn post_head(path: &str, headers: &str) -> Vec<u8> {
+    format!("POST {path} HTTP/1.1\r\nHost: {headers}\r\nContent-Type: application/json\r\nContent-Length: ")
+        .into_bytes()
 }
 
 /// The requests that wait for an answer. `K` is the kind of a request, which determines how the answer is parsed.

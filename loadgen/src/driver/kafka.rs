@@ -11,11 +11,13 @@ use std::{
 use queen_log::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
 use queen_wire::kafka::{
     self, Api, ErrorCode, Records, RequestBody, ResponseBody, api_versions, create_topics, delete_topics, fetch,
-    list_offsets, produce,
+    incremental_alter_configs, list_offsets, produce, sasl_authenticate, sasl_handshake,
 };
 
-use super::{AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source};
-use crate::plan::TopicConfigs;
+use super::{
+    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, sasl::Login,
+};
+use crate::{access::Credentials, plan::TopicConfigs};
 
 /// Timeouts and sizes are the defaults of Apache Kafka and its Java client.
 const TIMEOUT_MS: i32 = 30_000;
@@ -25,12 +27,15 @@ const PARTITION_FETCH_BYTES_MAX: i32 = 1 << 20;
 
 const ACKS_ALL: i16 = -1;
 const LATEST_TIMESTAMP: i64 = -1;
+const TOPIC_RESOURCE: i8 = 2;
+const SET_CONFIG: i8 = 0;
 
 /// The version in which an API is used. All of them identify topics by name, and Kafka has them since 2.8.
 fn version(api: Api) -> i16 {
     match api {
         Api::Produce => 9,
         Api::Fetch => 12,
+        Api::SaslHandshake | Api::SaslAuthenticate => 1,
         _ => *api.served_versions().start(),
     }
 }
@@ -53,9 +58,14 @@ pub(super) struct Kafka {
     /// The record batches of the push that is being encoded.
     batches: Batch,
     topic_configs: TopicConfigs,
+    login: Option<Login>,
 }
 
 impl Kafka {
+    pub(super) fn new(credentials: &Credentials) -> Self {
+        Self { login: Login::with(credentials), ..Self::default() }
+    }
+
     fn send<'a, R: RequestBody<'a>>(&mut self, request: &R, records: usize, out: &mut Vec<u8>) -> AnswerCount {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let (api, correlation_id) = (R::API, self.correlation_id);
@@ -73,6 +83,12 @@ impl Kafka {
     ) -> Result<ErrorCode, ProtocolError> {
         Ok(match request.api {
             Api::ApiVersions => request.decode::<api_versions::Response>(frame)?.error_code,
+            Api::SaslHandshake => request.decode::<sasl_handshake::Response>(frame)?.error_code,
+            Api::SaslAuthenticate => request.decode::<sasl_authenticate::Response>(frame)?.error_code,
+            Api::IncrementalAlterConfigs => {
+                let response: incremental_alter_configs::Response = request.decode(frame)?;
+                first_error(response.responses.iter().map(|resource| resource.error_code))
+            }
             Api::CreateTopics => {
                 let response: create_topics::Response = request.decode(frame)?;
                 first_error(response.topics.iter().map(|topic| topic.error_code))
@@ -129,9 +145,16 @@ impl PendingRequest {
 }
 
 impl Driver for Kafka {
-    fn handshake(&mut self, _out: &mut Vec<u8>) -> AnswerCount {
+    /// The two requests of SASL leave together, and count as one operation.
+    fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount {
         self.pending.clear();
-        AnswerCount::None
+        let Some((mechanism, message)) = self.login.as_mut().map(Login::begin) else { return AnswerCount::None };
+        self.send(&sasl_handshake::Request { mechanism }, 0, out);
+        self.send(&sasl_authenticate::Request { auth_bytes: message.as_bytes() }, 0, out)
+    }
+
+    fn has_session_expired(&self) -> bool {
+        self.login.as_ref().is_some_and(Login::has_expired)
     }
 
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
@@ -165,6 +188,13 @@ impl Driver for Kafka {
     fn remove(&mut self, name: &str, _partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
         let request = delete_topics::Request { topic_names: vec![name], timeout_ms: TIMEOUT_MS, ..Default::default() };
         self.send(&request, 0, out)
+    }
+
+    fn expire(&mut self, resource_name: &str, out: &mut Vec<u8>) -> AnswerCount {
+        use incremental_alter_configs::{Config, Request, RequestResource};
+        let configs = vec![Config { name: "retention.ms", config_operation: SET_CONFIG, value: Some("1000") }];
+        let resources = vec![RequestResource { resource_type: TOPIC_RESOURCE, resource_name, configs }];
+        self.send(&Request { resources, validate_only: false }, 0, out)
     }
 
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount {
@@ -224,7 +254,14 @@ impl Driver for Kafka {
         while let Some(frame) = kafka::next_frame(&input[consumed..], FRAME_BYTES_MAX).map_err(|_| ProtocolError)? {
             consumed += kafka::LENGTH_BYTES + frame.len();
             let request = self.pending.pop_front().ok_or(ProtocolError)?;
+            if let (Api::SaslAuthenticate, Some(login)) = (request.api, &mut self.login)
+                && let Some(code) = login.conclude(&request.decode(frame)?)
+            {
+                on(Event::Refused { code });
+                continue;
+            }
             match self.decode_response(&request, frame, on)? {
+                ErrorCode::NONE if request.api == Api::SaslHandshake => {}
                 ErrorCode::NONE => on(Event::Answered { pushed: request.records }),
                 error => on(Event::Refused { code: &error.to_string() }),
             }

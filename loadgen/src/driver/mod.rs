@@ -13,6 +13,7 @@ mod nats;
 mod queen;
 mod redis;
 mod rembus;
+mod sasl;
 mod scan;
 
 use crate::plan::{DriverKind, Style, Target, TopicConfigs};
@@ -39,6 +40,16 @@ pub trait Driver {
 
     /// Appends the request that deletes a queue of `partitions` partitions, if the protocol has one.
     fn remove(&mut self, queue: &str, partitions: usize, out: &mut Vec<u8>) -> AnswerCount;
+
+    /// Appends the request that has retention remove all messages of a queue, for a client that may not delete it.
+    fn expire(&mut self, _queue: &str, _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
+
+    /// Whether the broker has said that it would close the connection by now, because the token ends.
+    fn has_session_expired(&self) -> bool {
+        false
+    }
 
     /// Appends a push of all messages of a batch to one destination.
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount;
@@ -192,12 +203,12 @@ pub fn round_trip(kind: DriverKind, style: Style) -> RoundTrip {
 #[must_use]
 pub fn new(kind: DriverKind, target: &Target, subscription: Subscription, overflow: OverflowPolicy) -> Box<dyn Driver> {
     match kind {
-        DriverKind::Queen => Box::new(queen::Queen::new(&target.host)),
-        DriverKind::Durable => Box::new(durable::Durable::new(&target.host)),
-        DriverKind::Kafka => Box::new(kafka::Kafka::default()),
+        DriverKind::Queen => Box::new(queen::Queen::new(&target.headers())),
+        DriverKind::Durable => Box::new(durable::Durable::new(&target.headers())),
+        DriverKind::Kafka => Box::new(kafka::Kafka::new(&target.credentials)),
         DriverKind::Nats => Box::new(nats::Nats::new(subscription)),
         DriverKind::Redis => Box::new(redis::Redis::new(overflow)),
-        DriverKind::Rembus => Box::new(rembus::Rembus::new(&target.host, subscription)),
+        DriverKind::Rembus => Box::new(rembus::Rembus::new(&target.headers(), subscription)),
     }
 }
 

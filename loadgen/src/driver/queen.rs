@@ -36,7 +36,8 @@ enum RequestKind {
 
 /// The client side of one connection.
 pub(super) struct Queen {
-    host: String,
+    /// What follows `Host: `, see [`Target::headers`](crate::plan::Target::headers).
+    headers: String,
     /// Heads of requests, each up to the value of its content length.
     push_head: Vec<u8>,
     request_head: Vec<u8>,
@@ -56,12 +57,12 @@ struct Finders {
 }
 
 impl Queen {
-    pub(super) fn new(host: &str) -> Self {
+    pub(super) fn new(headers: &str) -> Self {
         Self {
-            host: host.to_owned(),
-            push_head: post_head("/api/v1/ephemeral/push", host),
-            request_head: post_head("/api/v1/ephemeral/request", host),
-            exchange_head: post_head("/api/v1/ephemeral/exchange", host),
+            headers: headers.to_owned(),
+            push_head: post_head("/api/v1/ephemeral/push", headers),
+            request_head: post_head("/api/v1/ephemeral/request", headers),
+            exchange_head: post_head("/api/v1/ephemeral/exchange", headers),
             exchange: Exchange::new(),
             finders: Finders {
                 payload: memmem::Finder::new(b"\"payload\":"),
@@ -75,7 +76,7 @@ impl Queen {
     }
 
     fn send_without_body(&mut self, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
-        out.extend_from_slice(format!("{method_and_path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host).as_bytes());
+        out.extend_from_slice(format!("{method_and_path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.headers).as_bytes());
         self.exchange.sent(RequestKind::Plain)
     }
 }
@@ -103,7 +104,7 @@ impl Driver for Queen {
         let body = format!(
             "{{\"queue\":\"{queue}\",\"options\":{{\"maxLength\":{length},\"maxBytes\":{QUEUE_BYTES},\"policy\":\"{policy}\"}}}}"
         );
-        out.extend_from_slice(&post_head("/api/v1/ephemeral/configure", &self.host));
+        out.extend_from_slice(&post_head("/api/v1/ephemeral/configure", &self.headers));
         out.extend_from_slice(format!("{}\r\n\r\n{body}", body.len()).as_bytes());
         self.exchange.sent(RequestKind::Plain)
     }
@@ -162,7 +163,7 @@ impl Driver for Queen {
         out.extend_from_slice(b"&wait=true&timeout=");
         append_number(wait_ms.min(WAIT_MAX_MS), out);
         out.extend_from_slice(b"&autoAck=true HTTP/1.1\r\nHost: ");
-        out.extend_from_slice(self.host.as_bytes());
+        out.extend_from_slice(self.headers.as_bytes());
         out.extend_from_slice(END_OF_HEAD);
         self.exchange.sent(RequestKind::Pop)
     }

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use memchr::memmem;
 use queen_component::{Event as Incoming, Session};
 use queen_rembus::{
     cbor::{Major, Reader, append_bytes, append_head, append_text},
@@ -14,11 +15,13 @@ use queen_rembus::{
 
 use super::{
     AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, Subscription,
+    http::Responses, scan::code_of,
 };
 
 /// The client side of one connection.
 pub(super) struct Rembus {
-    host: String,
+    /// What follows `Host: `, see [`Target::headers`](crate::plan::Target::headers).
+    headers: String,
     subscription: Subscription,
     session: Session,
     /// For each unanswered ping, how many messages were pushed before it.
@@ -29,9 +32,9 @@ pub(super) struct Rembus {
 }
 
 impl Rembus {
-    pub(super) fn new(host: &str, subscription: Subscription) -> Self {
-        let (session, host) = (Session::default(), host.to_owned());
-        Self { host, subscription, session, pings: VecDeque::new(), last_id: 0, due: Vec::new() }
+    pub(super) fn new(headers: &str, subscription: Subscription) -> Self {
+        let (session, headers) = (Session::default(), headers.to_owned());
+        Self { headers, subscription, session, pings: VecDeque::new(), last_id: 0, due: Vec::new() }
     }
 
     fn new_id(&mut self) -> FrameId {
@@ -72,7 +75,7 @@ impl Driver for Rembus {
     fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount {
         self.pings.clear();
         self.due.clear();
-        self.session.open(&self.host, out);
+        self.session.open(&self.headers, out);
         if let Subscription::Queue { queue, .. } = self.subscription.clone() {
             self.command(&queue, "expose", None, out);
             self.command(&queue, "subscribe", Some(("msg_from", &[0xfb, 0, 0, 0, 0, 0, 0, 0, 0])), out);
@@ -156,9 +159,21 @@ impl Driver for Rembus {
         for payload in pongs {
             self.session.pong(&payload, &mut self.due);
         }
-        received.map_err(|_| ProtocolError)?;
+        if received.is_err() {
+            report_denial(input, on);
+            return Err(ProtocolError);
+        }
         outcome?;
         Ok(input.len())
+    }
+}
+
+/// Passes on the broker's reason, if `input` is a response that refuses the upgrade for lack of TLS or a good token.
+fn report_denial(input: &[u8], on: &mut dyn FnMut(Event<'_>)) {
+    if let Ok(Some(response)) = Responses::default().next(input)
+        && matches!(response.status, 400 | 401 | 403)
+    {
+        on(Event::Refused { code: code_of(response.status, response.body, &memmem::Finder::new(b"\"code\":")) });
     }
 }
 
@@ -172,6 +187,11 @@ fn take(message: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<(), ProtocolErr
             on(Event::Message { payload, reply_to: None });
         }
         Frame::Response { status: Status::OK, .. } => {}
+        // The broker wants a key, since there was no token.
+        Frame::Response { status: Status::CHALLENGE, .. } => on(Event::Refused { code: "auth_required" }),
+        Frame::Response { status: Status::REFUSED, data: Some(why), .. } if why.ends_with(b"unauthorized") => {
+            on(Event::Refused { code: "forbidden" });
+        }
         Frame::Response { status, .. } => on(Event::PartRefused { code: &format!("status {}", status.0) }),
         // What others have. Nobody waits for the answers.
         _ => {}

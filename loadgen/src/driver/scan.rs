@@ -46,6 +46,8 @@ pub(super) fn number_after(finder: &memmem::Finder<'_>, text: &[u8]) -> Option<u
 
 fn status_word(status: u16) -> &'static str {
     match status {
+        401 => "http_401",
+        403 => "http_403",
         404 => "http_404",
         405 => "http_405",
         429 => "http_429",

@@ -1,28 +1,24 @@
 //! One connection. It passes decoded events to its role, and writes all requests that the role starts at once.
 //!
 //! When the connection is lost, its requests in flight count as failed. It is reopened with growing pauses for as long
-//! as the run goes on.
+//! as the run goes on. If the broker refuses the token, the run ends.
 
 use std::{
     future::poll_fn,
     io,
-    net::SocketAddr,
-    os::fd::OwnedFd,
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use queen_runtime::{Notify, TcpStream, monotonic_ns, sleep};
-
-use rustix::{
-    io::Errno,
-    net::{RecvFlags, SendFlags},
-};
+use queen_runtime::{Notify, monotonic_ns, sleep};
 
 use super::{
     core::{Core, Local},
+    denial,
     role::{Loss, Role},
+    socket::{Received, Socket},
 };
 use crate::driver::{AnswerCount, Driver, Event};
 
@@ -74,27 +70,27 @@ impl Connection {
         }
     }
 
-    /// Works on `stream`, and on a new connection to the same address whenever that is lost, until it is cancelled.
-    pub(super) async fn work(mut self, stream: TcpStream, address: SocketAddr) {
-        let mut stream = stream.into_fd();
+    /// Works on `socket`, and on a new connection to the target whenever that is lost, until it is cancelled.
+    pub(super) async fn work(mut self, mut socket: Socket) {
+        let plan = Arc::clone(&self.local.core.borrow().plan);
         let mut pause = PAUSE_MIN;
         loop {
             self.open();
             let opened_ns = monotonic_ns();
-            let loss = match self.local.sockets.add(&stream, self.slot as u64) {
-                Ok(()) => poll_fn(|cx| self.poll(cx, &stream)).await,
+            let loss = match self.local.sockets.add(&socket, self.slot as u64) {
+                Ok(()) => poll_fn(|cx| self.poll(cx, &mut socket)).await,
                 Err(_) => Loss::Disconnected,
             };
-            drop(stream);
+            drop(socket);
             self.on_loss(loss);
             if Duration::from_nanos(monotonic_ns() - opened_ns) > PAUSE_MAX {
                 pause = PAUSE_MIN;
             }
-            stream = loop {
+            socket = loop {
                 sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
-                match TcpStream::connect(address).await {
-                    Ok(stream) => break stream.into_fd(),
+                match Socket::connect(&plan.target).await {
+                    Ok(socket) => break socket,
                     Err(_) => self.fail("not_connected"),
                 }
             };
@@ -113,6 +109,9 @@ impl Connection {
         let local = Rc::clone(&self.local);
         let core = &mut *local.core.borrow_mut();
         core.set_now(monotonic_ns());
+        if self.driver.has_session_expired() {
+            core.shared.deny("token_expired");
+        }
         let requests = self.role.on_loss(loss, core);
         core.recorder.failed(loss.code(), core.now_ns, requests.max(1));
         core.stop_waiting(self.slot);
@@ -138,10 +137,10 @@ impl Connection {
     }
 
     /// Reads, lets the role act and writes, until everything else would block. Ready when the connection is lost.
-    fn poll(&mut self, cx: &mut Context<'_>, stream: &OwnedFd) -> Poll<Loss> {
+    fn poll(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<Loss> {
         let local = Rc::clone(&self.local);
         for _ in 0..READS_PER_TURN {
-            let has_read = match self.read(stream, &local) {
+            let has_read = match self.read(socket, &local) {
                 Ok(has_read) => has_read,
                 Err(loss) => return Poll::Ready(loss),
             };
@@ -160,7 +159,7 @@ impl Connection {
                 }
                 local.notify_timer(core);
             }
-            let Ok(is_written) = self.write(stream) else { return Poll::Ready(Loss::Disconnected) };
+            let Ok(is_written) = self.write(socket) else { return Poll::Ready(Loss::Disconnected) };
             if !has_read && !is_woken {
                 let core = &mut *local.core.borrow_mut();
                 core.slots[self.slot].started |= is_written && !self.is_fresh;
@@ -183,27 +182,25 @@ impl Connection {
 
     /// Reads once, if the socket may have bytes, and passes the decoded events to the role. False if there was nothing
     /// to read.
-    fn read(&mut self, stream: &OwnedFd, local: &Local) -> Result<bool, Loss> {
+    fn read(&mut self, socket: &mut Socket, local: &Local) -> Result<bool, Loss> {
         let core = &mut *local.core.borrow_mut();
         if !core.slots[self.slot].readable {
             return Ok(false);
         }
         let scratch = &mut **local.scratch.borrow_mut();
-        let bytes = match rustix::net::recv(stream, &mut *scratch, RecvFlags::DONTWAIT) {
-            Ok((0, _)) => return Err(Loss::Disconnected),
-            Ok((bytes, _)) => bytes,
-            Err(Errno::AGAIN) => {
-                core.slots[self.slot].readable = false;
-                return Ok(false);
-            }
-            Err(_) => return Err(Loss::Disconnected),
-        };
-        // A read that does not fill the buffer has emptied the socket. Later bytes make it readable again.
-        core.slots[self.slot].readable = bytes == scratch.len();
+        let Received { bytes, has_more } = socket.read(scratch).map_err(|_| Loss::Disconnected)?;
+        core.slots[self.slot].readable = has_more;
+        if bytes == 0 {
+            return Ok(false);
+        }
         core.set_now(monotonic_ns());
         let (driver, role, is_in_handshake) = (&mut *self.driver, &mut *self.role, &mut self.is_in_handshake);
         let mut on_event = |event: Event<'_>| match event {
             Event::Answered { .. } if *is_in_handshake => *is_in_handshake = false,
+            Event::Refused { code } if denial::is_final(code) => {
+                core.shared.deny(code);
+                role.on_event(event, core);
+            }
             event => role.on_event(event, core),
         };
         let read = &scratch[..bytes];
@@ -217,13 +214,9 @@ impl Connection {
     }
 
     /// Writes the requests of the role. False if the socket accepts no more bytes now.
-    fn write(&mut self, stream: &OwnedFd) -> io::Result<bool> {
-        while self.written < self.out.len() {
-            match rustix::net::send(stream, &self.out[self.written..], SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
-                Ok(bytes) => self.written += bytes,
-                Err(Errno::AGAIN) => return Ok(false),
-                Err(error) => return Err(error.into()),
-            }
+    fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
+        if !socket.write(&self.out, &mut self.written)? {
+            return Ok(false);
         }
         self.out.clear();
         self.written = 0;

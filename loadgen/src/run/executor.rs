@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc, task::Poll, time::Duration};
 
-use queen_runtime::{PollSet, PreciseTimer, Task, TcpStream, monotonic_ns, sleep, spawn_local};
+use queen_runtime::{PollSet, PreciseTimer, Task, monotonic_ns, sleep, spawn_local};
 
 use super::{
     RunError,
@@ -13,6 +13,7 @@ use super::{
     role,
     shared::{Shared, Timeline, nanos},
     sizes::Sizes,
+    socket::Socket,
 };
 use crate::{driver, plan::Plan};
 
@@ -94,8 +95,7 @@ async fn open(
 ) -> Result<Vec<Task<()>>, RunError> {
     let mut connections = Vec::with_capacity(specs.len());
     for (slot, spec) in specs.iter().enumerate() {
-        let address = plan.target.address;
-        let stream = TcpStream::connect(address).await.map_err(|error| {
+        let socket = Socket::connect(&plan.target).await.map_err(|error| {
             let (opened, all) = (slot, specs.len());
             RunError::Unreachable(format!(
                 "opened only {opened} of {all} connections to {} ({error}): check that the broker still runs, and how \
@@ -110,7 +110,7 @@ async fn open(
             (driver, role::new(spec, slot, sizes.clone(), &core))
         };
         let connection = Connection::new(local, slot, driver, role);
-        connections.push(spawn_local(connection.work(stream, address)));
+        connections.push(spawn_local(connection.work(socket)));
     }
     Ok(connections)
 }

@@ -133,6 +133,28 @@ impl Flow {
         };
     }
 
+    /// The inboxes that its requesters have used as queues. Not the ephemeral ones of `churn`: they are very many, and
+    /// the broker removes them when they are idle.
+    pub(super) fn inboxes_to_remove(&self, plan: &Plan) -> Vec<String> {
+        let stay = plan.driver == DriverKind::Durable || plan.driver == DriverKind::Queen && !has_new_inboxes(plan);
+        if self.kind != FlowKind::RequestReply || steps(plan) != RoundTrip::PushPop || !stay {
+            return Vec::new();
+        }
+        let name = |producer, number| {
+            let mut name = Vec::new();
+            self.append_inbox(producer, number, &mut name);
+            String::from_utf8_lossy(&name).into_owned()
+        };
+        let mut names = Vec::new();
+        for (producer, sent) in (0..).zip(self.ledger.sent_by_sequence()) {
+            match has_new_inboxes(plan) {
+                true => names.extend((0..sent).map(|number| name(producer, Some(number)))),
+                false => names.extend((sent > 0).then(|| name(producer, None))),
+            }
+        }
+        names
+    }
+
     /// The overflow policy of its queues.
     pub(super) fn overflow_policy(&self) -> OverflowPolicy {
         match self.kind {

@@ -9,7 +9,9 @@
 //! two seconds, and for ten seconds at most.
 
 mod connection;
+mod control;
 mod core;
+mod denial;
 mod executor;
 mod flow;
 mod pace;
@@ -17,6 +19,7 @@ mod role;
 mod setup;
 mod shared;
 mod sizes;
+mod socket;
 
 use std::{
     sync::Arc,
@@ -44,12 +47,24 @@ pub enum RunError {
     /// The target does not answer, or not in the protocol of the driver.
     #[error("{0}")]
     Unreachable(String),
+    /// The target does not accept the token, or needs one.
+    #[error("{0}")]
+    Denied(String),
     /// The plan needs something that the driver can't do, such as consumer groups with Redis lists.
     #[error("{0}")]
     Unsupported(String),
     /// An executor did not start or panicked.
     #[error("{0}")]
     Executor(String),
+}
+
+impl RunError {
+    /// Adds a sentence to its text, if there is one.
+    fn and(mut self, sentence: Option<String>) -> Self {
+        let (Self::Unreachable(text) | Self::Denied(text) | Self::Unsupported(text) | Self::Executor(text)) = &mut self;
+        text.extend(sentence.map(|sentence| format!("; {sentence}")));
+        self
+    }
 }
 
 /// The progress of a run.
@@ -79,14 +94,14 @@ pub struct Snapshot {
 /// # Errors
 ///
 /// [`RunError`].
-pub fn start(plan: Plan) -> Result<Running, RunError> {
+pub fn start(mut plan: Plan) -> Result<Running, RunError> {
     flow::check(&plan)?;
     let sizes = Sizes::new(&plan.size)?;
     raise_open_files();
     let executors = plan.cpus.len().max(1);
     let layout = flow::lay_out(&plan, executors, new_run());
     let flows: Arc<[Arc<Flow>]> = layout.flows.into_iter().map(Arc::new).collect();
-    setup::prepare(&plan, &flows)?;
+    setup::prepare(&mut plan, &flows)?;
     let plan = Arc::new(plan);
     // Each parked pop is woken only once, so there is nothing to warm up with.
     let warmup = if plan.scenario == Scenario::Parked { Duration::ZERO } else { plan.warmup };
@@ -114,7 +129,7 @@ pub fn start(plan: Plan) -> Result<Running, RunError> {
             Ok(handle) => running.executors.push(handle),
             Err(error) => {
                 running.shared.finish();
-                return Err(failed(&error));
+                return Err(failed(&error).and(setup::clean_up(&running.plan, &running.flows)));
             }
         }
     }
@@ -147,9 +162,13 @@ impl Running {
     /// [`RunError`].
     pub fn join(self) -> Result<Outcome, RunError> {
         let ends: Vec<_> = self.executors.into_iter().map(JoinHandle::join).collect();
-        setup::clean_up(&self.plan, &self.flows);
-        for end in ends {
-            end.map_err(|error| failed(&error))??;
+        let left_behind = setup::clean_up(&self.plan, &self.flows);
+        let denied = self.shared.denial().and_then(|code| denial::of_code(&self.plan.target, code));
+        let denied = denied.map(|text| RunError::Denied(format!("the run was ended early: {text}")));
+        if let Some(error) =
+            denied.or_else(|| ends.into_iter().find_map(|end| end.unwrap_or_else(|error| Err(failed(&error))).err()))
+        {
+            return Err(error.and(left_behind));
         }
         let totals = self.shared.totals();
         Ok(Outcome {
@@ -161,6 +180,7 @@ impl Running {
             latency_ns: totals.latency_ns,
             seconds: self.shared.seconds(),
             interrupted: self.shared.is_interrupted(),
+            left_behind,
         })
     }
 }

@@ -1,158 +1,113 @@
 //! The steps before and after a run: checking that the target answers, declaring the queues, and removing them again.
 
 use std::{
-    io::{self, Read, Write},
-    net::TcpStream,
     thread,
     time::{Duration, Instant},
 };
 
-use super::{RunError, flow::Flow};
-use crate::{
-    driver::{self, AnswerCount, Driver, Event, OverflowPolicy, Subscription},
-    plan::{DriverKind, Plan, Target},
-};
+use queen_wire::kafka::ErrorCode;
 
-/// How long the target may take to answer one of these requests.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+use super::{
+    RunError,
+    control::{Control, Failure},
+    denial,
+    flow::Flow,
+};
+use crate::{
+    access::Mechanism,
+    plan::{DriverKind, Plan},
+};
 
 /// How long a declared queue may take to become usable, and how often to check it.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Checks that the target speaks the protocol, and declares the queues.
-pub(super) fn prepare(plan: &Plan, flows: &[impl AsRef<Flow>]) -> Result<(), RunError> {
-    let mut control = Control::open(plan)?;
-    control.handshake()?;
-    control.ask(|driver, out| driver.probe(out))?;
-    control.driver.set_topic_configs(&plan.topic_configs);
-    for flow in flows.iter().map(AsRef::as_ref).filter(|flow| flow.is_declared()) {
-        for queue in &flow.queues {
-            control.ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
-            control.wait_until_ready(queue, flow.partitions)?;
+/// How many of the queues that are left behind are named.
+const NAMED_MAX: usize = 3;
+
+/// A queue's name, and its number of partitions.
+type Queue = (String, usize);
+
+/// Checks that the target speaks the protocol, and declares the queues. If that fails, it removes those that it has made.
+pub(super) fn prepare(plan: &mut Plan, flows: &[impl AsRef<Flow>]) -> Result<(), RunError> {
+    let mut control = log_in(plan).map_err(|failure| failure.explain(plan))?;
+    let mut declared = Vec::new();
+    let mut declare = || {
+        control.ask(|driver, out| driver.probe(out))?;
+        for flow in flows.iter().map(AsRef::as_ref).filter(|flow| flow.is_declared()) {
+            for queue in &flow.queues {
+                control.ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
+                declared.push((queue.clone(), flow.partitions));
+                wait_until_ready(&mut control, queue, flow.partitions)?;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    declare().map_err(|failure: Failure| failure.explain(plan).and(remove(plan, &declared)))
 }
 
-/// Removes the run's queues. Queues that can't be removed are left to the broker, which deletes idle ones.
-pub(super) fn clean_up(plan: &Plan, flows: &[impl AsRef<Flow>]) {
-    let Ok(mut control) = Control::open(plan) else { return };
-    if control.handshake().is_err() {
-        return;
+/// Opens a connection. If a Kafka listener wants another mechanism or no token at all, the plan is changed to that.
+fn log_in(plan: &mut Plan) -> Result<Control, Failure> {
+    match Control::open(plan) {
+        Err(Failure::Refused(code)) if code == ErrorCode::UNSUPPORTED_SASL_MECHANISM.to_string() => {
+            plan.target.credentials.mechanism = Mechanism::OauthBearer;
+        }
+        Err(Failure::Refused(code)) if code == ErrorCode::ILLEGAL_SASL_STATE.to_string() => {
+            plan.target.credentials.token = None;
+        }
+        opened => return opened,
     }
+    Control::open(plan)
+}
+
+fn wait_until_ready(control: &mut Control, queue: &str, partitions: usize) -> Result<(), Failure> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        match control.ask(|driver, out| driver.check_ready(queue, partitions, out)) {
+            Err(Failure::Refused(_)) if Instant::now() < deadline => thread::sleep(READY_INTERVAL),
+            result => return result,
+        }
+    }
+}
+
+/// Removes the run's queues. Returns a sentence about those that are left, if any.
+pub(super) fn clean_up(plan: &Plan, flows: &[impl AsRef<Flow>]) -> Option<String> {
+    let mut queues = Vec::new();
     for flow in flows.iter().map(AsRef::as_ref) {
-        for queue in &flow.queues {
-            if control.ask(|driver, out| driver.remove(queue, flow.partitions, out)).is_err() {
-                return;
-            }
-        }
+        queues.extend(flow.queues.iter().map(|queue| (queue.clone(), flow.partitions)));
+        queues.extend(flow.inboxes_to_remove(plan).into_iter().map(|inbox| (inbox, 1)));
     }
+    remove(plan, &queues)
 }
 
-/// A blocking connection with one request at a time.
-struct Control<'a> {
-    target: &'a Target,
-    protocol: &'static str,
-    driver: Box<dyn Driver>,
-    stream: TcpStream,
-    input: Vec<u8>,
-}
-
-/// Why a request failed.
-enum Failure {
-    Io(io::Error),
-    Garbled,
-    Refused(String),
-}
-
-impl<'a> Control<'a> {
-    fn open(plan: &'a Plan) -> Result<Self, RunError> {
-        let target = &plan.target;
-        let open = || {
-            let stream = TcpStream::connect_timeout(&target.address, ANSWER_TIMEOUT)?;
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-            stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
-            Ok(stream)
-        };
-        let stream = open().map_err(|error: io::Error| {
-            let url = &target.url;
-            RunError::Unreachable(format!(
-                "cannot connect to {url} ({error}): start the broker, or pass its address with --target"
-            ))
-        })?;
-        let protocol = match plan.driver {
-            DriverKind::Queen | DriverKind::Durable => "HTTP",
-            DriverKind::Kafka => "Kafka",
-            DriverKind::Nats => "NATS",
-            DriverKind::Redis => "Redis",
-            DriverKind::Rembus => "Rembus",
-        };
-        let driver = driver::new(plan.driver, target, Subscription::None, OverflowPolicy::Reject);
-        Ok(Self { target, protocol, driver, stream, input: Vec::new() })
+fn remove(plan: &Plan, queues: &[Queue]) -> Option<String> {
+    if queues.is_empty() || matches!(plan.driver, DriverKind::Nats | DriverKind::Rembus) {
+        return None;
     }
-
-    fn handshake(&mut self) -> Result<(), RunError> {
-        self.ask(|driver, out| driver.handshake(out))
-    }
-
-    fn wait_until_ready(&mut self, queue: &str, partitions: usize) -> Result<(), RunError> {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
-            let mut out = Vec::new();
-            let answer_count = self.driver.check_ready(queue, partitions, &mut out);
-            match self.exchange(&out, answer_count) {
-                Err(Failure::Refused(_)) if Instant::now() < deadline => thread::sleep(READY_INTERVAL),
-                result => return result.map_err(|failure| self.explain(failure)),
-            }
-        }
-    }
-
-    /// Sends what `operation` appends, and waits for its answer if there will be one.
-    fn ask(&mut self, operation: impl FnOnce(&mut dyn Driver, &mut Vec<u8>) -> AnswerCount) -> Result<(), RunError> {
-        let mut out = Vec::new();
-        let answer_count = operation(&mut *self.driver, &mut out);
-        self.exchange(&out, answer_count).map_err(|failure| self.explain(failure))
-    }
-
-    fn explain(&self, failure: Failure) -> RunError {
-        let url = &self.target.url;
-        RunError::Unreachable(match failure {
-            Failure::Io(error) => {
-                format!("{url} accepted the connection but did not answer ({error}): check the state of the broker")
-            }
-            Failure::Garbled => {
-                format!("the server at {url} does not speak {}: check --target and --driver", self.protocol)
-            }
-            Failure::Refused(code) => {
-                format!("{url} refused to prepare the run with {code:?}: check --driver, and see the log of the broker")
-            }
-        })
-    }
-
-    fn exchange(&mut self, out: &[u8], answer_count: AnswerCount) -> Result<(), Failure> {
-        self.stream.write_all(out).map_err(Failure::Io)?;
-        let mut answer = (answer_count == AnswerCount::None).then_some(Ok(()));
-        let mut chunk = [0; 4096];
-        loop {
-            if let Some(answer) = answer {
-                return answer;
-            }
-            let bytes = match self.stream.read(&mut chunk).map_err(Failure::Io)? {
-                0 => return Err(Failure::Io(io::ErrorKind::UnexpectedEof.into())),
-                bytes => bytes,
-            };
-            self.input.extend_from_slice(&chunk[..bytes]);
-            let on_event = &mut |event: Event<'_>| match event {
-                Event::Answered { .. } => answer = Some(Ok(())),
-                Event::Refused { code } | Event::PartRefused { code } => {
-                    answer = Some(Err(Failure::Refused(code.to_owned())));
+    let (mut rest, mut emptied) = (queues, Vec::new());
+    let mut remove_all = || {
+        let mut control = Control::open(plan)?;
+        while let [queue @ (name, partitions), others @ ..] = rest {
+            match control.ask(|driver, out| driver.remove(name, *partitions, out)) {
+                Err(Failure::Refused(code)) if denial::is_forbidden(&code) && plan.driver != DriverKind::Queen => {
+                    control.ask(|driver, out| driver.expire(name, out))?;
+                    emptied.push(queue.clone());
                 }
-                Event::Message { .. } => {}
-            };
-            let taken = self.driver.decode(&self.input, on_event).map_err(|_| Failure::Garbled)?;
-            self.input.drain(..taken);
+                removed => removed?,
+            }
+            rest = others;
         }
-    }
+        Ok(())
+    };
+    let why = match remove_all() {
+        Ok(()) if emptied.is_empty() => return None,
+        Ok(()) => "only an admin may delete durable queues. Retention removes their messages".to_owned(),
+        Err(Failure::Refused(code)) => format!("the broker refused to remove them with {code:?}"),
+        Err(_) => "the broker did not answer".to_owned(),
+    };
+    emptied.extend_from_slice(rest);
+    let names: Vec<_> = emptied.iter().take(NAMED_MAX).map(|(name, _)| name.as_str()).collect();
+    let more =
+        if emptied.len() > NAMED_MAX { format!(" and {} more", emptied.len() - NAMED_MAX) } else { String::new() };
+    Some(format!("queues are left behind ({}{more}): {why}", names.join(", ")))
 }

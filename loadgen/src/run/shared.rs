@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -47,6 +47,8 @@ pub(super) struct Shared {
     interrupted: AtomicBool,
     /// All messages have arrived, or the run no longer waits for them.
     finished: AtomicBool,
+    /// The code with which the broker has refused the token, if it has.
+    denial: OnceLock<String>,
     /// The totals of each executor.
     progress: Vec<Mutex<Totals>>,
     seconds: Mutex<Seconds>,
@@ -73,6 +75,7 @@ impl Shared {
             end_ns: AtomicU64::new(u64::MAX),
             interrupted: AtomicBool::new(false),
             finished: AtomicBool::new(false),
+            denial: OnceLock::new(),
             progress: (0..executors).map(|_| Mutex::default()).collect(),
             seconds: Mutex::default(),
         }
@@ -135,6 +138,16 @@ impl Shared {
     /// Ends the run: no executor waits any longer.
     pub(super) fn finish(&self) {
         self.finished.store(true, Ordering::Release);
+    }
+
+    /// Ends the run, because the broker refuses the token with this code.
+    pub(super) fn deny(&self, code: &str) {
+        self.denial.get_or_init(|| code.to_owned());
+        self.finish();
+    }
+
+    pub(super) fn denial(&self) -> Option<&str> {
+        self.denial.get().map(String::as_str)
     }
 
     pub(super) fn is_finished(&self) -> bool {

@@ -1,0 +1,83 @@
+//! What it takes to be let in at a broker: TLS, a token and a tenant.
+
+use std::{fmt, io, sync::Arc};
+
+use rustls::{ClientConfig, ClientConnection, RootCertStore, crypto::ring, pki_types::ServerName};
+
+/// The longest token that a broker takes.
+pub const TOKEN_BYTES_MAX: usize = 16 << 10;
+
+/// Whom to trust, and which name the broker's certificate has to have.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
+}
+
+impl Tls {
+    /// TLS 1.3 or 1.2 to a server with this name, whose certificate comes from one of `roots`.
+    #[must_use]
+    pub fn new(roots: RootCertStore, name: ServerName<'static>) -> Self {
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports them")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Self { config: Arc::new(config), name }
+    }
+
+    /// The session of a new connection.
+    pub(crate) fn session(&self) -> io::Result<ClientConnection> {
+        ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)
+    }
+}
+
+/// A token. It has no `Display`, and its `Debug` hides it, so that it cannot reach a report or an error.
+#[derive(Clone)]
+pub struct Token(Arc<str>);
+
+impl Token {
+    /// `None` unless the text can be sent in a header. White space around it does not count.
+    #[must_use]
+    pub fn new(text: &str) -> Option<Self> {
+        let text = text.trim_start_matches('\u{feff}').trim();
+        is_header_word(text).then(|| Self(text.into()))
+    }
+
+    /// Its text, for the wire.
+    pub(crate) fn reveal(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(not shown)")
+    }
+}
+
+/// Whether a text is one word of printable ASCII, and short enough for a header.
+pub(crate) fn is_header_word(text: &str) -> bool {
+    (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Who the load generator is to the broker.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    /// Sent with each request over HTTP, with the upgrade to a WebSocket, or by SASL.
+    pub token: Option<Token>,
+    /// The value of the header `x-queen-tenant`.
+    pub tenant: Option<String>,
+    /// How Kafka's driver sends the token.
+    pub mechanism: Mechanism,
+}
+
+/// A mechanism of SASL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mechanism {
+    /// The token is the password.
+    #[default]
+    Plain,
+    /// RFC 7628.
+    OauthBearer,
+}

@@ -1,0 +1,162 @@
+//! The byte stream of a connection, plain or with TLS. Its handshake is over before a role sees it, so no latency has it.
+
+use std::{
+    future::poll_fn,
+    io::{self, ErrorKind, Read, Write},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use queen_runtime::{TcpStream, timeout};
+use rustix::net::{RecvFlags, SendFlags};
+use rustls::ClientConnection;
+
+use crate::plan::Target;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An open connection that never blocks. Its owner polls the descriptor.
+pub(super) struct Socket {
+    fd: OwnedFd,
+    tls: Option<Box<ClientConnection>>,
+}
+
+/// The result of a read.
+pub(super) struct Received {
+    /// How many bytes there were, perhaps none.
+    pub(super) bytes: usize,
+    /// Whether the next read may have more. Otherwise the descriptor becomes readable again first.
+    pub(super) has_more: bool,
+}
+
+impl Socket {
+    /// Connects, and does the handshake of TLS if the target has that.
+    pub(super) async fn connect(target: &Target) -> io::Result<Self> {
+        let mut stream = TcpStream::connect(target.address).await?;
+        let Some(tls) = &target.tls else { return Ok(Self { fd: stream.into_fd(), tls: None }) };
+        let mut session = Box::new(tls.session()?);
+        let handshake = poll_fn(|cx| poll_handshake(&mut session, Polled { stream: &mut stream, cx }));
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|| Err(ErrorKind::TimedOut.into()))?;
+        Ok(Self { fd: stream.into_fd(), tls: Some(session) })
+    }
+
+    /// Reads what has arrived. The end of the stream is an error.
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Received> {
+        let mut raw = Raw { fd: self.fd.as_fd(), is_drained: false };
+        let Some(session) = &mut self.tls else {
+            return match unless_blocked(raw.read(buffer))? {
+                Some(0) => Err(ErrorKind::UnexpectedEof.into()),
+                bytes => Ok(Received { bytes: bytes.unwrap_or(0), has_more: !raw.is_drained }),
+            };
+        };
+        let mut bytes = 0;
+        while bytes < buffer.len() {
+            match unless_blocked(session.reader().read(&mut buffer[bytes..])) {
+                Ok(Some(more @ 1..)) => bytes += more,
+                Ok(None) if raw.is_drained => return Ok(Received { bytes, has_more: false }),
+                Ok(None) => {
+                    unless_blocked(session.read_tls(&mut raw))?;
+                    session.process_new_packets().map_err(io::Error::other)?;
+                }
+                // The next read reports the end.
+                Ok(Some(0)) | Err(_) if bytes > 0 => break,
+                Ok(Some(0)) | Err(_) => return Err(ErrorKind::UnexpectedEof.into()),
+            }
+        }
+        Ok(Received { bytes, has_more: true })
+    }
+
+    /// Writes `out` from `written` on, and advances that. False if the socket accepts no more bytes now.
+    pub(super) fn write(&mut self, out: &[u8], written: &mut usize) -> io::Result<bool> {
+        let mut raw = Raw { fd: self.fd.as_fd(), is_drained: false };
+        loop {
+            let rest = &out[*written..];
+            let taken = match &mut self.tls {
+                Some(session) if session.wants_write() => session.write_tls(&mut raw).map(|_| 0),
+                _ if rest.is_empty() => return Ok(true),
+                Some(session) => session.writer().write(rest),
+                None => raw.write(rest),
+            };
+            let Some(taken) = unless_blocked(taken)? else { return Ok(false) };
+            *written += taken;
+        }
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+fn poll_handshake(session: &mut ClientConnection, mut stream: Polled<'_, '_>) -> Poll<io::Result<()>> {
+    while session.is_handshaking() || session.wants_write() {
+        if unless_blocked(session.complete_io(&mut stream))?.is_none() {
+            return Poll::Pending;
+        }
+    }
+    Poll::Ready(Ok(()))
+}
+
+fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// A descriptor as rustls wants it.
+struct Raw<'a> {
+    fd: BorrowedFd<'a>,
+    /// A read that does not fill its buffer has emptied the socket.
+    is_drained: bool,
+}
+
+impl Read for Raw<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.is_drained = true;
+        let (bytes, _) = rustix::net::recv(self.fd, &mut *buffer, RecvFlags::DONTWAIT)?;
+        self.is_drained = bytes < buffer.len();
+        Ok(bytes)
+    }
+}
+
+impl Write for Raw<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(rustix::net::send(self.fd, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A stream of the runtime as rustls wants it. After `WouldBlock`, the task is woken.
+struct Polled<'a, 'b> {
+    stream: &'a mut TcpStream,
+    cx: &'a mut Context<'b>,
+}
+
+impl Read for Polled<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        blocked_if_pending(self.stream.poll_read(self.cx, buffer))
+    }
+}
+
+impl Write for Polled<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        blocked_if_pending(self.stream.poll_write(self.cx, bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn blocked_if_pending(poll: Poll<io::Result<usize>>) -> io::Result<usize> {
+    match poll {
+        Poll::Ready(result) => result,
+        Poll::Pending => Err(ErrorKind::WouldBlock.into()),
+    }
+}
