@@ -267,7 +267,7 @@ impl ConfigurePlan {
 }
 
 /// Appends the members of the options object.
-fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
+pub(super) fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     let options = &row.options;
     append_topic_options(body, &options.topic);
     if options.topic.plain_payloads {

@@ -111,6 +111,8 @@ pub(crate) struct Stored {
     /// The permit of a request that may wait for a long time.
     parked: Option<ParkedPermit>,
     items: usize,
+    /// How long the client has asked to wait.
+    wait_ms: u64,
 }
 
 /// Where an answer comes from.
@@ -124,6 +126,11 @@ impl Stored {
     /// How many items the request lists.
     pub(crate) fn items(&self) -> usize {
         self.items
+    }
+
+    /// How long the client has asked to wait.
+    pub(crate) fn wait_ms(&self) -> u64 {
+        self.wait_ms
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Answered> {
@@ -327,12 +334,25 @@ impl Edge {
         let permit = self.park_permit()?;
         self.metrics.durable_parks();
         let items = items_of(&request);
+        let wait_ms = match &request {
+            Request::Pop(pop) => pop.wait_ms,
+            Request::Fetch(fetch) => fetch.max_wait_ms,
+            Request::TaggedTopic(topic) => topic.max_wait_ms,
+            _ => 0,
+        };
         let asked = self.store.ask_parked(request);
-        Ok(self.store_work(Source::Own(asked), items, plan, Some(permit)))
+        Ok(self.store_work(Source::Own(asked), items, plan, Some((permit, wait_ms))))
     }
 
-    fn store_work(self: &Rc<Self>, source: Source, items: usize, plan: Plan, parked: Option<ParkedPermit>) -> Work {
-        Work::Stored(Box::new(Stored { edge: Rc::clone(self), source, plan: Some(plan), parked, items }))
+    fn store_work(
+        self: &Rc<Self>,
+        source: Source,
+        items: usize,
+        plan: Plan,
+        parked: Option<(ParkedPermit, u64)>,
+    ) -> Work {
+        let (parked, wait_ms) = parked.map_or((None, 0), |(permit, wait_ms)| (Some(permit), wait_ms));
+        Work::Stored(Box::new(Stored { edge: Rc::clone(self), source, plan: Some(plan), parked, items, wait_ms }))
     }
 
     /// Sends a request for a task of this shard, and waits for the answer.

@@ -20,7 +20,10 @@ use queen_wire::{
     target::Query,
 };
 
-use super::{Plan, configure::append_topic_options};
+use super::{
+    Plan,
+    configure::{append_options, append_topic_options},
+};
 use crate::{
     http::{
         Edge,
@@ -202,6 +205,7 @@ fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionS
     append_topic_options(body, &queue.row.options.topic);
     member(body, "retainedBytes").number(queue.retained_bytes);
     append_segments(body, queue);
+    member(body, "options").object(|body| append_options(body, &queue.row));
     append_counts(body, "totals", queue.counts);
     append_array(body, "partitions", partitions, append_partition);
 }
