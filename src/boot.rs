@@ -25,12 +25,13 @@ use crate::{
     audit, auth, backup,
     checks::{self, CheckError},
     child::Binary,
-    cli,
+    cli::{self, Invocation, Local, UsageError},
     data_dir::{DataDir, DataDirError},
+    doctor,
     identity::{self, IdentityError},
     log,
     memory::fit_to_process,
-    serve,
+    restore, serve,
     settings::{self, KafkaFlag, Program, Settings},
     signals::{self, Stop},
 };
@@ -119,21 +120,42 @@ impl BootError {
     }
 }
 
-/// Runs what the command line asks of the broker.
-pub fn run(arguments: Vec<OsString>) -> Exit {
-    let outcome = match cli::parse(arguments.into_iter()) {
-        Ok(cli::Command::Serve { kafka }) => {
+/// Runs what the command line asks of `queen`.
+pub fn run(arguments: Vec<OsString>) -> ExitCode {
+    match cli::parse(arguments) {
+        Ok(Invocation::Flags(command)) => run_broker(command).into(),
+        Ok(Invocation::Local(command)) => run_local(&command),
+        // These read none of the broker's settings, so a wrong one cannot stop them.
+        Ok(Invocation::Operator(matches)) => queen_operator::run(&matches),
+        Ok(Invocation::Help(text)) => print(&text).into(),
+        Err(UsageError::Check(wrong)) => queen_operator::refuse_check(&wrong),
+        Err(wrong) => refuse(Program::Broker, [wrong]).into(),
+    }
+}
+
+fn run_broker(command: cli::Command) -> Exit {
+    let outcome = match command {
+        cli::Command::Serve { kafka } => {
             memory::disable_huge_pages();
             read_settings(kafka.as_ref()).map(|settings| with_log(settings, prepare, serve::run))
         }
-        Ok(cli::Command::CheckConfig { kafka }) => read_settings(kafka.as_ref()).map(check_config),
-        Ok(cli::Command::Backup { to }) => read_settings(None).map(|settings| backup::run(&settings, &to)),
-        Ok(cli::Command::Help) => Ok(print(&cli::help())),
-        Ok(cli::Command::HelpMarkdown) => Ok(print(&settings::markdown(Program::Broker))),
-        Ok(cli::Command::Version) => Ok(print(&cli::version(Program::Broker))),
-        Err(wrong) => Ok(refuse(Program::Broker, [wrong])),
+        cli::Command::CheckConfig { kafka } => read_settings(kafka.as_ref()).map(check_config),
+        cli::Command::Help => Ok(print(&cli::help())),
+        cli::Command::HelpMarkdown => Ok(print(&settings::markdown(Program::Broker))),
+        cli::Command::Version => Ok(print(&cli::version(Program::Broker))),
     };
     outcome.unwrap_or_else(|exit| exit)
+}
+
+fn run_local(command: &Local) -> ExitCode {
+    let outcome = match command {
+        Local::Backup(args) => read_settings(None).map(|settings| backup::run(&settings, args)),
+        Local::Restore(args) => read_settings(None).map(|settings| restore::run(&settings, args)),
+        Local::Doctor(args) => read_settings(None).map(|settings| doctor::run(&settings, args)),
+        Local::Completions { shell } => Ok(print(&shell.completions(cli::tree())).into()),
+        Local::Man => Ok(print(&cli::manual()).into()),
+    };
+    outcome.unwrap_or_else(ExitCode::from)
 }
 
 /// Starts the log, prepares the process and serves.

@@ -2,7 +2,8 @@
 //!
 //! `boot` reads the settings and checks the machine, as `facade` does for its program, and `memory` fits the budgets to
 //! it. `log` and `audit` write what happens. `serve` puts the roles on their cores, and `child` supervises the facade.
-//! `auth` sets up the verification of tokens, and `jwks` fetches keys for it. `backup` is the command of that name.
+//! `auth` sets up the verification of tokens, and `jwks` fetches keys for it. `cli` reads the command line;
+//! `backup`, `restore` and `doctor` are the commands of these names.
 //!
 //! This is a library so that both programs are compiled once.
 
@@ -14,11 +15,13 @@ mod checks;
 mod child;
 mod cli;
 mod data_dir;
+mod doctor;
 mod facade;
 mod identity;
 mod jwks;
 mod log;
 mod memory;
+mod restore;
 mod serve;
 mod settings;
 mod signals;
@@ -37,9 +40,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 pub fn run_queen() -> ExitCode {
     match cli::program(env::args_os()) {
         (Program::Broker, arguments) => boot::run(arguments),
-        (Program::Facade, arguments) => facade::run(arguments),
+        (Program::Facade, arguments) => facade::run(arguments).into(),
     }
-    .into()
 }
 
 /// The program `queen-kafka`.

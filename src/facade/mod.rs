@@ -46,7 +46,6 @@ pub fn run(arguments: Vec<OsString>) -> Exit {
     let outcome = match cli::parse_for_facade(arguments) {
         Ok(Command::Serve { .. }) => boot_and_serve(),
         Ok(Command::CheckConfig { .. }) => read_settings().map(check_config),
-        Ok(Command::Backup { .. }) => unreachable!("only the broker has that command"),
         Ok(Command::Help) => Ok(boot::print(&cli::facade_help())),
         Ok(Command::HelpMarkdown) => Ok(boot::print(&settings::markdown(PROGRAM))),
         Ok(Command::Version) => Ok(boot::print(&cli::version(PROGRAM))),

@@ -2,6 +2,7 @@
 //!
 //! Names and payloads are written by others. Whatever is printed here cannot control the terminal.
 
+pub(crate) mod cells;
 mod confirm;
 mod progress;
 mod table;

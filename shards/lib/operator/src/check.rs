@@ -1,0 +1,355 @@
+//! `queen check`: health, lag and latency, by the conventions of monitoring plugins.
+//!
+//! The result is one line on stdout, with performance data behind a `|`, and the exit code. A broker that cannot be
+//! reached is critical for its health, and leaves lag and latency unknown: one outage should page once.
+
+use std::{
+    io::{self, Write as _},
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    client::Client,
+    error::{Error, Result},
+    group,
+    output::{self, Format, cells, counted, duration, safe},
+    status::{Health, LIVE},
+    switches::maintenance_text,
+};
+
+/// The lag from which a group is late, if no threshold is given.
+const LAG_WARNING: Duration = Duration::from_secs(60);
+const LAG_CRITICAL: Duration = Duration::from_secs(300);
+
+/// The same for latency.
+const LATENCY_WARNING: Duration = Duration::from_millis(100);
+const LATENCY_CRITICAL: Duration = Duration::from_secs(1);
+
+/// Check health, lag or latency, as a monitoring plugin
+///
+/// Prints one line with performance data, also in a pipe. --output json prints a document instead. Exit codes: 0 OK,
+/// 1 warning, 2 critical, 3 unknown, which includes a wrong command line. A value has to exceed a threshold to count.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Check that a broker serves
+    ///
+    /// Critical if it cannot be reached, is stopping, has a stalled core, or cannot use its store. A warning if
+    /// maintenance is on or a peer is not connected, which only a token for /status can see.
+    Health,
+    Lag(Lag),
+    Latency(Latency),
+}
+
+/// Check how far consumer groups of durable queues are behind
+///
+/// A threshold is a number of messages, as in 1000, or the age of the oldest message to consume, as in 30s. Both can be
+/// given, as in -c 1000,30s. Without any, they are 1m and 5m. The worst group decides.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Lag {
+    /// Only this group
+    #[arg(short, long)]
+    group: Option<String>,
+    /// Only the groups of this queue
+    #[arg(short, long)]
+    queue: Option<String>,
+    /// The lag above which it warns
+    #[arg(short, long, value_name = "LAG", value_delimiter = ',', value_parser = lag_limit)]
+    warning: Vec<LagLimit>,
+    /// The lag above which it is critical
+    #[arg(short, long, value_name = "LAG", value_delimiter = ',', value_parser = lag_limit)]
+    critical: Vec<LagLimit>,
+    /// The result if --group or --queue finds no group
+    #[arg(long, value_name = "STATE", default_value = "unknown")]
+    missing: State,
+}
+
+/// Check a percentile of a broker's latency in the last minute
+///
+/// Thresholds need a unit, as in 500us or 20ms. Without any, they are 100ms and 1s.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Latency {
+    /// The time to answer requests, or the time from push to delivery
+    #[arg(long, value_name = "WHAT", default_value = "requests", value_parser = ["requests", "deliveries"])]
+    of: String,
+    /// The percentile
+    #[arg(short, long, value_name = "P", default_value = "99", value_parser = ["50", "99", "99.9"])]
+    percentile: String,
+    /// The latency above which it warns
+    #[arg(short, long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    warning: Option<Duration>,
+    /// The latency above which it is critical
+    #[arg(short, long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    critical: Option<Duration>,
+    /// The result if there was no traffic
+    #[arg(long, value_name = "STATE", default_value = "ok")]
+    idle: State,
+}
+
+/// In the order of the exit codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+enum State {
+    Ok,
+    Warning,
+    Critical,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum LagLimit {
+    Messages(u64),
+    Age(Duration),
+}
+
+fn lag_limit(text: &str) -> std::result::Result<LagLimit, &'static str> {
+    let limit = text.parse().map(LagLimit::Messages).or_else(|_| humantime::parse_duration(text).map(LagLimit::Age));
+    limit.map_err(|_| "it takes a number of messages, such as 1000, or a time, such as 30s")
+}
+
+/// A measured value with its thresholds: an item of the performance data.
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Metric {
+    name: &'static str,
+    /// `None` if there was nothing to measure.
+    value: Option<f64>,
+    unit: &'static str,
+    warning: Option<f64>,
+    critical: Option<f64>,
+}
+
+impl Metric {
+    fn new(name: &'static str, unit: &'static str) -> Self {
+        Self { name, value: None, unit, warning: None, critical: None }
+    }
+
+    fn limited(self, warning: Option<f64>, critical: Option<f64>) -> Result<Self> {
+        if warning.zip(critical).is_some_and(|(warning, critical)| warning > critical) {
+            return Err(Error::Usage("--warning must not be above --critical".into()));
+        }
+        Ok(Self { warning, critical, ..self })
+    }
+
+    fn at(self, value: f64) -> Self {
+        Self { value: Some(value), ..self }
+    }
+
+    fn state(self) -> State {
+        let exceeds = |limit: Option<f64>| self.value.zip(limit).is_some_and(|(value, limit)| value > limit);
+        match (exceeds(self.warning), exceeds(self.critical)) {
+            (_, true) => State::Critical,
+            (true, false) => State::Warning,
+            (false, false) => State::Ok,
+        }
+    }
+
+    /// `name=value[unit];warning;critical;minimum`
+    fn text(&self) -> String {
+        let value = self.value.map_or_else(|| "U".to_owned(), |value| format!("{value}{}", self.unit));
+        let [warning, critical] = [self.warning, self.critical].map(|limit| limit.map(|limit| limit.to_string()));
+        format!("{}={value};{};{};0", self.name, warning.unwrap_or_default(), critical.unwrap_or_default())
+    }
+}
+
+#[derive(Debug)]
+struct Verdict {
+    state: State,
+    summary: String,
+    metrics: Vec<Metric>,
+}
+
+impl Verdict {
+    fn bare(state: State, summary: String) -> Self {
+        Self { state, summary, metrics: Vec::new() }
+    }
+
+    fn report(&self, check: &str, format: Option<Format>) -> ExitCode {
+        let (state, code) = (format!("{:?}", self.state), self.state as u8);
+        let printed = if format == Some(Format::Json) {
+            output::print_json(&json!({
+                "check": check, "state": state.to_lowercase(), "exitCode": code, "summary": self.summary,
+                "metrics": self.metrics,
+            }))
+        } else {
+            // A bar in a name would begin the performance data.
+            let summary = safe(&self.summary).replace('|', "\\u007c");
+            let data: Vec<_> = self.metrics.iter().map(Metric::text).collect();
+            let bar = if data.is_empty() { "" } else { " | " };
+            output::print(&format!(
+                "{} - {summary}{bar}{}\n",
+                format!("queen {check} {state}").to_uppercase(),
+                data.join(" ")
+            ))
+        };
+        ExitCode::from(if printed.is_ok() { code } else { State::Unknown as u8 })
+    }
+}
+
+/// Reports a wrong command line of `check`: its first line as the result, and all of it on stderr.
+#[must_use]
+pub fn refuse(usage: &str) -> ExitCode {
+    let _ = writeln!(io::stderr(), "queen: {usage}");
+    let summary = format!("wrong command line: {}", usage.lines().next().unwrap_or_default());
+    Verdict::bare(State::Unknown, summary).report("check", None)
+}
+
+impl Command {
+    pub(crate) fn run(self, client: Result<Client>, format: Option<Format>) -> ExitCode {
+        let (name, verdict) = match self {
+            Self::Health => ("health", client.and_then(|client| health(&client)).or_else(outage)),
+            Self::Lag(lag) => ("lag", client.and_then(|client| lag.judge(&client))),
+            Self::Latency(latency) => ("latency", client.and_then(|client| latency.judge(&client))),
+        };
+        verdict.unwrap_or_else(|error| Verdict::bare(State::Unknown, error.to_string())).report(name, format)
+    }
+}
+
+/// The verdict for a failure that is the broker's, and not that of the check.
+fn outage(error: Error) -> Result<Verdict> {
+    match error {
+        Error::Unreachable { .. } | Error::Refused { status: 500.., .. } => {
+            Ok(Verdict::bare(State::Critical, error.to_string()))
+        }
+        error => Err(error),
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct Liveness {
+    status: String,
+    #[serde(default)]
+    stalled: Vec<String>,
+}
+
+fn health(client: &Client) -> Result<Verdict> {
+    let started = Instant::now();
+    let health = Health::of(client)?;
+    let metrics = vec![Metric::new("time", "s").at(started.elapsed().as_micros() as f64 / 1e6)];
+    let verdict = |state, summary| Ok(Verdict { state, summary, metrics: metrics.clone() });
+    if health.status != "healthy" {
+        return verdict(State::Critical, [vec![health.status], health.degraded].concat().join(": "));
+    }
+    let liveness: Liveness = client.probe("/livez")?;
+    if liveness.status != "alive" {
+        return verdict(State::Critical, format!("{}: {}", liveness.status, liveness.stalled.join(", ")));
+    }
+    let summary = format!("{} is healthy, version {}", client.url(), health.version);
+    match warnings(client) {
+        Ok(warnings) if warnings.is_empty() => verdict(State::Ok, summary),
+        Ok(warnings) => verdict(State::Warning, warnings.join("; ")),
+        Err(error) if matches!(error.code(), "auth_required" | "forbidden") => {
+            verdict(State::Ok, format!("{summary}; peers and maintenance need an operator's token to be checked"))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// What is amiss at a broker that serves.
+fn warnings(client: &Client) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    let status: Value = client.get("/status")?;
+    let [peers, connected] = ["peers", "connected"].map(|name| status["mesh"][name].as_u64().unwrap_or(0));
+    if connected < peers {
+        warnings.push(format!("{connected} of {} connected", counted(peers, "peer")));
+    }
+    let live: Value = crate::error::unless("no_such_route", client.get(LIVE))?.unwrap_or_default();
+    if live["maintenance"]["push"] == true || live["maintenance"]["pop"] == true {
+        warnings.push(format!("maintenance is {}", maintenance_text(&live["maintenance"])));
+    }
+    Ok(warnings)
+}
+
+impl Lag {
+    /// The thresholds in messages and in seconds.
+    fn metrics(&self) -> Result<[Metric; 2]> {
+        let [mut warning, mut critical] = [&self.warning, &self.critical].map(|limits| {
+            limits.iter().fold((None, None), |(messages, age), limit| match *limit {
+                LagLimit::Messages(count) => (Some(count as f64), age),
+                LagLimit::Age(age) => (messages, Some(age.as_secs_f64())),
+            })
+        });
+        if self.warning.is_empty() && self.critical.is_empty() {
+            (warning.1, critical.1) = (Some(LAG_WARNING.as_secs_f64()), Some(LAG_CRITICAL.as_secs_f64()));
+        }
+        Ok([
+            Metric::new("lag", "").limited(warning.0, critical.0)?,
+            Metric::new("age", "s").limited(warning.1, critical.1)?,
+        ])
+    }
+
+    fn judge(&self, client: &Client) -> Result<Verdict> {
+        let [lag, age] = self.metrics()?;
+        client.check_tenant()?;
+        let groups = group::list(client, self.group.as_deref(), self.queue.as_deref())?;
+        if groups.is_empty() && (self.group.is_some() || self.queue.is_some()) {
+            let group = self.group.as_ref().map(|group| format!(" {group:?}")).unwrap_or_default();
+            let queue = self.queue.as_ref().map(|queue| format!(" on the queue {queue:?}")).unwrap_or_default();
+            return Ok(Verdict::bare(self.missing, format!("there is no group{group}{queue}")));
+        }
+        let largest = |of: fn(&group::Group) -> u64| groups.iter().map(of).max().unwrap_or(0) as f64;
+        let metrics = vec![lag.at(largest(|group| group.lag)), age.at(largest(|group| group.lag_seconds))];
+        let state_of =
+            |group: &group::Group| lag.at(group.lag as f64).state().max(age.at(group.lag_seconds as f64).state());
+        let Some(worst) = groups.iter().max_by_key(|group| (state_of(group), group.lag_seconds, group.lag)) else {
+            return Ok(Verdict { state: State::Ok, summary: "there are no consumer groups".to_owned(), metrics });
+        };
+        let (messages, oldest) = (counted(worst.lag, "message"), duration(Duration::from_secs(worst.lag_seconds)));
+        let mut summary = format!("{:?} on {:?} is {messages} and {oldest} behind", worst.group, worst.queue);
+        if groups.len() > 1 {
+            let late = groups.iter().filter(|group| state_of(group) != State::Ok).count();
+            summary += &format!("; {late} of {} groups above a threshold", groups.len());
+        }
+        Ok(Verdict { state: state_of(worst), summary, metrics })
+    }
+}
+
+impl Latency {
+    fn judge(&self, client: &Client) -> Result<Verdict> {
+        let limits = match [self.warning, self.critical] {
+            [None, None] => [Some(LATENCY_WARNING), Some(LATENCY_CRITICAL)],
+            limits => limits,
+        };
+        let [warning, critical] = limits.map(|limit| limit.map(|limit| limit.as_nanos() as f64 / 1e9));
+        let (name, member) = match self.percentile.as_str() {
+            "50" => ("p50", "p50Us"),
+            "99" => ("p99", "p99Us"),
+            _ => ("p99.9", "p999Us"),
+        };
+        let metric = Metric::new(name, "s").limited(warning, critical)?;
+        let live: Value = client.get(LIVE)?;
+        let (of, window_s) = (&self.of, cells::plain(&live["latency"]["windowSeconds"]));
+        let measured = &live["latency"][of];
+        let Some(count) = measured["count"].as_u64() else {
+            return Err(Error::Failed(format!("the answer of {} has no latency: check the URL", client.url())));
+        };
+        let counted = Metric::new("count", "").at(count as f64);
+        let Some(us) = measured[member].as_u64() else {
+            let summary = format!("no {of} in the last {window_s} s");
+            return Ok(Verdict { state: self.idle, summary, metrics: vec![metric, counted] });
+        };
+        let metric = metric.at(us as f64 / 1e6);
+        let summary =
+            format!("{name} of {count} {of} in the last {window_s} s is {}", duration(Duration::from_micros(us)));
+        Ok(Verdict { state: metric.state(), summary, metrics: vec![metric, counted] })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_has_to_exceed_a_threshold() {
+        let metric = Metric::new("lag", "").limited(Some(10.0), Some(20.0)).unwrap();
+        let states = [10.0, 11.0, 20.0, 21.0].map(|value| metric.at(value).state());
+        assert_eq!(states, [State::Ok, State::Warning, State::Warning, State::Critical]);
+    }
+
+    #[test]
+    fn performance_data_has_no_exponents_and_marks_what_is_unknown() {
+        let metric = Metric::new("p99", "s").limited(None, Some(0.02)).unwrap();
+        assert_eq!([metric.at(4e-6).text(), metric.text()], ["p99=0.000004s;;0.02;0", "p99=U;;0.02;0"]);
+    }
+}

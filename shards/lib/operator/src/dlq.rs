@@ -1,0 +1,307 @@
+//! `queen dlq`: the messages that consumer groups have given up.
+//!
+//! A change is bounded by the letters that were counted for its question. So letters that arrive meanwhile stay, and a
+//! message that fails again at once cannot keep a redrive going.
+
+use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{json, value::RawValue};
+
+use crate::{
+    Context,
+    client::{Client, Request, Retry},
+    error::{Error, Result},
+    output::{self, Format, Progress, Table, confirm, counted, safe, safe_json, shortened},
+    queue::Durable,
+};
+
+const DLQ: &str = "/api/v1/dlq";
+
+/// How many letters one request deletes. Their ids are in its URL.
+const DELETE_STEP: usize = 100;
+
+/// How many letters one request puts back, and how long the broker may work on it.
+const REDRIVE_STEP: u64 = 2000;
+const REDRIVE_TIME: Duration = Duration::from_secs(10);
+
+/// How much of an error and of a payload a list shows.
+const PREVIEW_COLUMNS: usize = 40;
+
+/// List, show, put back and delete dead letters
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List dead letters, the newest first
+    #[command(alias = "list")]
+    Ls {
+        /// Only those of this queue
+        queue: Option<String>,
+        #[command(flatten)]
+        filter: Filter,
+        /// Only the newest N
+        #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        limit: Option<u64>,
+    },
+    /// Show a dead letter with its whole payload
+    Show {
+        /// The queue
+        queue: String,
+        /// The letter's id, as in the list
+        id: String,
+    },
+    /// Put dead letters back into a queue
+    ///
+    /// Each becomes a new message, once, which all groups get.
+    Redrive {
+        #[command(flatten)]
+        selection: Selection,
+        /// Another queue to put them into
+        #[arg(long, value_name = "QUEUE")]
+        to: Option<String>,
+    },
+    /// Delete dead letters
+    #[command(alias = "delete")]
+    Rm {
+        #[command(flatten)]
+        selection: Selection,
+    },
+}
+
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct Filter {
+    /// Only those that this group has given up
+    #[arg(short, long)]
+    group: Option<String>,
+    /// Only those of this partition
+    #[arg(short, long)]
+    partition: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// The queue
+    queue: String,
+    /// Only the letters with these ids, up to 500
+    #[arg(value_name = "ID", num_args = 0..=500)]
+    ids: Vec<String>,
+    #[command(flatten)]
+    filter: Filter,
+    /// Only the oldest N
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Letter {
+    id: String,
+    queue: String,
+    partition: String,
+    #[serde(rename(deserialize = "consumerGroup"))]
+    group: String,
+    transaction_id: String,
+    failed_at: String,
+    #[serde(rename(deserialize = "retryCount"))]
+    retries: i64,
+    #[serde(rename(deserialize = "errorMessage"))]
+    error: String,
+    #[serde(rename(deserialize = "data"))]
+    payload: Box<RawValue>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Page {
+    messages: Vec<Letter>,
+    pagination: Pagination,
+}
+
+#[derive(Debug, Deserialize)]
+struct Pagination {
+    next: Option<String>,
+}
+
+/// The answer to a deletion or a redrive.
+#[derive(Debug, Deserialize)]
+struct Settled {
+    #[serde(rename = "deleted", alias = "redriven")]
+    count: u64,
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context) -> Result {
+        match self {
+            Self::Ls { queue, filter, limit } => list(context, queue.as_deref(), &filter, limit.unwrap_or(u64::MAX)),
+            Self::Show { queue, id } => show(context, &queue, &id),
+            Self::Redrive { selection, to } => selection.redrive(context, to.as_deref()),
+            Self::Rm { selection } => selection.delete(context),
+        }
+    }
+}
+
+impl Filter {
+    /// Visits the letters, the newest first. Only one page of them is in memory.
+    fn each(
+        &self,
+        client: &Client,
+        queue: Option<&str>,
+        mut visit: impl FnMut(Letter) -> Result<ControlFlow<()>>,
+    ) -> Result {
+        if let Some(queue) = queue {
+            Durable::require(client, queue)?;
+        }
+        let mut after = None;
+        loop {
+            let request = Request::get(DLQ).with("limit", Some("1000")).with("queue", queue);
+            let request = request.with("consumerGroup", self.group.as_deref()).with("after", after.as_deref());
+            let page: Page = client.call(&request.retrying(Retry::Briefly))?;
+            for letter in page.messages {
+                let is_wanted = self.partition.as_ref().is_none_or(|partition| letter.partition == *partition);
+                if is_wanted && visit(letter)?.is_break() {
+                    return Ok(());
+                }
+            }
+            after = page.pagination.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn list(context: &Context, queue: Option<&str>, filter: &Filter, limit: u64) -> Result {
+    const OPENING: &str = "{\"deadLetters\":[";
+    let mut table = Table::new(&["ID", "FAILED", "QUEUE", "PARTITION", "GROUP", "ERROR", "PAYLOAD"]);
+    let progress = (context.format == Format::Table).then(|| Progress::items("reading dead letters", None));
+    let mut count = 0;
+    filter.each(&context.client, queue, |letter| {
+        if let Some(progress) = &progress {
+            let [error, payload] = [&letter.error, letter.payload.get()].map(|text| shortened(text, PREVIEW_COLUMNS));
+            table.row([letter.id, letter.failed_at, letter.queue, letter.partition, letter.group, error, payload]);
+            progress.advance(1);
+        } else {
+            // The document is written as it comes, because the payloads may not fit into memory.
+            let json = serde_json::to_string(&letter).map_err(std::io::Error::from)?;
+            output::print(&format!("{}{}", if count == 0 { OPENING } else { "," }, safe_json(&json)))?;
+        }
+        count += 1;
+        Ok(if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    drop(progress);
+    Ok(output::print(&match (context.format, count) {
+        (Format::Json, 0) => format!("{OPENING}]}}\n"),
+        (Format::Json, _) => "]}\n".to_owned(),
+        (Format::Table, 0) => "No dead letters\n".to_owned(),
+        (Format::Table, _) => table.to_string(),
+    })?)
+}
+
+fn missing(queue: &str, id: &str) -> Error {
+    Error::Failed(format!("the queue {queue:?} has no such dead letter: {id:?}; `queen dlq ls` lists their ids"))
+}
+
+fn show(context: &Context, queue: &str, id: &str) -> Result {
+    let mut found = None;
+    Filter::default().each(&context.client, Some(queue), |letter| {
+        found = Some(letter).filter(|letter| letter.id == id);
+        Ok(if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    let letter = found.ok_or_else(|| missing(queue, id))?;
+    if context.format == Format::Json {
+        return Ok(output::print_json(&letter)?);
+    }
+    let mut table = Table::default();
+    for row in [
+        ["Id", &letter.id],
+        ["Queue", &letter.queue],
+        ["Partition", &letter.partition],
+        ["Group", &letter.group],
+        ["Transaction id", &letter.transaction_id],
+        ["Failed", &letter.failed_at],
+        ["Retries", &letter.retries.to_string()],
+        ["Error", &letter.error],
+    ] {
+        table.row(row);
+    }
+    Ok(output::print(&format!("{table}\n{}\n", safe(letter.payload.get())))?)
+}
+
+impl Selection {
+    /// The ids of the selected letters, by partition.
+    fn find(&self, client: &Client) -> Result<BTreeMap<String, Vec<String>>> {
+        let (mut found, progress) = (Vec::new(), Progress::items("counting dead letters", None));
+        self.filter.each(client, Some(&self.queue), |letter| {
+            if self.ids.is_empty() || self.ids.contains(&letter.id) {
+                found.push((letter.partition, letter.id));
+                progress.advance(1);
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        if let Some(id) = self.ids.iter().find(|id| !found.iter().any(|(_, found)| found == *id)) {
+            return Err(missing(&self.queue, id).and("nothing was changed"));
+        }
+        let mut by_partition = BTreeMap::<_, Vec<_>>::new();
+        for (partition, id) in found.into_iter().rev().take(self.limit.map_or(usize::MAX, |limit| limit as usize)) {
+            by_partition.entry(partition).or_default().push(id);
+        }
+        Ok(by_partition)
+    }
+
+    fn delete(&self, context: &Context) -> Result {
+        let queue = &self.queue;
+        let ids: Vec<_> = self.find(&context.client)?.into_values().flatten().collect();
+        let total = ids.len() as u64;
+        if total > 0 {
+            confirm(&format!("delete {} of the queue {queue:?}", counted(total, "dead letter")), self.yes)?;
+        }
+        let (mut deleted, progress) = (0, Progress::items("deleting", Some(total)));
+        for ids in ids.chunks(DELETE_STEP) {
+            let request = Request::delete(DLQ).with("queue", Some(queue)).with("ids", Some(&ids.join(",")));
+            let settled = context.client.call::<Settled>(&request);
+            deleted += settled.map_err(|error| error.and(&format!("{deleted} of {total} were deleted before")))?.count;
+            progress.set(deleted);
+        }
+        drop(progress);
+        let line = format!("Deleted {} of {queue:?}", counted(deleted, "dead letter"));
+        context.say(&json!({ "queue": queue, "deleted": deleted }), &line)
+    }
+
+    fn redrive(&self, context: &Context, to: Option<&str>) -> Result {
+        let (queue, to) = (&self.queue, to.unwrap_or(&self.queue));
+        let partitions = self.find(&context.client)?;
+        let total = partitions.values().map(|ids| ids.len() as u64).sum();
+        if total > 0 {
+            let new = if Durable::find(&context.client, to)?.is_none() { "new " } else { "" };
+            let letters = counted(total, "dead letter");
+            confirm(&format!("move {letters} of {queue:?} into the {new}queue {to:?}, for all its groups"), self.yes)?;
+        }
+        let (mut redriven, progress) = (0, Progress::items("putting back", Some(total)));
+        // The broker goes by offsets, which keeps the order. So the letters that were counted come before newer ones.
+        for (partition, ids) in &partitions {
+            let mut body = json!({ "queue": queue, "toQueue": to, "partition": partition });
+            if let Some(group) = &self.filter.group {
+                body["consumerGroup"] = json!(group);
+            }
+            if !self.ids.is_empty() {
+                body["ids"] = json!(ids);
+            }
+            let mut left = ids.len() as u64;
+            while left > 0 {
+                body["limit"] = left.min(REDRIVE_STEP).into();
+                let request = Request::post(&format!("{DLQ}/redrive"), body.to_string()).waiting(REDRIVE_TIME);
+                let settled = context.client.call::<Settled>(&request.retrying(Retry::IfRefused));
+                let rest =
+                    |error: Error| error.and(&format!("{redriven} of {total} were put back: repeat it for the rest"));
+                let count = settled.map_err(rest)?.count;
+                left = if count == 0 { 0 } else { left.saturating_sub(count) };
+                redriven += count;
+                progress.set(redriven);
+            }
+        }
+        drop(progress);
+        let line = format!("Put {} back into {to:?}", counted(redriven, "dead letter"));
+        context.say(&json!({ "queue": queue, "toQueue": to, "redriven": redriven }), &line)
+    }
+}

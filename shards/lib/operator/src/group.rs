@@ -1,0 +1,249 @@
+//! `queen group`: how far the consumer groups of durable queues are behind, and moving them.
+
+use std::{
+    collections::BTreeMap,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    Context,
+    client::{Client, Request, escaped},
+    error::{Error, Result},
+    output::{
+        cells::{self, elements, plain, seconds},
+        confirm, counted,
+    },
+    queue::Durable,
+};
+
+const GROUPS: &str = "/api/v1/consumer-groups";
+
+/// List consumer groups, show their lag, or move them
+///
+/// These are the groups of durable queues, Kafka's too. Consumers without a group are the group __QUEUE_MODE__.
+/// `queen queue show` has the groups of an ephemeral queue.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the groups of each queue, with their lag
+    #[command(alias = "list")]
+    Ls {
+        /// Only the groups of this queue
+        #[arg(short, long)]
+        queue: Option<String>,
+    },
+    /// Show the lag of a group in each partition
+    Lag {
+        /// The group
+        group: String,
+        /// Only in this queue
+        #[arg(short, long)]
+        queue: Option<String>,
+    },
+    Seek(Seek),
+}
+
+/// Move a group back to consume messages again, or forward to skip them
+///
+/// The group's leases end, and their messages are delivered again unless they are skipped.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("place").required(true).args(["to", "offset"]))]
+pub(crate) struct Seek {
+    /// The group
+    group: String,
+    /// The queue
+    queue: String,
+    /// start, end, a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h
+    #[arg(long, value_name = "PLACE", value_parser = place)]
+    to: Option<Place>,
+    /// The offset of the next message, in one partition
+    #[arg(long, value_name = "N", requires = "partition")]
+    offset: Option<u64>,
+    /// Only in this partition
+    #[arg(short, long)]
+    partition: Option<String>,
+    /// Also if the group has never used the queue
+    #[arg(long)]
+    create: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+#[derive(Clone, Debug)]
+enum Place {
+    Start,
+    End,
+    /// In ISO 8601, which the broker reads.
+    Time(String),
+}
+
+fn place(text: &str) -> std::result::Result<Place, &'static str> {
+    match (text, humantime::parse_duration(text)) {
+        ("start", _) => Ok(Place::Start),
+        ("end", _) => Ok(Place::End),
+        // It needs a unit: 0 is more likely meant as an offset than as now.
+        (_, Ok(ago)) if text != "0" => {
+            let time = SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH);
+            Ok(Place::Time(humantime::format_rfc3339_millis(time).to_string()))
+        }
+        _ if text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('-') => {
+            Ok(Place::Time(text.into()))
+        }
+        _ => Err("it takes start, end, a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h"),
+    }
+}
+
+/// A group on one queue.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all(serialize = "camelCase"))]
+pub(crate) struct Group {
+    #[serde(rename(deserialize = "name"))]
+    pub(crate) group: String,
+    #[serde(rename(deserialize = "queueName"))]
+    pub(crate) queue: String,
+    kind: String,
+    state: String,
+    #[serde(rename(deserialize = "totalLag"))]
+    pub(crate) lag: u64,
+    /// The age of the oldest message that it has yet to consume.
+    #[serde(rename(deserialize = "maxTimeLag"))]
+    pub(crate) lag_seconds: u64,
+}
+
+/// The groups on all queues, or only some.
+pub(crate) fn list(client: &Client, group: Option<&str>, queue: Option<&str>) -> Result<Vec<Group>> {
+    let is_wanted =
+        |row: &Group| group.is_none_or(|group| row.group == group) && queue.is_none_or(|queue| row.queue == queue);
+    Ok(client.pages::<Vec<Group>>(GROUPS)?.into_iter().flatten().filter(is_wanted).collect())
+}
+
+fn path(group: &str) -> String {
+    // That word is a route of its own, unless it is spelled with an escape.
+    if group == "lagging" { format!("{GROUPS}/%6Cagging") } else { format!("{GROUPS}/{}", escaped(group)) }
+}
+
+/// Where a group stands in each partition.
+fn positions(client: &Client, group: &str, queue: Option<&str>) -> Result<Vec<Value>> {
+    let mut rows = Vec::new();
+    for (name, of_queue) in client.pages::<BTreeMap<String, Value>>(&path(group))?.into_iter().flatten() {
+        let partitions = elements(&of_queue["partitions"]).iter().filter(|_| queue.is_none_or(|queue| queue == name));
+        rows.extend(partitions.map(|row| {
+            json!({
+                "queue": name, "partition": row["partition"], "lag": row["offsetLag"], "lagSeconds": row["timeLagSeconds"],
+                "consumed": row["totalConsumed"], "leased": row["leaseActive"],
+            })
+        }));
+    }
+    Ok(rows)
+}
+
+fn total_lag<'a>(positions: impl IntoIterator<Item = &'a Value>) -> u64 {
+    positions.into_iter().filter_map(|row| row["lag"].as_u64()).sum()
+}
+
+fn missing(group: &str, queue: Option<&str>) -> Error {
+    let place = queue.map(|queue| format!(" on the queue {queue:?}")).unwrap_or_default();
+    Error::Failed(format!("there is no group {group:?}{place}; `queen group ls` lists the groups"))
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context) -> Result {
+        match self {
+            Self::Ls { queue } => show_list(context, queue.as_deref()),
+            Self::Lag { group, queue } => show_lag(context, &group, queue.as_deref()),
+            Self::Seek(seek) => seek.run(context),
+        }
+    }
+}
+
+fn show_list(context: &Context, queue: Option<&str>) -> Result {
+    let groups = list(&context.client, None, queue)?;
+    if let Some(queue) = queue.filter(|_| groups.is_empty()) {
+        Durable::require(&context.client, queue)?;
+    }
+    let document = json!({ "groups": groups });
+    context.report(&document, || match elements(&document["groups"]) {
+        [] => "No consumer groups\n".to_owned(),
+        groups => cells::table(
+            groups,
+            &[
+                ("GROUP", "/group", plain),
+                ("QUEUE", "/queue", plain),
+                ("STATE", "/state", plain),
+                ("LAG", "/lag", plain),
+                ("OLDEST", "/lagSeconds", seconds),
+            ],
+        ),
+    })
+}
+
+fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
+    let rows = positions(&context.client, group, queue)?;
+    if rows.is_empty() && list(&context.client, Some(group), queue)?.is_empty() {
+        return Err(missing(group, queue));
+    }
+    let lag = total_lag(&rows);
+    let oldest_s = rows.iter().filter_map(|row| row["lagSeconds"].as_u64()).max().unwrap_or(0);
+    context.report(&json!({ "group": group, "lag": lag, "lagSeconds": oldest_s, "partitions": rows }), || {
+        let table = cells::table(
+            &rows,
+            &[
+                ("QUEUE", "/queue", plain),
+                ("PARTITION", "/partition", plain),
+                ("LAG", "/lag", plain),
+                ("OLDEST", "/lagSeconds", seconds),
+                ("CONSUMED", "/consumed", plain),
+                ("LEASED", "/leased", plain),
+            ],
+        );
+        format!("{table}\n{} to consume\n", counted(lag, "message"))
+    })
+}
+
+impl Seek {
+    fn run(self, context: &Context) -> Result {
+        let (client, group, queue) = (&context.client, &self.group, &self.queue);
+        let partitions = Durable::require(client, queue)?.partitions;
+        if let Some(name) = self.partition.as_ref().filter(|name| !partitions.iter().any(|row| row["name"] == **name)) {
+            return Err(Error::Failed(format!("the queue {queue:?} has no partition {name:?}")));
+        }
+        let before = self.lag(client)?;
+        if before.is_none() && !self.create && list(client, Some(group), Some(queue))?.is_empty() {
+            return Err(missing(group, Some(queue)).and("--create makes it"));
+        }
+        let before = before.unwrap_or(0);
+        let (body, place) = match &self.to {
+            Some(Place::Start) => (json!({ "timestamp": "1970-01-01T00:00:00Z" }), "the start".to_owned()),
+            Some(Place::End) => (json!({ "toEnd": true }), "the end".to_owned()),
+            Some(Place::Time(time)) => (json!({ "timestamp": time }), time.clone()),
+            None => (json!({ "offset": self.offset }), format!("offset {}", self.offset.unwrap_or(0))),
+        };
+        let (mut path, mut scope) =
+            (format!("{}/queues/{}", path(group), escaped(queue)), format!("the queue {queue:?}"));
+        if let Some(partition) = &self.partition {
+            path += &format!("/partitions/{}", escaped(partition));
+            scope = format!("partition {partition:?} of {scope}");
+        }
+        let effect = match self.to {
+            Some(Place::End) => format!("It skips {}", counted(before, "message")),
+            _ => format!("It has {} to consume now, and may skip or repeat messages", counted(before, "message")),
+        };
+        confirm(&format!("move the group {group:?} to {place} in {scope}. {effect}"), self.yes)?;
+        client.call::<Value>(&Request::post(&format!("{path}/seek"), body.to_string()))?;
+        let lag = self.lag(client)?.unwrap_or(0);
+        context.say(
+            &json!({ "group": group, "queue": queue, "partition": self.partition, "lagBefore": before, "lag": lag }),
+            &format!("Moved {group:?} to {place} in {scope}. Its lag was {before}, and is {lag}"),
+        )
+    }
+
+    /// The group's lag where it is to be moved. `None` if it has no position in the queue.
+    fn lag(&self, client: &Client) -> Result<Option<u64>> {
+        let rows = positions(client, &self.group, Some(&self.queue))?;
+        let is_moved = |row: &&Value| self.partition.as_ref().is_none_or(|partition| row["partition"] == *partition);
+        Ok((!rows.is_empty()).then(|| total_lag(rows.iter().filter(is_moved))))
+    }
+}

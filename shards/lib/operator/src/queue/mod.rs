@@ -1,0 +1,219 @@
+//! `queen queue`: lists, shows, changes and deletes queues of both kinds.
+
+mod lookup;
+mod set;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+pub(crate) use self::lookup::{Durable, Ephemeral, Kind, KindArgs, Queue, missing};
+use crate::{
+    Context,
+    client::{Client, Request, escaped},
+    error::{Error, Result},
+    group,
+    output::{
+        Progress, Table,
+        cells::{self, elements, plain, seconds, size},
+        confirm, counted, note,
+    },
+};
+
+/// List, show, change and delete queues
+///
+/// A durable and an ephemeral queue may have the same name. Then --durable or --ephemeral has to say which is meant.
+/// Ephemeral queues are counted over all members of a cluster.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the queues
+    ///
+    /// Consuming removes nothing from a durable queue. PENDING is what its slowest group has yet to consume.
+    #[command(alias = "list")]
+    Ls {
+        #[command(flatten)]
+        kind: KindArgs,
+    },
+    /// Show a queue with its options, groups and partitions
+    Show {
+        /// The queue
+        queue: String,
+        #[command(flatten)]
+        kind: KindArgs,
+    },
+    Set(set::Set),
+    /// Delete a queue with all its messages
+    #[command(alias = "delete")]
+    Rm {
+        /// The queue
+        queue: String,
+        #[command(flatten)]
+        kind: KindArgs,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Deserialize)]
+struct Listing {
+    queues: Vec<Value>,
+}
+
+impl Command {
+    pub(crate) fn run(self, context: &Context) -> Result {
+        match self {
+            Self::Ls { kind } => list(context, kind),
+            Self::Show { queue, kind } => show(context, &queue, kind),
+            Self::Set(set) => set.run(context),
+            Self::Rm { queue, kind, yes } => delete(context, &queue, kind, yes),
+        }
+    }
+}
+
+fn list(context: &Context, kinds: KindArgs) -> Result {
+    let (client, mut failed) = (&context.client, Vec::new());
+    let progress = Progress::waiting("counting");
+    let durable = kinds.read(Kind::Durable, || client.get::<Listing>("/api/v1/resources/queues?stats=cached"))?;
+    let ephemeral = kinds.read(Kind::Ephemeral, || Ephemeral::list(client, None, &mut failed))?;
+    drop(progress);
+    let durable = durable.into_iter().flat_map(|listing| listing.queues).map(|queue| {
+        json!({
+            "name": queue["name"], "kind": Kind::Durable, "messages": queue["messages"]["total"],
+            "pending": queue["messages"]["pending"], "bytes": queue["retainedBytes"], "partitions": queue["partitions"],
+        })
+    });
+    let ephemeral = ephemeral.into_iter().flatten().map(|queue| {
+        json!({
+            "name": queue.queue, "kind": Kind::Ephemeral, "messages": queue.depth, "pending": queue.depth,
+            "bytes": queue.bytes, "partitions": queue.partitions,
+        })
+    });
+    let mut queues: Vec<_> = durable.chain(ephemeral).collect();
+    queues.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
+    warn_of_members(&failed);
+    context.report(&json!({ "queues": queues, "failed": failed }), || match queues.as_slice() {
+        [] => "No queues. `queen push QUEUE MESSAGE` makes one\n".to_owned(),
+        queues => cells::table(
+            queues,
+            &[
+                ("NAME", "/name", plain),
+                ("KIND", "/kind", plain),
+                ("MESSAGES", "/messages", plain),
+                ("PENDING", "/pending", plain),
+                ("SIZE", "/bytes", size),
+                ("PARTITIONS", "/partitions", plain),
+            ],
+        ),
+    })
+}
+
+fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
+    let queue = match kinds.require(&context.client, name)? {
+        Queue::Durable(queue) => describe_durable(&context.client, name, queue)?,
+        Queue::Ephemeral(queue) => describe_ephemeral(&context.client, &queue)?,
+    };
+    context.report(&queue, || {
+        let summary = cells::fields(
+            &queue,
+            &[
+                ("Name", "/name", plain),
+                ("Kind", "/kind", plain),
+                ("Created", "/createdAt", plain),
+                ("Declared", "/declared", plain),
+                ("Messages", "/messages", plain),
+                ("Pending", "/pending", plain),
+                ("Leased", "/leased", plain),
+                ("Dead letters", "/deadLetters", plain),
+                ("Size", "/bytes", size),
+                ("Dropped when full", "/dropped/bounds", plain),
+                ("Dropped by age", "/dropped/ttl", plain),
+                ("Dropped after retries", "/dropped/retry", plain),
+            ],
+        );
+        let groups = cells::section(
+            &queue["groups"],
+            &[("GROUP", "/group", plain), ("LAG", "/lag", plain), ("OLDEST", "/lagSeconds", seconds)],
+        );
+        let partitions = cells::section(
+            &queue["partitions"],
+            &[("PARTITION", "/name", plain), ("MESSAGES", "/messages", plain), ("PENDING", "/pending", plain)],
+        );
+        [summary, options_table(&queue["options"]), groups, partitions].concat()
+    })
+}
+
+fn describe_durable(client: &Client, name: &str, mut queue: Durable) -> Result<Value> {
+    queue.options.extend([("namespace".to_owned(), queue.namespace.into()), ("task".to_owned(), queue.task.into())]);
+    let partitions = queue.partitions.iter().map(|partition| {
+        let counts = &partition["stats"];
+        json!({ "name": partition["name"], "messages": counts["total"], "pending": counts["pending"] })
+    });
+    Ok(json!({
+        "name": name, "kind": Kind::Durable, "createdAt": queue.created_at, "messages": queue.totals.total,
+        "pending": queue.totals.pending, "leased": queue.totals.processing, "deadLetters": queue.totals.dead_letter,
+        "bytes": queue.retained_bytes, "options": queue.options, "groups": group::list(client, None, Some(name))?,
+        "partitions": partitions.collect::<Value>(),
+    }))
+}
+
+fn describe_ephemeral(client: &Client, queue: &Ephemeral) -> Result<Value> {
+    let depth = Ephemeral::depth(client, &queue.queue, None)?;
+    let groups = elements(&depth["groups"]).iter().map(|row| json!({ "group": row["group"], "lag": row["pending"] }));
+    let partitions = elements(&depth["partitions"]).iter();
+    let partitions = partitions
+        .map(|row| json!({ "name": row["partition"], "messages": row["pending"], "pending": row["pending"] }));
+    Ok(json!({
+        "name": queue.queue, "kind": Kind::Ephemeral, "declared": queue.tier == "declared", "messages": queue.depth,
+        "pending": queue.depth, "bytes": queue.bytes, "dropped": queue.drops, "options": queue.options,
+        "groups": groups.collect::<Value>(), "partitions": partitions.collect::<Value>(),
+    }))
+}
+
+/// A paragraph with the options, by the names that `set` takes.
+fn options_table(options: &Value) -> String {
+    let mut table = Table::new(&["OPTION", "VALUE"]);
+    for (name, value) in options.as_object().into_iter().flatten() {
+        match value.as_object() {
+            Some(members) => {
+                members.iter().for_each(|(inner, value)| table.row([format!("{name}.{inner}"), plain(value)]))
+            }
+            None => table.row([name.clone(), plain(value)]),
+        }
+    }
+    format!("\n{table}")
+}
+
+fn delete(context: &Context, name: &str, kinds: KindArgs, yes: bool) -> Result {
+    let queue = kinds.require(&context.client, name)?;
+    let (path, messages, more) = match &queue {
+        Queue::Durable(Durable { totals, .. }) => {
+            let more = format!(" ({} pending) and {}", totals.pending, counted(totals.dead_letter, "dead letter"));
+            (Durable::path(name), totals.total, more)
+        }
+        Queue::Ephemeral(queue) => (format!("/api/v1/ephemeral/queue/{}", escaped(name)), queue.depth, String::new()),
+    };
+    let what = format!("the {} queue {name:?} with {}{more}", queue.kind(), counted(messages, "message"));
+    confirm(&format!("delete {what} at {}", context.client.url()), yes)?;
+    check_members(&context.client.call(&Request::delete(&path))?)?;
+    let result = json!({ "name": name, "kind": queue.kind(), "deleted": true, "messages": messages });
+    context.say(&result, &format!("Deleted {what}"))
+}
+
+fn members_text(failed: &[Value]) -> String {
+    let members = failed.iter().map(|member| format!("{} ({})", plain(&member["node"]), plain(&member["error"])));
+    members.collect::<Vec<_>>().join(", ")
+}
+
+fn warn_of_members(failed: &[Value]) {
+    if !failed.is_empty() {
+        note(&format!("ephemeral queues are counted without {}", members_text(failed)));
+    }
+}
+
+/// Fails if a change of an ephemeral queue has not reached all members.
+fn check_members(answer: &Value) -> Result {
+    match elements(&answer["failed"]) {
+        [] => Ok(()),
+        failed => Err(Error::Failed(format!("the change has not reached {}: repeat it later", members_text(failed)))),
+    }
+}

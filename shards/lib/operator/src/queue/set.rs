@@ -1,0 +1,168 @@
+//! `queen queue set`: changes the options that are named, and no others.
+//!
+//! The broker ignores unknown options of a durable queue and applies the rest, so names are checked here first. It
+//! replaces all options of an ephemeral queue, so those that are not named are sent as they are.
+
+use serde_json::{Map, Value, json};
+
+use super::lookup::{Ephemeral, Kind, KindArgs, Queue};
+use crate::{
+    Context,
+    client::{Client, Request},
+    error::{Error, Result, suggestion},
+    output::{cells::plain, note, safe},
+};
+
+const DURABLE_OPTIONS: &[&str] = &[
+    "completedRetentionSeconds",
+    "deadLetterQueue",
+    "dedupWindowSeconds",
+    "delayedProcessing",
+    "deliveryLimit",
+    "dlqAfterMaxRetries",
+    "encryptionEnabled",
+    "kafkaFirstWidth",
+    "kafkaPartitions",
+    "kafkaPayload",
+    "kafkaWidth",
+    "leaseTime",
+    "maxSize",
+    "maxWaitTimeSeconds",
+    "minPopWaitTime",
+    "namespace",
+    "priority",
+    "retentionBytes",
+    "retentionEnabled",
+    "retentionSeconds",
+    "retentionSinkHold",
+    "retentionSinkHoldMaxSeconds",
+    "retryDelay",
+    "retryLimit",
+    "task",
+    "ttl",
+    "windowBuffer",
+    "writeCaching",
+];
+
+const EPHEMERAL_OPTIONS: &[&str] = &[
+    "leaseSeconds",
+    "maxBytes",
+    "maxLength",
+    "policy",
+    "retryLimit",
+    "ttlSeconds",
+    "windowBuffer.count",
+    "windowBuffer.ms",
+];
+
+/// Kafka's topic configs are the members of this option of a durable queue. The broker checks their names.
+const KAFKA_CONFIGS: &str = "kafkaConfigs.";
+
+/// Change some options of a queue, or create it
+///
+/// Options that are not named stay as they are. A queue that does not exist is created: durable, unless --ephemeral is
+/// given. `queen queue show` lists a queue's options. Kafka's topic configs are named like kafkaConfigs.retention.ms.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Set {
+    /// The queue
+    queue: String,
+    /// As in leaseTime=30. Without a value, an option goes back to its default
+    #[arg(value_name = "OPTION=VALUE", value_parser = assignment)]
+    options: Vec<(String, Value)>,
+    #[command(flatten)]
+    kind: KindArgs,
+}
+
+fn assignment(text: &str) -> std::result::Result<(String, Value), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("it takes a name and a value, as in leaseTime=30")?;
+    let is_text = matches!(name, "namespace" | "task") || name.starts_with(KAFKA_CONFIGS);
+    let value = match serde_json::from_str(value) {
+        _ if value.is_empty() => Value::Null,
+        Ok(value) if !is_text => value,
+        _ => value.into(),
+    };
+    Ok((name.to_owned(), value))
+}
+
+impl Set {
+    pub(super) fn run(self, context: &Context) -> Result {
+        let client = &context.client;
+        let found = self.kind.find(client, &self.queue)?;
+        let kind = found.as_ref().map(Queue::kind).or(self.kind.named()).unwrap_or(Kind::Durable);
+        self.check_names(kind)?;
+        let created = found.is_none();
+        let options = match found {
+            Some(Queue::Ephemeral(queue)) => self.declare(client, queue.options)?,
+            _ if kind == Kind::Ephemeral => self.declare(client, Map::new())?,
+            _ => self.configure(client)?,
+        };
+        self.warn_of_surprises(&options);
+        context.report(&json!({ "name": self.queue, "kind": kind, "created": created, "options": options }), || {
+            let line = format!("{} the {kind} queue {:?}", if created { "Created" } else { "Changed" }, self.queue);
+            format!("{}\n{}", safe(&line), super::options_table(&options))
+        })
+    }
+
+    fn check_names(&self, kind: Kind) -> Result {
+        let known = if kind == Kind::Durable { DURABLE_OPTIONS } else { EPHEMERAL_OPTIONS };
+        let is_known = |name: &str| known.contains(&name) || (kind == Kind::Durable && name.starts_with(KAFKA_CONFIGS));
+        match self.options.iter().find(|(name, _)| !is_known(name)) {
+            None => Ok(()),
+            Some((name, _)) => Err(Error::Usage(format!(
+                "nothing was changed, because {kind} queues have no option {name:?}; {}",
+                suggestion(name, known.iter().copied())
+            ))),
+        }
+    }
+
+    /// The request's body, with the named options on top of `options`.
+    fn body(&self, options: Map<String, Value>) -> String {
+        let mut options = Value::Object(options);
+        for (name, value) in &self.options {
+            match name.split_once('.') {
+                Some((outer, inner)) => options[outer][inner] = value.clone(),
+                None => options[name] = value.clone(),
+            }
+        }
+        json!({ "queue": self.queue, "options": options }).to_string()
+    }
+
+    /// Changes a durable queue, and returns its options.
+    fn configure(&self, client: &Client) -> Result<Value> {
+        let answer = client.send(&Request::post("/api/v1/configure", self.body(Map::new())))?;
+        if let Some(ignored) = answer.header("x-queen-ignored") {
+            let fault = format!("the broker is of an older release, and has applied all but this: {ignored}");
+            return Err(Error::Failed(fault));
+        }
+        let mut configured: Map<String, Value> = answer.json()?;
+        let mut options = configured.get("options").and_then(Value::as_object).cloned().unwrap_or_default();
+        options.extend(["namespace", "task"].into_iter().filter_map(|name| configured.remove_entry(name)));
+        Ok(options.into())
+    }
+
+    /// Declares an ephemeral queue, and returns the options that are in force.
+    fn declare(&self, client: &Client, before: Map<String, Value>) -> Result<Value> {
+        let declared: Value = client.call(&Request::post("/api/v1/ephemeral/configure", self.body(before)))?;
+        super::check_members(&declared)?;
+        Ok(Ephemeral::find(client, &self.queue)?.map(|queue| queue.options).unwrap_or_default().into())
+    }
+
+    /// Says where the outcome is not what the user will think.
+    fn warn_of_surprises(&self, options: &Value) {
+        for (name, wanted) in self.options.iter().filter(|(_, wanted)| !wanted.is_null()) {
+            let got = name.split_once('.').map_or_else(|| &options[name], |(outer, inner)| &options[outer][inner]);
+            if !got.is_null() && plain(got) != plain(wanted) {
+                let rule = if name.starts_with("windowBuffer.") {
+                    "it needs both ms and count"
+                } else {
+                    "the broker limits it"
+                };
+                note(&format!("{name} is {}, not {}: {rule}", plain(got), plain(wanted)));
+            }
+            let is_retention = matches!(name.as_str(), "retentionSeconds" | "completedRetentionSeconds");
+            if is_retention && *wanted != 0 && options["retentionEnabled"] == false {
+                note(&format!("{name} has no effect without retentionEnabled=true"));
+            }
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! `queen slow`: the slowest requests of the last minutes, and where their time went.
+
+use std::{cmp::Reverse, thread, time::Duration};
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    Context,
+    client::Client,
+    error::{Error, Result},
+    output::{
+        cells::{self, micros, plain, seconds, size},
+        duration, safe,
+    },
+};
+
+/// What the causes mean, for those that a table shows.
+const CAUSES: [(&str, &str); 7] = [
+    ("turn", "waiting while the shard served others"),
+    ("work", "the request's own work"),
+    ("lane", "waiting for another shard"),
+    ("store", "waiting for the database"),
+    ("socket", "reading from the client, or writing to it"),
+    ("kernel", "the kernel ran something else on the core"),
+    ("peer", "waiting for another broker"),
+];
+
+/// Show the slowest requests of the last minutes, and where their time went
+///
+/// The cause is the largest part of a request's time. A wait that the client asked for, as in a pop, does not count.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Slow {
+    /// How many requests to show
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
+    limit: u16,
+    /// Ask all members, at the addresses that they have for each other. Exits with 1 if one cannot be asked
+    #[arg(long)]
+    cluster: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    server_id: String,
+    now_ms: u64,
+    window_seconds: u64,
+    threshold_us: u64,
+    requests: Vec<Map<String, Value>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Members {
+    members: Vec<Member>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Member {
+    id: String,
+    http_addr: String,
+}
+
+impl Slow {
+    pub(crate) fn run(self, context: &Context) -> Result {
+        let own = self.ask(&context.client)?;
+        let (window_s, threshold_us) = (own.window_seconds, own.threshold_us);
+        let others = if self.cluster { self.ask_others(&context.client, &own.server_id)? } else { Vec::new() };
+        let (mut brokers, mut requests, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for (id, report) in [(own.server_id.clone(), Ok(own))].into_iter().chain(others) {
+            match report {
+                Ok(report) => {
+                    requests.extend(report.into_rows());
+                    brokers.push(id);
+                }
+                Err(error) => failed.push(json!({ "serverId": id, "error": error.to_string() })),
+            }
+        }
+        requests.sort_by_key(|request| Reverse(request["totalUs"].as_u64()));
+        requests.truncate(self.limit.into());
+        let document = json!({
+            "brokers": brokers, "windowSeconds": window_s, "thresholdUs": threshold_us, "requests": requests, "failed": failed,
+        });
+        context.report(&document, || {
+            if !requests.is_empty() {
+                return table(&requests);
+            }
+            let (threshold, window) = (Duration::from_micros(threshold_us), Duration::from_secs(window_s));
+            let brokers = brokers.join(", ");
+            format!(
+                "No request to {} took over {} in the last {}\n",
+                safe(&brokers),
+                duration(threshold),
+                duration(window)
+            )
+        })?;
+        let missing = failed
+            .iter()
+            .map(|member| format!("{} is missing: {}", plain(&member["serverId"]), plain(&member["error"])));
+        if failed.is_empty() { Ok(()) } else { Err(Error::Failed(missing.collect::<Vec<_>>().join(". "))) }
+    }
+
+    fn ask(&self, client: &Client) -> Result<Report> {
+        client.get(&format!("/api/v1/slow?limit={}", self.limit))
+    }
+
+    /// Asks all members but one at the same time, so that their timeouts do not add up.
+    fn ask_others(&self, client: &Client, own_id: &str) -> Result<Vec<(String, Result<Report>)>> {
+        let Members { members } = client.get(crate::status::LIVE)?;
+        let ask = |member: &Member| match self.ask(&client.member(&member.http_addr)?)? {
+            report if report.server_id == member.id => Ok(report),
+            report => Err(Error::Failed(format!("{} has answered at {}", report.server_id, member.http_addr))),
+        };
+        Ok(thread::scope(|scope| {
+            let others = members.iter().filter(|member| member.id != own_id);
+            let asked: Vec<_> = others.map(|member| scope.spawn(move || (member.id.clone(), ask(member)))).collect();
+            asked.into_iter().map(|asked| asked.join().expect("asking does not panic")).collect()
+        }))
+    }
+}
+
+impl Report {
+    /// The requests, each with its broker and with its age by that broker's clock.
+    fn into_rows(self) -> impl Iterator<Item = Value> {
+        self.requests.into_iter().map(move |request| {
+            let mut row = Value::Object(request);
+            row["serverId"] = json!(self.server_id);
+            row["ageSeconds"] = json!(row["atMs"].as_u64().map(|at_ms| self.now_ms.saturating_sub(at_ms) / 1000));
+            row
+        })
+    }
+}
+
+fn table(requests: &[Value]) -> String {
+    let mut text = cells::table(
+        requests,
+        &[
+            ("TOOK", "/totalUs", micros),
+            ("CAUSE", "", parts),
+            ("AGO", "/ageSeconds", seconds),
+            ("BROKER", "/serverId", plain),
+            ("SHARD", "/shard", plain),
+            ("ROUTE", "/route", plain),
+            ("SIZE", "/bytes", size),
+            ("QUEUE", "/queue", plain),
+        ],
+    );
+    text.push('\n');
+    let shown = |cause: &str| requests.iter().any(|request| parts(request).contains(cause));
+    text.extend(
+        CAUSES.iter().filter(|(cause, _)| shown(cause)).map(|(cause, meaning)| format!("{cause}: {meaning}\n")),
+    );
+    text
+}
+
+/// The parts of a request's time that are a tenth of it or more, the largest first.
+fn parts(request: &Value) -> String {
+    let total_us = request["totalUs"].as_u64().unwrap_or(0).max(1);
+    let parts = request["partsUs"].as_object().into_iter().flatten();
+    let mut shares: Vec<_> =
+        parts.map(|(name, us)| (us.as_u64().unwrap_or(0).saturating_mul(100) / total_us, name)).collect();
+    shares.sort_by_key(|&(percent, _)| Reverse(percent));
+    let large = shares.iter().filter(|(percent, _)| *percent >= 10);
+    large.map(|(percent, name)| format!("{name} {percent} %")).collect::<Vec<_>>().join(", ")
+}

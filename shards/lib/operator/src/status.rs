@@ -1,0 +1,116 @@
+//! `queen status`: one broker at a glance.
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    Context,
+    client::Client,
+    error::Result,
+    output::{
+        cells::{self, elements, micros, plain, seconds},
+        note,
+    },
+};
+
+/// The live report, without its history: no point is that late.
+pub(crate) const LIVE: &str = "/api/v1/live?sinceMs=99999999999999";
+
+/// The answer of `/health`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) status: String,
+    pub(crate) database: String,
+    pub(crate) version: String,
+    /// What does not work, and why.
+    #[serde(default)]
+    pub(crate) degraded: Vec<String>,
+}
+
+impl Health {
+    pub(crate) fn of(client: &Client) -> Result<Self> {
+        client.probe("/health")
+    }
+}
+
+pub(crate) fn run(context: &Context) -> Result {
+    let client = &context.client;
+    let health = Health::of(client)?;
+    let mut status = json!({
+        "url": client.url(), "health": health.status, "degraded": health.degraded, "version": health.version,
+        "database": { "state": health.database },
+    });
+    match client.get::<Map<String, Value>>(LIVE) {
+        Ok(live) => {
+            live.into_iter().filter(|(name, _)| name != "history").for_each(|(name, value)| status[name] = value);
+        }
+        // A tenant's token, or an older broker.
+        Err(error) if matches!(error.code(), "forbidden" | "no_such_route") => {
+            note(&format!("only the health is shown, because {error}"));
+        }
+        Err(error) => return Err(error),
+    }
+    context.report(&status, || text(&status))
+}
+
+fn text(status: &Value) -> String {
+    let summary = cells::fields(
+        status,
+        &[
+            ("Broker", "/serverId", plain),
+            ("URL", "/url", plain),
+            ("Version", "/version", plain),
+            ("Uptime", "/uptimeSeconds", seconds),
+            ("Health", "", health),
+            ("Store", "/database/kind", plain),
+            ("Store is", "/database/state", plain),
+            ("Maintenance", "/maintenance", crate::switches::maintenance_text),
+            ("Durable queues", "/queueCount/durable", plain),
+            ("Ephemeral queues", "/queueCount/ephemeral", plain),
+            ("Pushed", "/messages/pushed", plain),
+            ("Popped", "/messages/popped", plain),
+        ],
+    );
+    let latency = ["requests", "deliveries"].into_iter().filter(|of| status["latency"][of].is_object());
+    let latency = cells::section(
+        &latency.map(|of| json!({ "of": of, "is": status["latency"][of] })).collect(),
+        &[
+            ("LAST MINUTE", "/of", plain),
+            ("COUNT", "/is/count", plain),
+            ("P50", "/is/p50Us", micros),
+            ("P99", "/is/p99Us", micros),
+            ("P99.9", "/is/p999Us", micros),
+        ],
+    );
+    let cores = cells::section(
+        &status["cores"],
+        &[
+            ("ROLE", "/role", plain),
+            ("SHARD", "/shard", plain),
+            ("CPU", "/cpu", plain),
+            ("LOAD", "/load", percent),
+            ("STALLS", "/stalls", plain),
+            ("CONNECTIONS", "/connections", plain),
+        ],
+    );
+    let members = cells::section(&status["members"], &[("MEMBER", "/id", plain), ("ADDRESS", "/httpAddr", plain)]);
+    let refusals = cells::section(
+        &status["refusals"],
+        &[
+            ("REFUSED", "/code", plain),
+            ("PROTOCOL", "/protocol", plain),
+            ("LAST MINUTE", "/lastMinute", plain),
+            ("TOTAL", "/total", plain),
+        ],
+    );
+    [summary, latency, cores, members, refusals].concat()
+}
+
+fn health(status: &Value) -> String {
+    let words: Vec<_> = [&status["health"]].into_iter().chain(elements(&status["degraded"])).map(plain).collect();
+    words.join(": ")
+}
+
+fn percent(share: &Value) -> String {
+    share.as_f64().map_or_else(|| plain(share), |share| format!("{:.0} %", share * 100.0))
+}
