@@ -48,6 +48,10 @@ fn every_route_accepts_only_the_roles_of_its_access_level() {
             assert_eq!(answer.status, 200, "{what} without a token");
             continue;
         }
+        if line.path == "/page/:file" {
+            assert_eq!(send(&mut client, "GET", "/page/main.js", None, b"").status, 200, "{what} without a token");
+            continue;
+        }
         assert_eq!(answer.failure(), (401, "auth_required".to_owned()), "{what} without a token");
         assert_eq!(answer.header("www-authenticate"), Some("Bearer"));
         for role in ["read-only", "write-only", "read-write", "admin", "nothing"] {

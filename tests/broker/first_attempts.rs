@@ -135,7 +135,7 @@ fn a_browser_gets_a_page_that_says_what_runs_here() {
     let page = broker.connect().get("/");
     assert_eq!((page.status, page.header("content-type")), (200, Some("text/html; charset=utf-8")));
     for expected in
-        [env!("CARGO_PKG_VERSION"), "href=\"/status\"", "href=\"/metrics/prometheus\"", "href=\"/openapi.json\""]
+        [env!("CARGO_PKG_VERSION"), "href=\"status\"", "href=\"metrics/prometheus\"", "href=\"openapi.json\""]
     {
         assert!(page.text().contains(expected), "{expected} in {}", page.text());
     }

@@ -11,6 +11,14 @@ pub enum ContentType {
     Prometheus,
     /// A page for a browser.
     Html,
+    /// A style sheet.
+    Css,
+    /// A script.
+    JavaScript,
+    /// A vector image.
+    Svg,
+    /// Plain text.
+    Text,
 }
 
 impl ContentType {
@@ -19,6 +27,10 @@ impl ContentType {
             Self::Json => "application/json",
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
             Self::Html => "text/html; charset=utf-8",
+            Self::Css => "text/css; charset=utf-8",
+            Self::JavaScript => "text/javascript; charset=utf-8",
+            Self::Svg => "image/svg+xml",
+            Self::Text => "text/plain; charset=utf-8",
         }
     }
 }
