@@ -5,10 +5,11 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// The name of the lock file.
-const LOCK_FILE: &str = "queen.lock";
+use queen_store::restore::{self, BROKER_LOCK_FILE as LOCK_FILE};
+use rustix::fs::OFlags;
 
 /// A data directory that this process has locked until the value is dropped.
 #[derive(Debug)]
@@ -29,6 +30,9 @@ pub enum DataDirError {
         /// The holder's process id, or `(unknown)`.
         holder: String,
     },
+    /// It has parts of two stores.
+    #[error("QUEEN_DATA_DIR={0:?} is half restored: run `queen restore` again, which completes it")]
+    HalfRestored(PathBuf),
     /// It cannot be created or written to.
     #[error("QUEEN_DATA_DIR={path:?} cannot be used: {source}; set a directory that this user may write to")]
     Unusable {
@@ -45,6 +49,26 @@ impl DataDir {
     /// # Errors
     /// See [`DataDirError`].
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
+        let locked = Self::lock(path, OFlags::empty())?;
+        if restore::is_unfinished(path) {
+            return Err(DataDirError::HalfRestored(path.to_owned()));
+        }
+        if let Some(copy) = restore::abandoned_copy(path) {
+            tracing::warn!("a restore was interrupted before it replaced anything: remove {copy:?} to free its space");
+        }
+        Ok(locked)
+    }
+
+    /// The same for a restore, which also takes a half-restored directory. Root may run it in the directory of another
+    /// user, so the lock file must not be a link.
+    ///
+    /// # Errors
+    /// See [`DataDirError`].
+    pub fn open_to_restore(path: &Path) -> Result<Self, DataDirError> {
+        Self::lock(path, OFlags::NOFOLLOW)
+    }
+
+    fn lock(path: &Path, flags: OFlags) -> Result<Self, DataDirError> {
         let unusable = |source| DataDirError::Unusable { path: path.to_owned(), source };
         create_durably(path).map_err(unusable)?;
         let mut lock = OpenOptions::new()
@@ -52,6 +76,7 @@ impl DataDir {
             .write(true)
             .create(true)
             .truncate(false)
+            .custom_flags(flags.bits().cast_signed())
             .open(path.join(LOCK_FILE))
             .map_err(unusable)?;
         match lock.try_lock() {

@@ -10,6 +10,7 @@ pub mod jwt;
 pub mod kafka;
 mod kafka_flag;
 mod kind;
+mod local_store;
 mod log_filter;
 mod mesh;
 mod program;
@@ -27,6 +28,7 @@ pub use facade::Facade;
 use jwt::Jwt;
 pub use kafka::Kafka;
 pub use kafka_flag::{BadKafkaFlag, KafkaFlag};
+pub use local_store::LocalStore;
 pub use log_filter::log_targets;
 pub use mesh::Mesh;
 pub use program::Program;
@@ -114,6 +116,8 @@ pub struct Http {
     pub idle_timeout_ms: u64,
     /// `QUEEN_JSON_DEPTH_MAX`: the deepest nesting of a payload.
     pub json_depth_max: u64,
+    /// `QUEEN_SLOW_THRESHOLD_US`: from this time on a request counts as slow.
+    pub slow_threshold_us: u64,
     /// `QUEEN_TENANCY_HEADER`: whether `x-queen-tenant` names the tenant.
     pub tenancy_header: bool,
 }

@@ -203,6 +203,14 @@ pub(super) const TABLE: &[Setting] = &[
         http.json_depth_max,
         "The deepest nesting of a payload; a deeper one gets 400."
     ),
+    integer!(
+        "QUEEN_SLOW_THRESHOLD_US",
+        "1000",
+        "µs",
+        100..=60_000_000,
+        http.slow_threshold_us,
+        "A request that takes this long may enter the list of `queen slow`. A pop's wish to wait does not count."
+    ),
     Setting {
         name: "QUEEN_TENANCY_HEADER",
         aliases: &[],

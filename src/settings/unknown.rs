@@ -4,6 +4,9 @@ use queen_data::most_similar;
 
 use super::table::TABLE;
 
+/// What only the operator's commands and `loadgen` read. A broker may be started from the same shell.
+const COMMAND_VARIABLES: [&str; 3] = ["QUEEN_TOKEN_FILE", "QUEEN_CA_FILE", "QUEEN_TENANT"];
+
 /// A variable that begins with `QUEEN_` or `JWT_` and is not a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UnknownName {
@@ -15,7 +18,8 @@ pub struct UnknownName {
 
 /// Returns the `names` that begin with `QUEEN_` or `JWT_` and are not settings, in their order.
 pub fn unknown_names(names: impl Iterator<Item = String>) -> Vec<UnknownName> {
-    let known = || TABLE.iter().flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()));
+    let settings = || TABLE.iter().flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()));
+    let known = || settings().chain(COMMAND_VARIABLES);
     names
         .filter(|name| {
             (name.starts_with("QUEEN_") || name.starts_with("JWT_")) && known().all(|setting| setting != name)
@@ -54,6 +58,6 @@ mod tests {
 
     #[test]
     fn settings_and_unrelated_variables_are_ignored() {
-        assert_eq!(unknown(&["QUEEN_DATA_DIR", "PATH", "HOST", "BEE_QUEEN_X"]), []);
+        assert_eq!(unknown(&["QUEEN_DATA_DIR", "QUEEN_CA_FILE", "PATH", "HOST", "BEE_QUEEN_X"]), []);
     }
 }

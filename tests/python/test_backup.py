@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import fcntl
+import json
 import os
 import random
 import shutil
@@ -33,7 +34,7 @@ def back_up(data_dir, to, **settings):
 def backed_up(data_dir, to):
     done = back_up(data_dir, to)
     assert done.returncode == 0, done.stderr
-    return done.stdout
+    return json.loads(done.stdout)
 
 
 @contextlib.contextmanager
@@ -106,12 +107,12 @@ def test_a_backup_under_load_has_all_that_was_acknowledged_before_it(source, dat
 def test_a_repeated_backup_copies_only_what_has_changed_and_drops_what_is_gone(source, data, tmp_path):
     node, wire = source
     backup = tmp_path / "backup"
-    assert "files: 1 copied" in backed_up(data, backup)
-    assert "files: 0 copied (0 bytes), 1 unchanged" in backed_up(data, backup)
+    assert backed_up(data, backup)["filesCopied"] == 1
+    assert backed_up(data, backup).items() >= {"filesCopied": 0, "copiedBytes": 0, "filesKept": 1}.items()
     wire.append(batch(value(3)))
     # Killed, so the last commits are in the write-ahead log alone.
     node.kill()
-    assert "files: 1 copied" in backed_up(data, backup)
+    assert backed_up(data, backup)["filesCopied"] == 1
     with restored(backup) as copy:
         assert copy.connect().values() == [value(number) for number in range(4)]
     node.restart()
@@ -128,7 +129,7 @@ def test_a_file_of_the_same_name_is_replaced_after_the_store_has_gone_back(data,
         shutil.rmtree(data)
         with serving(shutil.copytree(tmp_path / "empty", data)) as node:
             node.connect().append(batch(value(number)))
-            assert "files: 1 copied" in backed_up(data, tmp_path / "backup")
+            assert backed_up(data, tmp_path / "backup")["filesCopied"] == 1
     with restored(tmp_path / "backup") as copy:
         assert copy.connect().values() == [value(7)]
 
@@ -154,7 +155,7 @@ def test_a_backup_of_a_store_without_an_id_is_not_replaced_by_one_with_an_id(sou
 def test_a_backup_can_be_repeated_after_it_was_backed_up_itself(source, data, tmp_path):
     backed_up(data, tmp_path / "backup")
     backed_up(tmp_path / "backup", tmp_path / "second")
-    assert "0 copied" in backed_up(data, tmp_path / "backup")
+    assert backed_up(data, tmp_path / "backup")["filesCopied"] == 0
 
 
 def test_damage_is_reported_by_every_backup_until_the_store_is_mended(source, data, tmp_path):
@@ -164,7 +165,7 @@ def test_damage_is_reported_by_every_backup_until_the_store_is_mended(source, da
     file.write_bytes(sound[:5000] + b"damage" + sound[5006:])
     assert [back_up(data, backup).returncode for _ in range(2)] == [1, 1]
     file.write_bytes(sound)
-    assert "1 copied" in backed_up(data, backup)
+    assert backed_up(data, backup)["filesCopied"] == 1
     assert not (backup / "queen.backup.damaged").exists()
     with restored(backup) as copy:
         assert copy.connect().values() == [value(number) for number in range(3)]

@@ -34,6 +34,6 @@ pub use postgres::{
 };
 pub use queen_log::request::Start;
 pub use role::{OnEvent, Store, StoreConfig, run};
-pub use sqlite::backup::{BackupError, BackupReport, back_up};
+pub use sqlite::backup::{BackupError, BackupReport, Step, back_up, restore};
 pub use sqlite::{DATABASE_FILE, FileOptions};
-pub use survey::{GroupFindings, SurveyFindings, SurveyPage};
+pub use survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage};

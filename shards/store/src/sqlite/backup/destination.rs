@@ -16,14 +16,15 @@ use crate::sqlite::{
     bodies::directory::{BODIES_DIRECTORY, Directory},
 };
 
-/// Marks a directory as a backup, and has the path of the data directory. A backup that writes there locks it.
-const MARK_FILE: &str = "queen.backup";
+/// Marks a directory as a backup, and has the path of the data directory. A backup that writes there locks it, and so
+/// does a restore that reads.
+pub(super) const MARK_FILE: &str = "queen.backup";
 
 /// Exists while the backup has damaged bodies, so that the next one does not trust the files that are there.
 const DAMAGE_FILE: &str = "queen.backup.damaged";
 
 /// The folder in which the new backup is gathered.
-const STAGE_DIRECTORY: &str = "incomplete";
+pub(super) const STAGE_DIRECTORY: &str = "incomplete";
 
 /// What an empty file system has.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -120,19 +121,24 @@ impl Drop for Destination {
     }
 }
 
+/// Splits a path into the part that exists, without symbolic links, and the rest.
+pub(super) fn resolve(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+    let path = std::path::absolute(path)?;
+    let split = |part: &Path| Some((part.canonicalize().ok()?, path.strip_prefix(part).ok()?.to_owned()));
+    path.ancestors().find_map(split).ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
 /// Refuses a path that cannot become a directory outside the data directory.
 fn check_place(path: &Path, data_dir: &Path) -> Result<(), BackupError> {
-    let path = std::path::absolute(path).map_err(cannot("read", path))?;
-    let existing = path.ancestors().find_map(|part| Some((part.canonicalize().ok()?, path.strip_prefix(part).ok()?)));
-    let reason = match existing {
-        Some((existing, _)) if existing.starts_with(data_dir) => "is within the data directory",
-        Some((existing, _)) if !existing.is_dir() => "is a file, or lies below one",
-        Some((_, new)) if new.components().any(|part| part == Component::ParentDir) => {
+    let reason = match resolve(path).map_err(cannot("read", path))? {
+        (existing, _) if existing.starts_with(data_dir) => "is within the data directory",
+        (existing, _) if !existing.is_dir() => "is a file, or lies below one",
+        (_, new) if new.components().any(|part| part == Component::ParentDir) => {
             "has `..` behind a directory that does not exist"
         }
         _ => return Ok(()),
     };
-    Err(BackupError::Destination { path, reason: reason.into() })
+    Err(BackupError::Destination { path: path.to_owned(), reason: reason.into() })
 }
 
 /// Refuses a directory with anything that a backup has not put there, such as the files of a broker that has used it.

@@ -1,4 +1,4 @@
-//! Copies a file of bodies for a backup, and checks the copy.
+//! Copies a file of bodies for a backup or a restore, and checks the copy.
 
 use std::{
     fs::File,
@@ -8,7 +8,10 @@ use std::{
 
 use rusqlite::Connection;
 
-use crate::{bodies::Reference, sqlite::columns};
+use crate::{
+    bodies::Reference,
+    sqlite::{bodies::directory::Directory, columns},
+};
 
 /// The bodies that a database names in one file, in the order of that file.
 pub(super) struct Bodies(Vec<Body>);
@@ -48,9 +51,22 @@ impl Bodies {
         self.0.iter().all(|body| body.read(earlier).is_some())
     }
 
-    /// Copies them and syncs the copy. One that is damaged in `source` is taken from the `earlier` copy. Returns how many
-    /// are in neither.
-    pub(super) fn copy(&self, source: Option<File>, earlier: Option<&File>, mut copy: File) -> io::Result<u64> {
+    /// How many of them a file lacks. This reads each.
+    pub(super) fn damaged_in(&self, file: Option<&File>) -> u64 {
+        self.0.iter().filter(|body| file.and_then(|file| body.read(file)).is_none()).count() as u64
+    }
+
+    /// Copies them into a new file of this number, and syncs it. One that is damaged in `source` is taken from the
+    /// `earlier` copy. Returns how many are in neither.
+    pub(super) fn copy(
+        &self,
+        source: Option<File>,
+        earlier: Option<&File>,
+        to: &Directory,
+        number: u64,
+    ) -> io::Result<u64> {
+        to.create(number)?;
+        let mut copy = File::options().read(true).write(true).open(to.path_of(number))?;
         if let Some(source) = source {
             io::copy(&mut source.take(self.end()), &mut copy)?;
         }

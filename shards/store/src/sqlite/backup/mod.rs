@@ -2,9 +2,14 @@
 //!
 //! A backup is a data directory: a snapshot of the database, and the files that its rows name. The broker frees no file
 //! meanwhile, and never overwrites a byte that a row has named. So the files can be copied at leisure after the snapshot.
+//!
+//! [`restore`] is the way back.
 
 mod destination;
+mod error;
 mod files;
+mod origin;
+pub mod restore;
 
 use std::{
     collections::BTreeSet,
@@ -14,12 +19,13 @@ use std::{
         ffi::OsStrExt as _,
         fs::{MetadataExt as _, fchown},
     },
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use rusqlite::{Connection, OpenFlags};
 
-use self::{destination::Destination, files::Bodies};
+pub use self::error::BackupError;
+use self::{destination::Destination, error::cannot, files::Bodies};
 use super::{
     APPLICATION_ID, BUSY_TIMEOUT, DATABASE_FILE, VERSION,
     bodies::{
@@ -32,6 +38,9 @@ use crate::StoreError;
 
 /// A backup has a shared lock on this file in the data directory. The broker needs an exclusive one to free a file.
 pub(super) const LOCK_FILE: &str = "queen.backup.lock";
+
+/// The files that have the content of a database. A backup has only the first, and a copy of a directory may have both.
+const DATABASE_FILES: [&str; 2] = [DATABASE_FILE, "queen.db-wal"];
 
 /// What a backup has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,72 +57,35 @@ pub struct BackupReport {
     pub damaged_bodies: u64,
 }
 
-/// Why a backup failed. An earlier one in the same directory is then still whole.
-#[derive(Debug, thiserror::Error)]
-pub enum BackupError {
-    /// There is nothing to back up.
-    #[error("{0:?} has no {DATABASE_FILE}: set QUEEN_DATA_DIR to the broker's data directory")]
-    NoStore(PathBuf),
-    /// The directory for the backup must not be written to.
-    #[error("{path:?} {reason}: choose a new or an empty directory elsewhere")]
-    Destination {
-        /// The directory.
-        path: PathBuf,
-        /// What is in the way.
-        reason: String,
+/// What a backup or a restore is about to do, for showing progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It copies the database.
+    CopyingDatabase,
+    /// It checks the database, and the bodies in it.
+    CheckingDatabase,
+    /// It copies or checks the next file of bodies.
+    Files {
+        /// How many are done.
+        done: u64,
+        /// How many there are.
+        total: u64,
     },
-    /// Another backup is writing to the directory.
-    #[error("another backup is writing to {0:?}")]
-    Busy(PathBuf),
-    /// The database cannot be read.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The database cannot be copied.
-    #[error("cannot copy the database to {path:?}: {source}")]
-    Database {
-        /// The copy.
-        path: PathBuf,
-        /// SQLite's reason.
-        source: rusqlite::Error,
-    },
-    /// A file cannot be used.
-    #[error("cannot {verb} {path:?}: {source}")]
-    File {
-        /// What was to be done.
-        verb: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The system's reason.
-        source: io::Error,
-    },
-}
-
-impl BackupError {
-    /// Whether the command or its settings must change, rather than a file or the machine be repaired.
-    #[must_use]
-    pub fn is_configuration_error(&self) -> bool {
-        match self {
-            Self::NoStore(_) | Self::Destination { .. } => true,
-            Self::Store(error) => error.is_configuration_error(),
-            Self::Busy(_) | Self::Database { .. } | Self::File { .. } => false,
-        }
-    }
-}
-
-/// Turns the system's error about a file into ours.
-fn cannot(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupError {
-    move |source| BackupError::File { verb, path: path.to_owned(), source }
 }
 
 /// Copies the store in `data_dir` to the directory `to`, where it replaces an earlier backup. This blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
-pub fn back_up(data_dir: &Path, to: &Path) -> Result<BackupReport, BackupError> {
+pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Result<BackupReport, BackupError> {
+    check_store_exists(data_dir)?;
+    // This also waits for a restore.
+    let _keeps_files = keep_files(data_dir)?;
     let source = open_source(data_dir)?;
     let destination = Destination::open(to, data_dir)?;
     if let Some(earlier) = destination.open_database().map(|earlier| store_id(&earlier))
         && earlier != store_id(&source)
+        && !origin::is_restored_from(data_dir, to)
     {
         let reason = match earlier {
             Some(_) => format!("has the backup of another store than the one that is in {data_dir:?} now"),
@@ -121,7 +93,7 @@ pub fn back_up(data_dir: &Path, to: &Path) -> Result<BackupReport, BackupError> 
         };
         return Err(BackupError::Destination { path: to.to_owned(), reason });
     }
-    let _keeps_files = keep_files(data_dir)?;
+    on_step(Step::CopyingDatabase);
     let path = destination.staged_database();
     let failed = |source| BackupError::Database { path: path.clone(), source };
     source.execute("VACUUM INTO CAST(?1 AS TEXT)", [path.as_os_str().as_bytes()]).map_err(failed)?;
@@ -130,7 +102,9 @@ pub fn back_up(data_dir: &Path, to: &Path) -> Result<BackupReport, BackupError> 
     let mut copy = Connection::open(&path).map_err(failed)?;
     let rows = copy.transaction().map_err(failed)?;
     let has_holders = rows.table_exists(None, "holder").map_err(failed)?;
-    for holder in if has_holders { holders::all(&rows).map_err(failed)? } else { Vec::new() } {
+    let holders = if has_holders { holders::all(&rows).map_err(failed)? } else { Vec::new() };
+    for (done, &holder) in (0..).zip(&holders) {
+        on_step(Step::Files { done, total: holders.len() as u64 });
         let bodies = Bodies::of(&rows, holder.number).map_err(failed)?;
         if bodies.end() == 0 {
             holders::remove(&rows, holder.number).map_err(failed)?;
@@ -168,12 +142,8 @@ fn take_file(
         return Ok(false);
     }
     let staged = destination.staged_files();
-    let copy = || {
-        staged.create(number)?;
-        let copy = File::options().read(true).write(true).open(staged.path_of(number))?;
-        bodies.copy(source, earlier.as_ref(), copy)
-    };
-    report.damaged_bodies += copy().map_err(cannot("make the copy", &staged.path_of(number)))?;
+    let copied = bodies.copy(source, earlier.as_ref(), staged, number);
+    report.damaged_bodies += copied.map_err(cannot("make the copy", &staged.path_of(number)))?;
     report.files_copied += 1;
     report.copied_bytes += bodies.end();
     Ok(true)
@@ -184,28 +154,45 @@ fn store_id(connection: &Connection) -> Option<[u8; 16]> {
     connection.query_row("SELECT store_id FROM state", [], |row| row.get(0)).ok()
 }
 
-/// Opens the database without changing it, if this program knows where all its messages are.
-fn open_source(data_dir: &Path) -> Result<Connection, BackupError> {
+/// Refuses a directory without a whole store.
+fn check_store_exists(data_dir: &Path) -> Result<(), BackupError> {
     let path = data_dir.join(DATABASE_FILE);
-    if !path.try_exists().map_err(cannot("read", &path))? {
-        return Err(BackupError::NoStore(data_dir.to_owned()));
+    if restore::is_unfinished(data_dir) {
+        return Err(BackupError::Unfinished(data_dir.to_owned()));
     }
+    match path.try_exists().map_err(cannot("read", &path))? {
+        true => Ok(()),
+        false => Err(BackupError::NoStore(data_dir.to_owned())),
+    }
+}
+
+/// Opens the database without changing it.
+fn open_source(data_dir: &Path) -> Result<Connection, BackupError> {
+    check_store_exists(data_dir)?;
+    let path = data_dir.join(DATABASE_FILE);
     let failed = |source| StoreError::of(&path, source);
     let connection = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY).map_err(failed)?;
     connection.busy_timeout(BUSY_TIMEOUT).map_err(failed)?;
-    let (application_id, version, _) = identity(&connection).map_err(failed)?;
+    check_schema(&connection, &path)?;
+    Ok(connection)
+}
+
+/// Refuses a database unless this program knows where all its messages are.
+fn check_schema(connection: &Connection, path: &Path) -> Result<(), StoreError> {
+    let failed = |source| StoreError::of(path, source);
+    let (application_id, version, _) = identity(connection).map_err(failed)?;
     if application_id != APPLICATION_ID {
-        return Err(StoreError::Foreign { path }.into());
+        return Err(StoreError::Foreign { path: path.to_owned() });
     }
     if version.version > VERSION.version {
-        return Err(StoreError::Newer { path, version, known: VERSION }.into());
+        return Err(StoreError::Newer { path: path.to_owned(), version, known: VERSION });
     }
     if connection.table_exists(None, "feature").map_err(failed)?
-        && let Err(features) = features::load(&connection).map_err(failed)?
+        && let Err(features) = features::load(connection).map_err(failed)?
     {
-        return Err(StoreError::UnknownFeatures { store: path.display().to_string(), features }.into());
+        return Err(StoreError::UnknownFeatures { store: path.display().to_string(), features });
     }
-    Ok(connection)
+    Ok(())
 }
 
 /// Keeps the broker from freeing files, for as long as the result lives.

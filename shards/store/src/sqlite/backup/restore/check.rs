@@ -1,0 +1,134 @@
+//! Checks a backup, or the copy that is made of it: the database's structure, and every body.
+//!
+//! It reads the schemas of all releases as they are, and migrates none.
+
+use std::{fs::File, io, path::Path};
+
+use queen_log::stored::Packer;
+use rusqlite::Connection;
+
+use super::Backup;
+use crate::{
+    SchemaVersion, StoreError,
+    bodies::Reference,
+    sqlite::{
+        DATABASE_FILE,
+        backup::{BackupError, Step, cannot, files::Bodies},
+        bodies::holders::{self, State},
+        columns, identity,
+    },
+};
+
+/// The segments that consumers can still reach.
+const LIVE_SEGMENTS: &str = "segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
+
+/// What a backup has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// The version of its schema.
+    pub schema: SchemaVersion,
+    /// Durable queues, of all tenants.
+    pub queues: u64,
+    /// Their messages, whether consumed or not.
+    pub messages: u64,
+    /// When the newest one was stored, in microseconds since 1970.
+    pub newest_us: Option<i64>,
+    /// The size of the database and the files.
+    pub bytes: u64,
+    /// The files of bodies that the database needs.
+    pub files: u64,
+    /// Segments whose body is missing, has a wrong checksum or cannot be decoded.
+    pub damaged_segments: u64,
+    /// Files that were made after the database was copied. Their messages are lost.
+    pub unknown_files: u64,
+}
+
+impl Contents {
+    /// What is wrong with the backup, to be read after its name.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        let Self { damaged_segments, unknown_files, .. } = *self;
+        let segments = format!("has segments of messages that are damaged or missing ({damaged_segments})");
+        let files =
+            format!("has files that are newer than its queen.db ({unknown_files}), as a copy of a running broker does");
+        let found: Vec<_> = [(damaged_segments, segments), (unknown_files, files)]
+            .into_iter()
+            .filter_map(|(count, text)| (count > 0).then_some(text))
+            .collect();
+        (!found.is_empty()).then(|| found.join(", and "))
+    }
+}
+
+/// Checks the database of a backup through `connection`. `take_file` gets the number of each file, its bodies, and the
+/// file itself if the backup has it. It returns how many of those are damaged.
+pub(super) fn contents(
+    backup: &Backup,
+    connection: &Connection,
+    on_step: &mut dyn FnMut(Step),
+    mut take_file: impl FnMut(u64, &Bodies, Option<File>) -> Result<u64, BackupError>,
+) -> Result<Contents, BackupError> {
+    let failed = |source| failed(backup.path(), source);
+    on_step(Step::CheckingDatabase);
+    let verdict: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0)).map_err(failed)?;
+    if verdict != "ok" {
+        return Err(BackupError::DamagedDatabase {
+            path: backup.path().to_owned(),
+            reason: verdict.replace('\n', " "),
+        });
+    }
+    let mut contents = of_database(connection).map_err(failed)?;
+    contents.bytes = super::source::size_of_store(backup.path());
+    if !connection.table_exists(None, "holder").map_err(failed)? {
+        return Ok(contents);
+    }
+    let (files, holders) = (backup.files(), holders::all(connection).map_err(failed)?);
+    for (done, holder) in (0..).zip(&holders) {
+        on_step(Step::Files { done, total: holders.len() as u64 });
+        let bodies = Bodies::of(connection, holder.number).map_err(failed)?;
+        let file = match files.open(holder.number) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened.map_err(cannot("read", &files.path_of(holder.number)))?),
+        };
+        let is_given_up = holder.state == State::Lost && file.is_none();
+        if bodies.end() > 0 && !is_given_up {
+            contents.damaged_segments += take_file(holder.number, &bodies, file)?;
+            contents.files += 1;
+        }
+    }
+    // In a backup of `queen backup`, they are from a later one that was interrupted.
+    if !backup.is_marked() {
+        let highest = holders::highest(connection).map_err(failed)?;
+        let numbers = files.numbers().map_err(cannot("read", files.path()))?;
+        contents.unknown_files = numbers.iter().filter(|&&number| number > highest).count() as u64;
+    }
+    Ok(contents)
+}
+
+/// Counts what the database has. The bodies in its rows have no checksum, so they are decoded.
+fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
+    let mut contents = Contents { schema: identity(connection)?.1, ..Contents::default() };
+    contents.queues = connection.query_row("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
+    let mut segments = connection.prepare(&format!(
+        "SELECT s.partition_id, s.base, s.next, s.stamp_us, s.hashes, s.data, p.log_start FROM {LIVE_SEGMENTS}"
+    ))?;
+    let (mut rows, mut packer) = (segments.query([])?, Packer::default());
+    while let Some(row) = rows.next()? {
+        let segment = columns::segment(row)?;
+        contents.messages += segment.next.saturating_sub(segment.base.max(columns::count(row, 6)?));
+        contents.newest_us = contents.newest_us.max(Some(segment.stamp_us));
+        if Reference::decode(&segment.data).is_none() && packer.unpack(segment).is_err() {
+            contents.damaged_segments += 1;
+        }
+    }
+    Ok(contents)
+}
+
+/// Turns SQLite's error about the database of a backup into ours.
+pub(super) fn failed(backup: &Path, source: rusqlite::Error) -> BackupError {
+    match StoreError::of(&backup.join(DATABASE_FILE), source) {
+        StoreError::Damaged { source, .. } => {
+            BackupError::DamagedDatabase { path: backup.to_owned(), reason: source.to_string() }
+        }
+        error => error.into(),
+    }
+}
