@@ -21,7 +21,16 @@ const CRATES: &[(&str, &[&[&str]])] = &[
     // The facade lies below the shard, so that it cannot use it.
     (
         DATA,
-        &[&["audit", "net"], &["kafka"], &["facade"], &["shard"], &["peers"], &["rembus"], &["http"], &["pump", "run"]],
+        &[
+            &["audit", "net", "slow"],
+            &["kafka"],
+            &["facade"],
+            &["shard"],
+            &["peers"],
+            &["rembus"],
+            &["http"],
+            &["pump", "run"],
+        ],
     ),
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
 ];

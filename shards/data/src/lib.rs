@@ -18,7 +18,8 @@
 //!   uses nothing of `shard`.
 //! - `kafka` has the connections of Kafka's clients, and the handlers of their requests. It knows neither the shard nor
 //!   the store role: `shard::kafka` and `facade` implement the two traits through which it reaches them.
-//! - `net` has what a connection of any protocol needs, and `audit` names the audit log.
+//! - `net` has what a connection of any protocol needs, `slow` keeps the slowest requests, and `audit` names the audit
+//!   log.
 //!
 //! # The path of a request
 //!
@@ -43,6 +44,7 @@ mod pump;
 mod rembus;
 mod run;
 mod shard;
+mod slow;
 
 pub use audit::AUDIT_TARGET;
 pub use facade::{Facade, FacadeConfig, FacadeInit, QueenConfig, QueenConfigError, StagingLimits, run_facade};

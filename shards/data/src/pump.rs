@@ -89,6 +89,8 @@ impl Edge {
             Ask::KafkaGroup(ask) => {
                 return self.kafka.as_ref().expect("all shards have the listener").serve_forwarded(ticket, *ask);
             }
+            Ask::Live(ask) => return self.serve_live(ticket, *ask),
+            Ask::Slowest { limit } => Answer::Slowest(self.slow.slowest(limit)),
             Ask::Observe => Answer::Observed(Box::new(self.observe_here())),
         };
         self.lanes.answer(ticket, answer);

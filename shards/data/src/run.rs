@@ -7,6 +7,7 @@ use queen_runtime as rt;
 
 use crate::{
     http::{Edge, listener::OpenPorts, routes::Route},
+    net::listener::stamp_arrivals,
     peers::Peers,
     pump,
     shard::{Shard, ShardInit, kafka::ShardKafka, store, timers},
@@ -50,9 +51,11 @@ pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: imp
     }
     let addresses = [Some(shard.node.config.listen), shard.node.config.rembus.listen];
     let listeners = addresses.into_iter().flatten().map(rt::TcpListener::bind).collect::<Result<Vec<_>, _>>()?;
+    listeners.iter().for_each(stamp_arrivals);
     rt::spawn_local(pump::run(Rc::clone(&edge))).detach();
     rt::spawn_local(timers::run_engine(Rc::clone(&shard))).detach();
     rt::spawn_local(timers::run_sweep(Rc::clone(&shard))).detach();
+    rt::spawn_local(Rc::clone(&edge).sample_every_second()).detach();
     rt::spawn_local(Rc::clone(&peers).run_declarations()).detach();
     rt::spawn_local(Rc::clone(&shard).follow_control()).detach();
     rt::spawn_local(Rc::clone(&peers).listen_to_mesh()).detach();

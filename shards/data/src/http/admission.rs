@@ -57,10 +57,13 @@ impl From<ApiError> for AdmissionError {
 
 impl Edge {
     /// Authenticates the sender of a request. This comes before the check whether the path exists, so that callers
-    /// without a valid token cannot find out. Probes have no token, whatever the settings say.
+    /// without a valid token cannot find out. Probes and the files of the page have no token, whatever the
+    /// settings say.
     pub(crate) fn caller_of(&self, request: &Request<'_>, route: Route) -> Result<Caller, AdmissionError> {
         let Some(auth) = &self.node.auth else { return Ok(Caller { identity: None }) };
-        if matches!(route, Route::Live | Route::Ready) || auth.skip_paths.iter().any(|path| path == request.path) {
+        if matches!(route, Route::Livez | Route::Ready | Route::PageFile)
+            || auth.skip_paths.iter().any(|path| path == request.path)
+        {
             return Ok(Caller { identity: None });
         }
         self.authenticate(request).map(|identity| Caller { identity: Some(identity) })

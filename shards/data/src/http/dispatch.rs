@@ -159,6 +159,7 @@ impl Edge {
             head_only: request.method == Method::Head,
             extra: extra(route, request, client),
         };
+        self.last_tenant.set(None);
         let mark = out.mark();
         let header_lines = Cell::default();
         let handled = self.caller_of(request, route).and_then(|caller| {
@@ -178,6 +179,7 @@ impl Edge {
             }
             self.check_access(&caller, route)?;
             let tenant = self.tenant_of(&caller, route, request)?;
+            self.last_tenant.set(Some(tenant));
             if let Some(audit) = audit(&frame) {
                 audit.set_tenant(tenant);
             }
@@ -282,11 +284,14 @@ impl Edge {
             Route::SharedState => self.shared_state(call),
             Route::MeshStats => Ok(self.mesh_stats(call)),
             Route::Page => Ok(self.page(call, out)),
+            Route::PageFile => Ok(self.page_file(call, out)),
             Route::OpenApi => {
                 out.with_body(&call.frame, 200, |body| body.extend_from_slice(&OPENAPI));
                 Ok(HandlerOutcome::Done)
             }
-            Route::Live => Ok(self.livez(call, out)),
+            Route::Live => self.live(call),
+            Route::Slow => Ok(self.slow_requests(call)),
+            Route::Livez => Ok(self.livez(call, out)),
             Route::Ready => self.readyz(call, out),
             Route::Health => Ok(self.health(call, out)),
             Route::Status

@@ -633,6 +633,17 @@ pub(crate) const MESSAGES: &[Field] = &[
 pub(crate) const READY: &[Field] =
     &[field("for", Kind::Word(&["durable"]), "Whether the store of the durable queues has to be reachable as well.")];
 
+/// The query of the live view.
+pub(crate) const LIVE: &[Field] =
+    &[field("sinceMs", Kind::Integer(0), "Only the points of `history` after this time, in milliseconds since 1970.")];
+
+/// The query of the slowest requests.
+pub(crate) const SLOW: &[Field] = &[field(
+    "limit",
+    Kind::Integer(1),
+    "The most requests to return; 100 by default. If there are more, each cause gets its share.",
+)];
+
 /// The body of a switch.
 pub(crate) const SWITCH: &[Field] = &[required("enabled", Kind::Boolean, "Whether it is on from now on.")];
 

@@ -2,9 +2,10 @@
 //!
 //! [`listener`] accepts connections, and [`connection`] reads their requests. [`dispatch`] finds the route of each
 //! request ([`routes`]), has the caller checked ([`admission`]), and calls the handler: in [`ephemeral`], [`durable`],
-//! [`system`], [`features`] or [`observe`].
+//! [`system`], [`features`], [`observe`] or [`page`].
 
 pub(crate) mod admission;
+pub(crate) mod answers;
 pub(crate) mod audit;
 pub(crate) mod connection;
 pub(crate) mod dispatch;
@@ -15,6 +16,7 @@ pub(crate) mod fields;
 pub(crate) mod ignored;
 pub(crate) mod listener;
 pub(crate) mod observe;
+pub(crate) mod page;
 pub(crate) mod preconditions;
 pub(crate) mod reference;
 pub(crate) mod reply;
@@ -28,6 +30,7 @@ use std::{
 };
 
 use queen_auth::{Authenticator, TOKEN_BYTES_MAX};
+use queen_ids::TenantId;
 use queen_wire::{body::Span, http::Limits};
 
 use self::connection::{Buffers, ResponseBuffer};
@@ -57,6 +60,8 @@ pub(crate) struct Edge {
     buffers: Buffers,
     /// The payload spans of the push that is being parsed. Kept to reuse the memory.
     spans: Cell<Vec<Span>>,
+    /// The tenant of the request that was handled last, if its caller was admitted.
+    last_tenant: Cell<Option<TenantId>>,
     /// The number of connections that were accepted during shutdown and are not peer links yet.
     late_connections: Cell<u64>,
     /// No more connections are accepted.
@@ -79,6 +84,7 @@ impl Edge {
             out: RefCell::default(),
             buffers: Buffers::default(),
             spans: Cell::default(),
+            last_tenant: Cell::new(None),
             late_connections: Cell::new(0),
             is_port_closed: Cell::new(false),
             is_grace_over: Cell::new(false),

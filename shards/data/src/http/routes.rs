@@ -217,13 +217,13 @@ routes! {
         200 r#"{"index":0,"op":"delete","applied":true,"key":"order-8","value":{"step":2},"version":1796017304750000}"#;
     /// Extends a lease. A lease that would end later anyway stays as it is.
     ExtendLease "lease_extend" Post ["/api/v1/lease/:lease/extend"] ReadWrite Durable body EXTEND =>
-        200 r#"{"leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","success":true,"renewed":1,"newExpiresAt":"2026-11-30T05:42:44.750000Z"}"#;
+        200 r#"{"leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","success":true,"renewed":1,"newExpiresAt":"2026-11-30T05:42:44.750000Z","expiresAt":"2026-11-30T05:42:44.750000Z","lease_expires_at":"2026-11-30T05:42:44.750000Z"}"#;
     /// Creates a queue, or changes its options.
     DurableConfigure "durable_configure" Post ["/api/v1/configure"] ReadWrite Durable body DURABLE_CONFIGURE =>
-        200 r#"{"configured":true,"queue":"orders","namespace":"","task":"","options":{"leaseTime":300}}"#;
+        200 r#"{"configured":true,"queueId":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","queue":"orders","namespace":"","task":"","partitionId":null,"storage":"segments","options":{"leaseTime":300,"retryLimit":3,"delayedProcessing":0,"windowBuffer":0,"minPopWaitTime":0,"dedupWindowSeconds":3600,"retentionSeconds":0,"completedRetentionSeconds":0,"maxWaitTimeSeconds":0,"priority":0,"ttl":3600,"maxSize":0,"retryDelay":1000,"retentionSinkHoldMaxSeconds":0,"deadLetterQueue":true,"dlqAfterMaxRetries":true,"encryptionEnabled":false,"retentionEnabled":false,"retentionSinkHold":false}}"#;
     /// Describes a queue.
     DurableQueue "durable_queue" Read ["/api/v1/resources/queues/:queue"] Read Durable query DURABLE_QUEUE =>
-        200 r#"{"name":"orders","partitions":[]}"#;
+        200 r#"{"id":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","name":"orders","namespace":"orders","task":"","createdAt":"2026-11-30T05:41:44.750Z","options":{"leaseTime":300,"retryLimit":3,"delayedProcessing":0,"windowBuffer":0,"minPopWaitTime":0,"dedupWindowSeconds":3600,"retentionSeconds":0,"completedRetentionSeconds":0,"maxWaitTimeSeconds":0,"priority":0,"ttl":3600,"maxSize":0,"retryDelay":1000,"retentionSinkHoldMaxSeconds":0,"deadLetterQueue":true,"dlqAfterMaxRetries":true,"encryptionEnabled":false,"retentionEnabled":false,"retentionSinkHold":false},"retainedBytes":0,"segments":{"segments":0,"messages":0},"totals":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0},"partitions":[]}"#;
     /// A description that waits for a change. See [`Route::WaitingPop`].
     WaitingQueue "durable_queue_wait" Read [] Read Durable => ;
     /// Deletes the messages below some offsets, for all readers, by moving the starts of partitions.
@@ -242,7 +242,7 @@ routes! {
         200 r#"{"safeTime":"2026-11-30T05:41:44.750000Z","safeTimeDegraded":false,"entries":[]}"#;
     /// Lists the queues.
     DurableQueues "durable_queues" Read ["/api/v1/resources/queues"] Read Durable query DURABLE_QUEUES =>
-        200 r#"{"queues":[]}"#;
+        200 r#"{"queues":[],"kvRows":0,"kvBytes":0,"timerRows":0,"timerBytes":0}"#;
     /// Counts the messages that a consumer group has yet to consume.
     DurableDepth "durable_depth" Read ["/api/v1/resources/queues/:queue/depth"] Read Durable query DURABLE_DEPTH =>
         200 r#"{"queue":"orders","group":"billing","pending":0,"partitionsPending":0,"conflation":false,"effectivePending":0,"partitions":[]}"#;
@@ -251,16 +251,17 @@ routes! {
     /// Lists the tasks of the queues.
     Tasks "tasks" Read ["/api/v1/resources/tasks"] Read Durable => 200 r#"{"tasks":[]}"#;
     /// Sums up all queues.
-    Overview "overview" Read ["/api/v1/resources/overview"] Read Durable => 200 r#"{"queues":0,"partitions":0}"#;
+    Overview "overview" Read ["/api/v1/resources/overview"] Read Durable =>
+        200 r#"{"queues":0,"partitions":0,"namespaces":0,"tasks":0,"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0},"lag":{"time":{"avg":0,"min":0,"max":0,"median":0},"offset":{"avg":0,"min":0,"max":0,"median":0}},"throughput":{"ingestedPerSecond":0,"processedPerSecond":0},"statsAge":0,"timestamp":"2026-11-30T05:41:44.750Z"}"#;
     /// Lists partitions, and how far their consumers are behind.
     Partitions "partitions" Read ["/api/v1/resources/partitions"] Read Durable query PARTITIONS =>
         200 r#"{"partitions":[]}"#;
     /// Lists the consumer groups of each queue, and how far they are behind. The header `Link` has the next page.
     ConsumerGroups "groups" Read ["/api/v1/consumer-groups"] Read Durable query GROUPS =>
-        200 r#"[{"name":"billing","kind":"group","queueName":"orders","topics":["orders"],"members":1,"partitionCursors":1,"partitionsWithLag":1,"totalLag":2,"maxTimeLag":7,"state":"Stable","conflation":false,"subscriptionMode":"new","subscriptionTimestamp":"2026-11-30T05:41:44.750000+00:00"}]"#;
+        200 r#"[{"name":"billing","kind":"group","queueName":"orders","topics":["orders"],"members":1,"partitionCursors":1,"partitionsWithLag":1,"totalLag":2,"maxTimeLag":7,"state":"Stable","storage":"segments","conflation":false,"subscriptionMode":"new","subscriptionTimestamp":"2026-11-30T05:41:44.750000+00:00","subscriptionCreatedAt":"2026-11-30T05:41:44.750000+00:00"}]"#;
     /// Lists the partitions in which a consumer group is far behind. The header `Link` has the next page.
     LaggingGroups "groups_lagging" Read ["/api/v1/consumer-groups/lagging"] Read Durable query LAGGING_GROUPS =>
-        200 r#"[{"consumer_group":"billing","kind":"group","queue_name":"orders","partition_name":"eu","offset_lag":2,"time_lag_seconds":7200,"lag_hours":2.00}]"#;
+        200 r#"[{"consumer_group":"billing","kind":"group","queue_name":"orders","partition_name":"eu","partition_id":"01a22c71-876f-7782-b533-e4d9568608bb","worker_id":null,"offset_lag":2,"time_lag_seconds":7200,"lag_hours":2.0,"oldest_unconsumed_at":"2026-11-30T03:41:44.750Z","last_consumed_at":null}]"#;
     /// Shows a consumer group in each partition of each queue. The header `Link` has the next page.
     ConsumerGroup "durable_group" Read ["/api/v1/consumer-groups/:group"] Read Durable query GROUPS =>
         200 r#"{"orders":{"kind":"group","conflation":false,"partitions":[{"partition":"eu","workerId":null,"totalConsumed":5,"offsetLag":2,"timeLagSeconds":7,"leaseActive":false,"lastConsumedAt":null}]}}"#;
@@ -295,19 +296,19 @@ routes! {
         200 r#"{"traces":[{"id":"01a22c71-883a-7e60-b423-f19a512e55f3","data":{"step":"paid"},"event_type":"info","consumer_group":"billing","trace_names":["checkout"],"worker_id":null,"created_at":"2026-11-30T05:41:44.750Z"}]}"#;
     /// Sums up the 1,000 newest queues.
     DurableStatus "durable_status" Read ["/api/v1/status"] Read Durable query STATUS =>
-        200 r#"{"timeRange":{"from":"2026-11-30T04:41:44.750Z","to":"2026-11-30T05:41:44.750Z"},"queues":[],"messages":{"total":0,"pending":0}}"#;
+        200 r#"{"timeRange":{"from":"2026-11-30T04:41:44.750Z","to":"2026-11-30T05:41:44.750Z"},"bucketMinutes":1,"pointCount":0,"statsAge":0,"throughput":[],"workers":[],"queues":[],"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0},"leases":{"active":0,"partitionsWithLeases":0,"totalBatchSize":0},"deadLetterQueue":{"totalMessages":0,"currentMessages":0,"affectedPartitions":0},"errors":{"dlqMessages":0}}"#;
     /// Lists the queues with their counts, newest first.
     QueueStatuses "queue_statuses" Read ["/api/v1/status/queues"] Read Durable query QUEUE_STATUSES =>
         200 r#"{"queues":[],"pagination":{"limit":100,"offset":0}}"#;
     /// Shows a queue with its options and partitions.
     QueueStatus "queue_status" Read ["/api/v1/status/queues/:queue"] Read Durable =>
-        200 r#"{"queue":{"name":"orders","config":{"leaseTime":300}},"totals":{"messages":{"total":0}},"partitions":[]}"#;
+        200 r#"{"queue":{"id":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","name":"orders","namespace":"orders","task":"","createdAt":"2026-11-30T05:41:44.750Z","priority":0,"config":{"leaseTime":300,"retryLimit":3,"retryDelay":1000,"ttl":3600,"maxQueueSize":0,"deadLetterQueue":true}},"totals":{"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0}},"partitions":[]}"#;
     /// Says whether pushes can be stored. The other numbers are always 0, because no push is buffered.
     BufferStatus "buffer_status" Read ["/api/v1/status/buffers"] Read Durable =>
         200 r#"{"pending":0,"failed":0,"dbHealthy":true,"worker":0}"#;
     /// Changes nothing: every answer counts anew, so there are no counts to refresh.
     RefreshStats "stats_refresh" Post ["/api/v1/stats/refresh"] Admin Durable =>
-        200 r#"{"queuesUpdated":0,"refreshedAt":"2026-11-30T05:41:44.750Z"}"#;
+        200 r#"{"engine":"segments","queuesUpdated":0,"segPartitions":0,"namespaces":{"namespacesUpdated":0},"tasks":{"tasksUpdated":0},"system":{"systemUpdated":0},"refreshedAt":"2026-11-30T05:41:44.750Z"}"#;
     /// Lists dead letters, the newest first.
     Letters "dlq" Read ["/api/v1/dlq"] Read Durable query LETTERS =>
         200 r#"{"messages":[{"id":"01a22c74-1c0e-7b3a-9c55-6a1f0f6f7f10","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","queue":"orders","partition":"eu","consumerGroup":"billing","errorMessage":"no such customer","retryCount":3,"data":{"order":8},"producerSub":null,"createdAt":"2026-11-30T05:44:44.750Z","failedAt":"2026-11-30T05:44:44.750Z"}],"pagination":{"limit":100,"offset":0,"next":null},"total":1}"#;
@@ -323,7 +324,7 @@ routes! {
         200 r#"{"messages":[],"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"total":0,"more":false}"#;
     /// Shows a message, and what became of it in each group.
     Message "message" Read ["/api/v1/messages/:partition/:transaction"] Read Durable query PAYLOADS =>
-        200 r#"{"id":"01a22c71-8773-7000-8000-010000000000","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","queue":"orders","status":"pending","data":{"order":8},"consumerGroups":[]}"#;
+        200 r#"{"id":"01a22c71-8773-7000-8000-010000000000","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","queue":"orders","queuePath":"orders/eu","namespace":"orders","task":"","status":"pending","traceId":null,"producerSub":null,"createdAt":"2026-11-30T05:41:44.750Z","leaseExpiresAt":null,"data":{"order":8},"payload":{"order":8},"isEncrypted":false,"errorMessage":null,"retryCount":0,"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"queueConfig":{"leaseTime":60,"retryLimit":3,"retryDelay":1000,"ttl":3600,"priority":0},"consumerGroups":[]}"#;
     /// Deletes the dead letter of a message. The message itself stays where it is.
     DeleteLetter "message_delete" Delete ["/api/v1/messages/:partition/:transaction"] ReadWrite Durable =>
         200 r#"{"success":true,"partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","transactionId":"order-8","message":"Dead letter deleted"}"#;
@@ -365,16 +366,16 @@ routes! {
         200 r#"{"tenants":[{"tenant":"11111111-1111-4111-8111-111111111111","requests":3,"messages":2,"bytes":96}],"next":null}"#;
     /// Says whether durable pushes are refused for maintenance.
     Maintenance "maintenance" Read ["/api/v1/system/maintenance"] Admin System =>
-        200 r#"{"maintenanceMode":false,"popMaintenanceMode":false}"#;
+        200 r#"{"maintenanceMode":false,"popMaintenanceMode":false,"bufferedMessages":0,"bufferHealthy":true,"bufferStats":{"pendingCount":0,"failedCount":0,"dbHealthy":true,"failedFiles":{"count":0,"totalBytes":0,"totalMB":0,"failoverCount":0,"qos0Count":0}}}"#;
     /// Refuses durable pushes, or accepts them again.
     SwitchMaintenance "maintenance_switch" Post ["/api/v1/system/maintenance"] Admin System body SWITCH =>
-        200 r#"{"maintenanceMode":true,"message":"Push maintenance is on: durable pushes get a 503 until it is off"}"#;
+        200 r#"{"maintenanceMode":true,"bufferedMessages":0,"bufferHealthy":true,"message":"Push maintenance is on: durable pushes get a 503 until it is off"}"#;
     /// Says whether durable pops are paused for maintenance.
     PopMaintenance "pop_maintenance" Read ["/api/v1/system/maintenance/pop"] Admin System =>
-        200 r#"{"popMaintenanceMode":false}"#;
+        200 r#"{"popMaintenanceMode":false,"message":"Pop maintenance is off: durable pops get messages"}"#;
     /// Pauses durable pops, or resumes them.
     SwitchPopMaintenance "pop_maintenance_switch" Post ["/api/v1/system/maintenance/pop"] Admin System body SWITCH =>
-        200 r#"{"popMaintenanceMode":true}"#;
+        200 r#"{"popMaintenanceMode":true,"message":"Pop maintenance is on: durable pops get no messages until it is off"}"#;
     /// Lists the features of the store that this broker knows, and says which are on.
     Features "features" Read ["/api/v1/system/features"] Admin System =>
         200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
@@ -388,29 +389,40 @@ routes! {
         200 r#"{"enabled":false,"reason":"single_node_segments_broker","maintenance_mode":false,"pop_maintenance_mode":false}"#;
     /// Reports the connections to the other brokers.
     MeshStats "mesh_stats" Read
-        ["/internal/api/shared-state/stats", "/internal/api/inter-instance/stats"] Admin System => 200 "{}";
-    /// A page for browsers that says what runs here.
+        ["/internal/api/shared-state/stats", "/internal/api/inter-instance/stats"] Admin System =>
+        200 r#"{"enabled":false,"reason":"no_peers","maintenance_mode":false,"pop_maintenance_mode":false}"#;
+    /// The live page, for browsers.
     Page "page" Read ["/"] Open Node => 200 "";
+    /// A script or style sheet of the live page. It never needs a token.
+    PageFile "page_file" Read ["/page/:file"] Open Node => 200 "";
     /// This reference as OpenAPI 3.1.
-    OpenApi "openapi" Read ["/openapi.json"] Open Node => 200 r#"{"openapi":"3.1.0"}"#;
+    OpenApi "openapi" Read ["/openapi.json"] Open Node => 200 "";
     /// Says whether every part of the broker makes progress: 503 names what stands still.
-    Live "livez" Read ["/livez"] Open Node => 200 r#"{"status":"alive"}"#;
+    Livez "livez" Read ["/livez"] Open Node => 200 r#"{"status":"alive"}"#;
     /// Says whether the broker takes clients: 503 while it starts and from SIGTERM on.
     Ready "readyz" Read ["/readyz"] Open Node query READY => 200 r#"{"status":"ready"}"#;
     /// Says whether the broker is well, or what is degraded.
     Health "health" Read ["/health"] Open Node =>
         200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.2.0"}"#;
     /// Shows connections, memory, queues and the cluster at a glance.
-    Status "status" Read ["/status"] Read Node => 200 "{}";
+    Status "status" Read ["/status"] Read Node => 200 "";
     /// Shows the counters of each shard.
-    Metrics "metrics" Read ["/metrics"] Read Node => 200 "{}";
+    Metrics "metrics" Read ["/metrics"] Read Node =>
+        200 r#"{"uptime":0.435,"requests":{"total":146,"rate":146.0},"messages":{"total":45,"rate":45.0},"database":{"poolSize":1,"idleConnections":1,"waitingRequests":0},"memory":{"rss":42086400,"heapTotal":42086400,"heapUsed":384,"external":0,"arrayBuffers":0},"cpu":{"user":110000,"system":50000}}"#;
     /// Counts the durable messages that this broker stored in each of the last 24 hours.
     Analytics "analytics" Read ["/api/v1/status/analytics"] Read Node =>
-        200 r#"{"interval":"hour","from":"2026-11-29T06:00:00Z","to":"2026-11-30T05:41:44Z","dataPoints":[{"timestamp":"2026-11-30T05:00:00Z","messages":7}]}"#;
+        200 r#"{"interval":"hour","from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z","dataPoints":[{"timestamp":"2026-11-30T05:00:00Z","messages":7}]}"#;
     /// Shows the memory, processor time and connections of this broker.
-    SystemMetrics "system_metrics" Read ["/api/v1/analytics/system-metrics"] Read Node => 200 r#"{"replicas":[]}"#;
+    SystemMetrics "system_metrics" Read ["/api/v1/analytics/system-metrics"] Read Node =>
+        200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"replicaCount":1,"replicas":[{"hostname":"a","port":6632,"workerId":0,"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","sampleCount":1,"metrics":{"cpuUserUs":110000,"cpuSystemUs":50000,"memoryRssBytes":42086400,"connections":1,"requests":146}}]}]}"#;
     /// Counts the durable requests and messages of this broker and of each of its shards.
-    WorkerMetrics "worker_metrics" Read ["/api/v1/analytics/worker-metrics"] Read Node => 200 r#"{"workers":[]}"#;
+    WorkerMetrics "worker_metrics" Read ["/api/v1/analytics/worker-metrics"] Read Node =>
+        200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"summary":{"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8},"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","pushMessages":22}],"workers":[{"workerId":0,"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8}],"queues":[]}"#;
+    /// Shows what the live page shows: latency, rates, cores, the queues and groups that are furthest behind, and refusals.
+    Live "live" Read ["/api/v1/live"] Read Node query LIVE => 200 "";
+    /// Lists this broker's slowest requests of the last ten minutes, the slowest first, with where their time went.
+    Slow "slow" Read ["/api/v1/slow"] Read Node query SLOW =>
+        200 r#"{"serverId":"a","nowMs":1796017304750,"windowSeconds":600,"thresholdUs":1000,"requests":[{"atMs":1796017301200,"shard":0,"protocol":"http","route":"durable_push","tenant":null,"queue":"orders","bytes":120,"totalUs":5000,"waitedUs":0,"cause":"store","partsUs":{"turn":0,"work":10,"lane":0,"store":4990,"socket":0,"kernel":0,"peer":0}}]}"#;
     /// Shows all metrics in the text format of Prometheus.
     Prometheus "prometheus" Read ["/metrics/prometheus"] Read Node => 200 "";
 }

@@ -6,12 +6,15 @@ use std::{
     net::SocketAddr,
     pin::pin,
     rc::Rc,
+    sync::Arc,
     task::Poll,
+    time::Duration,
 };
 
 use queen_auth::Roles;
 use queen_ids::TenantId;
 use queen_kafka::{KafkaError, session::Sessions};
+use queen_runtime as rt;
 
 use super::{
     Host, Kafka,
@@ -20,6 +23,7 @@ use super::{
     storage::{Credential, Storage},
     throttle::Throttle,
 };
+use crate::slow::Cause;
 
 /// The maximum number of partitions in the fetch sessions of a shard, and the memory of each.
 const SESSION_PARTITIONS_MAX: usize = 1_000_000;
@@ -44,7 +48,18 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) throttle: Throttle,
     /// Whether its connection ends once the requests that have arrived are answered.
     pub(super) is_leaving: Cell<bool>,
+    /// What its running request waits for, and the first topic that this has found. Both are for the list of slow requests.
+    pub(super) wait: Cell<Wait>,
+    pub(super) topic: Cell<Option<Arc<str>>>,
     sessions: RefCell<Sessions>,
+}
+
+/// Why a request waits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    For(Cause),
+    /// The client has asked to wait: for records, or for the other members of its group.
+    Wished,
 }
 
 /// Whom a client acts for, and what it may do.
@@ -70,6 +85,8 @@ impl<'k, H: Host> Client<'k, H> {
             deliveries: Deliveries::new(),
             throttle: Throttle::default(),
             is_leaving: Cell::new(false),
+            wait: Cell::new(Wait::For(Cause::Store)),
+            topic: Cell::new(None),
             sessions: RefCell::default(),
         }
     }
@@ -95,6 +112,20 @@ impl<'k, H: Host> Client<'k, H> {
 
     pub(super) fn credential(&self) -> Credential {
         self.credential.borrow().clone()
+    }
+
+    /// Waits for something other than storage.
+    pub(super) async fn waiting<T>(&self, wait: Wait, future: impl Future<Output = T>) -> T {
+        let before = self.wait.replace(wait);
+        let output = future.await;
+        self.wait.set(before);
+        output
+    }
+
+    /// Holds a request back, because of a rate limit or for lack of memory.
+    pub(super) async fn pause(&self, time: Duration) {
+        // Boxed, because the future of every request would have room for a timer.
+        Box::pin(self.waiting(Wait::For(Cause::Turn), rt::sleep(time))).await;
     }
 
     /// Waits for something, unless the client leaves or the node stops first. The connection polls its request after

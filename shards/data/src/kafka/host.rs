@@ -6,7 +6,10 @@ use std::{cell::RefCell, io, rc::Rc, time::Instant};
 use queen_fabric::ShardId;
 
 use super::{GroupAsk, GroupResult, KafkaShared, Storage};
-use crate::net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts};
+use crate::{
+    net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
+    slow::SlowRequests,
+};
 
 /// Milliseconds on the [host's clock](Host::now_ms).
 pub(super) type Millis = u64;
@@ -52,6 +55,11 @@ pub(crate) trait Host: 'static {
 
     /// The buffer into which all connections of the shard read.
     fn scratch(&self) -> &RefCell<Box<[u8]>>;
+
+    /// The shard's list of slow requests, if it keeps one.
+    fn slow_requests(&self) -> Option<&SlowRequests> {
+        None
+    }
 
     /// Reports a failure to accept a connection.
     fn accept_failed(&self, error: &io::Error);

@@ -46,7 +46,10 @@ pub(crate) use self::{
     observation::KafkaObservation,
     shared::KafkaShared,
 };
-use crate::net::{listener::OpenPort, stream::Stream};
+use crate::net::{
+    listener::{OpenPort, stamp_arrivals},
+    stream::Stream,
+};
 
 /// A shard logs at most one warning of each kind for an address within this time, and at most [`WARNINGS_MAX`] in all.
 const WARNING_INTERVAL_MS: u64 = 60_000;
@@ -116,7 +119,11 @@ impl<H: Host> Kafka<H> {
     /// Starts to accept connections. The first shard also starts the tasks that a node has only once.
     pub(crate) fn open(self: &Rc<Self>) -> io::Result<KafkaPort<H>> {
         let kafka = Rc::clone(self);
-        let port = OpenPort::new(TcpListener::bind(self.config.listen)?, move |accepted| match accepted {
+        let listener = TcpListener::bind(self.config.listen)?;
+        if self.host.slow_requests().is_some() {
+            stamp_arrivals(&listener);
+        }
+        let port = OpenPort::new(listener, move |accepted| match accepted {
             Ok(stream) => kafka.start_connection(stream),
             Err(error) => kafka.host.accept_failed(&error),
         });

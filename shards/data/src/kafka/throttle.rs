@@ -11,7 +11,14 @@ use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_runtime as rt;
 
-use super::{Host, Storage, client::Client, connection::RESERVED_BYTES, handlers::Hangup, host::Millis};
+use super::{
+    Host, Storage,
+    client::{Client, Wait},
+    connection::RESERVED_BYTES,
+    handlers::Hangup,
+    host::Millis,
+};
+use crate::slow::Cause;
 
 /// The longest pause that a client is told to make.
 const PAUSE_MAX_MS: u64 = 30_000;
@@ -103,7 +110,8 @@ impl<'c, H: Host> Booking<'c, H> {
                 break;
             }
             client.throttle.paused_until_ms.set(self.turn_ms);
-            Box::pin(rt::sleep_until(kafka.host.instant(client.throttle.wake_ms(self.now_ms)))).await;
+            let pause = rt::sleep_until(kafka.host.instant(client.throttle.wake_ms(self.now_ms)));
+            Box::pin(client.waiting(Wait::For(Cause::Turn), pause)).await;
             if expects_answer && client.is_leaving.get() && !kafka.host.is_stopping() {
                 return Err(Hangup::Routine("it has left while it was throttled"));
             }

@@ -53,3 +53,10 @@ async fn accept_all(listener: Rc<TcpListener>, on_accept: Rc<impl Fn(io::Result<
         backoff = if has_failed { (backoff * 2).min(BACKOFF_MAX) } else { BACKOFF_MIN };
     }
 }
+
+/// Lets the connections of a port know when their requests have arrived. They are served without that, too.
+pub(crate) fn stamp_arrivals(listener: &TcpListener) {
+    if let Err(error) = listener.stamp_arrivals() {
+        tracing::warn!(%error, "no timestamps on packets: `queen slow` will miss most waits before a request is read");
+    }
+}

@@ -237,6 +237,10 @@ impl RoutedRequest {
 }
 
 impl Pending for RoutedRequest {
+    fn is_local(&self) -> bool {
+        matches!(self.stage, Stage::LocalFirst(..))
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
         loop {
             let proceeds = match &mut self.stage {

@@ -365,6 +365,8 @@ impl AcceptedLink {
             | protocol::Answer::Deleted(_)
             | protocol::Answer::Piece(_)
             | protocol::Answer::Observed(_)
+            | protocol::Answer::Reported(_)
+            | protocol::Answer::Slowest(_)
             | protocol::Answer::KafkaGroup(_)
             | protocol::Answer::Taken => {
                 unreachable!("other nodes do not ask for this")

@@ -19,6 +19,7 @@ pub(crate) mod hours;
 pub(crate) mod kafka;
 pub(crate) mod key_counters;
 pub(crate) mod listing;
+pub(crate) mod live;
 pub(crate) mod mesh;
 pub(crate) mod metrics;
 pub(crate) mod node;
@@ -33,7 +34,12 @@ pub(crate) mod store_health;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 
-use std::{cell::RefCell, rc::Rc, sync::Arc, time::Instant};
+use std::{
+    cell::RefCell,
+    rc::Rc,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use queen_contracts::{
     mesh::MeshProtocol,
@@ -55,6 +61,7 @@ use crate::{
         changes::Changes, clock::Clock, grants::Grants, mesh::MeshLane, metrics::Metrics, node::Node,
         outlet::ResponseSink, protocol::DataProtocol, store::StoreLane,
     },
+    slow::SlowRequests,
 };
 
 /// Size of the buffer into which all connections of the shard read: the maximum number of bytes that one system call
@@ -97,6 +104,8 @@ pub(crate) struct Shard {
     pub(crate) mesh: MeshLane,
     pub(crate) grants: Grants,
     pub(crate) metrics: Metrics,
+    pub(crate) live: live::Live,
+    pub(crate) slow: SlowRequests,
     pub(crate) memory: BudgetShare,
     pub(crate) queues: BudgetShare,
     pub(crate) parked: ResourceCounter,
@@ -122,6 +131,8 @@ impl Shard {
             mesh: MeshLane::new(init.mesh.open()),
             grants: Grants::new(),
             metrics: Metrics::new(routes),
+            live: live::Live::default(),
+            slow: SlowRequests::new(lanes.id(), Duration::from_micros(1_000)),
             memory: BudgetShare::new(config.ephemeral_max_bytes, shards, MEMORY_CHUNK_MAX_BYTES),
             queues: BudgetShare::new(config.ephemeral_max_queues, shards, COUNT_CHUNK_MAX),
             parked: ResourceCounter::new(config.ephemeral_max_parked, shards, COUNT_CHUNK_MAX),

@@ -38,6 +38,11 @@ pub(crate) enum Operation {
 pub(crate) trait Pending {
     /// Returns the result once it is there. Do not call it again after that.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome>;
+
+    /// Whether its last attempt has stayed on this node.
+    fn is_local(&self) -> bool {
+        false
+    }
 }
 
 /// The result of an operation.
@@ -83,6 +88,11 @@ impl Operation {
     /// that one.
     pub(crate) fn is_elsewhere(&self) -> bool {
         matches!(self, Self::Remote(_))
+    }
+
+    /// Whether it waits for another node, or has done so last.
+    pub(crate) fn needs_peer(&self) -> bool {
+        matches!(self, Self::Remote(pending) if !pending.is_local())
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
@@ -137,6 +147,8 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             | Answer::Empty
             | Answer::Piece(_)
             | Answer::Observed(_)
+            | Answer::Reported(_)
+            | Answer::Slowest(_)
             | Answer::KafkaGroup(_)
             | Answer::Taken => {
                 unreachable!("only tasks receive these answers, not operations")

@@ -18,7 +18,13 @@ use queen_wire::{
 
 use crate::{
     kafka::{GroupAsk, GroupResult},
-    shard::{error::ApiError, metrics::Observation, reply::PopResult},
+    shard::{
+        error::ApiError,
+        live::{LiveAsk, ShardReport},
+        metrics::Observation,
+        reply::PopResult,
+    },
+    slow::SlowRequest,
 };
 
 /// The protocol between data shards.
@@ -63,6 +69,13 @@ pub enum Ask {
     Scan(Box<ScanAsk>),
     /// Read the shard's counters.
     Observe,
+    /// Read the shard's slowest requests.
+    Slowest {
+        /// The most to return.
+        limit: usize,
+    },
+    /// Work together on the live report. Answered by [`Answer::Reported`] or [`Answer::Taken`].
+    Live(Box<LiveAsk>),
     /// Take messages of Rembus links, or for them. Answered by [`Answer::Taken`].
     Rembus(Box<RelayBatch>),
     /// Serve a request for a Kafka group. Answered by [`Answer::KafkaGroup`].
@@ -152,6 +165,10 @@ pub enum Answer {
     Piece(Box<Piece>),
     /// The shard's counters.
     Observed(Box<Observation>),
+    /// The shard's slowest requests.
+    Slowest(Vec<SlowRequest>),
+    /// A shard's part of the live report.
+    Reported(Box<ShardReport>),
     /// A batch of messages has arrived.
     Taken,
     /// What the group's coordinator has answered.

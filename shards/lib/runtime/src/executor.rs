@@ -153,3 +153,9 @@ pub async fn yield_now() {
 pub fn defer_to_turn_end(cx: &Context<'_>) -> bool {
     backend::defer_to_turn_end(cx)
 }
+
+/// For how long this thread's executor has [spun](ExecutorOptions::spin) in all. Zero on glommio, and outside an executor.
+#[must_use]
+pub fn spin_time() -> Duration {
+    backend::spin_time()
+}

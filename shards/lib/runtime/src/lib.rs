@@ -16,6 +16,7 @@
 //! file           small files that settings name
 //!
 //! backend::Executor, Task, spawn, yield_now, defer_to_turn_end
+//! backend::Timeline when the executor was busy, asleep, or off its core
 //! backend::Timer    wakes a task at a time
 //! backend::Stream   a connected socket
 //! backend::Source   any other descriptor that a task waits to read
@@ -37,11 +38,11 @@ mod precise_timer;
 pub mod random;
 mod resolve;
 
-pub use backend::{RING_LOCKED_BYTES, RUNTIME, ring_form};
+pub use backend::{RING_LOCKED_BYTES, RUNTIME, Timeline, ring_form};
 pub use deadline::{Deadline, sleep, sleep_until, timeout};
 pub use driver::{Driver, DriverChoice, NoRing, RingForm, Runtime, choose_driver, driver, fallback_cause};
 pub use executor::{
-    Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, defer_to_turn_end, spawn_local, yield_now,
+    Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, defer_to_turn_end, spawn_local, spin_time, yield_now,
 };
 pub use file::parse_file;
 pub use net::{TcpListener, TcpStream, UnixStream};

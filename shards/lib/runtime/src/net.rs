@@ -3,10 +3,10 @@
 use std::{
     io::{self, IoSlice},
     net::{Shutdown, SocketAddr},
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     path::Path,
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::{
@@ -38,6 +38,19 @@ impl TcpListener {
         rustix::net::bind(&socket, &address)?;
         rustix::net::listen(&socket, BACKLOG)?;
         Ok(Self(Source::new(socket)))
+    }
+
+    /// Has the kernel note when packets arrive, for [`TcpStream::arrival`] of the connections that it accepts.
+    ///
+    /// # Errors
+    ///
+    /// When `setsockopt` fails.
+    pub fn stamp_arrivals(&self) -> io::Result<()> {
+        let (socket, on): (_, libc::c_int) = (self.0.as_fd().as_raw_fd(), 1);
+        let (value, bytes) = ((&raw const on).cast(), size_of_val(&on) as libc::socklen_t);
+        // SAFETY: the socket is open, and the value is an integer of the given size that outlives the call.
+        let result = unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, value, bytes) };
+        if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
     /// The next connection, with nodelay set.
@@ -175,6 +188,14 @@ impl TcpStream {
     /// When `recv` fails.
     pub fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
         self.0.poll_append(cx, buffer)
+    }
+
+    /// When the bytes of the last read have arrived. That is exact if they may have waited for longer than the threshold of
+    /// the [`Timeline`](crate::Timeline), and the listener [has timestamps](TcpListener::stamp_arrivals). Otherwise it is the
+    /// executor's last poll before the read. `None` before the first read, and on glommio.
+    #[must_use]
+    pub fn arrival(&self) -> Option<Instant> {
+        self.0.arrival()
     }
 
     /// Whether a read may find something, including the end of the stream. Checks what the kernel knows at this moment.

@@ -48,11 +48,19 @@ pub(crate) struct Exchange {
     acks: Option<Part>,
     pushes: Option<Vec<Part>>,
     pop: Option<Part>,
+    has_needed_peer: bool,
 }
 
 impl Exchange {
     pub(crate) fn new(edge: &Rc<Edge>, acks: Option<Part>, pushes: Option<Vec<Part>>, pop: Option<Part>) -> Self {
-        Self { edge: Rc::clone(edge), acks, pushes, pop }
+        let mut parts = acks.iter().chain(pushes.iter().flatten()).chain(&pop);
+        let has_needed_peer = parts.any(|part| matches!(part, Part::Waiting(operation) if operation.needs_peer()));
+        Self { edge: Rc::clone(edge), acks, pushes, pop, has_needed_peer }
+    }
+
+    /// Whether a part of it was sent to another node.
+    pub(super) fn has_needed_peer(&self) -> bool {
+        self.has_needed_peer
     }
 
     /// The number of its pushes.

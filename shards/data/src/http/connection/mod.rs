@@ -6,6 +6,7 @@
 //! responses that the socket does not accept at once.
 
 mod end;
+mod excerpt;
 mod exchange;
 mod head;
 mod input;
@@ -14,6 +15,7 @@ mod out;
 mod pending;
 mod read_ahead;
 mod timeout;
+mod timing;
 mod unsent;
 
 use std::{
@@ -36,6 +38,7 @@ use self::{
     input::Input,
     key_wait::UnverifiedRequest,
     timeout::{Activity, Timer},
+    timing::{Handled, Timing},
     unsent::Unsent,
 };
 use crate::{
@@ -44,6 +47,7 @@ use crate::{
     peers,
     rembus::{self, handshake},
     shard::error::ApiError,
+    slow::Cause,
 };
 
 /// The response that turns a connection into a peer link.
@@ -128,6 +132,7 @@ struct Connection {
     unsent: Unsent,
     next: Next,
     timer: Timer,
+    timing: Timing,
 }
 
 impl Connection {
@@ -140,6 +145,7 @@ impl Connection {
             unsent: Unsent::default(),
             next: Next::Read,
             timer: Timer::new(edge),
+            timing: Timing::default(),
             edge: Rc::clone(edge),
         }
     }
@@ -158,11 +164,15 @@ impl Connection {
                 Next::Read if self.input.has_ended => self.next = Next::Close,
                 Next::Read => {
                     if self.poll_read(cx)?.is_pending() {
+                        self.timing.starved();
                         let is_idle = self.input.is_between_requests() && !self.stream.is_handshaking();
                         return self.check_timeout(cx, if is_idle { Activity::Idle } else { Activity::Request });
                     }
                 }
-                Next::Serve => self.serve_input(cx)?,
+                Next::Serve => {
+                    self.timing.resumed(&self.edge.slow, &self.stream);
+                    self.serve_input(cx)?;
+                }
                 Next::AwaitResponse(_)
                 | Next::AwaitKey(_)
                 | Next::AwaitKeyOfHead(_)
@@ -190,7 +200,12 @@ impl Connection {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         let edge = Rc::clone(&self.edge);
         let mut scratch = edge.scratch.borrow_mut();
-        Poll::Ready(match ready!(self.stream.poll_read(cx, &mut scratch)) {
+        let resumed = self.timing.before_read();
+        let read = ready!(self.stream.poll_read(cx, &mut scratch));
+        if let Some(resumed) = resumed {
+            self.timing.continued(&edge.slow, &self.stream, resumed);
+        }
+        Poll::Ready(match read {
             Err(_) => Err(Abort),
             Ok(0) => {
                 self.input.has_ended = true;
@@ -250,6 +265,11 @@ impl Connection {
             match self.input.decoder.decode(&bytes[consumed..], &edge.limits) {
                 Decoded::NeedMore { consumed: taken } => {
                     consumed += taken;
+                    if consumed == bytes.len() && self.input.decoder.phase() == Phase::Idle {
+                        self.timing.idle();
+                    } else {
+                        self.timing.incomplete(&edge.slow, &self.stream, started);
+                    }
                     if self.late.is_some() && matches!(self.input.decoder.phase(), Phase::Body { .. }) {
                         // The request is refused whatever its body is, so the response does not wait for the body.
                         out.reply(&Frame::last(started), &ApiError::stopping().into());
@@ -262,6 +282,7 @@ impl Connection {
                     break Next::Close;
                 }
                 Decoded::ExpectContinue => {
+                    self.timing.incomplete(&edge.slow, &self.stream, started);
                     let next = self.check_head(&bytes[consumed..], &mut out);
                     if !matches!(next, Next::Close) {
                         out.append_raw(CONTINUE);
@@ -317,19 +338,22 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } => {
                     self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
-                    let (route, handled) =
+                    let (route, outcome) =
                         edge.handle(&request, started, || self.stream.tcp().peer_addr().ok(), &mut out);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.
                     self.timer.activity = Activity::Serving;
                     let ended = Instant::now();
-                    edge.metrics.observe_turn(route.name(), ended - started);
-                    match handled {
+                    let (took, handled) = (ended - started, Handled { request: &request, route, started, ended });
+                    edge.metrics.observe_turn(route.name(), took);
+                    match outcome {
                         HandlerOutcome::Pending(pending) => {
+                            self.timing.parked(&edge, &self.stream, &handled, &pending);
                             self.copies.resize(pending.memory_bytes(request.body.len()));
                             break Next::AwaitResponse(Box::new(pending));
                         }
                         HandlerOutcome::KeyPending { until } => {
+                            self.timing.idle();
                             match UnverifiedRequest::new(&edge, &request, started, until) {
                                 Ok(request) => break Next::AwaitKey(Box::new(request)),
                                 Err(error) => {
@@ -338,7 +362,10 @@ impl Connection {
                                 }
                             }
                         }
-                        HandlerOutcome::Done => edge.metrics.observe_request(route as usize, ended - started),
+                        HandlerOutcome::Done => {
+                            edge.metrics.observe_request(route as usize, took);
+                            self.timing.answered(&edge, &self.stream, &handled, out.bytes().len());
+                        }
                     }
                     started = ended;
                     if !keep_alive {
@@ -384,6 +411,7 @@ fn no_room() -> ApiError {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.unsent.finish_deliveries(&self.edge);
+        self.timing.written(&self.edge.slow, Cause::Socket);
         self.timer.remove(&self.edge);
         if self.stream.is_handshaking() {
             self.edge.metrics.handshake_failed();

@@ -5,6 +5,7 @@ use std::{
     future::poll_fn,
     rc::Rc,
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -15,8 +16,10 @@ use super::{
 };
 use crate::{
     http::{
+        Edge,
         durable::{Answered, Stored},
         reply::{Reply, ReplyReceiver},
+        routes::{Route, Surface},
     },
     shard::{
         claim::DeliveryClaim,
@@ -24,6 +27,7 @@ use crate::{
         pending::{Operation, Outcome},
         reply::Messages,
     },
+    slow::Cause,
 };
 
 /// What an item of a request takes besides its bytes: its place in the work, its result, and that as JSON.
@@ -56,7 +60,39 @@ pub(crate) enum WaitKind {
     Ended,
 }
 
+/// For how long a client has asked to wait.
+#[derive(Clone, Copy)]
+pub(super) enum Wish {
+    None,
+    AtMost(Duration),
+    /// The owner of an ephemeral queue ends the wait, and all of it counts as asked for.
+    Unlimited,
+}
+
 impl PendingResponse {
+    /// Call it before the wait has ended.
+    pub(super) fn wish(&self) -> Wish {
+        match (&self.waits, &self.work) {
+            (WaitKind::ForMessages | WaitKind::ForReply, _) => Wish::Unlimited,
+            (WaitKind::ForStore, Work::Stored(stored)) => Wish::AtMost(Duration::from_millis(stored.wait_ms())),
+            _ => Wish::None,
+        }
+    }
+
+    /// Whom the work has had to wait for.
+    pub(super) fn cause(&self, edge: &Edge) -> Cause {
+        let route = self.frame.route;
+        match &self.work {
+            Work::Operation(operation) if operation.needs_peer() => Cause::Peer,
+            Work::Exchange(exchange) if exchange.has_needed_peer() => Cause::Peer,
+            _ if route.surface() != Surface::Ephemeral || matches!(route, Route::Configure | Route::Delete) => {
+                Cause::Store
+            }
+            Work::Task(_) if edge.mesh.members().as_ref().is_some_and(|all| all.members.len() > 1) => Cause::Peer,
+            _ => Cause::Lane,
+        }
+    }
+
     /// What the work holds until the response is written, if it was made from a body of this size. Little counts as
     /// nothing.
     pub(super) fn memory_bytes(&self, body_bytes: usize) -> usize {
@@ -204,7 +240,8 @@ impl Connection {
     ) -> Result<(), Abort> {
         let mut frame = pending.frame.clone();
         frame.keep_alive &= !self.edge.node.is_stopping();
-        self.edge.metrics.observe_request(frame.route as usize, frame.started.elapsed());
+        let completed = Instant::now();
+        self.edge.metrics.observe_request(frame.route as usize, completed - frame.started);
         let edge = Rc::clone(&self.edge);
         if let (WaitKind::ForMessages, Some((messages, claimed @ Some(_)))) = (&pending.waits, completion.popped_mut())
             && !self.is_client_connected()
@@ -234,6 +271,7 @@ impl Connection {
             Completion::Exchange(result) => out.exchanged(&frame, &pending.queue, *result),
         }
         out.charge_since(mark, &edge, &frame);
+        self.timing.responded(&edge, pending, completed, out.bytes().len());
         self.next = self.next_after_wait(frame.keep_alive);
         self.send(cx, &mut out)
     }

@@ -58,6 +58,7 @@ impl Connection {
     /// Keeps bytes that were read ahead. No bytes mean the end of the input.
     fn keep_ahead(&mut self, bytes: &[u8]) {
         self.input.has_ended |= bytes.is_empty();
+        self.timing.read_ahead();
         self.input.keep_ahead(bytes, &self.edge.limits);
     }
 }

@@ -12,7 +12,7 @@ use super::{
     Abort, Connection,
     out::{self, Buffers, PendingDelivery, ResponseBuffer},
 };
-use crate::{http::Edge, net::budget::Charge};
+use crate::{http::Edge, net::budget::Charge, slow::Cause};
 
 /// Responses that wait for the socket, or for the end of the turn.
 #[derive(Default)]
@@ -53,6 +53,7 @@ impl Connection {
         match self.stream.poll_write(cx, out.bytes()) {
             Poll::Ready(Ok(n)) if n == out.bytes().len() => {
                 out::finish_deliveries(&self.edge, out.take_deliveries(), n);
+                self.timing.written(&self.edge.slow, Cause::Work);
                 out.clear();
                 Ok(())
             }
@@ -63,6 +64,7 @@ impl Connection {
             }
             partial => {
                 self.unsent.written = if let Poll::Ready(Ok(n)) = partial { n } else { 0 };
+                self.timing.writing(&self.edge.slow, Cause::Work);
                 self.keep_unsent(out)
             }
         }
@@ -86,7 +88,10 @@ impl Connection {
     pub(super) fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         let unsent = &mut self.unsent;
         while unsent.written < unsent.bytes.len() {
-            match self.stream.poll_write(cx, &unsent.bytes[unsent.written..]) {
+            self.timing.writing(&self.edge.slow, Cause::Socket);
+            let written = self.stream.poll_write(cx, &unsent.bytes[unsent.written..]);
+            self.timing.writing(&self.edge.slow, Cause::Work);
+            match written {
                 Poll::Ready(Ok(n)) => {
                     unsent.written += n;
                     self.timer.written_bytes += n as u64;
@@ -101,6 +106,7 @@ impl Connection {
         if !unsent.bytes.is_empty() {
             unsent.finish_deliveries(&self.edge);
             self.edge.buffers.give(std::mem::take(&mut unsent.bytes));
+            self.timing.written(&self.edge.slow, Cause::Work);
             unsent.charges.clear();
             unsent.written = 0;
         }

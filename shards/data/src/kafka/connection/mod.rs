@@ -5,6 +5,7 @@
 
 mod input;
 mod output;
+mod timing;
 
 use std::{
     collections::VecDeque,
@@ -24,16 +25,20 @@ pub(super) use self::input::{RESERVED_BYTES, RequestMemory};
 use self::{
     input::{Input, REQUESTS_MAX, ReadLimit},
     output::Output,
+    timing::Timing,
 };
 use super::{
     Host, Kafka,
-    client::Client,
+    client::{Client, Wait},
     handlers::{self, Hangup, Reply},
     host::Millis,
     observation::RequestStart,
     throttle,
 };
-use crate::net::{stream::Stream, timeouts::Slot};
+use crate::{
+    net::{stream::Stream, timeouts::Slot},
+    slow::Cause,
+};
 
 /// The maximum size of a request from a client that has not authenticated.
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 64 * 1024;
@@ -86,6 +91,8 @@ struct Connection<'c, H: Host> {
     pause: Deadline,
     /// Whether the last response says why the connection ends.
     has_final_response: bool,
+    /// Present if the shard keeps its slow requests.
+    timing: Option<Timing<'c>>,
 }
 
 /// Serves a connection until it ends.
@@ -106,6 +113,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
         timeout,
         pause: Deadline::new(),
         has_final_response: false,
+        timing: kafka.host.slow_requests().map(Timing::new),
     };
     let ended = poll_fn(|cx| connection.poll(cx)).await;
     timeouts.remove_slot(slot);
@@ -227,6 +235,9 @@ impl<'c, H: Host> Connection<'c, H> {
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset && self.has_requests() => Ok(0),
             Poll::Ready(read) => read?,
         };
+        if let Some(timing) = &mut self.timing {
+            timing.has_read(&self.stream, self.input.frames.len(), self.input.has_partial_frame());
+        }
         if is_at_start {
             self.partial_since_ms = now_ms;
         }
@@ -244,18 +255,22 @@ impl<'c, H: Host> Connection<'c, H> {
             if self.current.is_none() {
                 self.start_request(now_ms);
             }
-            let (reply, request) = if let Some((handler, ..)) = self.committing.front_mut()
+            let (reply, request, has_committed) = if let Some((handler, ..)) = self.committing.front_mut()
                 && let Poll::Ready(reply) = handler.as_mut().poll(cx)
             {
-                (reply, self.committing.pop_front())
+                (reply, self.committing.pop_front(), true)
             } else if let Some((handler, ..)) = &mut self.current
                 && let Poll::Ready(reply) = handler.as_mut().poll(cx)
             {
-                (reply, self.current.take())
+                (reply, self.current.take(), false)
             } else {
+                if let Some(timing) = &mut self.timing {
+                    timing.waits(self.client.wait.get());
+                }
                 break;
             };
             let (_, frame_bytes, start) = request.expect("just polled");
+            self.time_reply(&reply, has_committed);
             self.take_reply(reply, frame_bytes, start);
             (has_moved, self.active_ms) = (true, Some(now_ms));
         }
@@ -270,9 +285,24 @@ impl<'c, H: Host> Connection<'c, H> {
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));
             let start = RequestStart::now(&frame).filter(|_| !self.client.sasl.borrow().expects_bare_message());
+            if let Some(timing) = &mut self.timing {
+                timing.starts(self.client, &frame);
+            }
             self.client.has_dialled(self.stream.server_name());
             self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes, start));
             self.active_ms = Some(now_ms);
+        }
+    }
+
+    fn time_reply(&mut self, reply: &Result<Reply<'c>, Hangup>, has_committed: bool) {
+        let Some(timing) = &mut self.timing else { return };
+        match reply {
+            Ok(Reply::AfterCommit(_)) => timing.commits(self.client),
+            Ok(Reply::Parked(_)) => self.client.wait.set(Wait::Wished),
+            Ok(Reply::Now(frame) | Reply::Last(frame, _)) => {
+                timing.ends(self.client, has_committed, frame.chunks.iter().map(|chunk| chunk.len()).sum());
+            }
+            Err(_) => timing.ends(self.client, has_committed, 0),
         }
     }
 
@@ -317,7 +347,15 @@ impl<'c, H: Host> Connection<'c, H> {
         if self.output.is_empty() {
             return Ok(false);
         }
-        match self.output.poll_write(cx, &mut self.stream) {
+        self.timing.iter_mut().for_each(|timing| timing.writing(Cause::Socket));
+        let written = self.output.poll_write(cx, &mut self.stream);
+        if let Some(timing) = &mut self.timing {
+            timing.writing(Cause::Work);
+            if self.output.is_empty() {
+                timing.written();
+            }
+        }
+        match written {
             Poll::Pending => return Ok(false),
             // The client has gone, but the rest of its records may still be read.
             Poll::Ready(Err(_)) if self.client.throttle.has_delayed_unacked() => self.output = Output::default(),

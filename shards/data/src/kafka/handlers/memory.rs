@@ -2,7 +2,6 @@
 //! these becomes structs, an entry in the response, and perhaps an error message. So a request with many elements
 //! starts only when the node's budget has room for them. A response that grows with what is stored is charged as it grows.
 
-use queen_runtime as rt;
 use queen_wire::kafka::{
     Api, DecodeError, Replacements, RequestBody, count_elements_lossy, decode_request_lossy, decode_request_within,
 };
@@ -60,7 +59,7 @@ impl<H: Host> Call<'_, H> {
             return Ok(request);
         }
         while !is_admitted {
-            Box::pin(rt::sleep(BUDGET_PAUSE)).await;
+            self.client.pause(BUDGET_PAUSE).await;
             is_admitted = self.admit(bytes, memory);
         }
         Ok(decode_request_lossy(body, self.version, replacements)?)

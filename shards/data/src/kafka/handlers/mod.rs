@@ -50,7 +50,6 @@ use queen_log::{
     options::OptionsPatch,
     row::QUEUE_MODE,
 };
-use queen_runtime as rt;
 use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader, ResponseBody, append_response};
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
@@ -288,7 +287,7 @@ impl<'c, H: Host> Call<'c, H> {
                 Some(None) if self.client.is_leaving.get() => {
                     return Err(Hangup::Routine("there is no memory for its response"));
                 }
-                Some(None) => rt::sleep(BUDGET_PAUSE).await,
+                Some(None) => self.client.pause(BUDGET_PAUSE).await,
                 charge => return Ok(charge.flatten()),
             }
         }
@@ -305,7 +304,9 @@ impl<'c, H: Host> Call<'c, H> {
     async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
         self.authorize()?;
         let found = self.unthrottled(async || self.kafka.topics.find(&self.credential(), topic, freshness).await).await;
-        found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown().into())
+        let copy = found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown())?;
+        self.client.topic.set(self.client.topic.take().or_else(|| Some(copy.get().row.queue.name.clone())));
+        Ok(copy)
     }
 
     /// The same for a request that names partitions up to this index. Another broker may have just added them.

@@ -19,6 +19,7 @@ use crate::{
         Shard,
         protocol::{Answer, Ask},
     },
+    slow::SlowRequests,
 };
 
 /// The Kafka listener of a data shard.
@@ -131,6 +132,10 @@ impl Host for ShardHost {
 
     fn scratch(&self) -> &RefCell<Box<[u8]>> {
         &self.shard.scratch
+    }
+
+    fn slow_requests(&self) -> Option<&SlowRequests> {
+        Some(&self.shard.slow)
     }
 
     fn accept_failed(&self, error: &io::Error) {

@@ -73,6 +73,12 @@ impl StoreLane {
         self.port.ask_parked(self.role(), StoreAsk::Log(Box::new(request)))
     }
 
+    /// Sends a request without a credit, so that it gets through while the store has too much to do. The caller limits
+    /// their number.
+    pub(crate) fn ask_for_report(&self, ask: StoreAsk) -> Asked<StoreProtocol> {
+        self.port.ask_parked(self.role(), ask)
+    }
+
     /// Sends a request for a task of this shard, at once. The future waits for the answer, however long it takes.
     pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
         self.ask_parked(request).map(|answered| match answered.answer {

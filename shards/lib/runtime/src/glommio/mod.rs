@@ -5,6 +5,7 @@
 //! executor   glommio's executor, set up for the broker
 //! tasks      glommio's tasks: none keeps the reactor waiting, and none outlives its executor
 //! timer      glommio's timers
+//! timeline   the little that is known of the executor's past
 //! stream     glommio's streams
 //! source     any other descriptor that a task waits to read
 //! ```
@@ -13,6 +14,7 @@ mod executor;
 mod source;
 mod stream;
 mod tasks;
+mod timeline;
 mod timer;
 
 pub(crate) use executor::Executor;
@@ -20,6 +22,8 @@ pub use executor::{RING_LOCKED_BYTES, ring_form};
 pub(crate) use source::Source;
 pub(crate) use stream::Stream;
 pub(crate) use tasks::{Task, defer_to_turn_end, spawn, yield_now};
+pub use timeline::Timeline;
+pub(crate) use timeline::spin_time;
 pub(crate) use timer::Timer;
 
 use crate::driver::Runtime;

@@ -104,6 +104,10 @@ impl Stream {
         Poll::Pending
     }
 
+    pub(crate) fn arrival(&self) -> Option<Instant> {
+        None
+    }
+
     pub(crate) fn may_read_now(&self) -> bool {
         self.has_event(PollFlags::IN)
     }

@@ -24,6 +24,7 @@ use slab::Slab;
 use super::{
     poller::{Poller, Sleep},
     remote::RemoteQueue,
+    timeline::Timeline,
     timers::Timers,
     watches::Watch,
 };
@@ -46,6 +47,9 @@ pub(crate) struct Local {
     tasks: RefCell<Slab<Waker>>,
     pub(crate) poller: RefCell<Poller>,
     pub(crate) timers: RefCell<Timers>,
+    pub(super) timeline: Rc<Timeline>,
+    /// For how long it has looked for work before it slept.
+    spin_time: Cell<Duration>,
     /// The poll of the remote queue's eventfd.
     remote_wakes: Watch,
     /// Kept to reuse its memory.
@@ -77,6 +81,8 @@ impl Local {
             tasks: RefCell::default(),
             poller: RefCell::new(poller),
             timers: RefCell::default(),
+            timeline: Rc::new(Timeline::new()),
+            spin_time: Cell::default(),
             remote_wakes,
             woken: RefCell::default(),
             deferred: RefCell::default(),
@@ -210,17 +216,21 @@ impl Local {
         if !self.ready.borrow().is_empty() {
             return Ok(());
         }
+        let mut now = Instant::now();
         if !spin.is_zero() {
-            let started = Instant::now();
-            while started.elapsed() < spin {
+            let (started, until) = (now, now + spin);
+            while now < until && self.ready.borrow().is_empty() {
                 std::hint::spin_loop();
                 self.poll_events(None)?;
-                if !self.ready.borrow().is_empty() {
-                    return Ok(());
-                }
+                now = self.timeline.polled_at();
+            }
+            self.spin_time.update(|time| time + (now - started));
+            if !self.ready.borrow().is_empty() {
+                return Ok(());
             }
         }
-        let sleep = match self.timers.borrow().next_in() {
+        self.timeline.falls_asleep(now);
+        let sleep = match self.timers.borrow().next_in(now) {
             Some(time) => Sleep::AtMost(time),
             None => Sleep::UntilWoken,
         };
@@ -233,7 +243,9 @@ impl Local {
     /// an event first.
     fn poll_events(&self, sleep: Option<Sleep>) -> io::Result<()> {
         self.poll_descriptors(sleep)?;
-        self.wake(|woken| self.timers.borrow_mut().take_due(woken));
+        let now = Instant::now();
+        self.timeline.polled(now);
+        self.wake(|woken| self.timers.borrow_mut().take_due(now, woken));
         if self.remote_queue.has_tasks() {
             self.remote_queue.take(&mut self.ready.borrow_mut());
         }
@@ -286,6 +298,11 @@ pub(crate) async fn yield_now() {
 /// See [`crate::defer_to_turn_end`].
 pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {
     Local::with(|local| local.defer(cx.waker())).unwrap_or(false)
+}
+
+/// See [`crate::spin_time`].
+pub(crate) fn spin_time() -> Duration {
+    Local::with(|local| local.spin_time.get()).unwrap_or_default()
 }
 
 /// Processes the events that the kernel has at this moment, instead of at the end of the turn.

@@ -7,10 +7,13 @@
 //! poller     watches descriptors, and lets the thread sleep: by ring or by epoll, as the driver says
 //! watches    which descriptors are ready, and who waits for them
 //! timers     the armed timers, by time
+//! timeline   when the executor was busy, asleep, or off its core
 //! source     a polled descriptor
 //! stream     a connected socket
+//! arrival    reads that tell when their bytes have arrived
 //! ```
 
+mod arrival;
 mod epoll;
 mod local;
 mod poller;
@@ -18,6 +21,7 @@ mod remote;
 mod ring;
 mod source;
 mod stream;
+mod timeline;
 mod timers;
 mod watches;
 
@@ -25,10 +29,11 @@ use std::{io, rc::Rc, time::Duration};
 
 pub(crate) use async_task::Task;
 use local::Local;
-pub(crate) use local::{defer_to_turn_end, yield_now};
+pub(crate) use local::{defer_to_turn_end, spin_time, yield_now};
 pub use ring::{RING_LOCKED_BYTES, ring_form};
 pub(crate) use source::Source;
 pub(crate) use stream::Stream;
+pub use timeline::Timeline;
 pub(crate) use timers::Timer;
 
 use crate::{driver::Runtime, executor::ExecutorOptions};

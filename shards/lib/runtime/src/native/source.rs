@@ -9,7 +9,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use super::{local::Local, watches::Watch};
+use super::{local::Local, timeline::Timeline, watches::Watch};
 
 /// A descriptor that is polled for as long as this exists. Closed on drop.
 pub(crate) struct Source {
@@ -36,6 +36,11 @@ impl Source {
     /// The descriptor, unless it was released.
     pub(crate) fn fd(&self) -> Option<BorrowedFd<'_>> {
         self.fd.as_ref().map(AsFd::as_fd)
+    }
+
+    /// The timeline of its executor.
+    pub(super) fn timeline(&self) -> &Timeline {
+        &self.local.timeline
     }
 
     /// Calls `read` when there may be something to read, until it reads something or fails. `wanted` is what it reads

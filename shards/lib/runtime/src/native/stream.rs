@@ -6,6 +6,7 @@ use std::{
     net::SocketAddr,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     task::{Context, Poll},
+    time::Instant,
 };
 
 use rustix::{
@@ -14,15 +15,19 @@ use rustix::{
     net::{RecvFlags, SendAncillaryBuffer, sockopt},
 };
 
-use super::{local::poll_events_now, source::Source};
+use super::{arrival, local::poll_events_now, source::Source};
 use crate::net::{SEND, plain_socket};
 
 /// A socket of this thread's executor. Closed on drop.
-pub(crate) struct Stream(Source);
+pub(crate) struct Stream {
+    source: Source,
+    /// The time by which the bytes of the last read had arrived.
+    arrival: Option<Instant>,
+}
 
 impl Stream {
     pub(crate) fn new(socket: OwnedFd) -> Self {
-        Self(Source::new(socket))
+        Self { source: Source::new(socket), arrival: None }
     }
 
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
@@ -33,33 +38,50 @@ impl Stream {
             Err(error) => return Err(error.into()),
         }
         let stream = Self::new(socket);
-        poll_fn(|cx| stream.0.poll_writable(cx)).await;
+        poll_fn(|cx| stream.source.poll_writable(cx)).await;
         sockopt::socket_error(&stream)??;
         Ok(stream)
     }
 
     /// Releases the socket without closing it.
     pub(crate) fn release(&mut self) -> OwnedFd {
-        self.0.release()
+        self.source.release()
     }
 
     /// The socket, unless it was released.
     pub(crate) fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.0.fd()
+        self.source.fd()
     }
 
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let wanted = buffer.len();
-        self.0.poll_read(cx, wanted, |fd| Ok(rustix::net::recv(fd, &mut *buffer, RecvFlags::DONTWAIT)?.0))
+        let (wanted, timeline) = (buffer.len(), self.source.timeline());
+        self.source.poll_read(cx, wanted, |fd| {
+            if !timeline.wants_arrivals() {
+                let (read, _) = rustix::net::recv(fd, &mut *buffer, RecvFlags::DONTWAIT)?;
+                self.arrival = Some(timeline.polled_at());
+                return Ok(read);
+            }
+            let (read, stamp) = arrival::receive(fd, buffer)?;
+            timeline.arrived(*self.arrival.insert(stamp.unwrap_or(timeline.polled_at())));
+            Ok(read)
+        })
     }
 
     pub(crate) fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
         let wanted = buffer.capacity() - buffer.len();
-        self.0.poll_read(cx, wanted, |fd| Ok(rustix::net::recv(fd, spare_capacity(buffer), RecvFlags::DONTWAIT)?.0))
+        self.source.poll_read(cx, wanted, |fd| {
+            let (read, _) = rustix::net::recv(fd, spare_capacity(buffer), RecvFlags::DONTWAIT)?;
+            self.arrival = Some(self.source.timeline().polled_at());
+            Ok(read)
+        })
+    }
+
+    pub(crate) fn arrival(&self) -> Option<Instant> {
+        self.arrival
     }
 
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, |fd| rustix::net::send(fd, bytes, SEND))
+        self.source.poll_write(cx, |fd| rustix::net::send(fd, bytes, SEND))
     }
 
     pub(crate) fn poll_write_vectored(
@@ -67,30 +89,30 @@ impl Stream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, |fd| rustix::net::sendmsg(fd, slices, &mut SendAncillaryBuffer::default(), SEND))
+        self.source.poll_write(cx, |fd| rustix::net::sendmsg(fd, slices, &mut SendAncillaryBuffer::default(), SEND))
     }
 
     pub(crate) fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.0.poll_ended(cx)
+        self.source.poll_ended(cx)
     }
 
     pub(crate) fn may_read_now(&self) -> bool {
-        self.0.may_read() || {
+        self.source.may_read() || {
             poll_events_now();
-            self.0.may_read()
+            self.source.may_read()
         }
     }
 
     pub(crate) fn has_ended_now(&self) -> bool {
-        self.0.has_ended() || {
+        self.source.has_ended() || {
             poll_events_now();
-            self.0.has_ended()
+            self.source.has_ended()
         }
     }
 }
 
 impl AsFd for Stream {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
+        self.source.as_fd()
     }
 }

@@ -55,11 +55,7 @@ impl Timers {
     }
 
     /// Adds the wakers of the timers that are due to `woken`.
-    pub(crate) fn take_due(&mut self, woken: &mut Vec<Waker>) {
-        if self.armed.is_empty() {
-            return;
-        }
-        let now = Instant::now();
+    pub(crate) fn take_due(&mut self, now: Instant, woken: &mut Vec<Waker>) {
         while let Some(first) = self.armed.first_entry() {
             if first.key().0 > now {
                 return;
@@ -69,8 +65,8 @@ impl Timers {
     }
 
     /// The time until the first timer is due; `None` while there is none.
-    pub(crate) fn next_in(&self) -> Option<Duration> {
+    pub(crate) fn next_in(&self, now: Instant) -> Option<Duration> {
         let (&(at, _), _) = self.armed.first_key_value()?;
-        Some(at.saturating_duration_since(Instant::now()))
+        Some(at.saturating_duration_since(now))
     }
 }

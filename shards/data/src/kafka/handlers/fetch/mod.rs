@@ -31,6 +31,7 @@ pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of, reads_committed};
 use crate::{
     kafka::{
+        client::Wait,
         storage::{Cause, Refusal},
         topics::{Freshness, TopicCopy, until_changed},
     },
@@ -135,7 +136,7 @@ async fn gather(
 /// Waits for a change of these topics. Returns `false` if there is none by the deadline, or the connection ends.
 async fn has_changed(call: Call<'_, impl Host>, seen: &[(Rc<TopicCopy>, u64)], deadline: Instant) -> bool {
     let changed = rt::timeout(deadline.saturating_duration_since(Instant::now()), until_changed(seen));
-    call.client.unless_leaving(changed).await.flatten().is_some()
+    call.client.waiting(Wait::Wished, call.client.unless_leaving(changed)).await.flatten().is_some()
 }
 
 impl Round {
@@ -233,7 +234,7 @@ impl Round {
                 kept = charged.flatten();
             }
         }
-        rt::sleep(BUDGET_PAUSE).await;
+        call.client.pause(BUDGET_PAUSE).await;
         kept
     }
 }

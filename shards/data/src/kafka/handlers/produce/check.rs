@@ -16,7 +16,10 @@ use queen_log::kafka::batch::RecordBatch;
 use queen_runtime as rt;
 
 use super::{Call, Host};
-use crate::kafka::unix_ms;
+use crate::{
+    kafka::{client::Wait, unix_ms},
+    slow::Cause,
+};
 
 /// After checks that took this long together, the shard's other tasks get their turn.
 const TURN: Duration = Duration::from_micros(200);
@@ -41,7 +44,7 @@ impl Checker {
     ) -> Result<Bytes, BatchError> {
         if self.busy.get() >= TURN {
             self.busy.take();
-            rt::yield_now().await;
+            call.client.waiting(Wait::For(Cause::Turn), rt::yield_now()).await;
         }
         let (batch, now_ms) = (check_header(&bytes, call.version, has_transactional_id, rules)?, unix_ms());
         let (quick, quick_time) =
@@ -52,7 +55,7 @@ impl Checker {
             None => {
                 let bytes = bytes.clone();
                 let check = move || check_records(RecordBatch::first(&bytes).expect("just checked"), rules, now_ms);
-                rt::offload(|| timed(check)).await
+                call.client.waiting(Wait::For(Cause::Work), rt::offload(|| timed(check))).await
             }
         };
         call.kafka.counters.borrow_mut().check_time += quick_time + offloaded_time;
