@@ -43,7 +43,7 @@ fn routes_by_path() -> BTreeMap<&'static str, Vec<Route>> {
 }
 
 fn openapi() -> Vec<u8> {
-    let mut out = Vec::with_capacity(256 * 1024);
+    let mut out = Vec::with_capacity(384 * 1024);
     Value::new(&mut out).object(|out| {
         member(out, "openapi").plain("3.1.0");
         member(out, "info").object(|out| {

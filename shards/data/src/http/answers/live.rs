@@ -13,7 +13,7 @@ const SERVER_ID: Entry = always("serverId", Text, "This broker's id.");
 
 const NOW: Entry = always("nowMs", Count, "The broker's time, in milliseconds since 1970.");
 
-const TENANT: Entry = always("tenant", OrNull(&Uuid), "The tenant. Null on a broker without tenants.");
+const TENANT: Entry = always("tenant", OrNull(&Uuid), "The tenant. Null without tenants, or if it is not known.");
 
 const QUEUE_KIND: Entry = always("kind", Word(&["ephemeral", "durable"]), "The kind of the queue.");
 
@@ -218,13 +218,13 @@ const SLOW_REQUEST: Kind = shape(
     "SlowRequest",
     "A request that took long.",
     &[
-        always("atMs", Count, "Its time, in milliseconds since 1970."),
+        always("atMs", Count, "When it ended, in milliseconds since 1970."),
         always("shard", Count, "The data shard of its connection."),
         always("protocol", Word(&["http", "kafka"]), "Its protocol."),
         always("route", Text, "Its route as in the metrics, or its kind of Kafka request."),
         TENANT,
-        always("queue", OrNull(&Text), "Its queue. Null if that is not known."),
-        always("bytes", Count, "Its size."),
+        always("queue", OrNull(&Text), "The first queue that it names, if any."),
+        always("bytes", Count, "The size of its body, or of its Kafka frame."),
         always("totalUs", Count, "The time that it took, without `waitedUs`."),
         always("waitedUs", Count, "The wait that the client had asked for."),
         always(

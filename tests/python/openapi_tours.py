@@ -1,0 +1,283 @@
+"""Tours of the HTTP API, each of which makes a family of routes show all that it can answer.
+
+The client checks the answers, so the tours only bring them about.
+"""
+
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+
+from conftest import eventually
+from credentials import TENANTS
+from kafka_batches import Record, batch
+from kafka_groups import Group
+from kafka_wire import GROUP, TOPIC, ok
+
+FOREVER = {"ns": "shop", "forever": True}
+# Every option that an answer only has if it is set.
+RARE_OPTIONS = {
+    "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
+    "kafkaPayload": "plain", "kafkaConfigs": {"max.message.bytes": "100000"},
+}
+
+
+def push(api, queue, count=1, **members):
+    return api.post("push", {"items": [{"queue": queue, "payload": {"n": n}, **members} for n in range(count)]})
+
+
+def pop(api, queue, group="billing", query=""):
+    return api.get(f"pop/queue/{queue}?consumerGroup={group}&subscriptionMode=all&wait=true&{query}")["messages"]
+
+
+def ack_of(message, status="completed"):
+    names = "transactionId", "partitionId", "leaseId", "consumerGroup"
+    return {name: message[name] for name in names} | {"status": status}
+
+
+def address(message):
+    return f"{message['partitionId']}/{message['transactionId']}"
+
+
+def ephemeral_queues(api):
+    limits = {"maxBytes": 1000, "maxLength": 3, "policy": "reject", "ttlSeconds": 600, "leaseSeconds": None}
+    options = limits | {"retryLimit": 2, "windowBuffer": {"ms": 1, "count": 1}}
+    api.post("ephemeral/configure", {"queue": "jobs", "options": options})
+    one = {"queue": "jobs", "messages": [{"payload": 1}]}
+    api.post("ephemeral/push", one)
+    [message] = api.get("ephemeral/pop?queue=jobs&group=workers&wait=true")["messages"]
+    acks = {"queue": "jobs", "group": "workers", "acks": [{"id": message["id"]}]}
+    api.post("ephemeral/ack", acks)
+    too_many = one | {"messages": [{"payload": n} for n in range(4)]}
+    consumer = {"queue": "jobs", "group": "workers", "wait": True}
+    api.post("ephemeral/exchange", {"acks": acks, "pushes": [one, too_many], "pop": consumer})
+    api.post("ephemeral/exchange", {"pop": {"queue": "_inbox.mine"}})
+    for query in "", "?cluster=true":
+        api.get(f"ephemeral/queues{query}")
+    api.get("ephemeral/queues/jobs/depth?cluster=true&group=workers")
+    api.get("ephemeral/queues/jobs/depth")
+    api.delete("ephemeral/queues/jobs/groups/workers")
+    api.post("ephemeral/reset", {"queue": "jobs"})
+    api.delete("ephemeral/queue/jobs")
+
+    with ThreadPoolExecutor() as pool:
+        reply = pool.submit(api.post, "ephemeral/request", {"queue": "squares", "payload": 7})
+        [request] = api.get("ephemeral/pop?queue=squares&wait=true&autoAck=true")["messages"]
+        api.post("ephemeral/push", {"queue": request["replyTo"], "messages": [{"payload": 49}]})
+        reply.result()
+
+
+def ephemeral_queues_without_a_member(api):
+    """Needs a cluster with a member that cannot be reached."""
+    assert api.post("ephemeral/configure", {"queue": "jobs"})["failed"]
+    api.get("ephemeral/queues?cluster=true")
+    api.get("ephemeral/queues/jobs/depth?cluster=true")
+    api.delete("ephemeral/queue/jobs")
+
+
+def pushes_and_pops(api):
+    api.post("configure", {"queue": "parcels", "namespace": "shop", "task": "ship"})
+    for _ in range(2):
+        push(api, "parcels", partition="eu", transactionId="parcel-1")
+    items = [{"queue": queue, "partition": "eu", "payload": None} for queue in ("parcels", "gone")]
+    api.post("push", {"items": items, "ifQueueIds": {"gone": str(uuid4())}})
+    first, second = pop(api, "parcels", query="autopilot=true")
+    for lease in first["leaseId"], "unknown":
+        api.post(f"lease/{lease}/extend", {})
+    api.post("ack", ack_of(first))
+    api.post("ack/batch", {"consumerGroup": "billing", "acknowledgments": [ack_of(second), {}]})
+    api.get("pop/queue/parcels/partition/eu?autoAck=true")
+    api.get("pop?namespace=shop&consumerGroup=by-namespace&subscriptionMode=all")
+    for target in "pop/queue/parcels?", "pop/queue/parcels/partition/eu?", "pop?namespace=shop&":
+        api.get(f"{target}consumerGroup=billing", status=204)
+    api.get("pop", status=400)
+    api.get("pop/parcels", status=404)
+
+    push(api, "prices", 3)
+    [newest] = pop(api, "prices", query="conflation=true")
+    api.post("ack", ack_of(newest))
+    push(api, "prices")
+    pop(api, "prices", query="conflation=false")
+    api.post("system/maintenance/pop", {"enabled": True})
+    api.get("pop/queue/prices?consumerGroup=billing&conflation=true")
+    api.post("system/maintenance/pop", {"enabled": False})
+
+
+def keys(api):
+    api.put("kv/shop/a", {"value": {"step": 1}, "ttlSeconds": 600})
+    _, headers, _ = api.send("GET", "kv/shop/a")
+    api.get("kv/shop/a", headers={"If-None-Match": headers["etag"]}, status=304)
+    api.get("kv/shop/missing")
+    api.post("kv", {"operations": key_operations("b") + [{"op": "getPrefix", "ns": "shop", "prefix": "a"}]})
+    api.post("kv", {"operations": [{"op": "getPrefix", "ns": "shop", "prefix": "b", "keysOnly": True}]})
+    stale = {"expect": 1, "required": True}
+    api.post("kv", {"operations": [{"op": "delete", "ns": "shop", "key": "a", **stale}]})
+    api.put("kv/shop/a", {"value": 2, "forever": True, **stale})
+    api.put("kv/shop/a", {"value": 2, "forever": True}, headers={"If-Match": '"1"'}, status=412)
+    api.delete("kv/shop/a", stale)
+    api.delete("kv/shop/a")
+    api.post("kv", {"operations": [{"op": "sort"}]}, status=400)
+
+
+def key_operations(key):
+    return [
+        {"op": "incr", "key": key, "delta": 1, **FOREVER},
+        {"op": "putIfAbsent", "key": f"{key}-once", "value": 1, **FOREVER},
+        {"op": "delete", "ns": "shop", "key": f"{key}-never"},
+        {"op": "check", "ns": "shop", "key": f"{key}-nor", "expect": 0},
+        {"op": "get", "ns": "shop", "key": "a"},
+        {"op": "getMany", "ns": "shop", "keys": [key, "missing"]},
+    ]
+
+
+def transactions(api):
+    api.put("kv/shop/a", {"value": 1, "forever": True})
+    queue_id = api.post("configure", {"queue": "invoices"})["queueId"]
+    push(api, "carts")
+    [cart] = pop(api, "carts")
+    invoice = {"type": "push", "queue": "invoices", "transactionId": "invoice-1", "traceId": str(uuid4())}
+    steps = [{"type": "ack", **ack_of(cart)}, invoice]
+    whole = {"operations": steps, "kv": key_operations("c"), "ifQueueIds": {"invoices": queue_id}}
+    assert api.post("transaction", whole)["success"]
+    pop(api, "invoices")
+    for _ in range(2):
+        api.post("transaction", {"operations": [invoice | {"transactionId": "invoice-2"}]})
+    api.post("transaction", {"operations": [invoice]})
+    api.post("transaction", {"kv": [{"op": "delete", "ns": "shop", "key": "a", "expect": 1, "required": True}]})
+    api.post("transaction", {"kv": [{"op": "put", "ns": "shop", "key": "a", "value": 1}]})
+    api.post("transaction", {"operations": [{"type": "sort"}]}, status=400)
+
+
+def queues_and_groups(api):
+    api.post("configure", {"queue": "mail", "namespace": "office", "task": "send", "options": RARE_OPTIONS})
+    push(api, "mail", 3, partition="0")
+    [message] = pop(api, "mail", query="batch=1")
+    for target in (
+        "resources/queues", "resources/queues?stats=cached", "resources/queues/mail", "resources/queues/mail/depth",
+        "resources/queues/mail/depth?group=billing", "resources/namespaces", "resources/tasks", "resources/overview",
+        "resources/partitions", "status", "status/queues", "status/queues/mail", "status/buffers", "consumer-groups",
+        "consumer-groups/billing", "messages?queue=mail", f"messages/{address(message)}",
+    ):
+        api.get(target)
+    api.post("stats/refresh")
+
+    group = "consumer-groups/billing"
+    api.post(f"{group}/queues/mail/seek", {"timestamp": "2020-01-01T00:00:00Z"})
+    api.post(f"{group}/queues/mail/partitions/0/seek", {"toEnd": True})
+    api.post(f"{group}/queues/gone/seek", {"toEnd": True}, status=404)
+    api.post(f"{group}/queues/mail/partitions/gone/seek", {"offset": 0}, status=404)
+    api.post(f"{group}/subscription", {"subscriptionTimestamp": "2020-01-01T00:00:00Z"})
+    api.delete(f"{group}/queues/mail")
+    api.delete("consumer-groups/by-namespace")
+    for _ in range(2):
+        api.delete("resources/queues/mail")
+
+
+def logs(api):
+    api.post("configure", {"queue": "events", "options": RARE_OPTIONS})
+    for partition in "0", "1":
+        push(api, "events", 2, partition=partition)
+    first, gone = {"queue": "events", "partition": "0"}, {"queue": "gone"}
+    api.post("fetch", {"entries": [first | {"offset": 0}, gone | {"offset": 0}], "positions": True})
+    api.post("fetch", {"entries": [one | {"atTimestamp": 0} for one in (first, gone)]})
+    partitions = api.post("fetch", {"watch": {"queue": "events"}})["partitions"]
+    for target in "?view=topic", "/events?view=topic", "/events?view=bytes":
+        api.get(f"resources/queues{target}")
+    api.post("partitions/changed", {"entries": [{"queue": "events", "limit": 1}, gone]})
+    starts = [{"partition": "0"}, {"partitionId": partitions[1]["id"]}, {"partition": "gone"}]
+    api.post("resources/queues/events/log-start", {"partitions": [start | {"offset": 1} for start in starts]})
+
+
+def dead_letters(api):
+    for partition in range(4):
+        push(api, "refunds", partition=str(partition))
+    messages = pop(api, "refunds", query="partitions=4")
+    acks = [ack_of(message, "dlq") | {"error": "no such customer"} for message in messages]
+    api.post("ack/batch", {"consumerGroup": "billing", "acknowledgments": acks})
+    api.get("dlq?queue=refunds&limit=1")
+    retried, deleted = (f"messages/{address(message)}" for message in messages[:2])
+    api.get(retried)
+    for status in 200, 404:
+        api.post(f"{retried}/retry", status=status)
+        api.delete(deleted, status=status)
+    api.post("dlq/redrive", {"queue": "refunds", "limit": 1})
+    api.delete("dlq?queue=refunds")
+
+
+def traces(api, count=1):
+    push(api, "visits")
+    [message] = pop(api, "visits")
+    trace = {name: message[name] for name in ("partitionId", "transactionId")} | {"traceNames": ["checkout"]}
+    api.post("traces", trace | {"partitionId": str(uuid4()), "data": {}})
+    for _ in range(count):
+        api.post("traces", trace | {"data": "x" * 60_000})
+    for target in "names", "by-name/checkout", address(message):
+        api.get(f"traces/{target}")
+
+
+def switches_and_grants(api):
+    for target in "/auth/me", "system/shared-state", "system/features":
+        api.get(target)
+    for switch, enabled in ("ephemeral", True), ("maintenance", False), ("maintenance/pop", False):
+        api.post(f"system/{switch}", {"enabled": enabled})
+        api.get(f"system/{switch}")
+    api.put("system/features", {"enable": ["kafka-transactions"]})
+    for kind in "ephemeral", "durable":
+        quota = f"system/{kind}/quota/{TENANTS[1]}"
+        api.put(quota, {"maxMsgsPerSec": 500})
+        api.get(quota)
+        api.get(f"system/{kind}/quota")
+        api.delete(quota)
+    api.get("system/durable/usage")
+
+
+def reports(api):
+    for target in (
+        "/", "/openapi.json", "/livez", "/readyz", "/health", "/status", "/metrics", "/metrics/prometheus", "live",
+        "slow", "status/analytics", "analytics/system-metrics", "analytics/worker-metrics",
+        "/internal/api/shared-state/stats", "/internal/api/inter-instance/stats",
+    ):
+        api.get(target)
+
+
+def page_files(api):
+    for name in "main.js", "page.css", "icon.svg", "uPlot.txt":
+        _, headers, _ = api.send("GET", f"/page/{name}")
+        api.get(f"/page/{name}", headers={"If-None-Match": headers["etag"]}, status=304)
+
+
+def kafka_records_and_groups(api):
+    """Needs a broker with Kafka's listener, which it kills and starts again."""
+    wire = api.broker.connect()
+    ok(wire.create(configs={"write.caching": "true"}))
+    headers = ("text", b"text"), ("bytes", b"\xff"), ("none", None)
+    wire.append(batch(Record(b"1", b"key", headers), Record(b"\xff", b"\xff"), Record(None)))
+    ok(Group(wire).enter().commit({0: 1}))
+    message, *_ = pop(api, TOPIC, query="kafka=plain")
+    api.post("fetch?kafka=plain", {"entries": [{"queue": TOPIC, "partition": "0", "offset": 0}]})
+    for target in (
+        f"messages?queue={TOPIC}&kafka=plain", f"messages/{address(message)}?kafka=plain", "consumer-groups",
+        f"consumer-groups/{GROUP}", "resources/queues?view=groups", f"resources/queues?view=offsets&group={GROUP}",
+    ):
+        api.get(target)
+
+    # With write caching, a stop that is not clean begins a leader epoch.
+    api.broker.restart()
+    api.broker.connect().append(batch(b"2"))
+    api.get("resources/queues?view=topic")
+    api.get(f"resources/queues/{TOPIC}?view=topic")
+
+
+def what_takes_time(api):
+    """The lists that fill after a while, from what the other tours have left."""
+    eventually("a lagging group", lambda: api.get("consumer-groups/lagging?minLagSeconds=0"))
+
+    def is_full(live):
+        return all([live["queues"], live["groups"], live["refusals"], live["history"]["timeMs"]])
+
+    api.get("resources/queues/gone", status=404)
+    eventually("a live view with everything", lambda: is_full(api.get("live")))
+
+    def slow_requests():
+        push(api, "bulk", 2000)
+        return api.get("slow?limit=3")["requests"]
+
+    eventually("a slow request", slow_requests)
