@@ -107,6 +107,7 @@ def test_a_run_over_tls_with_a_token_leaves_everything_as_it_was(secure, loadgen
     assert message["payload"] == scenario
 
 
+@pytest.mark.full
 def test_runs_at_the_same_time_do_not_see_each_other(loadgen):
     with ThreadPoolExecutor() as pool:
         for done in pool.map(lambda _: loadgen("mixed", "http", duration="500ms"), range(2)):
@@ -114,6 +115,7 @@ def test_runs_at_the_same_time_do_not_see_each_other(loadgen):
 
 
 @pytest.mark.parametrize("target", ["http", "kafka"])
+@pytest.mark.full
 def test_without_the_admin_role_durable_queues_are_emptied_and_named(secure, loadgen, target):
     before = secure.queues()
     done = loadgen("durable-push", target)
@@ -168,6 +170,7 @@ def test_the_token_goes_by_oauthbearer_if_the_listener_has_only_that(loadgen, st
 
 
 @pytest.mark.parametrize("target", ["http", "kafka"])
+@pytest.mark.full
 def test_a_token_that_expires_ends_the_run_and_no_queue_is_left_unnamed(secure, loadgen, target):
     before = secure.queues()
     bearer = token(role="read-write", exp=int(time.time()) - LEEWAY_S + 2)

@@ -16,6 +16,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_groups import Group
@@ -333,3 +334,39 @@ def test_a_read_only_backup_is_restored_through_a_link_for_the_owner_of_the_dire
     assert link.is_symlink() and files(real)
     assert {(path.stat().st_uid, path.stat().st_mode & 0o600) for path in real.rglob("*")} == {(owner, 0o600)}
     (backup / "bodies").chmod(0o755)
+
+
+@pytest.mark.full
+def test_a_running_kafka_consumer_goes_back_to_where_the_backup_ends(data, tmp_path):
+    def read(count):
+        return [eventually("a record", lambda: consumer.poll(1)).value() for _ in range(count)]
+
+    with serving(data) as node:
+        wire = node.connect()
+        ok(wire.create("events"))
+        wire.append(batch(b"kept"), topic="events")
+        backed_up(data, tmp_path / "backup")
+        wire.append(batch(b"lost 1", b"lost 2"), topic="events")
+        consumer = Consumer({"bootstrap.servers": node.address, "group.id": "g", "enable.auto.commit": False})
+        with contextlib.closing(consumer):
+            consumer.assign([TopicPartition("events", 0, 0)])
+            assert read(3) == [b"kept", b"lost 1", b"lost 2"]
+            node.kill()
+            restored(tmp_path / "backup", data, "--yes")
+            # New records pass the consumer's position before it can reach the broker again.
+            with serving(data) as elsewhere:
+                elsewhere.connect().append(batch(b"new 1", b"new 2", b"new 3"), topic="events")
+            node.restart()
+            assert read(3) == [b"new 1", b"new 2", b"new 3"]
+
+
+@pytest.mark.full
+def test_the_directory_of_an_older_release_is_restored_for_that_release_and_this_one(start_node, tmp_path):
+    release = os.environ["QUEEN_OLDER_BIN"]
+    older = start_node("http", program=release)
+    older.push("old")
+    older.kill()
+    restored(tmp_path / "node-0", tmp_path / "node-1")
+    restored(tmp_path / "node-0", tmp_path / "node-2")
+    for program in release, None:
+        assert start_node("http", program=program).pop_data(1) == ["old"]
