@@ -234,10 +234,13 @@ def test_a_request_for_a_shard_that_is_busy_shows_as_lane(start):
 
     def pushes():
         # The kernel chooses the shard of each connection, and the hash of its name that of each queue.
-        with connect(node) as sender, connect(node) as victim:
-            with running(lambda: [call(victim, "POST", PUSH, message(f"jobs-{number}")) for number in range(8)]):
-                sender.request("POST", PUSH, body)
-                sender.getresponse().read()
+        with (
+            connect(node) as sender,
+            connect(node) as victim,
+            running(lambda: [call(victim, "POST", PUSH, message(f"jobs-{number}")) for number in range(8)]),
+        ):
+            sender.request("POST", PUSH, body)
+            sender.getresponse().read()
 
     listed(node, pushes, 10_000, cause="lane", route="push")
 

@@ -3,6 +3,7 @@
 use std::{
     future::Future,
     io,
+    mem::MaybeUninit,
     pin::Pin,
     sync::mpsc,
     task::{Context, Poll},
@@ -158,4 +159,17 @@ pub fn defer_to_turn_end(cx: &Context<'_>) -> bool {
 #[must_use]
 pub fn spin_time() -> Duration {
     backend::spin_time()
+}
+
+/// The time for which this thread has had a core.
+#[must_use]
+pub fn cpu_time() -> Duration {
+    // rustix would look for the vDSO first, which crashes under valgrind.
+    let mut time = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the call writes only to `time`, which is valid with zeros if it fails.
+    let time = unsafe {
+        libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, time.as_mut_ptr());
+        time.assume_init()
+    };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

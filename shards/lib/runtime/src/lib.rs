@@ -42,7 +42,8 @@ pub use backend::{RING_LOCKED_BYTES, RUNTIME, Timeline, ring_form};
 pub use deadline::{Deadline, sleep, sleep_until, timeout};
 pub use driver::{Driver, DriverChoice, NoRing, RingForm, Runtime, choose_driver, driver, fallback_cause};
 pub use executor::{
-    Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, defer_to_turn_end, spawn_local, spin_time, yield_now,
+    Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, cpu_time, defer_to_turn_end, spawn_local, spin_time,
+    yield_now,
 };
 pub use file::parse_file;
 pub use net::{TcpListener, TcpStream, UnixStream};

@@ -14,9 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::local::Local;
+use crate::executor::cpu_time;
 
 /// An event has reached the task that serves it after this many polls: a connection is accepted before it is read, and
 /// an answer passes the pump of its lane.
@@ -253,11 +252,6 @@ impl Span {
             State::Busy { off_cpu } => off_cpu.mul_f64(self.overlap(from, to).div_duration_f64(self.to - self.from)),
         }
     }
-}
-
-/// The time for which this thread has had a core.
-fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 #[cfg(test)]
