@@ -38,8 +38,12 @@ pub(crate) enum Command {
     /// Check that a broker serves
     ///
     /// Critical if it cannot be reached, is stopping, has a stalled core, or cannot use its store. A warning if
-    /// maintenance is on or a peer is not connected, which only a token for /status can see.
-    Health,
+    /// maintenance is on or members are missing. Where tokens are required, those two need one that may read /status.
+    Health {
+        /// Warn if the broker sees fewer members than this, itself included
+        #[arg(long, value_name = "N")]
+        members: Option<u64>,
+    },
     Lag(Lag),
     Latency(Latency),
 }
@@ -198,7 +202,7 @@ pub fn refuse(usage: &str) -> ExitCode {
 impl Command {
     pub(crate) fn run(self, client: Result<Client>, format: Option<Format>) -> ExitCode {
         let (name, verdict) = match self {
-            Self::Health => ("health", client.and_then(|client| health(&client)).or_else(outage)),
+            Self::Health { members } => ("health", client.and_then(|client| health(&client, members)).or_else(outage)),
             Self::Lag(lag) => ("lag", client.and_then(|client| lag.judge(&client))),
             Self::Latency(latency) => ("latency", client.and_then(|client| latency.judge(&client))),
         };
@@ -223,42 +227,41 @@ struct Liveness {
     stalled: Vec<String>,
 }
 
-fn health(client: &Client) -> Result<Verdict> {
+fn health(client: &Client, members_min: Option<u64>) -> Result<Verdict> {
     let started = Instant::now();
     let health = Health::of(client)?;
-    let metrics = vec![Metric::new("time", "s").at(started.elapsed().as_micros() as f64 / 1e6)];
-    let verdict = |state, summary| Ok(Verdict { state, summary, metrics: metrics.clone() });
+    let mut metrics = vec![Metric::new("time", "s").at(started.elapsed().as_micros() as f64 / 1e6)];
+    let critical = |summary| Ok(Verdict { state: State::Critical, summary, metrics: metrics.clone() });
     if health.status != "healthy" {
-        return verdict(State::Critical, [vec![health.status], health.degraded].concat().join(": "));
+        return critical([vec![health.status], health.degraded].concat().join(": "));
     }
     let liveness: Liveness = client.probe("/livez")?;
     if liveness.status != "alive" {
-        return verdict(State::Critical, format!("{}: {}", liveness.status, liveness.stalled.join(", ")));
+        return critical(format!("{}: {}", liveness.status, liveness.stalled.join(", ")));
     }
-    let summary = format!("{} is healthy, version {}", client.url(), health.version);
-    match warnings(client) {
-        Ok(warnings) if warnings.is_empty() => verdict(State::Ok, summary),
-        Ok(warnings) => verdict(State::Warning, warnings.join("; ")),
-        Err(error) if matches!(error.code(), "auth_required" | "forbidden") => {
-            verdict(State::Ok, format!("{summary}; peers and maintenance need an operator's token to be checked"))
+    let live: Value = match client.get(LIVE) {
+        // Whoever may not see more, or asks an older broker, gets what the probes say.
+        Err(error)
+            if members_min.is_none() && matches!(error.code(), "auth_required" | "forbidden" | "no_such_route") =>
+        {
+            let summary = format!("{} is healthy; maintenance was not checked, because {error}", client.url());
+            return Ok(Verdict { state: State::Ok, summary, metrics });
         }
-        Err(error) => Err(error),
+        live => live?,
+    };
+    let (members, mut warnings) = (cells::elements(&live["members"]).len() as u64, Vec::new());
+    metrics.push(Metric::new("members", "").at(members as f64));
+    if let Some(expected) = members_min.filter(|&expected| members < expected) {
+        warnings.push(format!("it sees {members} of {}", counted(expected, "member")));
     }
-}
-
-/// What is amiss at a broker that serves.
-fn warnings(client: &Client) -> Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    let status: Value = client.get("/status")?;
-    let [peers, connected] = ["peers", "connected"].map(|name| status["mesh"][name].as_u64().unwrap_or(0));
-    if connected < peers {
-        warnings.push(format!("{connected} of {} connected", counted(peers, "peer")));
-    }
-    let live: Value = crate::error::unless("no_such_route", client.get(LIVE))?.unwrap_or_default();
     if live["maintenance"]["push"] == true || live["maintenance"]["pop"] == true {
         warnings.push(format!("maintenance is {}", maintenance_text(&live["maintenance"])));
     }
-    Ok(warnings)
+    let (state, summary) = match warnings.as_slice() {
+        [] => (State::Ok, format!("{} is healthy, version {}", client.url(), health.version)),
+        warnings => (State::Warning, warnings.join("; ")),
+    };
+    Ok(Verdict { state, summary, metrics })
 }
 
 impl Lag {
