@@ -1,6 +1,6 @@
 //! Checks what the machine has to offer before an executor starts, and raises the limits that the process may raise.
 //!
-//! Each requirement is tried by itself, and its error names the command that fixes it. Called by `boot`.
+//! Each requirement is tried by itself, and its error names the command that fixes it. Called by `boot` and `doctor`.
 
 use std::io;
 
@@ -104,12 +104,18 @@ fn too_little_locked(limit_kib: u64, executors: usize, bytes_each: u64) -> Check
     CheckError::LockedMemory { limit_kib, executors, needed_kib, raised_kib }
 }
 
+/// The descriptors that are not available for connections in a process with this many executors.
+#[must_use]
+pub fn reserved_files(executors: usize) -> u64 {
+    RESERVED_FILES + FILES_PER_EXECUTOR * executors as u64
+}
+
 /// How many connections the node accepts: the configured number, or what the limit of open files allows.
 ///
 /// # Errors
 /// [`CheckError::OpenFiles`] when the limit is too low for the configured number, or for any connection at all.
 pub fn max_connections(open_files: u64, executors: usize, wanted: Option<u64>) -> Result<u64, CheckError> {
-    let reserved = RESERVED_FILES + FILES_PER_EXECUTOR * executors as u64;
+    let reserved = reserved_files(executors);
     let room = open_files.saturating_sub(reserved);
     match wanted {
         Some(wanted) if wanted > room => Err(CheckError::OpenFiles {

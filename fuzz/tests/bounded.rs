@@ -34,10 +34,14 @@ fn mutated(random: &mut Random, seeds: &[&[u8]], words: &[&[u8]]) -> Vec<u8> {
 }
 
 fn run(target: fn(&[u8]), seeds: &[&[u8]], words: &[&[u8]]) {
+    run_cases(CASES, target, seeds, words);
+}
+
+fn run_cases(cases: u64, target: fn(&[u8]), seeds: &[&[u8]], words: &[&[u8]]) {
     for seed in seeds {
         target(seed);
     }
-    for seed in 0..CASES {
+    for seed in 0..cases {
         let bytes = mutated(&mut Random::new(seed), seeds, words);
         let outcome = std::panic::catch_unwind(|| target(&bytes));
         assert!(outcome.is_ok(), "seed {seed}: {:?}", String::from_utf8_lossy(&bytes));
@@ -634,4 +638,31 @@ fn kafka_batches_survive_a_round_trip_and_a_scan_agrees_with_their_reader() {
         b"\x04\x01\x28\xb5\x2f\xfd\x20\x0ca\0\0\x16\0\0\0\x02k\x02v\x02\x02h\x01",
     ];
     run(queen_fuzz::kafka_batch, &seeds, &[b"\0", b"\x01", b"\xff\xff\xff\x7f", b"\x82SNAPPY\0"]);
+}
+
+#[test]
+fn a_recorded_host_is_written_as_it_is_read_and_none_of_its_text_gets_into_a_command() {
+    run_cases(
+        2_000,
+        queen_fuzz::recording,
+        &[
+            include_bytes!("../../shards/lib/doctor/hosts/laptop.txt"),
+            include_bytes!("../../shards/lib/doctor/hosts/vm.txt"),
+            b"/sys/devices/system/cpu/online:0-3\nqueen/runner:unit queen.service\nqueen/cpu_quota:2\n",
+        ],
+        &[
+            b"\n",
+            b"\r",
+            b":",
+            b"{0-3}",
+            b"{",
+            b"}",
+            b"0",
+            b"-",
+            b"  ",
+            b"18446744073709551615",
+            "§".as_bytes(),
+            b"\xff",
+        ],
+    );
 }

@@ -8,7 +8,7 @@ use crate::settings::Settings;
 
 /// A broker and its child are in the same control group. The child counts on one of this many parts of its limit, and
 /// the broker on the others.
-const GROUP_PARTS: u64 = 3;
+pub(super) const GROUP_PARTS: u64 = 3;
 
 /// Version 1 of control groups writes "no limit" as a number near 2^63.
 const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
@@ -48,7 +48,7 @@ impl fmt::Display for Limit {
 
 /// The tightest limit of the process's groups and of those above them. `groups` is what `/proc/self/cgroup` holds;
 /// `root` is where control groups are mounted. In a container that is often the process's own group, whatever its path.
-fn of_groups(groups: &str, root: &Path) -> Option<u64> {
+pub fn of_groups(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
         let (controllers, path) = (fields.next()?, fields.next()?.trim_start_matches('/'));

@@ -9,7 +9,8 @@ use std::{env, fmt};
 
 use queen_fabric::placement::Available;
 
-pub use self::limit::Limit;
+use self::limit::GROUP_PARTS;
+pub use self::limit::{Limit, of_groups};
 use crate::settings::{Program, Settings};
 
 const MIB: u64 = 1 << 20;
@@ -45,19 +46,30 @@ pub fn fit_to_process(settings: &mut Settings) -> Budgets {
     if let Some(limit) = limit {
         queen_kafka::validate::fit_memory_limit(limit.bytes);
     }
-    let cores = match &settings.cores.data {
-        // The mesh and the store may have cores of their own.
-        Some(data) => data.len() + 2,
-        None => Available::of_this_thread().map_or(1, |available| available.parallelism()),
-    };
+    let cores = cores(settings, Available::of_this_thread().map_or(1, |available| available.parallelism()));
     let program = settings.program;
     let is_set = |name: &str| program.reads(name) && env::var(name).is_ok_and(|value| !value.trim().is_empty());
     fit(settings, is_set, limit, cores)
 }
 
+/// The limit of a control group under which no budget of a broker on `parallelism` CPUs shrinks.
+pub fn needed_in_group_bytes(settings: &Settings, parallelism: usize) -> u64 {
+    let bytes = outside_bytes(cores(settings, parallelism)) + cost_bytes(settings);
+    if settings.kafka.embedded { bytes.div_ceil(GROUP_PARTS - 1) * GROUP_PARTS } else { bytes }
+}
+
+fn cores(settings: &Settings, parallelism: usize) -> usize {
+    // The mesh and the store may have cores of their own.
+    settings.cores.data.as_ref().map_or(parallelism, |data| data.len() + 2)
+}
+
+fn outside_bytes(cores: usize) -> u64 {
+    PROCESS_BYTES + CORE_BYTES * cores as u64
+}
+
 /// Shrinks the defaults in `settings` to fit `limit`. `is_set` says whether the operator has set a variable.
 fn fit(settings: &mut Settings, is_set: impl Fn(&str) -> bool, limit: Option<Limit>, cores: usize) -> Budgets {
-    let outside_bytes = PROCESS_BYTES + CORE_BYTES * cores as u64;
+    let outside_bytes = outside_bytes(cores);
     let largest_scale = |settings: &Settings, is_set: &dyn Fn(&str) -> bool| {
         let fits = |scale: &u64| {
             limit.is_none_or(|limit| outside_bytes + cost_bytes(&scaled(settings, is_set, *scale)) <= limit.bytes)

@@ -28,7 +28,14 @@ impl Available {
         let cpus = (0..rustix::thread::CpuSet::MAX_CPU).filter(|&cpu| affinity.is_set(cpu));
         let cpus = CpuList::from_cpus(cpus).ok_or_else(|| io::Error::other("the process may run on no CPU"))?;
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Ok(Self { cpus, quota: quota(&groups, Path::new("/sys/fs/cgroup")) })
+        Ok(Self::in_groups(cpus, &groups, Path::new("/sys/fs/cgroup")))
+    }
+
+    /// What a process on these CPUs may use. `groups` is what its file `/proc/PID/cgroup` holds; `root` is where control
+    /// groups are mounted.
+    #[must_use]
+    pub fn in_groups(cpus: CpuList, groups: &str, root: &Path) -> Self {
+        Self { cpus, quota: quota(groups, root) }
     }
 
     /// How many executors can run at the same time.

@@ -1,0 +1,88 @@
+//! The host's cores and NUMA nodes, and the one placement of the roles that all checks recommend.
+
+use std::collections::BTreeMap;
+
+use queen_fabric::placement::Setting;
+
+use crate::{
+    Host, Unreadable,
+    broker::Broker,
+    cpus::{self, CPU_DIR, Cpus},
+};
+
+/// With fewer cores, the mesh and the store get none of their own.
+const OWN_CORES_FROM: usize = 4;
+
+/// With this many cores, the first is left to the system and its interrupts.
+const SPARE_CORE_FROM: usize = 6;
+
+/// The hardware threads of the core that a CPU is on, itself included.
+pub(crate) fn siblings(host: &Host, cpu: usize) -> Result<Cpus, Unreadable> {
+    host.cpus(&format!("{CPU_DIR}/cpu{cpu}/topology/thread_siblings_list"))
+}
+
+/// All hardware threads of the cores that these CPUs are on.
+pub(crate) fn with_siblings(host: &Host, cpus: &Cpus) -> Cpus {
+    cpus.iter().flat_map(|&cpu| siblings(host, cpu).unwrap_or_default()).chain(cpus.iter().copied()).collect()
+}
+
+/// The CPUs of each NUMA node that has some.
+pub(crate) fn nodes(host: &Host) -> BTreeMap<usize, Cpus> {
+    const NODE_DIR: &str = "/sys/devices/system/node";
+    let cpus_of = |node| Some((node, host.cpus(&format!("{NODE_DIR}/node{node}/cpulist")).ok()?));
+    host.numbered(NODE_DIR, "node").into_iter().filter_map(cpus_of).collect()
+}
+
+/// The network cards that are up, each with its NUMA node. Those on no node are left out.
+pub(crate) fn network_cards(host: &Host) -> Vec<(String, usize)> {
+    let card = |name: String| {
+        let node = host.number(&format!("/sys/class/net/{name}/device/numa_node")).ok()?;
+        (host.read(&format!("/sys/class/net/{name}/operstate")).ok()? == "up").then_some((name, node))
+    };
+    host.names("/sys/class/net").into_iter().filter_map(card).collect()
+}
+
+/// The commands that put each executor on a core of its own, all on one node. There are no more data shards than now.
+pub(crate) fn commands(host: &Host, broker: &Broker<'_>) -> Vec<String> {
+    let cores = one_thread_per_core(host, &best_node(host, broker));
+    if cores.len() < OWN_CORES_FROM {
+        // No setting keeps the mesh and the store off the siblings. Fewer CPUs do.
+        let unset = [
+            (Setting::Data, broker.config.data.is_some()),
+            (Setting::Mesh, broker.config.mesh.is_some()),
+            (Setting::Store, broker.config.store.is_some()),
+        ];
+        let unset: Vec<_> =
+            unset.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("{}=", name.name())).collect();
+        let unset = if unset.is_empty() { Vec::new() } else { broker.runner.set(&unset) };
+        return [unset, broker.runner.confine(&cpus::list(&cores.into_iter().collect()))].concat();
+    }
+    let usable = &cores[usize::from(cores.len() >= SPARE_CORE_FROM)..];
+    let (data, others) = usable.split_at(broker.roles.data.len().min(usable.len() - 2));
+    broker.runner.set(&[
+        format!("{}={}", Setting::Data.name(), cpus::list(&data.iter().copied().collect())),
+        format!("{}={}", Setting::Mesh.name(), others[0]),
+        format!("{}={}", Setting::Store.name(), others[1]),
+    ])
+}
+
+/// The available CPUs of a node with a network card, or else of the node that has the most of them.
+fn best_node(host: &Host, broker: &Broker<'_>) -> Cpus {
+    let available: Cpus = broker.available.cpus.iter().collect();
+    let cards = network_cards(host);
+    let usable =
+        nodes(host).into_iter().map(|(node, cpus)| (node, &cpus & &available)).filter(|(_, cpus)| !cpus.is_empty());
+    let best = usable.rev().max_by_key(|(node, cpus)| (cards.iter().any(|(_, of_card)| of_card == node), cpus.len()));
+    best.map_or_else(|| available.clone(), |(_, cpus)| cpus)
+}
+
+fn one_thread_per_core(host: &Host, cpus: &Cpus) -> Vec<usize> {
+    let (mut chosen, mut taken) = (Vec::new(), Cpus::new());
+    for &cpu in cpus {
+        if taken.insert(cpu) {
+            chosen.push(cpu);
+            taken.extend(siblings(host, cpu).unwrap_or_default());
+        }
+    }
+    chosen
+}
