@@ -1,0 +1,442 @@
+# Each alert where it has to fire, and where it must not. Values are a minute apart.
+#
+#     promtool test rules rules.test.yml
+rule_files: [rules.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: QueenSlowDeliveries fires for the kind that is slow
+    interval: 1m
+    input_series:
+      - series: 'queen_delivery_seconds_bucket{job="queen", le="0.01", kind="durable"}'
+        values: 0+95x30
+      - series: 'queen_delivery_seconds_bucket{job="queen", le="0.5", kind="durable"}'
+        values: 0+100x30
+      - series: 'queen_delivery_seconds_bucket{job="queen", le="+Inf", kind="durable"}'
+        values: 0+100x30
+      - series: 'queen_delivery_seconds_bucket{job="queen", le="0.01", kind="ephemeral"}'
+        values: 0+100x30
+      - series: 'queen_delivery_seconds_bucket{job="queen", le="0.5", kind="ephemeral"}'
+        values: 0+100x30
+      - series: 'queen_delivery_seconds_bucket{job="queen", le="+Inf", kind="ephemeral"}'
+        values: 0+100x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSlowDeliveries", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSlowDeliveries", alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSlowDeliveries", alertstate="firing", severity="warning", job="queen", kind="durable"}'
+            value: 1
+
+  - name: QueenSlowProducers ignores fetches, which wait
+    interval: 1m
+    input_series:
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen", le="0.01", api="Produce"}'
+        values: 0+95x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen", le="0.5", api="Produce"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen", le="+Inf", api="Produce"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.01", api="Produce"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.5", api="Produce"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="+Inf", api="Produce"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.01", api="Fetch"}'
+        values: 0+95x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.5", api="Fetch"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="+Inf", api="Fetch"}'
+        values: 0+100x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSlowProducers", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSlowProducers", alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSlowProducers", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenSlowOffsetCommits ignores fetches, which wait
+    interval: 1m
+    input_series:
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen", le="0.01", api="OffsetCommit"}'
+        values: 0+95x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen", le="0.5", api="OffsetCommit"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen", le="+Inf", api="OffsetCommit"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.01", api="OffsetCommit"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.5", api="OffsetCommit"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="+Inf", api="OffsetCommit"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.01", api="Fetch"}'
+        values: 0+95x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="0.5", api="Fetch"}'
+        values: 0+100x30
+      - series: 'queen_kafka_request_duration_seconds_bucket{job="queen-2", le="+Inf", api="Fetch"}'
+        values: 0+100x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSlowOffsetCommits", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSlowOffsetCommits", alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSlowOffsetCommits", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenShardStalls ignores a single stall
+    interval: 1m
+    input_series:
+      - series: 'queen_shard_executor_stalls_total{job="queen", shard="0", instance="a"}'
+        values: 0+1x30
+      - series: 'queen_shard_executor_stalls_total{job="queen", shard="0", instance="b"}'
+        values: 0 0 1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenShardStalls", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenShardStalls", alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenShardStalls", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenCoreBusy fires for the busy core
+    interval: 1m
+    input_series:
+      - series: 'queen_role_busy_seconds_total{job="queen", role="store", instance="a"}'
+        values: 0+54x30
+      - series: 'queen_role_busy_seconds_total{job="queen", role="data", shard="0", instance="a"}'
+        values: 0+42x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenCoreBusy", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenCoreBusy", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenCoreBusy", alertstate="firing", severity="warning", job="queen", instance="a", role="store"}'
+            value: 1
+
+  - name: QueenDown ignores a restart, and other jobs
+    interval: 1m
+    input_series:
+      - series: 'up{job="queen", instance="a"}'
+        values: 1 1 0x10
+      - series: 'up{job="queen", instance="b"}'
+        values: 1 1 0 1x10
+      - series: 'up{job="node", instance="c"}'
+        values: 0x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenDown", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDown", alertstate="firing"}
+        eval_time: 4m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenDown", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenMembersDiffer counts the brokers of each job
+    interval: 1m
+    input_series:
+      - series: 'up{job="queen", instance="a"}'
+        values: 1x20
+      - series: 'up{job="queen", instance="b"}'
+        values: 1x20
+      - series: 'up{job="queen-2", instance="c"}'
+        values: 1x20
+      - series: 'queen_mesh_members{job="queen", instance="a"}'
+        values: 2 1x20
+      - series: 'queen_mesh_members{job="queen", instance="b"}'
+        values: 2x20
+      - series: 'queen_mesh_members{job="queen-2", instance="c"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenMembersDiffer", alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenMembersDiffer", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenMembersDiffer", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenRefusesRequests ignores a burst
+    interval: 1m
+    input_series:
+      - series: 'queen_refused_requests_total{job="queen", code="queue_full"}'
+        values: 0+60x30
+      - series: 'queen_refused_requests_total{job="queen", code="owner_moved"}'
+        values: 0 0 5000x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenRefusesRequests", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenRefusesRequests", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenRefusesRequests", alertstate="firing", severity="warning", job="queen", code="queue_full"}'
+            value: 1
+
+  - name: QueenCertificateExpires fires two weeks before the end
+    interval: 1m
+    input_series:
+      - series: 'queen_tls_certificate_end_timestamp_seconds{job="queen", instance="a"}'
+        values: 1209900x20
+      - series: 'queen_tls_certificate_end_timestamp_seconds{job="queen", instance="b"}'
+        values: 7776000x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenCertificateExpires", alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenCertificateExpires", alertstate="firing"}
+        eval_time: 6m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenCertificateExpires", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenStoreAway ignores a short failover
+    interval: 1m
+    input_series:
+      - series: 'queen_store_connected{job="queen", instance="a"}'
+        values: 1 1 0x10
+      - series: 'queen_store_connected{job="queen", instance="b"}'
+        values: 1 1 0 1x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenStoreAway", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenStoreAway", alertstate="firing"}
+        eval_time: 4m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenStoreAway", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenStoreErrors ignores old errors, and a restart
+    interval: 1m
+    input_series:
+      - series: 'queen_store_errors_total{job="queen", kind="other", instance="a"}'
+        values: 0 0 0 1x20
+      - series: 'queen_store_errors_total{job="queen", kind="other", instance="b"}'
+        values: 7 7 0x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenStoreErrors", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenStoreErrors", alertstate="firing"}
+        eval_time: 20m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenStoreErrors", alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenStoreErrors", alertstate="firing", severity="warning", job="queen", instance="a", kind="other"}'
+            value: 1
+
+  - name: QueenDiskLow fires for a small disk and for a large one
+    interval: 1m
+    input_series:
+      - series: 'queen_store_free_bytes{job="queen", instance="a"}'
+        values: 500000000x10
+      - series: 'queen_store_size_bytes{job="queen", instance="a"}'
+        values: 1000000x10
+      - series: 'queen_store_free_bytes{job="queen", instance="b"}'
+        values: 50000000000x10
+      - series: 'queen_store_size_bytes{job="queen", instance="b"}'
+        values: 900000000000x10
+      - series: 'queen_store_free_bytes{job="queen", instance="c"}'
+        values: 50000000000x10
+      - series: 'queen_store_size_bytes{job="queen", instance="c"}'
+        values: 100000000000x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenDiskLow", alertstate="firing"}
+        eval_time: 3m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDiskLow", alertstate="firing"}
+        eval_time: 6m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenDiskLow", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+          - labels: 'ALERTS{alertname="QueenDiskLow", alertstate="firing", severity="warning", job="queen", instance="b"}'
+            value: 1
+
+  - name: QueenDiskFillingUp ignores a disk that lasts for days
+    interval: 1m
+    input_series:
+      - series: 'queen_store_free_bytes{job="queen", instance="a"}'
+        values: 100000000000-500000000x60
+      - series: 'queen_store_free_bytes{job="queen", instance="b"}'
+        values: 100000000000-10000000x60
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenDiskFillingUp", alertstate="firing"}
+        eval_time: 10m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDiskFillingUp", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenDiskFillingUp", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenDiskFull fires at once, and ends when there is room
+    interval: 1m
+    input_series:
+      - series: 'queen_store_full{job="queen", instance="a"}'
+        values: 0 0 1 1 0
+      - series: 'queen_store_full{job="queen", instance="b"}'
+        values: 0x4
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenDiskFull", alertstate="firing"}
+        eval_time: 1m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDiskFull", alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDiskFull", alertstate="firing"}
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenDiskFull", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenConsumersBehind fires once for all brokers
+    interval: 1m
+    input_series:
+      - series: 'queen_durable_oldest_message_age_seconds{job="queen", queue="orders", group="billing", instance="a"}'
+        values: 0+60x20
+      - series: 'queen_durable_oldest_message_age_seconds{job="queen", queue="orders", group="billing", instance="b"}'
+        values: 0+60x20
+      - series: 'queen_durable_oldest_message_age_seconds{job="queen", queue="orders", group="audit", instance="a"}'
+        values: 200x20
+      - series: 'queen_durable_oldest_message_age_seconds{job="queen", queue="orders", group="audit", instance="b"}'
+        values: 200x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenConsumersBehind", alertstate="firing"}
+        eval_time: 6m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenConsumersBehind", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenConsumersBehind", alertstate="firing", severity="warning", job="queen", queue="orders", group="billing"}'
+            value: 1
+    alert_rule_test:
+      - alertname: QueenConsumersBehind
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queen, queue: orders, group: billing}
+            exp_annotations:
+              summary: A message of orders has waited 10m 0s for billing
+              description: See `queen group lag`. Check that the group's consumers run and acknowledge, or add some.
+
+  - name: QueenDeadLetters ignores old ones, and a redrive
+    interval: 1m
+    input_series:
+      - series: 'queen_durable_dead_letters{job="queen", queue="orders", group="billing"}'
+        values: 0 0 0 2x30
+      - series: 'queen_durable_dead_letters{job="queen", queue="orders", group="audit"}'
+        values: 9 9 9 0x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenDeadLetters", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDeadLetters", alertstate="firing"}
+        eval_time: 25m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDeadLetters", alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenDeadLetters", alertstate="firing", severity="warning", job="queen", queue="orders", group="billing"}'
+            value: 1
+
+  - name: QueenTransactionHangs ignores short transactions
+    interval: 1m
+    input_series:
+      - series: 'queen_kafka_oldest_transaction_age_seconds{job="queen", instance="a"}'
+        values: 0+60x10
+      - series: 'queen_kafka_oldest_transaction_age_seconds{job="queen-2", instance="b"}'
+        values: 30x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTransactionHangs", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTransactionHangs", alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTransactionHangs", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenTransactionTimeouts ignores old timeouts
+    interval: 1m
+    input_series:
+      - series: 'queen_kafka_transaction_timeouts_total{job="queen", instance="a"}'
+        values: 0 0 0 1x30
+      - series: 'queen_kafka_transaction_timeouts_total{job="queen-2", instance="b"}'
+        values: 4x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTransactionTimeouts", alertstate="firing"}
+        eval_time: 2m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTransactionTimeouts", alertstate="firing"}
+        eval_time: 25m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTransactionTimeouts", alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTransactionTimeouts", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenEphemeralMemoryHigh fires earlier in a cluster
+    interval: 1m
+    input_series:
+      - series: 'queen_ephemeral_bytes{job="queen", instance="a"}'
+        values: 95x10
+      - series: 'queen_ephemeral_max_bytes{job="queen", instance="a"}'
+        values: 100x10
+      - series: 'queen_mesh_members{job="queen", instance="a"}'
+        values: 1x10
+      - series: 'queen_ephemeral_bytes{job="queen", instance="b"}'
+        values: 70x10
+      - series: 'queen_ephemeral_max_bytes{job="queen", instance="b"}'
+        values: 100x10
+      - series: 'queen_mesh_members{job="queen", instance="b"}'
+        values: 3x10
+      - series: 'queen_ephemeral_bytes{job="queen", instance="c"}'
+        values: 70x10
+      - series: 'queen_ephemeral_max_bytes{job="queen", instance="c"}'
+        values: 100x10
+      - series: 'queen_mesh_members{job="queen", instance="c"}'
+        values: 1x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenEphemeralMemoryHigh", alertstate="firing"}
+        eval_time: 3m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenEphemeralMemoryHigh", alertstate="firing"}
+        eval_time: 6m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenEphemeralMemoryHigh", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+          - labels: 'ALERTS{alertname="QueenEphemeralMemoryHigh", alertstate="firing", severity="warning", job="queen", instance="b"}'
+            value: 1
+
+  - name: QueenEphemeralDrops ignores a single drop
+    interval: 1m
+    input_series:
+      - series: 'queen_ephemeral_dropped_total{job="queen", cause="bounds"}'
+        values: 0+5x30
+      - series: 'queen_ephemeral_dropped_total{job="queen", cause="ttl"}'
+        values: 0 0 1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenEphemeralDrops", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenEphemeralDrops", alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenEphemeralDrops", alertstate="firing", severity="warning", job="queen", cause="bounds"}'
+            value: 1

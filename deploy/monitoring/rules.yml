@@ -1,0 +1,179 @@
+# Alerts for Queen. The limits are a start: replace them by what you have promised.
+#
+# Each cluster, and each broker that is in none, needs a Prometheus job of its own whose name begins with "queen".
+# After a change, run: promtool test rules rules.test.yml
+groups:
+  - name: queen-latency
+    rules:
+      - alert: QueenSlowDeliveries
+        expr: histogram_quantile(0.99, sum by (job, kind, le) (rate(queen_delivery_seconds_bucket[5m]))) > 0.02
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 from push to delivery of {{ $labels.kind }} messages is {{ $value | humanizeDuration }}"
+          description: >-
+            Run `queen slow` to see where the broker's time went. If it shows nothing, the messages waited for their
+            consumers: see `queen group lag`.
+      - alert: QueenSlowProducers
+        expr: >-
+          histogram_quantile(0.99,
+            sum by (job, le) (rate(queen_kafka_request_duration_seconds_bucket{api="Produce"}[5m]))) > 0.02
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 of Kafka's Produce is {{ $value | humanizeDuration }}"
+          description: Run `queen slow`. If the cause is the store, look at PostgreSQL, or time the disk with `queen doctor`.
+      - alert: QueenSlowOffsetCommits
+        expr: >-
+          histogram_quantile(0.99,
+            sum by (job, le) (rate(queen_kafka_request_duration_seconds_bucket{api="OffsetCommit"}[5m]))) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 of Kafka's OffsetCommit is {{ $value | humanizeDuration }}"
+          description: Run `queen slow`. If the cause is the store, look at PostgreSQL, or time the disk with `queen doctor`.
+      - alert: QueenShardStalls
+        expr: sum by (job, instance) (increase(queen_shard_executor_stalls_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests keep blocking shards of {{ $labels.instance }} for more than 5 ms"
+          description: >-
+            Run `queen slow`. If the cause is work, send smaller bodies. If it is the kernel, another program takes the
+            core: run `queen doctor` on that host.
+      - alert: QueenCoreBusy
+        expr: rate(queen_role_busy_seconds_total[5m]) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A {{ $labels.role }} core of {{ $labels.instance }} is {{ $value | humanizePercentage }} busy"
+          description: Requests wait for their turn. Send batches, spread the load over more queues, or add cores or brokers.
+
+  - name: queen-brokers
+    rules:
+      - alert: QueenDown
+        expr: up{job=~"queen.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: >-
+            Run `queen check health` against it, and read `journalctl -u queen` on its host. If it is healthy, the
+            scraper's token or its trust in the certificate is wrong.
+      - alert: QueenMembersDiffer
+        expr: queen_mesh_members != on (job) group_left count by (job) (up{job=~"queen.*"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees {{ $value }} members, which is not the number of brokers in its job"
+          description: >-
+            `queen status` lists the members that it sees. If all brokers run, check the mesh port between them, and
+            queen_mesh_handshake_failures_total for a wrong secret.
+      - alert: QueenRefusesRequests
+        expr: sum by (job, code) (rate(queen_refused_requests_total[5m])) > 0.1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} requests per second are refused with {{ $labels.code }}"
+          description: >-
+            docs/reference/errors.md says what the code asks for. If your clients cause it on purpose, leave it out of
+            this rule.
+      - alert: QueenCertificateExpires
+        expr: queen_tls_certificate_end_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
+          description: Replace the files of QUEEN_TLS_CERT and QUEEN_TLS_KEY, and run `systemctl reload queen` or send SIGHUP.
+
+  - name: queen-store
+    rules:
+      - alert: QueenStoreAway
+        expr: queen_store_connected == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach its database, and serves no durable queues"
+          description: >-
+            Repair the database or the way to it; the broker's log has the error. Do not restart the broker: it goes on by
+            itself, and a restart loses ephemeral messages.
+      - alert: QueenStoreErrors
+        expr: increase(queen_store_errors_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The database of {{ $labels.instance }} gives errors of the kind {{ $labels.kind }}"
+          description: Read the broker's log, which names each error with its SQLSTATE.
+      - alert: QueenDiskLow
+        # Less than 1 GiB, or less than a tenth of what the store could have.
+        expr: queen_store_free_bytes < 2 ^ 30 or queen_store_free_bytes < (queen_store_free_bytes + queen_store_size_bytes) / 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
+          description: Free space or enlarge the disk, or shorten a retention with `queen queue set`.
+      - alert: QueenDiskFillingUp
+        expr: queen_store_free_bytes and predict_linear(queen_store_free_bytes[1h], 4 * 3600) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "At the last hour's rate, the disk of {{ $labels.instance }} is full within four hours"
+          description: >-
+            If queen_store_size_bytes grows, find the queue with `queen queue ls` and shorten its retention. If it does
+            not, another program fills the disk.
+      - alert: QueenDiskFull
+        expr: queen_store_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, and durable pushes fail"
+          description: >-
+            Pops and deletions still work. Free space on the disk, shorten a retention with `queen queue set`, or delete
+            a queue. Pushes then work again without a restart. Never remove files from the data directory.
+
+  - name: queen-queues
+    rules:
+      - alert: QueenConsumersBehind
+        expr: max by (job, tenant, queue, group) (queen_durable_oldest_message_age_seconds) > 300
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A message of {{ $labels.queue }} has waited {{ $value | humanizeDuration }} for {{ $labels.group }}"
+          description: See `queen group lag`. Check that the group's consumers run and acknowledge, or add some.
+      - alert: QueenDeadLetters
+        expr: max by (job, tenant, queue, group) (delta(queen_durable_dead_letters[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages of {{ $labels.queue }} have failed too often in {{ $labels.group }}"
+          description: "`queen dlq ls` shows them with their errors. Repair the consumer, then run `queen dlq redrive`."
+      - alert: QueenTransactionHangs
+        expr: max by (job) (queen_kafka_oldest_transaction_age_seconds) > 120
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A Kafka transaction has been open for {{ $value | humanizeDuration }}"
+          description: >-
+            Readers of committed records get nothing behind it. Find it with `kafka-transactions list`, and restart its
+            producer.
+      - alert: QueenTransactionTimeouts
+        expr: sum by (job) (increase(queen_kafka_transaction_timeouts_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Kafka transactions were aborted because their time was over
+          description: Look for producers that die or hang in a transaction, or raise their transaction.timeout.ms.
+      - alert: QueenEphemeralMemoryHigh
+        # A broker of a cluster needs the last third for the partitions of one that stops.
+        expr: >-
+          queen_ephemeral_bytes / queen_ephemeral_max_bytes > 0.9
+          or (queen_ephemeral_bytes / queen_ephemeral_max_bytes > 2 / 3 and queen_mesh_members > 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Ephemeral queues take {{ $value | humanizePercentage }} of their memory on {{ $labels.instance }}"
+          description: Find the long queues with `queen queue ls`. Add consumers, or raise QUEEN_EPHEMERAL_MAX_BYTES.
+      - alert: QueenEphemeralDrops
+        expr: sum by (job, cause) (increase(queen_ephemeral_dropped_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Ephemeral messages keep being dropped, by {{ $labels.cause }}"
+          description: >-
+            With bounds or ttl, consumers are too slow or absent. With retry, they fail. If your queues drop on purpose,
+            leave that cause out of this rule.
