@@ -9,8 +9,9 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Waker};
-use std::thread;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
@@ -103,6 +104,25 @@ impl Drop for StopWait {
     }
 }
 
+/// Blocks this thread until one of the flags is set, for `timeout` at most. Returns whether one is set.
+pub fn block_until_any(stops: &[&Stop], timeout: Duration) -> bool {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut context = Context::from_waker(&waker);
+    let mut waits: Vec<_> = stops.iter().map(|stop| stop.wait()).collect();
+    if waits.iter_mut().all(|wait| Pin::new(wait).poll(&mut context).is_pending()) {
+        thread::park_timeout(timeout);
+    }
+    stops.iter().any(|stop| stop.is_set())
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
 /// Installs the handlers and returns the flag that they set. May be called once per process. `hang_up` is called at
 /// every SIGHUP, on the thread that handles signals.
 ///
@@ -138,7 +158,6 @@ pub fn install(hang_up: impl Fn() + Send + 'static) -> io::Result<Stop> {
 mod tests {
     use super::*;
     use std::sync::atomic::AtomicUsize;
-    use std::task::Wake;
 
     #[derive(Default)]
     struct Count(AtomicUsize);

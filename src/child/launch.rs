@@ -14,6 +14,7 @@ use rustix::fs::{Access, access};
 use super::ChildError;
 use crate::{
     facade::{PARENT_URL_VARIABLE, PARENT_VARIABLE},
+    serve::notify,
     settings::{self, Settings},
 };
 
@@ -114,15 +115,16 @@ impl Launch {
     }
 }
 
-/// Whether the facade does not get a variable of the broker. Of the secrets, it only gets its own token.
+/// Whether the facade does not get a variable of the broker. Of the secrets, it only gets its own token. Only the
+/// broker speaks to the service manager.
 fn is_withheld(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     let is_secret = name.starts_with("QUEEN_ENCRYPTION_KEY") || settings::secret_names().any(|secret| secret == name);
-    (is_secret && name != "QUEEN_TOKEN") || name == PARENT_URL_VARIABLE
+    (is_secret && name != "QUEEN_TOKEN") || name == PARENT_URL_VARIABLE || notify::VARIABLES.contains(&&*name)
 }
 
 /// Where this machine reaches a listener that has bound this address.
-fn reachable(bound: SocketAddr, has_ipv6_loopback: impl FnOnce() -> bool) -> SocketAddr {
+pub(super) fn reachable(bound: SocketAddr, has_ipv6_loopback: impl FnOnce() -> bool) -> SocketAddr {
     let ip = match bound.ip().to_canonical() {
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) if has_ipv6_loopback() => Ipv6Addr::LOCALHOST.into(),
         ip if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -132,7 +134,7 @@ fn reachable(bound: SocketAddr, has_ipv6_loopback: impl FnOnce() -> bool) -> Soc
 }
 
 /// A container may be able to bind `::`, and still have no `::1`.
-fn has_ipv6_loopback() -> bool {
+pub(super) fn has_ipv6_loopback() -> bool {
     UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok()
 }
 

@@ -11,7 +11,7 @@ mod supervisor;
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{SocketAddr, TcpStream},
     path::PathBuf,
     sync::{
         Arc,
@@ -30,6 +30,8 @@ use self::{
     supervisor::{Event, Supervisor},
 };
 use crate::{settings::Settings, signals::Stop};
+
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why the broker cannot have a child.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +53,8 @@ pub enum ChildError {
 pub struct Child {
     stopper: Stopper,
     thread: Option<JoinHandle<()>>,
+    /// Where it listens, unless the kernel chooses the port.
+    port: Option<SocketAddr>,
 }
 
 impl Child {
@@ -82,12 +86,20 @@ impl Child {
             supervisor.run();
             stopped.set();
         })?;
-        Ok(Self { stopper, thread: Some(thread) })
+        let port = settings.kafka.listen.filter(|address| address.port() != 0);
+        let port = port.map(|address| launch::reachable(address, launch::has_ipv6_loopback));
+        Ok(Self { stopper, thread: Some(thread), port })
     }
 
     /// Starts the facade.
     pub fn start(&self) {
         self.stopper.send(Event::Start);
+    }
+
+    /// Whether the facade's port takes connections, as far as that can be known. This blocks.
+    #[must_use]
+    pub fn listens(&self) -> bool {
+        self.port.is_none_or(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
     }
 
     /// What stops the facade from an executor.

@@ -27,6 +27,7 @@ pub(super) fn data_config(
         header_timeout_ms: http.header_timeout_ms,
         idle_timeout_ms: http.idle_timeout_ms,
         json_depth_max: saturated(http.json_depth_max),
+        slow_threshold_us: http.slow_threshold_us,
         tenancy_header: http.tenancy_header,
         ephemeral_require_grant: settings.requires_grant(),
         ephemeral_max_bytes: ephemeral.max_bytes,

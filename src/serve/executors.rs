@@ -25,8 +25,8 @@ use queen_store::Store;
 use super::{drain::Drain, error::ServeError, roles};
 use crate::signals::Stop;
 
-/// How often the executors of the mesh and the store give a sign of life. Those of the data shards do it on their own.
-const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the executors of the mesh, the store and the facade give a sign of life. Data shards do it on their own.
+pub(super) const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits for all executors, and returns the first error.
 pub(super) fn join(running: Vec<JoinHandle<Result<(), ServeError>>>) -> Result<(), ServeError> {
@@ -209,6 +209,10 @@ pub(super) struct ListenCountdown {
 impl ListenCountdown {
     fn shards_listen(&self) -> bool {
         self.missing.load(Ordering::Acquire) <= 1
+    }
+
+    pub(super) fn all_listen(&self) -> bool {
+        self.missing.load(Ordering::Acquire) == 0
     }
 
     fn one_listens(&self) {

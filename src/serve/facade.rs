@@ -4,8 +4,9 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use queen_data::{Facade, FacadeConfig, QueenConfig, StagingLimits, Tls, run_facade};
@@ -13,20 +14,23 @@ use queen_fabric::{
     memory::MemoryReleaser,
     placement::{Available, Roles},
 };
-use queen_runtime::{Executor, ExecutorOptions};
+use queen_runtime::{self as rt, Executor, ExecutorOptions};
 
 use super::{
     error::ServeError,
     executor_options,
-    executors::{StopOnDrop, join},
+    executors::{SIGN_OF_LIFE_INTERVAL, StopOnDrop, join},
     finish, kafka,
+    notify::{Manager, Service},
     port::reserve,
     roles,
 };
-use crate::{boot::Exit, checks, facade::Ready, settings::Settings};
+use crate::{boot::Exit, checks, facade::Ready, settings::Settings, signals};
 
 /// The files that a client takes: its own connection, and one to Queen.
 const FILES_PER_CLIENT: u64 = 2;
+
+const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Serves until the stop flag is set and the requests in flight are finished.
 pub fn run(ready: Ready) -> Exit {
@@ -49,6 +53,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let _memory = MemoryReleaser::start().map_err(ServeError::Memory)?;
     let options = executor_options(&settings, &available);
     let starting = Arc::new(AtomicUsize::new(executors));
+    let manager = Manager::of_this_process();
+    let signs: Arc<[AtomicU64]> = (0..executors).map(|_| AtomicU64::new(0)).collect();
     let mut running = Vec::with_capacity(executors);
     for (shard, (init, &cpu)) in inits.into_iter().zip(&roles.data).enumerate() {
         let (end, stop, starting) = (StopOnDrop(stop.clone()), stop.wait(), Arc::clone(&starting));
@@ -58,18 +64,50 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
                 tracing::info!(executors, "kafka: serving clients");
             }
         };
+        let signs = manager.is_some().then(|| Arc::clone(&signs));
         let options = ExecutorOptions { cpu: roles.pin(cpu), ..options };
         let executor = Executor::spawn(&format!("queen-kafka-{shard}"), options, move || async move {
             let _end = end;
+            let _signs = signs.map(|signs| rt::spawn_local(give_signs_of_life(signs, shard)));
             let served = run_facade(init, Box::pin(stop), Box::new(listening)).await;
             served.map_err(|source| ServeError::Listen { shard, source })
         });
         running.push(executor.map_err(|error| ServeError::of_executor(error, executors))?);
     }
+    if let Some(manager) = manager {
+        while starting.load(Ordering::Acquire) > 0 && !signals::block_until_any(&[&stop], START_POLL_INTERVAL) {}
+        let stop_time = Duration::from_millis(settings.process.shutdown_grace_ms);
+        manager.report(&Serving { address: reserved.address(), signs }, &[&stop], stop_time);
+    }
     let outcome = join(running);
     // The port stays reserved until the last listener is gone.
     drop(reserved);
     facade.twin().map_or(outcome, |twin| Err(ServeError::FacadeTwin(twin.to_string())))
+}
+
+/// The facade, as its service manager sees it.
+struct Serving {
+    address: SocketAddr,
+    /// When each executor gave its last sign of life, in milliseconds since its start.
+    signs: Arc<[AtomicU64]>,
+}
+
+impl Service for Serving {
+    fn status(&self) -> String {
+        format!("Serving on {}", self.address)
+    }
+
+    fn progress(&self) -> u64 {
+        self.signs.iter().map(|signs| signs.load(Ordering::Relaxed)).min().unwrap_or(0)
+    }
+}
+
+async fn give_signs_of_life(signs: Arc<[AtomicU64]>, executor: usize) {
+    let started = Instant::now();
+    loop {
+        signs[executor].store(started.elapsed().as_millis() as u64, Ordering::Relaxed);
+        rt::sleep(SIGN_OF_LIFE_INTERVAL).await;
+    }
 }
 
 /// Lowers the number of connections to what the limit of open files allows. Beyond it, those that are served already

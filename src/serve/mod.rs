@@ -10,9 +10,11 @@ mod executors;
 pub mod facade;
 mod kafka;
 mod mesh;
+pub mod notify;
 mod port;
 mod rembus;
 mod roles;
+mod service;
 
 use std::{
     net::SocketAddr,
@@ -39,6 +41,7 @@ use self::{
     drain::Drain,
     error::ServeError,
     executors::{HostedRoles, Launcher, LeaveNotice, ListenCountdown, MeshRole, StoreRole, join},
+    notify::Manager,
     port::reserve,
 };
 use crate::{
@@ -131,12 +134,16 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
             error => error.into(),
         })?;
     tracing::info!("connections: at most {max_connections}, of {} open files", open_files);
+    if option_env!("LIBSQLITE3_FLAGS").is_none() && matches!(settings.storage.config(), DatabaseConfig::Sqlite) {
+        // `cargo install --git` does not read .cargo/config.toml.
+        tracing::info!("built without LIBSQLITE3_FLAGS, so commits are slower: see docs/start/install.md");
+    }
 
     let child = child_binary.map(|binary| Child::new(binary, &settings, reserved.address(), Arc::clone(&node)));
     let child = child.transpose()?;
     let stop = Stop::default();
     let mut drain = Some(Drain {
-        signalled,
+        signalled: signalled.clone(),
         stop: stop.clone(),
         node: Arc::clone(&node),
         time: Duration::from_millis(settings.process.drain_ms),
@@ -191,6 +198,9 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     }
     if let Some(child) = child.as_ref().filter(|_| launcher.wait_until_listening()) {
         child.start();
+    }
+    if let Some(manager) = Manager::of_this_process() {
+        service::report(manager, &settings, &launcher, child.as_ref(), &signalled);
     }
     let outcome = join(running);
     drop(child);

@@ -54,6 +54,12 @@ impl Health {
         sign_ms > 0 && newest_ms.saturating_sub(sign_ms) >= STALLED_MS
     }
 
+    /// The last sign of life of the executor that has been silent for longest. It stands still if any of them does.
+    pub(crate) fn oldest_sign_ms(&self) -> Millis {
+        // A role that runs in a data shard gives none.
+        self.signs_ms.iter().map(|sign| sign.load(Ordering::Relaxed)).filter(|&sign_ms| sign_ms > 0).min().unwrap_or(0)
+    }
+
     /// Records that a data shard serves clients.
     pub(crate) fn shard_serves(&self, shard: usize) {
         self.serving[shard].store(true, Ordering::Release);
