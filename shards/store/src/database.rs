@@ -27,7 +27,7 @@ use crate::{
     outcomes::Outcomes,
     postgres::{Postgres, PostgresConfig, PostgresInit},
     sqlite::{DATABASE_FILE, FileOptions, Sqlite, threads::Threads},
-    survey::{SurveyFindings, SurveyPage},
+    survey::{QueueList, SurveyFindings, SurveyPage},
 };
 
 /// Which database to use, and how to connect to it.
@@ -65,6 +65,11 @@ pub enum Job {
     },
     /// Survey some partitions: [`JobOutput::Surveyed`].
     Survey(SurveyPage),
+    /// Count the queues, and name the newest: [`JobOutput::Queues`].
+    Queues {
+        /// The maximum number of names.
+        limit: u32,
+    },
 }
 
 /// The result of a [`Job`], once it is durable.
@@ -101,6 +106,8 @@ pub enum JobOutput {
     Usage(Vec<(TenantId, DurableUsage)>),
     /// The findings of a survey.
     Surveyed(Box<SurveyFindings>),
+    /// The number of queues, and the newest.
+    Queues(QueueList),
     /// The result of [`Database::await_standby`].
     Replicated,
 }

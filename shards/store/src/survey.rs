@@ -16,6 +16,26 @@ pub struct SurveyPage {
     pub limit: u32,
     /// The tenants whose bytes are counted.
     pub measured: Vec<TenantId>,
+    /// Only the partitions of these queues, which are sorted. `None` means all queues.
+    pub only: Option<Vec<QueueId>>,
+}
+
+impl SurveyPage {
+    /// If only some queues are surveyed: those that are left, each with the number after which its partitions begin.
+    pub(crate) fn chosen_queues(&self) -> Option<impl Iterator<Item = (QueueId, u64)>> {
+        let (last, number) = self.after;
+        let left = self.only.as_ref()?.iter().filter(move |&&queue| queue >= last);
+        Some(left.map(move |&queue| (queue, if queue == last { number } else { 0 })))
+    }
+}
+
+/// How many queues there are, and the newest of them. A survey does not find those without partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueList {
+    /// The number of queues of all tenants.
+    pub count: u64,
+    /// The newest queues with their tenants and names.
+    pub newest: Vec<(QueueId, TenantId, Arc<str>)>,
 }
 
 /// What was found on a page.

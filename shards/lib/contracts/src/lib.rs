@@ -4,6 +4,8 @@ pub mod control;
 pub mod features;
 pub mod mesh;
 pub mod observation;
+pub mod pace;
+pub mod ranking;
 pub mod store;
 pub mod usage;
 

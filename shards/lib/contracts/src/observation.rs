@@ -1,10 +1,13 @@
 //! What the metrics show of queues: how long messages wait for their delivery, and how far consumers are behind.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use queen_ids::TenantId;
 pub use queen_log::histogram::{TIME_BOUNDS_US, TimeHistogram};
 use queen_log::kafka::transactions::OpenTransactions;
+pub use queen_log::latencies::Latencies;
+
+use crate::ranking::Ranking;
 
 /// What a consumer group has yet to consume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +75,23 @@ pub struct TransactionCounts {
     pub aborted: u64,
     /// Those among the aborted ones whose time was over.
     pub timed_out: u64,
+}
+
+/// The store role's part of the live report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreOverview {
+    /// Whether other brokers may use the database, as they may with PostgreSQL.
+    pub is_shared: bool,
+    /// Messages that this broker has stored since its start, of all protocols.
+    pub pushed: u64,
+    /// Those that it has given to pops and to Kafka's consumers.
+    pub popped: u64,
+    /// The number of durable queues, once it is known.
+    pub queues: Option<u64>,
+    /// The queues and groups that are furthest behind.
+    pub ranking: Ranking,
+    /// When all queues were last counted.
+    pub counted_at: Option<Instant>,
 }
 
 /// What the store role has measured.

@@ -9,7 +9,7 @@ use queen_log::request::{Answer, Request};
 
 use crate::{
     control::{Control, ControlAsk, DurableLimits},
-    observation::{StoreObservation, TransactionCounts},
+    observation::{Latencies, StoreObservation, StoreOverview, TransactionCounts},
     usage::DurableUsage,
 };
 
@@ -169,6 +169,12 @@ pub enum StoreAsk {
     Observe,
     /// Count Kafka's transactions. Answered at once, by [`StoreAnswer::Transactions`].
     CountTransactions,
+    /// Count what is due of the durable queues, and send the results. Answered by [`StoreAnswer::Overview`] within half a
+    /// second, with older results if the database takes longer.
+    Overview,
+    /// Send how long messages have waited for their delivery since the start. Answered at once, by
+    /// [`StoreAnswer::Deliveries`].
+    Deliveries,
 }
 
 /// An answer of the store, sent once the result is durable.
@@ -212,6 +218,10 @@ pub enum StoreAnswer {
     Observed(Box<StoreObservation>),
     /// The counts of Kafka's transactions.
     Transactions(Box<TransactionCounts>),
+    /// The role's part of the live report.
+    Overview(Box<StoreOverview>),
+    /// How long messages have waited for their delivery.
+    Deliveries(Latencies),
     /// The store cannot do it now. Nothing was changed. If the store failed while committing, the outcome is unknown.
     Unavailable(Box<str>),
 }

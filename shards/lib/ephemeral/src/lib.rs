@@ -54,8 +54,9 @@ mod wheel;
 
 pub use delivery::{Claim, Delivery, Message, Sink};
 pub use engine::{
-    DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES, PARKED_BYTES, PARTITION_BYTES,
-    PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition, UnparkedPop,
+    Census, CountedQueue, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES,
+    PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition, UnparkedPop,
+    Waiting,
 };
 pub use id::MessageId;
 pub use inbox::InboxId;

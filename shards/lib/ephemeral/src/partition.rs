@@ -33,6 +33,9 @@ use crate::slab::NONE;
 pub(crate) struct PushTime(i64);
 
 impl PushTime {
+    /// Later than every push.
+    pub(crate) const NEVER: Self = Self(i64::MAX);
+
     pub(crate) fn at(now_us: u64) -> Self {
         Self(i64::try_from(now_us).unwrap_or(i64::MAX))
     }

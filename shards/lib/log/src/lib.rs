@@ -17,6 +17,7 @@ pub mod histogram;
 pub mod id;
 pub mod kafka;
 pub mod key;
+pub mod latencies;
 pub mod letter;
 mod number;
 pub mod options;

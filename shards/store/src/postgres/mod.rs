@@ -399,7 +399,7 @@ impl Server {
                 self.next_loader.set((loader + 1) % LOADERS);
                 &self.loaders[loader]
             }
-            Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => &self.reader,
+            Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) | Job::Queues { .. } => &self.reader,
             Job::Log(Work::Admin(Admin::KafkaGroups(job))) => match **job {
                 GroupJob::TakeOver(_)
                 | GroupJob::HasSnapshot(_)
@@ -647,6 +647,7 @@ async fn execute(session: &Session, upkeep: &Upkeep, job: &Job) -> Result<JobOut
         Job::AddUsage(used) => return usage::add(session, used).await.map(JobOutput::Usage),
         Job::Usage { after, limit } => return usage::load(session, *after, *limit).await.map(JobOutput::Usage),
         Job::Survey(page) => return survey::survey(session, page).await,
+        Job::Queues { limit } => return survey::queues(session, *limit).await.map(JobOutput::Queues),
     };
     Ok(JobOutput::Log(Box::new(done)))
 }

@@ -1,4 +1,4 @@
-//! Surveys a page of partitions.
+//! Surveys a page of partitions, and counts queues.
 
 use queen_contracts::observation::Backlog;
 use queen_log::row::QUEUE_MODE;
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     database::JobOutput,
     facade::positions,
-    survey::{GroupFindings, SurveyFindings, SurveyPage},
+    survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 
 const PARTITIONS: Sql = Sql {
@@ -23,6 +23,25 @@ const PARTITIONS: Sql = Sql {
         " WHERE (p.queue_id, p.number) > ($1, $2) ORDER BY p.queue_id, p.number LIMIT $3"
     ),
     types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+/// The same for the queues `$1`, each after its number in `$2`.
+const PARTITIONS_OF_QUEUES: Sql = Sql {
+    text: concat!(
+        "SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(n.readable_end, 0) FROM ",
+        partition_from!(
+            "(SELECT o.* FROM unnest($1::uuid[], $2::int8[]) WITH ORDINALITY AS q(id, after, place) CROSS JOIN LATERAL (
+                SELECT id, queue_id, number, log_start FROM queen.partition
+                WHERE queue_id = q.id AND number > q.after ORDER BY number LIMIT $3) o
+            ORDER BY q.place, o.number LIMIT $3)"
+        ),
+        " ORDER BY p.queue_id, p.number"
+    ),
+    types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8],
+};
+/// The newest queues, each with the number of all. Their ids begin with a time.
+const QUEUES: Sql = Sql {
+    text: "SELECT id, tenant, name, (SELECT count(*) FROM queen.queue) FROM queen.queue ORDER BY id DESC LIMIT $1",
+    types: &[Type::INT8],
 };
 /// The groups of some partitions: pending messages, the age of the oldest, and dead letters. `$1` is the name of queue
 /// mode. A group without a cursor starts where [`read`](super::read) says. The segment that holds a position is the last
@@ -86,8 +105,7 @@ const BYTES: Sql = Sql {
 
 /// Surveys a page of partitions.
 pub(super) async fn survey(session: &Session, page: &SurveyPage) -> Result<JobOutput, QueryError> {
-    let (queue, number) = page.after;
-    let rows = session.query(&PARTITIONS, &[&Id(queue), &number.cast_signed(), &i64::from(page.limit)]).await?;
+    let rows = partitions(session, page).await?;
     let (mut ids, mut queues, mut starts, mut ends) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for row in &rows {
         ids.push(get::<Id>(row, 0)?);
@@ -109,6 +127,24 @@ pub(super) async fn survey(session: &Session, page: &SurveyPage) -> Result<JobOu
     let mut found = SurveyFindings { groups, bytes, end };
     positions::survey(&Schema(session), page, &mut found).await?;
     Ok(JobOutput::Surveyed(Box::new(found)))
+}
+
+/// Counts the queues, and names the newest.
+pub(super) async fn queues(session: &Session, limit: u32) -> Result<QueueList, QueryError> {
+    let rows = session.query(&QUEUES, &[&i64::from(limit)]).await?;
+    let newest = rows.iter().map(|row| Ok((id(row, 0)?, tenant(row, 1)?, text(row, 2)?)));
+    let newest = newest.collect::<Result<_, QueryError>>()?;
+    Ok(QueueList { count: rows.first().map_or(Ok(0), |row| count(row, 3))?, newest })
+}
+
+async fn partitions(session: &Session, page: &SurveyPage) -> Result<Vec<Row>, QueryError> {
+    let limit = i64::from(page.limit);
+    let Some(chosen) = page.chosen_queues() else {
+        let (queue, number) = page.after;
+        return session.query(&PARTITIONS, &[&Id(queue), &number.cast_signed(), &limit]).await;
+    };
+    let (queues, numbers): (Vec<_>, Vec<_>) = chosen.map(|(queue, number)| (Id(queue), number.cast_signed())).unzip();
+    session.query(&PARTITIONS_OF_QUEUES, &[&queues, &numbers, &limit]).await
 }
 
 fn group(row: &Row) -> Result<GroupFindings, QueryError> {

@@ -2,13 +2,18 @@
 //!
 //! Requests arrive over the port and go into the pure [`Log`]. The log's work goes to the [`Database`], the outcomes
 //! return to the log, and its answers leave over the port. Declarations of ephemeral queues bypass the log, as do
-//! switches, grants ([`control`]) and [`features`], what tenants use ([`usage`]) and what the metrics show of the store ([`survey`]).
+//! switches, grants ([`control`]) and [`features`], what tenants use ([`usage`]) and what the metrics
+//! and the live report show of the store ([`survey`], [`overview`]).
 //! Nothing here blocks, so the task may run on a data shard's executor.
 
 mod control;
 mod dormant_limits;
 mod features;
+mod leaders;
+mod overview;
 mod peers;
+mod queue_findings;
+mod recount;
 mod survey;
 mod unconfirmed;
 mod usage;
@@ -47,6 +52,7 @@ use self::{
     control::ControlState,
     dormant_limits::DormantLimits,
     features::FeatureWatch,
+    overview::Overview,
     peers::Peers,
     survey::SurveyState,
     unconfirmed::UnconfirmedAnswers,
@@ -168,6 +174,7 @@ struct Role {
     features: FeatureWatch,
     usage: UsageState,
     survey: SurveyState,
+    overview: Overview,
     dormant_limits: DormantLimits,
     /// The maintenance switches for pushes and pops that are in force.
     switches: Option<(bool, bool)>,
@@ -236,6 +243,7 @@ impl Role {
             features: FeatureWatch::new(config.new_store_features),
             usage: UsageState::default(),
             survey: SurveyState::new(config.metrics_names_max),
+            overview: Overview::new(),
             dormant_limits,
             switches: None,
             peers: peers.map(Peers::new),
@@ -313,10 +321,11 @@ impl Role {
         }
         let features = self.features.turn(&mut self.control, &self.database);
         let surveys = self.count_and_survey();
+        let overview = self.answer_overviews();
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
-        let due = [log_time, self.control.due(), features, surveys, hints, timeout, standby];
+        let due = [log_time, self.control.due(), features, surveys, overview, hints, timeout, standby];
         self.deadline.set(due.into_iter().flatten().min());
         more |= self.deadline.poll(cx).is_ready();
         if more {
@@ -442,6 +451,10 @@ impl Role {
                     let observation = StoreObservation { delivered, backlogs: self.survey.watch() };
                     self.port.answer(ticket, StoreAnswer::Observed(Box::new(observation)));
                 }
+                StoreAsk::Overview => self.ask_overview(ticket),
+                StoreAsk::Deliveries => {
+                    self.port.answer(ticket, StoreAnswer::Deliveries(self.log.delivery_latencies().clone()));
+                }
                 StoreAsk::CountTransactions => {
                     self.port.answer(ticket, StoreAnswer::Transactions(Box::new(self.count_transactions())))
                 }
@@ -478,7 +491,11 @@ impl Role {
         match job {
             control::JOB => return self.control.done(outcome, &self.database, &self.port),
             usage::JOB => return self.usage.written(outcome, durable_limits(&self.control), &self.on_event),
-            survey::JOB => return self.survey.read(outcome, &mut self.usage, &self.on_event, &self.database),
+            survey::JOB => {
+                let progress = self.survey.read(outcome, &mut self.usage, &self.on_event, &self.database);
+                return self.overview.surveyed(progress);
+            }
+            overview::FIRST_JOB..=overview::LAST_JOB => return self.overview.done(job, outcome, &self.database),
             dormant_limits::JOB => return self.dormant_limits.read(outcome, &self.database),
             unconfirmed::JOB => return self.unconfirmed.done(outcome.map(drop), &self.port),
             _ => {}
@@ -505,6 +522,7 @@ impl Role {
                 | JobOutput::Features(_)
                 | JobOutput::OlderBrokers(_)
                 | JobOutput::Surveyed(_)
+                | JobOutput::Queues(_)
                 | JobOutput::Replicated),
             ) => {
                 panic!("a job about declarations was answered with {other:?}")

@@ -2,21 +2,22 @@
 //!
 //! The metrics show how far consumer groups are behind. This cannot come from the log's memory, which knows only the
 //! groups that are popped at this broker, and the groups that nobody pops matter most. The limits on bytes that tenants
-//! store need their sizes.
+//! store need their sizes. The [overview](super::overview) gets the results of every survey too.
 
 use std::{
     collections::{BTreeMap, HashMap},
-    mem,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use queen_contracts::observation::{Backlog, Backlogs, GroupBacklog};
 use queen_ids::TenantId;
-use queen_log::{id::QueueId, row::QUEUE_MODE, store::StoreFailure};
+use queen_log::{id::QueueId, store::StoreFailure};
 
 use super::{
     OnEvent, Role,
+    leaders::Leaders,
+    queue_findings::{PageJoiner, QueueFindings},
     usage::{Limits, PAUSE_FACTOR, UsageState, durable_limits},
 };
 use crate::{
@@ -28,7 +29,7 @@ use crate::{
 pub(super) const JOB: u64 = u64::MAX - 2;
 
 /// The partitions of a page: few enough to delay other reads by some milliseconds only.
-const PAGE: u32 = 100;
+pub(super) const PAGE: u32 = 100;
 
 /// The shortest pause between two surveys.
 const PAUSE: Duration = Duration::from_secs(15);
@@ -53,9 +54,20 @@ struct Survey {
     /// The tenants with a limit on what they store, in order.
     measured: Vec<TenantId>,
     bytes: HashMap<TenantId, u64>,
-    /// The groups of the queue that was read last. It may continue on the next page.
-    last_queue: Vec<GroupFindings>,
+    pages: PageJoiner,
+    full_pages: u32,
     ranking: Ranking,
+    leaders: Leaders,
+}
+
+/// What a survey has come to, for the overview.
+pub(super) enum Progress {
+    /// It reads the next page.
+    Running,
+    /// It has read all pages.
+    Done { since: Instant, full_pages: u32, leaders: Leaders },
+    /// A page could not be read.
+    Failed,
 }
 
 /// The groups that are furthest behind, and the sum of all others.
@@ -87,16 +99,23 @@ impl SurveyState {
     pub(super) fn start(&mut self, limits: &Limits, usage: &mut UsageState, database: &Database) {
         let now = Instant::now();
         self.watched_until = self.watched_until.filter(|until| *until > now);
-        let limited = limits.iter().filter(|(_, limits)| limits.max_stored_bytes.is_some());
-        let mut measured: Vec<_> = limited.map(|(tenant, _)| *tenant).collect();
-        if measured.is_empty() && self.watched_until.is_none() {
+        if self.watched_until.is_some() || limits.values().any(|limits| limits.max_stored_bytes.is_some()) {
+            self.start_now(limits, usage, database);
+        } else {
             self.next = now + PAUSE;
+        }
+    }
+
+    /// Starts a survey, unless one is running.
+    pub(super) fn start_now(&mut self, limits: &Limits, usage: &mut UsageState, database: &Database) {
+        if self.running.is_some() {
             return;
         }
+        let limited = limits.iter().filter(|(_, limits)| limits.max_stored_bytes.is_some());
+        let mut measured: Vec<_> = limited.map(|(tenant, _)| *tenant).collect();
         measured.sort_unstable();
         usage.begin_survey(&measured);
-        let (bytes, last_queue, ranking) = (HashMap::new(), Vec::new(), Ranking::default());
-        let survey = Survey { since: now, measured, bytes, last_queue, ranking };
+        let survey = Survey::new(measured);
         survey.read((QueueId::default(), 0), database);
         self.running = Some(survey);
     }
@@ -108,22 +127,28 @@ impl SurveyState {
         usage: &mut UsageState,
         report: &OnEvent,
         database: &Database,
-    ) {
+    ) -> Progress {
         let mut survey = self.running.take().expect("an outcome has a survey");
-        match outcome {
+        let since = survey.since;
+        let progress = match outcome {
             Ok(JobOutput::Surveyed(findings)) => {
                 if let Some(end) = survey.add(*findings, self.names_max) {
                     survey.read(end, database);
                     self.running = Some(survey);
-                    return;
+                    return Progress::Running;
                 }
                 usage.surveyed(&survey.measured, &survey.bytes, report);
                 self.backlogs = Arc::new(survey.ranking.backlogs());
+                Progress::Done { since, full_pages: survey.full_pages, leaders: survey.leaders }
             }
             Ok(other) => panic!("a survey was answered with {other:?}"),
-            Err(failure) => tracing::debug!("survey of the store ended early: {failure}"),
-        }
-        self.next = Instant::now() + PAUSE.max(survey.since.elapsed() * PAUSE_FACTOR);
+            Err(failure) => {
+                tracing::debug!("survey of the store ended early: {failure}");
+                Progress::Failed
+            }
+        };
+        self.next = Instant::now() + PAUSE.max(since.elapsed() * PAUSE_FACTOR);
+        progress
     }
 }
 
@@ -143,8 +168,14 @@ impl Role {
 }
 
 impl Survey {
+    fn new(measured: Vec<TenantId>) -> Self {
+        let (bytes, pages, ranking, leaders) = Default::default();
+        Self { since: Instant::now(), measured, bytes, pages, full_pages: 0, ranking, leaders }
+    }
+
     fn read(&self, after: (QueueId, u64), database: &Database) {
-        database.start(JOB, Job::Survey(SurveyPage { after, limit: PAGE, measured: self.measured.clone() }));
+        let page = SurveyPage { after, limit: PAGE, measured: self.measured.clone(), only: None };
+        database.start(JOB, Job::Survey(page));
     }
 
     /// Adds a page. Returns where the next one begins; without one, all queues are complete.
@@ -152,36 +183,21 @@ impl Survey {
         for (tenant, bytes) in findings.bytes {
             *self.bytes.entry(tenant).or_default() += bytes;
         }
-        for found in findings.groups {
-            if self.last_queue.first().is_some_and(|last| last.queue != found.queue) {
-                self.finish_queue(names_max);
-            }
-            match self.last_queue.iter_mut().find(|known| known.group == found.group) {
-                Some(known) => {
-                    known.is_known |= found.is_known;
-                    known.backlog.add(found.backlog);
-                }
-                None => self.last_queue.push(found),
-            }
+        let now = Instant::now();
+        for queue in self.pages.join(findings.groups, findings.end.is_none()) {
+            self.leaders.put(&queue, now);
+            self.ranking.add_queue(&queue, names_max);
         }
-        if findings.end.is_none() {
-            self.finish_queue(names_max);
-        }
+        self.full_pages += u32::from(findings.end.is_some());
         findings.end
-    }
-
-    /// Ranks the groups of a queue. Queue mode only counts where it is used: Kafka's clients read some topics without
-    /// any group.
-    fn finish_queue(&mut self, names_max: usize) {
-        for group in mem::take(&mut self.last_queue) {
-            if &*group.group != QUEUE_MODE || group.is_known || group.backlog.dead > 0 {
-                self.ranking.add(group, names_max);
-            }
-        }
     }
 }
 
 impl Ranking {
+    fn add_queue(&mut self, queue: &QueueFindings, names_max: usize) {
+        queue.groups().for_each(|group| self.add(group.clone(), names_max));
+    }
+
     fn add(&mut self, found: GroupFindings, names_max: usize) {
         let GroupFindings { queue, tenant, name, group, backlog, .. } = found;
         let row = GroupBacklog { tenant, queue: name, group: Arc::clone(&group), backlog };
@@ -202,7 +218,7 @@ impl Ranking {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::id::Uuid;
+    use queen_log::{id::Uuid, row::QUEUE_MODE};
 
     use super::*;
 
@@ -218,8 +234,7 @@ mod tests {
     }
 
     fn ranked(pages: Vec<Vec<GroupFindings>>, names_max: usize) -> Backlogs {
-        let (measured, bytes, last_queue, ranking) = (Vec::new(), HashMap::new(), Vec::new(), Ranking::default());
-        let mut survey = Survey { since: Instant::now(), measured, bytes, last_queue, ranking };
+        let mut survey = Survey::new(Vec::new());
         let last = pages.len() - 1;
         for (index, groups) in pages.into_iter().enumerate() {
             let end = (index < last).then_some((QueueId::default(), 0));

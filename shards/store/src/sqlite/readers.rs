@@ -154,6 +154,7 @@ impl Queries {
             Job::Control(ask) => control::control(connection, ask),
             Job::Usage { after, limit } => usage::load(connection, *after, *limit).map(JobOutput::Usage),
             Job::Survey(page) => survey::survey(connection, page, clock.now_us()),
+            Job::Queues { limit } => survey::queues(connection, *limit).map(JobOutput::Queues),
             _ => unreachable!("the writing thread runs all other jobs"),
         }
     }

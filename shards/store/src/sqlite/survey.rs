@@ -1,4 +1,4 @@
-//! Surveys a page of partitions.
+//! Surveys a page of partitions, and counts queues.
 
 use std::sync::Arc;
 
@@ -11,15 +11,23 @@ use super::{columns, facade::with_tables};
 use crate::{
     database::JobOutput,
     facade::positions,
-    survey::{GroupFindings, SurveyFindings, SurveyPage},
+    survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 
-const PARTITIONS: &str = "
-    SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(
-        (SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0),
-        q.tenant, q.name, q.has_queue_mode
-    FROM partition p JOIN queue q ON q.id = p.queue_id
-    WHERE (p.queue_id, p.number) > (?1, ?2) ORDER BY p.queue_id, p.number LIMIT ?3";
+macro_rules! partitions_where {
+    ($condition:literal) => {
+        concat!(
+            "SELECT p.id, p.queue_id, p.number, p.log_start, coalesce(
+                (SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0),
+                q.tenant, q.name, q.has_queue_mode
+            FROM partition p JOIN queue q ON q.id = p.queue_id WHERE ",
+            $condition,
+            " ORDER BY p.queue_id, p.number LIMIT ?3"
+        )
+    };
+}
+const PARTITIONS: &str = partitions_where!("(p.queue_id, p.number) > (?1, ?2)");
+const PARTITIONS_OF_QUEUE: &str = partitions_where!("p.queue_id = ?1 AND p.number > ?2");
 
 /// The groups of a partition: their names, whether they are known, their pending messages, the timestamp of the oldest,
 /// and their dead letters. A group without a cursor starts where [`read`](super::read) says. The segment that holds a
@@ -61,11 +69,7 @@ struct Partition {
 
 /// Surveys a page of partitions.
 pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) -> Result<JobOutput> {
-    let (queue, number) = page.after;
-    let partitions: Vec<Partition> = connection
-        .prepare_cached(PARTITIONS)?
-        .query_map(params![queue.0, number.cast_signed(), page.limit], partition)?
-        .collect::<Result<_>>()?;
+    let partitions = partitions(connection, page)?;
     let (mut groups, mut bytes) = (Vec::new(), Vec::new());
     let mut find_groups = connection.prepare_cached(GROUPS)?;
     let mut count_bytes = connection.prepare_cached(BYTES)?;
@@ -90,6 +94,34 @@ pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) ->
     let mut found = SurveyFindings { groups, bytes, end };
     with_tables(connection, now_us, async |file| positions::survey(file, page, &mut found).await)?;
     Ok(JobOutput::Surveyed(Box::new(found)))
+}
+
+/// Counts the queues, and names the newest. Their ids begin with a time.
+pub(super) fn queues(connection: &Connection, limit: u32) -> Result<QueueList> {
+    let count = connection.prepare_cached("SELECT count(*) FROM queue")?.query_row([], |row| columns::count(row, 0))?;
+    let newest = connection
+        .prepare_cached("SELECT id, tenant, name FROM queue ORDER BY id DESC LIMIT ?1")?
+        .query_map([limit], |row| Ok((columns::id(row, 0)?, row.get(1).map(TenantId)?, columns::text(row, 2)?)))?
+        .collect::<Result<_>>()?;
+    Ok(QueueList { count, newest })
+}
+
+fn partitions(connection: &Connection, page: &SurveyPage) -> Result<Vec<Partition>> {
+    let (sql, starts) = match page.chosen_queues() {
+        Some(starts) => (PARTITIONS_OF_QUEUE, starts.collect()),
+        None => (PARTITIONS, vec![page.after]),
+    };
+    let (mut read, mut partitions) = (connection.prepare_cached(sql)?, Vec::new());
+    for (queue, number) in starts {
+        let room = page.limit - partitions.len() as u32;
+        if room == 0 {
+            break;
+        }
+        for row in read.query_map(params![queue.0, number.cast_signed(), room], partition)? {
+            partitions.push(row?);
+        }
+    }
+    Ok(partitions)
 }
 
 fn partition(row: &Row<'_>) -> Result<Partition> {

@@ -80,7 +80,9 @@ impl Threads {
             Job::Log(Work::Load(_)) | Job::Declarations | Job::Control(ControlAsk::Load) => {
                 self.readers.load(number, job);
             }
-            Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) => self.readers.read(number, job),
+            Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) | Job::Queues { .. } => {
+                self.readers.read(number, job)
+            }
             Job::Log(Work::Admin(Admin::KafkaTransactions(asked))) => match **asked {
                 TransactionJob::Read(_) | TransactionJob::Unfinished => self.readers.load(number, job),
                 TransactionJob::List(..) => self.readers.read(number, job),

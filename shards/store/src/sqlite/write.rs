@@ -86,7 +86,11 @@ impl Write {
             Job::Control(ask) => control::control(transaction, ask)?,
             Job::AddUsage(used) => JobOutput::Usage(usage::add(transaction, used)?),
             Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
-            Job::Log(Work::Load(_) | Work::Read(_)) | Job::Declarations | Job::Usage { .. } | Job::Survey(_) => {
+            Job::Log(Work::Load(_) | Work::Read(_))
+            | Job::Declarations
+            | Job::Usage { .. }
+            | Job::Survey(_)
+            | Job::Queues { .. } => {
                 unreachable!("the reading threads run these")
             }
         })

@@ -48,6 +48,9 @@ impl Engine {
         let record = &mut self.queues[queue];
         self.tenants.add_bytes(record.tenant, bytes);
         let contents = record.contents_mut();
+        if contents.depth == 0 {
+            self.filled.note(queue);
+        }
         contents.depth += messages;
         contents.bytes += bytes;
         let partition = contents.partition_mut(place);

@@ -4,9 +4,10 @@
 //! [`claims`] (written and lost answers, acks), [`inboxes`] (one-time inboxes of requests), [`admin`] (configure,
 //! reset, delete), [`take_out`] and [`put_in`] (a partition moves to another engine), [`tenants`] (their limits),
 //! [`time`] (timers), [`read`] (depth, listing, statistics). This file creates and removes the records that they share,
-//! and keeps the totals. [`idle`] keeps the lists of idle queues.
+//! and keeps the totals. [`idle`] keeps the lists of idle queues, and [`census`] finds those with the oldest messages.
 
 mod admin;
+mod census;
 #[cfg(any(test, feature = "invariants"))]
 mod check;
 mod claims;
@@ -32,6 +33,8 @@ use std::hash::BuildHasher;
 use hashbrown::{DefaultHashBuilder, HashTable};
 use queen_ids::TenantId;
 
+use self::census::FilledQueues;
+pub use self::census::{Census, CountedQueue, Waiting};
 use self::inboxes::Inboxes;
 pub use self::put_in::{PutInError, PutInLimits};
 pub use self::take_out::{DetachedPartition, PartitionRow, ScanPosition, UnparkedPop};
@@ -104,6 +107,7 @@ pub struct Engine {
     wait_timers: Wheel<WaitTimer>,
     /// Idle queues, longest idle first.
     idle: List,
+    filled: FilledQueues,
     now_ms: Millis,
     /// The same, as precisely as the caller has said.
     now_us: u64,
@@ -151,6 +155,7 @@ impl Engine {
             state_timers: Wheel::new(),
             wait_timers: Wheel::new(),
             idle: List::EMPTY,
+            filled: FilledQueues::new(),
             now_ms: 0,
             now_us: 0,
             sequences: Sequences::new(),

@@ -80,6 +80,7 @@ impl<T: Copy> Log<T> {
             return StepResult::Pending;
         }
         for (partition, offsets, consumer) in budget.taken {
+            self.counters.records_fetched += offsets.end - offsets.start;
             self.measure_fetch(partition, offsets, &consumer);
         }
         for (partition, offsets) in budget.passed {

@@ -77,6 +77,9 @@ impl<T: Copy> Log<T> {
             let named = self.cache.queues().filter(|(_, of)| any_tenant.contains(&of.row.name));
             queues.extend(named.map(|(key, _)| key));
         }
+        for &queue in &queues {
+            self.changed_queues.note(self.cache[queue].row.id);
+        }
         // Operations that wait for a queue that does not exist yet may be meant, whatever the name.
         if self.is_relevant(hint, &queues) || hint == PeerHint::Available && self.waitlists.any_awaits_creation() {
             self.look_again(mono_us);

@@ -29,6 +29,7 @@ mod bundles;
 mod cache;
 mod caching;
 mod candidates;
+mod changed_queues;
 mod changes;
 #[cfg(feature = "invariants")]
 mod check;
@@ -94,6 +95,7 @@ use std::{mem, sync::Arc};
 use self::{
     bundles::Bundles,
     cache::Cache,
+    changed_queues::ChangedQueues,
     changes::ChangeOp,
     clock::StoreClock,
     commits::Commits,
@@ -199,6 +201,7 @@ pub struct Log<T> {
     losses: Losses,
 
     reports: Reports,
+    changed_queues: ChangedQueues,
     counters: Counters,
 }
 
@@ -215,6 +218,8 @@ pub struct Counters {
     pub duplicates: u64,
     /// Delivered messages.
     pub messages_out: u64,
+    /// Records that Kafka's consumers have fetched.
+    pub records_fetched: u64,
     /// Claims that were committed together with the messages that they claim.
     pub claims_on_append: u64,
     /// Appends and cursor writes that were skipped because another broker had written first.
@@ -292,6 +297,7 @@ impl<T: Copy> Log<T> {
             retention: Retention::default(),
             losses: Losses::default(),
             reports: Reports::default(),
+            changed_queues: ChangedQueues::default(),
             counters: Counters::default(),
         }
     }

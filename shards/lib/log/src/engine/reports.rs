@@ -7,7 +7,7 @@ use super::{
     damage::{DamageReports, DamagedSegment},
     hints::News,
 };
-use crate::{histogram::TimeHistogram, id::PartitionId, request::Skipped};
+use crate::{histogram::TimeHistogram, id::PartitionId, latencies::Latencies, request::Skipped};
 
 /// The reports that the caller has not taken yet, and the delivery times.
 #[derive(Debug, Default)]
@@ -19,6 +19,7 @@ pub(super) struct Reports {
     skipped: Vec<Skipped>,
     news: Vec<News>,
     delivery_times: TimeHistogram,
+    delivery_latencies: Latencies,
 }
 
 impl Reports {
@@ -41,6 +42,7 @@ impl Reports {
     /// Counts messages that have waited this long for their first delivery to a group.
     pub(super) fn add_deliveries(&mut self, waited_us: u64, messages: u64) {
         self.delivery_times.record(waited_us, messages);
+        self.delivery_latencies.record(waited_us, messages);
     }
 }
 
@@ -74,5 +76,11 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn delivery_times(&self) -> TimeHistogram {
         self.reports.delivery_times
+    }
+
+    /// The same times in finer buckets.
+    #[must_use]
+    pub fn delivery_latencies(&self) -> &Latencies {
+        &self.reports.delivery_latencies
     }
 }

@@ -114,6 +114,21 @@ impl LeaderEpochs {
         self.current() > earlier.current() || self == earlier
     }
 
+    /// These and one that begins at `offset`, where the log of a restored backup ends.
+    ///
+    /// Nobody knows which numbers were given out after the backup was taken, or after an earlier restore of it. So the
+    /// number is the time in seconds since 2025, which is higher than all of them.
+    #[must_use]
+    pub fn after_restore(&self, offset: u64, now_us: i64) -> Self {
+        const YEAR_2025_S: i64 = 1_735_689_600;
+        let by_time = i32::try_from(now_us / 1_000_000 - YEAR_2025_S).unwrap_or(0);
+        let mut starts = self.begin(offset, now_us, 0).starts().to_vec();
+        if let Some(new) = starts.last_mut() {
+            new.epoch = new.epoch.max(by_time);
+        }
+        Self(Some(starts.into()))
+    }
+
     /// Whether an epoch stands for the loss of messages from this offset on, the newest of which had this timestamp.
     fn covers(&self, offset: u64, stamp_us: i64) -> bool {
         self.starts().iter().any(|start| start.offset <= offset && start.since_us > stamp_us)

@@ -13,6 +13,7 @@ mod persistent;
 mod publications;
 mod queues;
 mod tables;
+mod traffic;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +34,7 @@ pub use self::{
     memory::LARGE_BYTES,
     persistent::StatePart,
     queues::{Sent, Since, StoredPublication, Submission, Subscription},
+    traffic::Traffic,
 };
 use crate::{
     frame::{self, Frame, FrameId, Status},
@@ -283,6 +285,7 @@ pub struct Router<H> {
     publishers: Recent<FrameId, LinkId>,
     /// Number of messages that were received.
     received: u64,
+    traffic: Traffic,
     /// Number of publications that were sent and had to be acked.
     tracked_count: u64,
     output: Vec<Output>,
@@ -407,6 +410,7 @@ impl<H: Host> Router<H> {
             reserved: ByteCounter::default(),
             publishers: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),
             received: 0,
+            traffic: Traffic::default(),
             tracked_count: 0,
             output: Vec::new(),
             timers: BTreeSet::new(),
@@ -428,6 +432,7 @@ impl<H: Host> Router<H> {
         if !self.is_allowed_now(link, &frame) {
             return self.close(link, close_code::NORMAL, "nothing is served before the proof of a name");
         }
+        self.traffic.requests += u64::from(matches!(frame, Frame::Call { .. } | Frame::Publication(_)));
         match frame {
             Frame::Identity { id, name, is_broker } => self.identify(link, id, name, is_broker),
             Frame::Attestation { id, name, signature, is_broker } => self.prove(link, id, name, signature, is_broker),
@@ -482,6 +487,12 @@ impl<H: Host> Router<H> {
         }
     }
 
+    /// What it has handled since it started.
+    #[must_use]
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
+    }
+
     /// Takes the outputs. They have to be carried out in order.
     pub fn take_output(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.output)
@@ -492,10 +503,12 @@ impl<H: Host> Router<H> {
     }
 
     fn answer(&mut self, link: LinkId, id: FrameId, status: Status, data: &[u8]) {
+        self.traffic.answered(status);
         self.send(link, frame::response(id, status, data));
     }
 
     fn answer_with_text(&mut self, link: LinkId, id: FrameId, status: Status, text: &str) {
+        self.traffic.answered(status);
         self.send(link, frame::text_response(id, status, text));
     }
 

@@ -254,8 +254,10 @@ impl Subject<'_> {
         ] {
             self.meter.read(self.width, read).await;
         }
-        let page = SurveyPage { after: (self.queue(), 0), limit: self.width as u32, measured: vec![TENANT] };
-        self.meter.job(self.width, Job::Survey(page)).await;
+        let page =
+            SurveyPage { after: (self.queue(), 0), limit: self.width as u32, measured: vec![TENANT], only: None };
+        self.meter.job(self.width, Job::Survey(page.clone())).await;
+        self.meter.job(self.width, Job::Survey(SurveyPage { only: Some(vec![self.queue()]), ..page })).await;
         self.meter.job(1, Job::AddUsage(vec![(TENANT, DurableUsage::default())])).await;
         self.meter.job(10, Job::Usage { after: Some(TenantId([0xf0; 16])), limit: 10 }).await;
         let configure = Admin::Configure { id: id(), must_exist: false, tenant, name: queue(), patch: Box::default() };
@@ -309,7 +311,9 @@ impl Subject<'_> {
         self.meter.work(self.width, Work::Bundles(vec![Bundle { keys, ..Bundle::default() }])).await;
         let (after, limit) = (Place { queue: Arc::clone(&self.name), partition: 0 }, self.width as u32);
         self.meter.read(self.width, Read::Positions(PositionsPage { tenant: TENANT, group: None, after, limit })).await;
-        self.meter.job(self.width, Job::Survey(SurveyPage { after: (self.queue(), 0), limit, measured: vec![] })).await;
+        self.meter
+            .job(self.width, Job::Survey(SurveyPage { after: (self.queue(), 0), limit, measured: vec![], only: None }))
+            .await;
         let retain = Retain { queue: self.queue(), after: 0, age_us: None, consumed_age_us: Some(i64::MAX / 2), limit };
         self.meter.admin(self.width, Admin::Retain(retain)).await;
         self.meter.load(self.width, Load::FacadeUse(group.clone())).await;

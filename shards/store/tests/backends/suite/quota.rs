@@ -31,7 +31,7 @@ async fn survey(rig: &Rig, page: SurveyPage) -> SurveyFindings {
 }
 
 fn first_page(limit: u32, measured: &[TenantId]) -> SurveyPage {
-    SurveyPage { after: Default::default(), limit, measured: measured.to_vec() }
+    SurveyPage { after: Default::default(), limit, measured: measured.to_vec(), only: None }
 }
 
 /// The backlogs of a group, added up. The age is replaced by whether there is one.

@@ -157,7 +157,8 @@ async fn assert_counts(rig: &Rig, total: u64, pending: u64) {
     let page = PositionsPage { tenant, group: Some("g".into()), after: Place::default(), limit: 9 };
     let ReadAnswer::Positions(positions) = rig.read(Read::Positions(page)).await else { panic!("positions") };
     assert_eq!((positions.rows[0].pending, positions.rows[0].age_us.is_some()), (pending, is_behind));
-    let survey = rig.start(Job::Survey(SurveyPage { after: Default::default(), limit: 9, measured: Vec::new() }));
+    let survey =
+        rig.start(Job::Survey(SurveyPage { after: Default::default(), limit: 9, measured: Vec::new(), only: None }));
     let Ok(JobOutput::Surveyed(survey)) = rig.outcome(survey).await else { panic!("a survey") };
     let backlogs = survey.groups.iter().filter(|group| &*group.group == "g").map(|group| group.backlog.pending);
     assert_eq!(backlogs.sum::<u64>(), pending);

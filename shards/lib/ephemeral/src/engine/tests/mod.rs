@@ -63,7 +63,7 @@ impl Drop for Bench {
     }
 }
 
-fn config() -> EngineConfig {
+pub(super) fn config() -> EngineConfig {
     EngineConfig {
         boot_epoch: EPOCH,
         queue_max_bytes: 1000,

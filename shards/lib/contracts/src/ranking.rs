@@ -1,0 +1,119 @@
+//! The queues and consumer groups that are furthest behind, of either kind, as the live report lists them.
+
+use std::{cmp::Reverse, sync::Arc, time::Instant};
+
+use queen_ids::TenantId;
+
+/// The most queues that are listed, and the most groups.
+pub const LISTED_MAX: usize = 100;
+
+/// Where a queue keeps its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum QueueKind {
+    /// In the store.
+    Durable,
+    /// In memory.
+    Ephemeral,
+}
+
+/// A queue, and the messages that wait in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueLag {
+    /// Its tenant.
+    pub tenant: TenantId,
+    /// Its kind.
+    pub kind: QueueKind,
+    /// Its name.
+    pub name: Arc<str>,
+    /// The messages that are still to be consumed.
+    pub messages: u64,
+    /// When the oldest of them was pushed. Unlike an age, this stays true while nothing changes.
+    pub oldest: Option<Instant>,
+}
+
+/// A consumer group of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupLag {
+    /// Its name.
+    pub name: Arc<str>,
+    /// The queue, with only the messages that this group has yet to consume.
+    pub queue: QueueLag,
+    /// Its dead letters. Ephemeral queues have none.
+    pub dead_letters: u64,
+}
+
+impl QueueLag {
+    /// Sorts the queue with the oldest message first, and those without messages last.
+    #[must_use]
+    pub fn urgency(&self) -> (bool, Option<Instant>) {
+        (self.oldest.is_none(), self.oldest)
+    }
+
+    fn key(&self) -> (&str, QueueKind, TenantId) {
+        (&self.name, self.kind, self.tenant)
+    }
+}
+
+/// Queues and groups, each with the one that is furthest behind first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ranking {
+    /// At most [`LISTED_MAX`] queues.
+    pub queues: Vec<QueueLag>,
+    /// At most [`LISTED_MAX`] groups.
+    pub groups: Vec<GroupLag>,
+}
+
+impl Ranking {
+    /// Ranks queues and groups. Only those that are listed are copied.
+    pub fn of<'a>(
+        queues: impl IntoIterator<Item = &'a QueueLag>,
+        groups: impl IntoIterator<Item = &'a GroupLag>,
+    ) -> Self {
+        Self {
+            queues: first(queues, |queue| (queue.urgency(), queue.key())),
+            groups: first(groups, |group| {
+                (group.queue.urgency(), Reverse(group.dead_letters), group.queue.key(), &*group.name)
+            }),
+        }
+    }
+}
+
+/// The first [`LISTED_MAX`] rows in the order of their keys.
+fn first<'a, T: Clone + 'a, K: Ord>(rows: impl IntoIterator<Item = &'a T>, key: impl Fn(&'a T) -> K) -> Vec<T> {
+    let mut rows = Vec::from_iter(rows);
+    if rows.len() > LISTED_MAX {
+        rows.select_nth_unstable_by_key(LISTED_MAX, |&row| key(row));
+        rows.truncate(LISTED_MAX);
+    }
+    rows.sort_unstable_by_key(|&row| key(row));
+    rows.into_iter().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn queue(name: &str, oldest: Option<Instant>) -> QueueLag {
+        QueueLag { tenant: TenantId::DEFAULT, kind: QueueKind::Durable, name: name.into(), messages: 1, oldest }
+    }
+
+    #[test]
+    fn the_queues_with_the_oldest_messages_are_listed() {
+        let now = Instant::now();
+        let waiting = (0..300).rev().map(|n| queue(&n.to_string(), Some(now + Duration::from_secs(n))));
+        let queues: Vec<_> = [queue("empty", None)].into_iter().chain(waiting).collect();
+        let names: Vec<_> = Ranking::of(&queues, []).queues.iter().map(|queue| queue.name.to_string()).collect();
+        assert_eq!(names, (0..LISTED_MAX).map(|n| n.to_string()).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_group_with_dead_letters_comes_before_one_that_is_done() {
+        let group =
+            |name: &str, oldest, dead_letters| GroupLag { name: name.into(), queue: queue("q", oldest), dead_letters };
+        let groups = [group("done", None, 0), group("failed", None, 2), group("late", Some(Instant::now()), 0)];
+        let ranking = Ranking::of([], &groups);
+        assert_eq!(ranking.groups.iter().map(|group| &*group.name).collect::<Vec<_>>(), ["late", "failed", "done"]);
+    }
+}

@@ -1,0 +1,107 @@
+//! A survey of a few queues, which keeps their rows among the [`Leaders`] current between two surveys of all.
+
+use std::time::{Duration, Instant};
+
+use queen_contracts::pace::Pace;
+use queen_log::{id::QueueId, store::StoreFailure};
+
+use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
+use crate::{
+    database::{Database, Job, JobOutput},
+    survey::{GroupFindings, SurveyPage},
+};
+
+/// So much of a round may be round trips and waiting behind other reads. That costs nothing, and must not make the counts
+/// of a few queues stale. The round is charged at least with an estimate of its work.
+const WAITING_MAX: Duration = Duration::from_millis(20);
+
+/// The estimates, from PostgreSQL's times: for the statements of a page, for a row, and for a dead letter.
+const PAGE_WORK: Duration = Duration::from_millis(1);
+const ROW_WORK: Duration = Duration::from_micros(30);
+const DEAD_LETTER_WORK: Duration = Duration::from_nanos(200);
+
+/// Recounts of one kind, one at a time and within a budget.
+pub(super) struct Recount {
+    job: u64,
+    pace: Pace,
+    running: Option<Round>,
+    /// The queues of a round that has failed, for the next one.
+    missed: Vec<QueueId>,
+}
+
+struct Round {
+    since: Instant,
+    /// Sorted.
+    queues: Vec<QueueId>,
+    pages: PageJoiner,
+    estimated_work: Duration,
+}
+
+impl Recount {
+    /// Its jobs have the number `job`.
+    pub(super) fn new(job: u64, pace: Pace) -> Self {
+        Self { job, pace, running: None, missed: Vec::new() }
+    }
+
+    /// Since when a round has been running.
+    pub(super) fn running_since(&self) -> Option<Instant> {
+        self.running.as_ref().map(|round| round.since)
+    }
+
+    /// Starts a round if one is due. Only then does it call `choose` for the queues.
+    pub(super) fn start_if_due(&mut self, choose: impl FnOnce() -> Vec<QueueId>, database: &Database) {
+        let since = Instant::now();
+        if self.running.is_some() || !self.pace.is_due(since) {
+            return;
+        }
+        let mut queues = if self.missed.is_empty() { choose() } else { std::mem::take(&mut self.missed) };
+        if !queues.is_empty() {
+            queues.sort_unstable();
+            let round = Round { since, queues, pages: PageJoiner::default(), estimated_work: Duration::ZERO };
+            self.read(round, Default::default(), database);
+        }
+    }
+
+    /// Takes a page, and reads the next one or ends the round.
+    pub(super) fn done(
+        &mut self,
+        outcome: Result<JobOutput, StoreFailure>,
+        leaders: &mut Leaders,
+        database: &Database,
+    ) {
+        let (mut round, now) = (self.running.take().expect("an outcome has a round"), Instant::now());
+        let findings = match outcome {
+            Ok(JobOutput::Surveyed(findings)) => *findings,
+            Ok(other) => panic!("a recount was answered with {other:?}"),
+            Err(failure) => {
+                tracing::debug!("recount of queues ended early: {failure}");
+                self.missed = round.queues;
+                return self.pace.postpone(RETRY_PAUSE, now);
+            }
+        };
+        round.estimated_work += estimate_work(&findings.groups);
+        for queue in round.pages.join(findings.groups, findings.end.is_none()) {
+            leaders.put(&queue, now);
+        }
+        match findings.end {
+            Some(end) => self.read(round, end, database),
+            None => {
+                leaders.remove_missing(&round.queues, round.since);
+                let took = now - round.since;
+                self.pace.charge(round.estimated_work.clamp(took.saturating_sub(WAITING_MAX), took), now);
+            }
+        }
+    }
+
+    fn read(&mut self, round: Round, after: (QueueId, u64), database: &Database) {
+        let page = SurveyPage { after, limit: PAGE, measured: Vec::new(), only: Some(round.queues.clone()) };
+        database.start(self.job, Job::Survey(page));
+        self.running = Some(round);
+    }
+}
+
+fn estimate_work(page: &[GroupFindings]) -> Duration {
+    let of_row =
+        |row: &GroupFindings| ROW_WORK + DEAD_LETTER_WORK * u32::try_from(row.backlog.dead).unwrap_or(u32::MAX);
+    PAGE_WORK + page.iter().map(of_row).sum::<Duration>()
+}
