@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::{DurableUsage, observation::TimeHistogram};
+use queen_contracts::{
+    DurableUsage,
+    observation::{Latencies, TimeHistogram},
+};
 use queen_wire::kafka::Api;
 
 /// A shard's share in what Kafka's clients do.
@@ -44,18 +47,31 @@ impl RequestStart {
     }
 }
 
-/// How long requests have taken, in the order of [`Api::ALL`]. Empty until there is one.
+/// How long requests have taken.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RequestTimes(Vec<TimeHistogram>);
+pub(crate) struct RequestTimes {
+    /// In the order of [`Api::ALL`]. Empty until there is a request.
+    by_api: Vec<TimeHistogram>,
+    without_waits: Latencies,
+}
 
 impl RequestTimes {
     /// Records that the response to a request is ready.
     pub(super) fn record(&mut self, RequestStart(api, started): RequestStart) {
-        self.0.resize_with(Api::ALL.len(), TimeHistogram::default);
-        self.0[api as usize].record(started.elapsed().as_micros() as u64, 1);
+        let took_us = started.elapsed().as_micros() as u64;
+        self.by_api.resize_with(Api::ALL.len(), TimeHistogram::default);
+        self.by_api[api as usize].record(took_us, 1);
+        if !matches!(api, Api::Fetch | Api::JoinGroup | Api::SyncGroup) {
+            self.without_waits.record(took_us, 1);
+        }
     }
 
     pub(crate) fn of(&self, api: Api) -> Option<&TimeHistogram> {
-        self.0.get(api as usize)
+        self.by_api.get(api as usize)
+    }
+
+    /// The times of all requests but those that wait for records or for the other members of a group.
+    pub(crate) fn without_waits(&self) -> &Latencies {
+        &self.without_waits
     }
 }

@@ -30,7 +30,7 @@ use std::{
 use queen_ids::{QueueKey, TenantId};
 use queen_rembus::{
     json,
-    router::{LinkId, Output},
+    router::{LinkId, Output, Traffic},
 };
 use queen_runtime as rt;
 use queen_wire::http::Request;
@@ -197,6 +197,13 @@ impl Rembus {
     pub(crate) fn observe(&self) -> RembusObservation {
         let load = self.hub.as_ref().map(|hub| hub.router.borrow().load()).unwrap_or_default();
         RembusObservation { load, dropped: self.dropped.each_ref().map(Cell::get) }
+    }
+
+    /// What this shard has handled, with the frames that it has dropped among the refusals.
+    pub(crate) fn traffic(&self) -> Traffic {
+        let mut traffic = self.hub.as_ref().map(|hub| hub.router.borrow().traffic().clone()).unwrap_or_default();
+        traffic.refusals.extend(DropReason::ALL.map(|(reason, word)| (word, self.dropped[reason as usize].get())));
+        traffic
     }
 
     fn add_link(&self) -> (LinkId, Rc<Outbox>) {

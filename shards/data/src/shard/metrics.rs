@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use hdrhistogram::Histogram;
-use queen_contracts::observation::TimeHistogram;
+use queen_contracts::observation::{Latencies, TimeHistogram};
 use queen_ephemeral::Stats;
 use queen_fabric::port::PortCounters;
 use queen_rembus::router::Load;
@@ -24,11 +23,6 @@ use crate::{
 /// A request that occupies the executor for this long or longer is a stall. Stalls are counted, and logged with their
 /// route.
 const STALL: Duration = Duration::from_millis(5);
-
-/// The upper end of the histograms: twice the longest time that a pop may wait. They begin at a microsecond and keep
-/// two significant digits.
-const LONGEST_US: u64 = 600_000_000;
-const DIGITS: u8 = 2;
 
 /// Upper bounds of the buckets for Prometheus, in microseconds.
 pub(crate) const BUCKETS_US: [u64; 16] = [
@@ -165,9 +159,12 @@ pub(crate) struct Metrics {
     times: RefCell<Vec<Times>>,
 }
 
-#[derive(Debug)]
+/// The response times of a route.
+#[derive(Clone, Debug, Default)]
 struct Times {
-    histogram: Histogram<u32>,
+    /// The counts for each of [`BUCKETS_US`], and of longer times. Those of `latencies` have other bounds.
+    buckets: [u64; BUCKETS_US.len() + 1],
+    latencies: Latencies,
     sum_us: u64,
 }
 
@@ -177,10 +174,6 @@ fn add(counter: &Cell<u64>, n: u64) {
 
 impl Metrics {
     pub(crate) fn new(routes: usize) -> Self {
-        let times = || Times {
-            histogram: Histogram::new_with_bounds(1, LONGEST_US, DIGITS).expect("constant bounds are valid"),
-            sum_us: 0,
-        };
         Self {
             requests: Cell::default(),
             malformed: Cell::default(),
@@ -201,7 +194,7 @@ impl Metrics {
             keys: KeyCounters::default(),
             durable_parked: Cell::default(),
             stored_by_hour: RefCell::default(),
-            times: RefCell::new((0..routes).map(|_| times()).collect()),
+            times: RefCell::new(vec![Times::default(); routes]),
         }
     }
 
@@ -210,7 +203,8 @@ impl Metrics {
     pub(crate) fn observe_request(&self, route: usize, took: Duration) {
         let took_us = took.as_micros() as u64;
         let times = &mut self.times.borrow_mut()[route];
-        times.histogram.saturating_record(took_us.max(1));
+        times.buckets[BUCKETS_US.iter().take_while(|&&bound_us| bound_us < took_us).count()] += 1;
+        times.latencies.record(took_us, 1);
         times.sum_us += took_us;
         add(&self.requests, 1);
     }
@@ -322,16 +316,23 @@ impl Metrics {
         }
     }
 
-    /// The response times of every route that has served a request.
+    /// Calls `each` with the index and the response times of every route that has served a request.
+    pub(crate) fn for_each_route(&self, mut each: impl FnMut(usize, &Latencies)) {
+        let times = self.times.borrow();
+        let with_requests = times.iter().enumerate().filter(|(_, times)| !times.latencies.is_empty());
+        with_requests.for_each(|(route, times)| each(route, &times.latencies));
+    }
+
+    /// The response times of every route that has served a request, for Prometheus.
     pub(crate) fn routes(&self) -> Vec<RouteTimes> {
         let times = self.times.borrow();
-        let with_requests = times.iter().enumerate().filter(|(_, times)| !times.histogram.is_empty());
+        let with_requests = times.iter().enumerate().filter(|(_, times)| !times.latencies.is_empty());
         with_requests
             .map(|(route, times)| RouteTimes {
                 route,
-                count: times.histogram.len(),
+                count: times.buckets.iter().sum(),
                 sum_us: times.sum_us,
-                at_most: BUCKETS_US.map(|bound| times.histogram.count_between(0, bound)),
+                at_most: std::array::from_fn(|last| times.buckets[..=last].iter().sum()),
             })
             .collect()
     }
@@ -354,6 +355,15 @@ mod tests {
         assert_eq!(push.at_most[4], 1, "3 ms are not within 1 ms");
         assert_eq!(push.at_most[6], 2);
         assert!(push.at_most.is_sorted());
+    }
+
+    #[test]
+    fn a_bucket_counts_on_after_four_billion_requests() {
+        let metrics = Metrics::new(1);
+        metrics.times.borrow_mut()[0].buckets[0] = u32::MAX.into();
+        metrics.observe_request(0, Duration::from_micros(50));
+        let times = &metrics.routes()[0];
+        assert_eq!((times.at_most[0], times.count), (1 << 32, 1 << 32));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::{
     time::Instant,
 };
 
+use arc_swap::ArcSwapOption;
 use crossbeam_skiplist::SkipMap;
 use queen_auth::{Authenticator, SharedKeys, Verifier};
 use queen_contracts::store::{StoreEvent, StoreFault};
@@ -28,6 +29,10 @@ use crate::{
         config::DataConfig,
         grants::TenantPools,
         health::{Health, Phase},
+        live::{
+            Snapshot,
+            load::{Load, busy_time},
+        },
         quotas::DurableQuotas,
         rate::Rates,
         store_health::{StoreHealth, StoreState},
@@ -155,6 +160,10 @@ pub struct Node {
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
     /// Counts the partitions that were handed over to other nodes.
     pub(crate) handed: HandoverCounts,
+    /// What the first shard has last gathered for the live report.
+    pub(crate) live_snapshot: ArcSwapOption<Snapshot>,
+    /// In the order of `roles`.
+    loads: Box<[Load]>,
     health: Health,
     /// Whether the broker knows the keys and private topics of Rembus components.
     rembus_ready: AtomicBool,
@@ -195,6 +204,8 @@ impl Node {
             quotas: DurableQuotas::default(),
             rembus_topics: SkipMap::new(),
             handed: HandoverCounts::default(),
+            live_snapshot: ArcSwapOption::empty(),
+            loads: roles.iter().map(|_| Load::default()).collect(),
             health: Health::new(roles.len(), data_shards),
             config,
             auth: access.auth,
@@ -255,14 +266,26 @@ impl Node {
     }
 
     /// Whether the store of the durable queues can be reached.
-    pub(crate) fn is_store_connected(&self) -> bool {
+    pub fn is_store_connected(&self) -> bool {
         self.store_health.state() != StoreState::Disconnected
     }
 
-    /// Records that the executor of a role makes progress. Call it at least once a second. `role` is its index in
-    /// [`roles`](Self::roles).
+    /// Records that the executor of a role makes progress, and its load. Call it on that executor, at least once a second.
+    /// `role` is its index in [`roles`](Self::roles).
     pub fn record_sign_of_life(&self, role: usize) {
-        self.health.record_sign(role, self.boot.elapsed().as_millis() as u64);
+        let uptime = self.boot.elapsed();
+        self.health.record_sign(role, uptime.as_millis() as u64);
+        self.loads[role].record(busy_time(), uptime);
+    }
+
+    /// When the executor that has been silent for longest gave its last sign of life, in milliseconds since boot.
+    pub fn oldest_sign_of_life_ms(&self) -> u64 {
+        self.health.oldest_sign_ms()
+    }
+
+    /// The load of a role, if it has an executor of its own.
+    pub(crate) fn load_of(&self, role: usize) -> Option<&Load> {
+        self.roles[role].host.is_none().then(|| &self.loads[role])
     }
 
     /// The roles whose executors make no progress.

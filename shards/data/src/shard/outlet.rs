@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, sync::Arc};
 
-use queen_contracts::observation::TimeHistogram;
+use queen_contracts::observation::{Latencies, TimeHistogram};
 use queen_ephemeral::{Claim, Delivery, Sink, WaiterId};
 use queen_fabric::port::Port;
 use queen_wire::json::write::{append_string, append_u64};
@@ -35,7 +35,8 @@ pub(crate) struct ResponseSink {
     quoted: RefCell<Vec<u8>>,
     /// The error for waiters that are released now. `None` answers pops with an empty list.
     release_error: RefCell<Option<ApiError>>,
-    delivery_times: RefCell<TimeHistogram>,
+    /// In the buckets of the metrics, and in those of the live report.
+    delivery_times: RefCell<(TimeHistogram, Latencies)>,
     port: Port<DataProtocol>,
     node: Arc<Node>,
 }
@@ -76,7 +77,12 @@ impl ResponseSink {
 
     /// How long messages had waited in this shard's queues when they were first delivered to each group.
     pub(crate) fn delivery_times(&self) -> TimeHistogram {
-        *self.delivery_times.borrow()
+        self.delivery_times.borrow().0
+    }
+
+    /// The same times in finer buckets.
+    pub(crate) fn delivery_latencies(&self) -> Latencies {
+        self.delivery_times.borrow().1.clone()
     }
 
     /// Gives a waiter its result.
@@ -95,7 +101,7 @@ impl ResponseSink {
         // Successive messages of the same partition share its escaped name.
         let mut quoted = self.quoted.borrow_mut();
         let mut quoted_from: Option<&str> = None;
-        let mut delivery_times = self.delivery_times.borrow_mut();
+        let (delivery_times, delivery_latencies) = &mut *self.delivery_times.borrow_mut();
         for (index, message) in delivery.messages().enumerate() {
             if !quoted_from.is_some_and(|name| std::ptr::eq(name, message.partition)) {
                 quoted.clear();
@@ -104,6 +110,7 @@ impl ResponseSink {
             }
             if message.attempts == 1 {
                 delivery_times.record(message.waited_us, 1);
+                delivery_latencies.record(message.waited_us, 1);
             }
             let reply_to_bytes = message.reply_to.map_or(0, |inbox| REPLY_TO.len() + inbox.len());
             out.reserve(MESSAGE_OVERHEAD_BYTES + 2 * quoted.len() + message.payload.len() + reply_to_bytes);

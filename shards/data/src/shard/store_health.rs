@@ -25,6 +25,15 @@ impl StoreState {
         matches!(self, Self::Connected | Self::Full)
     }
 
+    /// Its name in reports.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Connected => "connected",
+            Self::Full | Self::Exhausted => "full",
+            Self::Disconnected => "disconnected",
+        }
+    }
+
     /// Whether the disk is full.
     pub(crate) fn is_full(self) -> bool {
         matches!(self, Self::Full | Self::Exhausted)

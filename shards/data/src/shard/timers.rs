@@ -3,13 +3,7 @@
 //! The engine has a timer wheel of its own and reports its next deadline. One task sleeps until then. Connections have
 //! no timers of their own: each records its deadline, and a sweep checks all of them at least twice a second.
 
-use std::{
-    cell::Cell,
-    future::poll_fn,
-    rc::Rc,
-    task::Poll,
-    time::{Duration, Instant},
-};
+use std::{cell::Cell, future::poll_fn, rc::Rc, task::Poll, time::Duration};
 
 use queen_ephemeral::Millis;
 use queen_runtime as rt;
@@ -86,8 +80,10 @@ pub(crate) async fn run_sweep(shard: Rc<Shard>) {
     let interval = (shortest / 20).clamp(SWEEP_MIN, SWEEP_MAX);
     let mut sweeps = 0u32;
     loop {
-        let due = Instant::now() + interval;
-        rt::sleep(interval).await;
+        // The live report's history is sampled at each whole second. One wake-up serves both.
+        let uptime = shard.node.boot.elapsed();
+        let due = shard.node.boot + (uptime + interval).min(Duration::from_secs(uptime.as_secs() + 1));
+        rt::sleep_until(due).await;
         shard.metrics.observe_lag(due.elapsed());
         shard.timeouts.wake_due(shard.now_ms());
         shard.node.record_sign_of_life(shard.id().into());

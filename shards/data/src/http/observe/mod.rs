@@ -1,16 +1,18 @@
-//! The node's reports about itself: `/status`, `/metrics`, `/metrics/prometheus`, the charts of [`analytics`], and those
-//! for [`probes`].
+//! The node's reports about itself: `/status`, `/metrics`, `/metrics/prometheus`, the charts of [`analytics`], those
+//! for [`probes`], and those for the page: [`live`] and [`slow`].
 //!
 //! Every shard has its own counters, so that none is ever shared. A report asks each shard for them over its lane, and
 //! combines the answers.
 
 mod analytics;
 mod json;
+mod live;
 mod mesh;
 mod probes;
 mod process;
 mod prometheus;
 mod queues;
+mod slow;
 mod transactions;
 
 use std::{rc::Rc, sync::Arc};
@@ -23,7 +25,6 @@ use queen_wire::response::ContentType;
 use crate::{
     http::{
         Edge,
-        connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
         reply::Reply,
         routes::Route,
@@ -61,20 +62,15 @@ impl Edge {
         }
     }
 
-    /// `/`: what runs here, for somebody who opens the address in a browser.
-    pub(crate) fn page(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
-        let body = include_str!("page.html").replace("{version}", self.node.version).into_bytes();
-        let mut reply = Reply::json(200, body);
-        reply.content_type = ContentType::Html;
-        out.reply(&call.frame, &reply);
-        HandlerOutcome::Done
+    /// Whether a report may name queues. Its route may be open to everybody, and names are the tenants' own business.
+    pub(crate) fn shows_names(&self, call: &Call<'_>) -> bool {
+        !self.node.config.tenancy_header || self.node.auth.is_none() || call.identity.is_some()
     }
 
     /// The reports that need the counters of all shards.
     pub(crate) fn report(self: &Rc<Self>, call: &Call<'_>) -> HandlerOutcome {
         let route = call.frame.route;
-        // The page may be open to everybody, and names of queues are the tenants' own business.
-        let shows_names = !self.node.config.tenancy_header || self.node.auth.is_none() || call.identity.is_some();
+        let shows_names = self.shows_names(call);
         let edge = Rc::clone(self);
         call.respond_with(async move { edge.render_report(route, shows_names).await })
     }

@@ -19,9 +19,9 @@ use crate::{
     },
 };
 
-/// Whether a path is a probe's. A stopping node answers these even on new connections.
+/// Whether a path is a probe's, or the live report's. A stopping node answers these even on new connections.
 pub(crate) fn is_probe(path: &str) -> bool {
-    matches!(path, "/livez" | "/readyz" | "/health")
+    matches!(path, "/livez" | "/readyz" | "/health" | "/api/v1/live")
 }
 
 impl Edge {
@@ -67,11 +67,7 @@ impl Edge {
         };
         answer(call, out, status, state, |body| {
             append_list(body, "degraded", degraded(store));
-            member(body, "database").plain(match store {
-                StoreState::Connected => "connected",
-                StoreState::Full | StoreState::Exhausted => "full",
-                StoreState::Disconnected => "disconnected",
-            });
+            member(body, "database").plain(store.word());
             member(body, "engine").plain(ENGINE);
             member(body, "version").text(self.node.version);
         })

@@ -101,6 +101,7 @@ pub(super) fn render(
     transactions.write_families(&mut page);
     mesh_families(&mut page, mesh);
     shard_families(&mut page, shards);
+    busy_times(&mut page, node);
     lane_families(&mut page, shards);
     request_durations(&mut page, shards);
     page.text
@@ -576,6 +577,20 @@ fn shard_families(page: &mut Page, shards: &[Observation]) {
         shards,
         |s| s.counters.longest_turn_us as f64 / 1e6,
     );
+}
+
+fn busy_times(page: &mut Page, node: &Node) {
+    let name = "queen_role_busy_seconds_total";
+    page.family(
+        name,
+        "counter",
+        "Processor time of each role that has a thread, without spinning. Its rate is the load.",
+    );
+    for (index, line) in node.roles.iter().enumerate() {
+        let Some(load) = node.load_of(index) else { continue };
+        let labels: [(&str, &dyn Display); 2] = [("role", &line.role), ("shard", &index)];
+        page.sample(name, &labels[..if line.role == "data" { 2 } else { 1 }], load.busy().as_secs_f64());
+    }
 }
 
 fn lane_families(page: &mut Page, shards: &[Observation]) {

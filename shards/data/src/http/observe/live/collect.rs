@@ -1,0 +1,124 @@
+//! Makes a snapshot on the first shard, from the reports of all shards and of the store role.
+
+use std::{
+    rc::Rc,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_channel::oneshot::{self, Receiver};
+use futures_util::future::join_all;
+use queen_contracts::{
+    ranking::Ranking,
+    store::{StoreAnswer, StoreAsk},
+};
+use queen_fabric::ShardId;
+use queen_runtime as rt;
+
+use super::render;
+use crate::{
+    http::Edge,
+    kafka::unix_ms,
+    shard::{
+        live::{LiveAsk, ShardGauges, ShardReport, Snapshot, Source},
+        protocol::Answer,
+    },
+};
+
+/// How long the first shard waits for reports. Of a role that takes longer, the snapshot has the report before.
+const REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The times of the history follow the system's clock only once it has moved by this much. Otherwise a point would have
+/// a slightly different time in each snapshot, and readers would get it twice.
+const CLOCK_TOLERANCE_MS: u64 = 250;
+
+impl Edge {
+    /// This shard's part of a snapshot.
+    pub(super) async fn report_here(&self) -> ShardReport {
+        let ranking = self.rank_queues().await;
+        let engine = self.engine.borrow().stats();
+        let gauges = ShardGauges {
+            connections: self.connections.used() + self.kafka.as_ref().map_or(0, |kafka| kafka.connections()),
+            stalls: self.metrics.counters().stalls,
+            queues: engine.queues,
+            pushed: engine.pushed,
+            popped: engine.popped,
+        };
+        let sample = self.live.sampler.borrow_mut().sample(self.activity());
+        ShardReport { gauges, ranking, sample }
+    }
+
+    /// Asks all roles for their reports, and publishes a snapshot.
+    pub(super) async fn renew_snapshot(self: &Rc<Self>) {
+        let (taken, shards) = (Instant::now(), self.lanes.shards());
+        self.live.collector.borrow_mut().shards.resize_with(shards, Source::default);
+        let mut reports: Vec<_> =
+            (0..shards as ShardId).map(|shard| spawn(Rc::clone(self).collect_shard(shard))).collect();
+        reports.push(spawn(Rc::clone(self).collect_store()));
+        reports.push(spawn(Rc::clone(self).record_store_deliveries(self.node.boot.elapsed().as_secs() + 1)));
+        let _in_time = rt::timeout(REPORTS_TIMEOUT, join_all(reports)).await;
+        self.node.live_snapshot.store(Some(Arc::new(self.snapshot(taken))));
+    }
+
+    async fn collect_shard(self: Rc<Self>, shard: ShardId) {
+        if !self.live.collector.borrow_mut().shards[usize::from(shard)].begin_asking() {
+            return;
+        }
+        let report = if shard == self.id() {
+            self.report_here().await
+        } else {
+            match self.ask_live(shard, LiveAsk::Report).await {
+                Answer::Reported(report) => *report,
+                other => unreachable!("asked for a shard's report, got {other:?}"),
+            }
+        };
+        self.record(&report.sample);
+        self.live.collector.borrow_mut().shards[usize::from(shard)].answered((report.gauges, report.ranking));
+    }
+
+    async fn collect_store(self: Rc<Self>) {
+        if !self.live.collector.borrow_mut().store.begin_asking() {
+            return;
+        }
+        match self.store.ask_for_report(StoreAsk::Overview).await.answer {
+            StoreAnswer::Overview(overview) => drop(self.live.collector.borrow_mut().store.answered(*overview)),
+            other => unreachable!("asked for the store's overview, got {other:?}"),
+        }
+    }
+
+    fn snapshot(&self, taken: Instant) -> Snapshot {
+        let (mut collector, uptime) = (self.live.collector.borrow_mut(), self.node.boot.elapsed());
+        collector.history.advance(uptime);
+        let by_clock_ms = unix_ms().unsigned_abs().saturating_sub(uptime.as_millis() as u64);
+        let before_ms = self.node.live_snapshot.load().as_ref().map(|before| before.boot_ms);
+        let boot_ms = before_ms.filter(|before_ms| before_ms.abs_diff(by_clock_ms) < CLOCK_TOLERANCE_MS);
+        let boot_ms = boot_ms.unwrap_or(by_clock_ms);
+
+        let (store, reports) = (collector.store.latest.as_ref(), collector.shards.iter().map(|shard| &shard.latest));
+        let shards: Vec<_> = reports.clone().map(|report| report.as_ref().map(|of| of.0).unwrap_or_default()).collect();
+        let rankings = reports.flatten().map(|(_, ranking)| ranking).chain(store.map(|store| &store.ranking));
+        let ranking = Ranking::of(rankings.clone().flat_map(|of| &of.queues), rankings.flat_map(|of| &of.groups));
+        let unix_ms_at = |at: Instant| boot_ms + at.saturating_duration_since(self.node.boot).as_millis() as u64;
+        Snapshot {
+            figures_json: render::figures(&collector.history, &shards, store, taken, unix_ms_at),
+            lists_json: render::lists(&ranking, self.node.config.tenancy_header),
+            taken,
+            boot_ms,
+            is_store_shared: store.map(|store| store.is_shared),
+            shards,
+            last_second: collector.history.last_second(),
+            points: collector.history.points().clone(),
+        }
+    }
+}
+
+/// Runs a task to its end, and returns a future for that end which may be dropped before.
+fn spawn(task: impl Future<Output = ()> + 'static) -> Receiver<()> {
+    let (running, ended) = oneshot::channel();
+    rt::spawn_local(async move {
+        task.await;
+        drop(running);
+    })
+    .detach();
+    ended
+}
