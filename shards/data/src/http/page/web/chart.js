@@ -87,7 +87,7 @@ export class Chart {
         if (value && value >= peak.value) peak = { value, line, timeMs };
       });
     }
-    if (peak.value === 0) return "Nothing in this time";
+    if (peak.value === 0) return "None in this period";
     const { lines, format } = this.#options;
     return `Peak: ${lines[peak.line][0]} ${format(peak.value)} at ${timeOfDay(peak.timeMs)}`;
   }
@@ -131,7 +131,15 @@ function plotOptions({ lines, format, isLogarithmic }, onCursor) {
         : { range: (_, __, max) => [0, Math.max(max ?? 0, 4) * 1.1] },
     },
     axes: [
-      { ...axis, grid: { show: false }, size: 22, space: 70, incrs: TICKS_MS, values: (_, times) => timeLabels(times) },
+      {
+        ...axis,
+        grid: { show: false },
+        size: 24,
+        gap: 9,
+        space: 70,
+        incrs: TICKS_MS,
+        values: (_, times) => timeLabels(times),
+      },
       {
         ...axis,
         size: 54,

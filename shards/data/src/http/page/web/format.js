@@ -28,6 +28,7 @@ function inUnits(value, units) {
 
 /** 38 µs, 1.2 ms, 3 min. @param {number | null} us */
 export function duration(us) {
+  if (us === 0) return "< 1 µs";
   return inUnits(us, [
     ["µs", 1, 1000],
     ["ms", 1e3, 1000],

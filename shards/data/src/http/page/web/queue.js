@@ -15,10 +15,10 @@ import { Table } from "./table.js";
 /** @typedef {{kind: Kind, totals: string[][], groups: Group[], partitions: Partition[], problem: string}} Reading */
 
 const PAUSE_MS_MIN = 5000;
-const PAUSE_MS_MAX = 300_000;
+const PAUSE_MS_MAX = 120_000;
 
 /** The pause is this many times as long as the reading took, so that a huge queue is counted less often. */
-const PAUSE_FACTOR = 100;
+const PAUSE_FACTOR = 20;
 
 const ROWS_MAX = 100;
 
