@@ -128,6 +128,7 @@ def test_of_many_queues_the_hundred_with_the_oldest_messages_are_listed(node):
     assert ages_ms == sorted(ages_ms, reverse=True)
 
 
+@pytest.mark.full
 def test_what_another_broker_stores_is_listed(database, start_node):
     watched, other = start_node(DATABASE_URL=database), start_node(DATABASE_URL=database)
     live(watched)
@@ -183,6 +184,7 @@ async def test_refusals_of_all_protocols_are_counted_by_reason(node, wire):
     live_once(node, "the call", lambda report: sum(report["history"]["rates"]["rembus"]) == 1)
 
 
+@pytest.mark.full
 def test_a_role_with_a_thread_has_a_load_and_spinning_is_none(start_node):
     node = start_node(QUEEN_DATA_CPUS=str(CORES[0]), QUEEN_STORE_CPU=str(CORES[-1]), QUEEN_SPIN_US="10000")
     report = live_once(node, "some time", lambda report: report["uptimeSeconds"] >= 2)
@@ -190,7 +192,7 @@ def test_a_role_with_a_thread_has_a_load_and_spinning_is_none(start_node):
     assert (data["role"], data["shard"], data["cpu"], data["connections"] is None) == ("data", 0, CORES[0], False)
     assert (mesh["role"], mesh["shard"], mesh["load"]) == ("mesh", 0, None)
     assert (store["role"], store["shard"], store["stalls"]) == ("store", None, None)
-    assert 0 < data["load"] <= 1 and 0 <= store["load"] <= 1
+    assert 0 <= data["load"] <= 1 and 0 <= store["load"] <= 1
     busy_s = node.metric("queen_role_busy_seconds_total")
     assert 0 < busy_s < sum(node.get("/metrics")["cpu"].values()) / 1e6 / 2
 
@@ -227,7 +229,7 @@ def test_it_shows_maintenance_and_a_stop(start_node):
 def test_with_tenants_only_admins_see_names_and_each_row_has_its_tenant(start_node):
     settings = {**SASL, **NO_GRANTS}
     closed, opened = start_node(**settings), start_node(**settings, JWT_SKIP_PATHS="/health,/api/v1/live")
-    own, other = ({"Authorization": f"Bearer {token(role='read-write', tenant=tenant)}"} for tenant in TENANTS)
+    own, other = ({"Authorization": f"Bearer {token(role='read-write', tenant_id=tenant)}"} for tenant in TENANTS)
     for node in (closed, opened):
         send(node, "push", {"items": [{"queue": "orders", "payload": 1}]}, own)
         send(node, "ephemeral/push", {"queue": "orders", "messages": [{"payload": 1}]}, other)

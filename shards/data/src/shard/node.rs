@@ -18,6 +18,7 @@ use queen_contracts::store::{StoreEvent, StoreFault};
 use queen_fabric::budget::Pool;
 use queen_ids::QueueKey;
 use queen_kafka::registry::Duplicate;
+use queen_runtime as rt;
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
@@ -29,10 +30,7 @@ use crate::{
         config::DataConfig,
         grants::TenantPools,
         health::{Health, Phase},
-        live::{
-            Snapshot,
-            load::{Load, busy_time},
-        },
+        live::{Snapshot, load::Load},
         quotas::DurableQuotas,
         rate::Rates,
         store_health::{StoreHealth, StoreState},
@@ -275,7 +273,7 @@ impl Node {
     pub fn record_sign_of_life(&self, role: usize) {
         let uptime = self.boot.elapsed();
         self.health.record_sign(role, uptime.as_millis() as u64);
-        self.loads[role].record(busy_time(), uptime);
+        self.loads[role].record(rt::cpu_time(), rt::spin_time(), uptime);
     }
 
     /// When the executor that has been silent for longest gave its last sign of life, in milliseconds since boot.

@@ -7,34 +7,32 @@ use std::{
     time::Duration,
 };
 
-use queen_runtime as rt;
-
 /// The load is a moving average over about this time. An executor that records nothing for longer is stuck in a task.
 const SMOOTHING: Duration = Duration::from_secs(2);
-
-/// The processor time that this thread has used, without the time in which its executor has spun and found no work.
-pub(crate) fn busy_time() -> Duration {
-    rt::cpu_time().saturating_sub(rt::spin_time())
-}
 
 /// The load of one executor. Only that executor writes it.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     /// Since the node's boot.
     recorded_us: AtomicU64,
+    cpu_us: AtomicU64,
+    spin_us: AtomicU64,
     busy_us: AtomicU64,
     /// The bits of an `f64`.
     share: AtomicU64,
 }
 
 impl Load {
-    /// Records how long the executor has been busy since it started.
-    pub(crate) fn record(&self, busy: Duration, uptime: Duration) {
-        let passed_us =
-            (uptime.as_micros() as u64).saturating_sub(self.recorded_us.swap(uptime.as_micros() as u64, Relaxed));
-        // Spinning is measured by the clock, so `busy` shrinks if the thread loses its core meanwhile. The total must not.
-        let busy_us = busy.as_micros() as u64;
-        let worked_us = busy_us.saturating_sub(self.busy_us.fetch_max(busy_us, Relaxed));
+    /// Records for how long the executor's thread has run since it started, and how long of that it has spun without work.
+    pub(crate) fn record(&self, cpu: Duration, spin: Duration, uptime: Duration) {
+        let growth_us = |total_us: &AtomicU64, now: Duration| {
+            let now_us = now.as_micros() as u64;
+            now_us.saturating_sub(total_us.swap(now_us, Relaxed))
+        };
+        let passed_us = growth_us(&self.recorded_us, uptime);
+        // Spinning is measured by the clock. It may exceed the processor time, if the thread has to share its core.
+        let worked_us = growth_us(&self.cpu_us, cpu).saturating_sub(growth_us(&self.spin_us, spin));
+        self.busy_us.fetch_add(worked_us, Relaxed);
         let latest = (worked_us as f64 / passed_us.max(1) as f64).min(1.0);
         let weight = (passed_us as f64 / SMOOTHING.as_micros() as f64).min(1.0);
         let share = f64::from_bits(self.share.load(Relaxed));
@@ -61,10 +59,18 @@ mod tests {
     #[test]
     fn the_load_follows_the_work_and_is_full_while_the_executor_is_stuck() {
         let (load, half) = (Load::default(), Duration::from_millis(500));
-        (1..=20).for_each(|step| load.record(half * step / 4, half * step));
+        (1..=20).for_each(|step| load.record(half * step, half * step * 3 / 4, half * step));
         assert!((load.share(half * 20) - 0.25).abs() < 0.01);
-        (21..=40).for_each(|step| load.record(half * 5, half * step));
+        (21..=40).for_each(|step| load.record(half * 20, half * 15, half * step));
         assert!(load.share(half * 40) < 0.01);
         assert!(load.share(half * 45) > 0.99);
+    }
+
+    #[test]
+    fn spinning_on_a_shared_core_hides_no_later_work() {
+        let (load, seconds) = (Load::default(), Duration::from_secs);
+        load.record(seconds(50), seconds(100), seconds(100));
+        load.record(seconds(51), seconds(100), seconds(102));
+        assert_eq!(load.busy(), seconds(1));
     }
 }
