@@ -57,6 +57,7 @@ def slow(node):
         parts = request["partsUs"]
         assert set(parts) == CAUSES and sum(parts.values()) == request["totalUs"] >= 1000, request
         assert parts[request["cause"]] == max(parts.values()), request
+        request["cause_beside_kernel"] = max(CAUSES - {"kernel"}, key=parts.get)
     totals = [request["totalUs"] for request in requests]
     assert totals == sorted(totals, reverse=True)
     return requests
@@ -194,7 +195,9 @@ def test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel(start, d
     assert metadata["totalUs"] - push["totalUs"] > HOLD_US / 10
 
 
-def test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn(start):
+# A thread that shares its core with two others all the time spends more time without it than at work.
+@pytest.mark.parametrize("cause", ["cause_beside_kernel", pytest.param("cause", marks=pytest.mark.full)])
+def test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn(start, cause):
     node, body = start(), large_message()
     with connect(node) as sender, connect(node) as victim:
 
@@ -204,8 +207,9 @@ def test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn(start):
             sender.getresponse().read()
 
         with running(lambda: call(victim, "POST", PUSH, message("victim"))):
-            large = listed(node, push, cause="work", route="push", queue="large", bytes=64 << 20)
-            listed(node, push, large["partsUs"]["work"] / 20, cause="turn", route="push", queue="victim")
+            large = listed(node, push, route="push", queue="large", bytes=64 << 20, **{cause: "work"})
+            assert large["partsUs"]["work"] > 5_000
+            listed(node, push, large["partsUs"]["work"] / 20, route="push", queue="victim", **{cause: "turn"})
 
 
 def test_a_body_that_trickles_shows_as_socket(start):

@@ -29,6 +29,8 @@ pub struct DataConfig {
     pub idle_timeout_ms: u64,
     /// The deepest nesting of JSON that is accepted (`QUEEN_JSON_DEPTH_MAX`).
     pub json_depth_max: u32,
+    /// From this time on a request counts as slow, in microseconds (`QUEEN_SLOW_THRESHOLD_US`).
+    pub slow_threshold_us: u64,
     /// Whether the header `x-queen-tenant` names the tenant (`QUEEN_TENANCY_HEADER`).
     pub tenancy_header: bool,
     /// Whether a tenant needs a grant to use ephemeral queues (`QUEEN_EPHEMERAL_REQUIRE_GRANT`).

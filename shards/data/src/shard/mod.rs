@@ -132,7 +132,7 @@ impl Shard {
             grants: Grants::new(),
             metrics: Metrics::new(routes),
             live: live::Live::default(),
-            slow: SlowRequests::new(lanes.id(), Duration::from_micros(1_000)),
+            slow: SlowRequests::new(lanes.id(), Duration::from_micros(config.slow_threshold_us)),
             memory: BudgetShare::new(config.ephemeral_max_bytes, shards, MEMORY_CHUNK_MAX_BYTES),
             queues: BudgetShare::new(config.ephemeral_max_queues, shards, COUNT_CHUNK_MAX),
             parked: ResourceCounter::new(config.ephemeral_max_parked, shards, COUNT_CHUNK_MAX),

@@ -186,6 +186,10 @@ impl Timing {
         self.lap_handler(&edge.slow, stream, handled);
         let Some(watch) = self.watch.take().filter(|watch| is_large || edge.slow.would_keep(watch)) else { return };
         let Handled { request, route, .. } = *handled;
+        // Whoever opens the page to look at the list would find the page in it.
+        if matches!(route, Route::Page | Route::PageFile | Route::Live | Route::Slow) {
+            return;
+        }
         let mut excerpt = Excerpt::default();
         excerpt.set(route, request);
         let subject = subject(route, edge.last_tenant.get(), excerpt.queue(route), request.body.len());
