@@ -14,8 +14,12 @@ const exempt = [
   "tests/kafka/node/platformatic.mjs",
 ];
 
+// These run in a browser.
+const page = "shards/data/src/http/page/web/*.js";
+
 export default [
-  { ignores: ["**/target/", ...exempt] },
+  { ignores: ["**/target/", "**/vendor/", ...exempt] },
   require("@eslint/js").configs.recommended,
-  { languageOptions: { globals: require("globals").node } },
+  { ignores: [page], languageOptions: { globals: require("globals").node } },
+  { files: [page], languageOptions: { globals: require("globals").browser } },
 ];
