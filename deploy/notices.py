@@ -56,7 +56,7 @@ def main(packages: list[str]) -> None:
         if not crate.is_ours:
             print(f"{crate.title}: {crate.licence}")
         for file in sorted(crate.directory.rglob("*")):
-            if LICENCE_FILE.match(file.name) and file.is_file():
+            if LICENCE_FILE.search(file.name) and file.is_file():
                 text = file.read_text(encoding="utf-8", errors="replace").strip()
                 users[text].append(f"{crate.title}, {file.relative_to(crate.directory)}")
     for text, names in users.items():

@@ -71,6 +71,8 @@ def clean_debian(directory):
             debian_mirror(suite))
         unfinished.rename(cached)
     run("cp", "-a", "--reflink=auto", cached, directory)
+    # An installer or a container's runtime writes this file, and debootstrap does not.
+    (directory / "etc/hosts").write_text("127.0.0.1 localhost\n")
     return directory
 
 

@@ -93,9 +93,8 @@ def test_the_notices_have_the_licences_of_crates_and_of_what_is_embedded(unpacke
     assert "criterion" not in notices
 
 
-def test_the_same_programs_make_the_same_files(unpacked, tmp_path):
-    # Without symbols they are packed faster. Two times of packing are all that differs.
-    first, second = (pack(unpacked / "bin", tmp_path / name) for name in ("first", "second"))
+def test_the_same_programs_make_the_same_files(tmp_path):
+    first, second = (pack(Path(os.environ["QUEEN_BIN"]).parent, tmp_path / name) for name in ("first", "second"))
     assert (first.directory / "SHA256SUMS").read_text() == (second.directory / "SHA256SUMS").read_text()
 
 

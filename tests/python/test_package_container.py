@@ -28,7 +28,6 @@ def image(tmp_path_factory):
     root = clean_debian(tmp_path_factory.mktemp("image") / "root")
     (root / "app/data").mkdir(parents=True)
     run("tar", "-xf", shared_release(tmp_path_factory).tar, "-C", root / "app", "--strip-components=1")
-    (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     certify(root / "app")
     os.chown(root / "app/key.pem", USER, USER)
     yield root

@@ -104,7 +104,7 @@ def test_root_backs_up_restores_and_checks_the_host_without_naming_a_setting(mac
     assert stored(machine, "first") == ["before", "after"]
     machine.run("systemctl stop queen; queen restore /var/backups/queen --yes; systemctl start queen")
     assert stored(machine, "second") == ["before"]
-    assert "/var/lib/queen" in machine.run("queen doctor || [ $? = 1 ]")
+    assert "queen.service" in machine.run(f"queen doctor --pid {machine.show('MainPID')} || [ $? = 1 ]")
 
 
 def test_the_sandbox_allows_tls_a_reload_the_audit_log_and_the_child(machine):
