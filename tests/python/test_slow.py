@@ -356,6 +356,21 @@ def test_with_tenants_the_list_is_for_operators_and_keeps_odd_names(start):
         assert refused.value.code == status
 
 
+def test_the_page_and_its_requests_stay_out_of_the_list(start):
+    node = start()
+    for target in ["/", "/page/main.js", "/page/uPlot.iife.min.js", "/api/v1/live", "/api/v1/slow", "/livez"]:
+        with connect(node) as connection:
+            connection.putrequest("GET", target)
+            connection.putheader("Content-Length", "1")
+            connection.endheaders()
+            time.sleep(0.1)
+            connection.send(b" ")
+            assert connection.getresponse().status == 200
+    routes = {request["route"] for request in slow(node)}
+    # The probe was as slow as the others.
+    assert "livez" in routes and routes.isdisjoint({"page", "page_file", "live", "slow"})
+
+
 def test_requests_below_the_threshold_are_not_listed(start):
     node = start(QUEEN_SLOW_THRESHOLD_US="60000000")
     assert trickle(node, message("jobs"), pause_s=0.05) == 201
