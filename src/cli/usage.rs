@@ -20,6 +20,9 @@ pub enum UsageError {
     /// An unknown argument, and the command that it looks like.
     #[error("unknown argument {:?}; did you mean `queen {}`? --help lists the commands", shown(.0), .1)]
     Misspelt(OsString, String),
+    /// A word that other programs take for serving.
+    #[error("unknown argument {0:?}; `queen` serves without a command, and --help lists the commands")]
+    Serve(OsString),
     /// `--kafka` has no value, or is repeated.
     #[error("--kafka takes one address, as in --kafka localhost:9092")]
     KafkaCount,
@@ -58,6 +61,9 @@ impl UsageError {
     /// Names the command that an unknown argument looks like, if there is one.
     pub(super) fn with_suggestion(self, tree: clap::Command) -> Self {
         let Self::Unknown(word) = self else { return self };
+        if matches!(word.to_str(), Some("serve" | "server" | "start" | "run")) {
+            return Self::Serve(word);
+        }
         let error = tree.try_get_matches_from([OsStr::new("queen"), &word]).err();
         // The most similar one is last.
         match error.as_ref().and_then(|error| error.get(ContextKind::SuggestedSubcommand)) {

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 from command import Cli, forward, server
-from conftest import Broker
+from conftest import TIMEOUT_S, Broker
 from credentials import SECRET, TENANTS, certify, token
 
 ADMIN = token(role="admin")
@@ -132,6 +132,48 @@ def test_a_follower_goes_on_after_an_outage(broker):
         assert tail.stdout.readline() == b"2\n"
 
 
+def test_a_follower_says_when_a_partition_goes_back(broker):
+    restored = []
+
+    def shortened(request, body):
+        status, headers, answer = forward(broker.url, request.path, body)
+        return status, headers, answer.replace(b'"lastOffset":2', b'"lastOffset":0') if restored else answer
+
+    Cli(broker.url).json("push", "restored", 1, 2)
+    with server(shortened) as url, Cli(url).running("tail", "restored", "--follow", "--raw") as tail:
+        assert [tail.stdout.readline() for _ in range(2)] == [b"1\n", b"2\n"]
+        restored.append(True)
+        Cli(broker.url).json("push", "restored", 3)
+        assert b"gone back from offset 2 to 1" in tail.stderr.readline()
+
+
+def test_an_unset_variable_is_no_name_and_no_id(nowhere):
+    for line in [
+        "push _ 1", "push q 1 --id _", "push q 1 -p _", "pop _", "pop q -g _", "pop q -p _", "tail _", "queue show _",
+        "queue set _", "queue rm _", "group lag _", "group seek _ q --to end", "dlq ls _", "dlq rm _", "dlq redrive q --to _",
+    ]:
+        assert "must not be empty" in Cli(nowhere).error(*(word.strip("_") for word in line.split()), code=2), line
+
+
+def test_a_paused_queue_does_not_pass_for_an_empty_one(broker):
+    cli = Cli(broker.url)
+    cli.json("push", "paused", 1)
+    cli.json("maintenance", "on", "pop")
+    try:
+        assert "paused for maintenance" in cli.error("pop", "paused", "--all")
+    finally:
+        cli.json("maintenance", "off")
+    assert cli.payloads("pop", "paused", "--all") == [1]
+
+
+def test_a_full_disk_costs_only_one_ephemeral_message_an_attempt(broker):
+    cli = Cli(broker.url)
+    cli.json("push", "attempts", "--ephemeral", 1, 2, 3)
+    with open("/dev/full", "wb") as full, cli.running("pop", "attempts", "--all", stdout=full) as pop:
+        assert pop.wait(TIMEOUT_S) == 1
+    assert sorted(message["attempt"] for message in cli.messages("pop", "attempts", "--all")) == [1, 1, 2]
+
+
 def test_a_redirect_is_not_followed():
     seen = []
     with server(lambda request, _: seen.append(request)) as other, server(lambda *_: (307, {"location": other}, b"")) as url:
@@ -154,6 +196,7 @@ def test_no_secret_is_repeated(nowhere):
 def test_a_wrong_command_line_gets_a_suggestion_and_its_exit_code(nowhere):
     cli = Cli(nowhere)
     assert "did you mean `queen status`?" in cli.error("stauts", code=2)
+    assert "serves without a command" in cli.error("serve", code=2)
     assert "redrive" in cli.error("dlq", "redrve", code=2)
     assert "backup takes one directory" in cli.error("backup", code=2)
     assert "http://HOST:6632" in cli.error("status", "--url", nowhere.removeprefix("http://"), code=2)

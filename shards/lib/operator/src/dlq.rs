@@ -35,6 +35,7 @@ pub(crate) enum Command {
     #[command(alias = "list")]
     Ls {
         /// Only those of this queue
+        #[arg(value_parser = crate::not_empty)]
         queue: Option<String>,
         #[command(flatten)]
         filter: Filter,
@@ -45,6 +46,7 @@ pub(crate) enum Command {
     /// Show a dead letter with its whole payload
     Show {
         /// The queue
+        #[arg(value_parser = crate::not_empty)]
         queue: String,
         /// The letter's id, as in the list
         id: String,
@@ -56,7 +58,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         selection: Selection,
         /// Another queue to put them into
-        #[arg(long, value_name = "QUEUE")]
+        #[arg(long, value_name = "QUEUE", value_parser = crate::not_empty)]
         to: Option<String>,
     },
     /// Delete dead letters
@@ -80,6 +82,7 @@ pub(crate) struct Filter {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Selection {
     /// The queue
+    #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// Only the letters with these ids, up to 500
     #[arg(value_name = "ID", num_args = 0..=500)]

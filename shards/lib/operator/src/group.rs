@@ -37,6 +37,7 @@ pub(crate) enum Command {
     /// Show the lag of a group in each partition
     Lag {
         /// The group
+        #[arg(value_parser = crate::not_empty)]
         group: String,
         /// Only in this queue
         #[arg(short, long)]
@@ -52,8 +53,10 @@ pub(crate) enum Command {
 #[command(group = clap::ArgGroup::new("place").required(true).args(["to", "offset"]))]
 pub(crate) struct Seek {
     /// The group
+    #[arg(value_parser = crate::not_empty)]
     group: String,
     /// The queue
+    #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// start, end, a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h
     #[arg(long, value_name = "PLACE", value_parser = place)]

@@ -76,6 +76,11 @@ impl Context {
     }
 }
 
+/// Reads a name or an id. An empty one comes from a script's unset variable, and no route could address it.
+fn not_empty(text: &str) -> std::result::Result<String, &'static str> {
+    if text.is_empty() { Err("it must not be empty") } else { Ok(text.to_owned()) }
+}
+
 fn shared_options() -> Vec<Arg> {
     let holder = FormatArgs::augment_args(client::Options::augment_args(clap::Command::new("shared")));
     holder.get_arguments().map(|option| option.clone().help_heading(SHARED_HEADING)).collect()

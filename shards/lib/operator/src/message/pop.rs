@@ -25,6 +25,7 @@ use crate::{
     error::{Error, Result},
     output::{Progress, cells::elements, counted, note},
     queue::{Ephemeral, Kind, KindArgs, Queue, missing},
+    status::LIVE,
 };
 
 const BATCH_MAX: u64 = 200;
@@ -46,12 +47,13 @@ const IDLE_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Pop {
     /// The queue
+    #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// The consumer group. A new one begins with the oldest message
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = crate::not_empty)]
     group: Option<String>,
     /// Only from this partition
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = crate::not_empty)]
     partition: Option<String>,
     /// The most messages to take [default: 1, or no limit with --follow]
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -133,8 +135,6 @@ impl Consumer<'_> {
         let pop = self.pop;
         let limit = pop.count.unwrap_or(if pop.all || pop.follow { u64::MAX } else { 1 });
         let patience = if pop.follow { Duration::MAX } else { pop.wait.unwrap_or_default() };
-        // Giving an ephemeral message back uses up one of its attempts.
-        let batch_max = if self.kind == Kind::Ephemeral && self.sink.is_pipe() { 1 } else { BATCH_MAX };
         let progress = self.sink.is_file().then(|| Progress::items("popping", pop.count));
         let (mut taken, mut idle_since, mut pause) = (0, Instant::now(), Duration::ZERO);
         while taken < limit {
@@ -142,7 +142,7 @@ impl Consumer<'_> {
                 return Ok(());
             }
             let wait = patience.saturating_sub(idle_since.elapsed()).min(WAIT_STEP);
-            let messages = self.take(batch_max.min(limit - taken), wait)?;
+            let messages = self.take(self.batch_max(taken).min(limit - taken), wait)?;
             if messages.is_empty() && idle_since.elapsed() >= patience {
                 break;
             }
@@ -157,10 +157,30 @@ impl Consumer<'_> {
             }
         }
         drop(progress);
+        if self.kind == Kind::Durable && taken < limit && self.is_paused() {
+            let fault = "durable pops are paused for maintenance, which `queen maintenance off pop` ends";
+            return Err(Error::Failed(format!("{fault}; {} taken before that", counted(taken, "message"))));
+        }
         if taken == 0 {
             note(&format!("no message in {:?} is ready; --wait 5s waits for one", pop.queue));
         }
         Ok(())
+    }
+
+    /// How many messages to lease at once. Giving an ephemeral one back uses up one of its attempts, so their batches
+    /// grow only as stdout proves to take them.
+    fn batch_max(&self, taken: u64) -> u64 {
+        match self.kind {
+            Kind::Durable => BATCH_MAX,
+            Kind::Ephemeral if self.sink.is_pipe() => 1,
+            Kind::Ephemeral => taken.clamp(1, BATCH_MAX),
+        }
+    }
+
+    /// Whether maintenance holds durable pops back, whose answers then look like those of an empty queue. False also if
+    /// the token may not see it.
+    fn is_paused(&self) -> bool {
+        self.client.get::<Value>(LIVE).is_ok_and(|live| live["maintenance"]["pop"] == true)
     }
 
     /// Leases up to `batch` messages.

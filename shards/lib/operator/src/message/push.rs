@@ -36,12 +36,13 @@ const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Push {
     /// The queue
+    #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// The messages
     #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
     messages: Vec<String>,
     /// The partition
-    #[arg(short, long, default_value = "Default")]
+    #[arg(short, long, default_value = "Default", value_parser = crate::not_empty)]
     partition: String,
     /// Push text, as JSON strings
     #[arg(short, long)]
@@ -50,7 +51,7 @@ pub(crate) struct Push {
     #[arg(long, conflicts_with = "messages")]
     whole: bool,
     /// Give the messages the transaction ids ID-1, ID-2 and so on, so that the same command can be run again
-    #[arg(long, conflicts_with = "ephemeral")]
+    #[arg(long, conflicts_with = "ephemeral", value_parser = crate::not_empty)]
     id: Option<String>,
     #[command(flatten)]
     kind: KindArgs,

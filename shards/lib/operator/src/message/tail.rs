@@ -30,6 +30,7 @@ const ENTRIES_MAX: usize = 1024;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Tail {
     /// The queue
+    #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// How many of the last messages to print, of all partitions together
     #[arg(short = 'n', long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=100_000))]
@@ -159,9 +160,16 @@ impl Reader<'_> {
             for partition in &partitions {
                 match cursors.get_mut(&partition.name) {
                     Some(cursor) if cursor.id == partition.id => {
-                        // A crash of the store can lose the newest messages of a queue with write caching.
                         cursor.end = partition.end();
-                        cursor.next = cursor.next.min(cursor.end);
+                        // That follows a restore, or a crash of the store if the queue has write caching.
+                        if cursor.next > cursor.end {
+                            note(&format!(
+                                "partition {:?} has gone back from offset {} to {}: messages that were pushed again \
+                                 below that are not shown",
+                                cursor.partition, cursor.next, cursor.end
+                            ));
+                            cursor.next = cursor.end;
+                        }
                     }
                     _ => drop(cursors.insert(partition.name.clone(), Cursor::at(partition, partition.log_start))),
                 }

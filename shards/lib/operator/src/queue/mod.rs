@@ -36,6 +36,7 @@ pub(crate) enum Command {
     /// Show a queue with its options, groups and partitions
     Show {
         /// The queue
+        #[arg(value_parser = crate::not_empty)]
         queue: String,
         #[command(flatten)]
         kind: KindArgs,
@@ -45,6 +46,7 @@ pub(crate) enum Command {
     #[command(alias = "delete")]
     Rm {
         /// The queue
+        #[arg(value_parser = crate::not_empty)]
         queue: String,
         #[command(flatten)]
         kind: KindArgs,

@@ -65,6 +65,7 @@ const KAFKA_CONFIGS: &str = "kafkaConfigs.";
 #[derive(Debug, clap::Args)]
 pub(crate) struct Set {
     /// The queue
+    #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// As in leaseTime=30. Without a value, an option goes back to its default
     #[arg(value_name = "OPTION=VALUE", value_parser = assignment)]
