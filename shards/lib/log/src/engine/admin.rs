@@ -36,7 +36,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn admin_done(&mut self, key: OpKey, done: AdminOutcome) {
         match done {
             AdminOutcome::Configured(row, groups) => {
-                self.changed_queues.note_existence(row.id);
+                self.reports.add_created_or_deleted(row.id);
                 let queue = self.put_queue(&row, groups);
                 // A new window buffer or delay changes when candidates become ready.
                 let partitions = self.cache.partitions_of(queue);
@@ -55,7 +55,7 @@ impl<T: Copy> Log<T> {
                     self.tell(news);
                 }
                 if let Some(id) = id {
-                    self.changed_queues.note_existence(id);
+                    self.reports.add_created_or_deleted(id);
                 }
                 if let Some(queue) = id.and_then(|id| self.cache.queue_by_id(id)) {
                     self.forget_queue(queue);

@@ -4,7 +4,6 @@ use std::mem;
 
 use hashbrown::HashSet;
 
-use super::Log;
 use crate::id::QueueId;
 
 /// At least this many of the queues that changed last are remembered, and at most twice as many.
@@ -34,22 +33,13 @@ impl ChangedQueues {
         self.note(queue);
     }
 
-    fn take(&mut self) -> Vec<QueueId> {
+    pub(super) fn take(&mut self) -> Vec<QueueId> {
         self.newer.extend(self.older.drain());
         self.newer.drain().collect()
     }
-}
 
-impl<T: Copy> Log<T> {
-    /// Takes the queues whose backlogs are known to have changed since the last call, in no order. If there were more
-    /// than a few hundred, these are the last ones.
-    pub fn take_changed_queues(&mut self) -> Vec<QueueId> {
-        self.changed_queues.take()
-    }
-
-    /// Whether this broker may have created or deleted a queue since the last call.
-    pub fn take_queue_list_changed(&mut self) -> bool {
-        mem::take(&mut self.changed_queues.has_list_changed)
+    pub(super) fn take_list_changed(&mut self) -> bool {
+        mem::take(&mut self.has_list_changed)
     }
 }
 

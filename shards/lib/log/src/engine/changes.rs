@@ -77,7 +77,7 @@ impl<T: Copy> Log<T> {
 
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
     pub(super) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
-        self.changed_queues.note(changed.queue);
+        self.reports.add_changed(changed.queue);
         let Some(queue) = self.cache.queue_by_id(changed.queue) else { return false };
         let Some(&key) = self.cache[queue].groups.get(&changed.group) else { return false };
         let group = &mut self.groups[key];

@@ -62,7 +62,7 @@ impl<T: Copy> Log<T> {
         partition.ahead_us = partition.ahead_us.max(append.ahead_us + earlier_us);
         let (number, log_start) = (partition.number, partition.log_start);
         self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
-        self.changed_queues.note(self.cache.queue_of(key).row.id);
+        self.reports.add_changed(self.cache.queue_of(key).row.id);
         self.counters.appends += 1;
         self.counters.messages_in += append.messages();
         if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
@@ -221,7 +221,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn cursor_written(&mut self, plan: CursorPlan, now_us: Option<i64>) {
         let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
         let is_outdated = job <= self.groups[plan.group].changed_by;
-        self.changed_queues.note(self.cache.queue_of(plan.partition).row.id);
+        self.reports.add_changed(self.cache.queue_of(plan.partition).row.id);
         let cursor = self.groups[plan.group].cursor(plan.partition);
         match now_us {
             Some(now_us) => {

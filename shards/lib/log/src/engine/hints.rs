@@ -78,7 +78,7 @@ impl<T: Copy> Log<T> {
             queues.extend(named.map(|(key, _)| key));
         }
         for &queue in &queues {
-            self.changed_queues.note(self.cache[queue].row.id);
+            self.reports.add_changed(self.cache[queue].row.id);
         }
         // Operations that wait for a queue that does not exist yet may be meant, whatever the name.
         if self.is_relevant(hint, &queues) || hint == PeerHint::Available && self.waitlists.any_awaits_creation() {

@@ -280,13 +280,13 @@ impl<T: Copy> Log<T> {
     pub(super) fn created(&mut self, wait: &Wait, created: Created) {
         match (wait, created) {
             (Wait::CreateQueue(..), Created::Queue(row, groups)) => {
-                self.changed_queues.note_existence(row.id);
+                self.reports.add_created_or_deleted(row.id);
                 self.put_queue(&row, groups);
                 self.wake_awaiting_creation();
             }
             (Wait::CreatePartition(queue, _), Created::Partition(row)) => self.put_partition_of(*queue, &row),
             (Wait::CreateGroup(queue, _), Created::Group { row, is_new }) => {
-                self.changed_queues.note(*queue);
+                self.reports.add_changed(*queue);
                 if let Some(queue) = self.cache.queue_by_id(*queue) {
                     self.put_group(queue, row);
                 }

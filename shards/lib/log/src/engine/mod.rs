@@ -95,7 +95,6 @@ use std::{mem, sync::Arc};
 use self::{
     bundles::Bundles,
     cache::Cache,
-    changed_queues::ChangedQueues,
     changes::ChangeOp,
     clock::StoreClock,
     commits::Commits,
@@ -201,7 +200,6 @@ pub struct Log<T> {
     losses: Losses,
 
     reports: Reports,
-    changed_queues: ChangedQueues,
     counters: Counters,
 }
 
@@ -297,7 +295,6 @@ impl<T: Copy> Log<T> {
             retention: Retention::default(),
             losses: Losses::default(),
             reports: Reports::default(),
-            changed_queues: ChangedQueues::default(),
             counters: Counters::default(),
         }
     }

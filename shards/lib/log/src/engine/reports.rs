@@ -4,10 +4,16 @@ use std::mem;
 
 use super::{
     Log,
+    changed_queues::ChangedQueues,
     damage::{DamageReports, DamagedSegment},
     hints::News,
 };
-use crate::{histogram::TimeHistogram, id::PartitionId, latencies::Latencies, request::Skipped};
+use crate::{
+    histogram::TimeHistogram,
+    id::{PartitionId, QueueId},
+    latencies::Latencies,
+    request::Skipped,
+};
 
 /// The reports that the caller has not taken yet, and the delivery times.
 #[derive(Debug, Default)]
@@ -18,6 +24,7 @@ pub(super) struct Reports {
     /// What new groups skip.
     skipped: Vec<Skipped>,
     news: Vec<News>,
+    changed_queues: ChangedQueues,
     delivery_times: TimeHistogram,
     delivery_latencies: Latencies,
 }
@@ -37,6 +44,15 @@ impl Reports {
 
     pub(super) fn add_news(&mut self, news: News) {
         self.news.push(news);
+    }
+
+    /// Notes that a queue's messages, groups or cursors have changed.
+    pub(super) fn add_changed(&mut self, queue: QueueId) {
+        self.changed_queues.note(queue);
+    }
+
+    pub(super) fn add_created_or_deleted(&mut self, queue: QueueId) {
+        self.changed_queues.note_existence(queue);
     }
 
     /// Counts messages that have waited this long for their first delivery to a group.
@@ -69,6 +85,17 @@ impl<T: Copy> Log<T> {
     /// set.
     pub fn take_news(&mut self) -> Vec<News> {
         mem::take(&mut self.reports.news)
+    }
+
+    /// Takes the queues whose backlogs are known to have changed since the last call, in no order. If there were more
+    /// than a few hundred, these are the last ones.
+    pub fn take_changed_queues(&mut self) -> Vec<QueueId> {
+        self.reports.changed_queues.take()
+    }
+
+    /// Whether this broker may have created or deleted a queue since the last call.
+    pub fn take_queue_list_changed(&mut self) -> bool {
+        self.reports.changed_queues.take_list_changed()
     }
 
     /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the

@@ -29,7 +29,7 @@ impl<T: Copy> Log<T> {
         if messages > 0 {
             self.counters.retained += messages;
             if let Some(cached) = self.cache.queue(queue.tenant, &queue.name) {
-                self.changed_queues.note(self.cache[cached].row.id);
+                self.reports.add_changed(self.cache[cached].row.id);
             }
             self.retention.reclaim.is_wanted = true;
             self.tell(News::Configured { tenant: queue.tenant, queue: Arc::clone(&queue.name) });
