@@ -131,6 +131,7 @@ def test_files_and_a_tenant_can_be_given_by_flags(secure, loadgen, tmp_path):
     assert_passes(loadgen("durable-push", "http", *flags, TENANTS[0], QUEEN_TOKEN="overridden", QUEEN_CA_FILE=""))
     assert len(secure.queues(TENANTS[0])) == 1
     assert_refused(loadgen("durable-push", "http", *flags, TENANTS[1]), "--tenant may only repeat")
+    assert_refused(loadgen("durable-push", "http", *flags, "shop"), "only a UUID")
     assert_refused(loadgen("push", "http", *flags, TENANTS[0]), "no grant")
 
 

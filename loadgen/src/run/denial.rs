@@ -28,6 +28,7 @@ pub(super) fn of_code(target: &Target, code: &str) -> Option<String> {
         "auth_required" | "invalid_token" | "http_401" => {
             format!("{url} does not accept the token (401): check that it is whole, and from this broker's issuer")
         }
+        "bad_tenant" => format!("{url} takes only a UUID as a tenant (400): check --tenant and QUEEN_TENANT"),
         "feature_gated" => format!(
             "the tenant has no grant for ephemeral queues at {url} (403): ask an operator for one, or run a durable scenario"
         ),
