@@ -521,9 +521,9 @@ fn a_tenant_cannot_detect_other_tenants() {
             }
             assert_eq!(alone[0].transcript.len(), actor.transcript.len());
         }
-        // The charts show totals of the broker. If there are tokens, only operators see them.
-        let is_for_tenants =
-            |path: &str| path.contains("/v1/") && !path.contains("/system/") && !path.contains("analytics");
+        // These show the whole broker. If there are tokens, only operators see them.
+        let is_report = |path: &str| path.contains("analytics") || matches!(path, "/api/v1/live" | "/api/v1/slow");
+        let is_for_tenants = |path: &str| path.contains("/v1/") && !path.contains("/system/") && !is_report(path);
         let all = queen_data::route_lines().filter(|line| is_for_tenants(line.path));
         let routes = all.map(|line| format!("{} {}", line.method, line.path));
         let unused: Vec<_> = routes.filter(|route| !alone[0].routes.contains(route)).collect();
