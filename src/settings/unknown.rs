@@ -7,6 +7,9 @@ use super::table::TABLE;
 /// What only the operator's commands and `loadgen` read. A broker may be started from the same shell.
 const COMMAND_VARIABLES: [&str; 3] = ["QUEEN_TOKEN_FILE", "QUEEN_CA_FILE", "QUEEN_TENANT"];
 
+/// What the build has set. `cargo run` passes it on to the program.
+const BUILD_VARIABLE: &str = "QUEEN_COMMIT";
+
 /// A variable that begins with `QUEEN_` or `JWT_` and is not a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub struct UnknownName {
@@ -19,7 +22,7 @@ pub struct UnknownName {
 /// Returns the `names` that begin with `QUEEN_` or `JWT_` and are not settings, in their order.
 pub fn unknown_names(names: impl Iterator<Item = String>) -> Vec<UnknownName> {
     let settings = || TABLE.iter().flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()));
-    let known = || settings().chain(COMMAND_VARIABLES);
+    let known = || settings().chain(COMMAND_VARIABLES).chain([BUILD_VARIABLE]);
     names
         .filter(|name| {
             (name.starts_with("QUEEN_") || name.starts_with("JWT_")) && known().all(|setting| setting != name)
@@ -58,6 +61,6 @@ mod tests {
 
     #[test]
     fn settings_and_unrelated_variables_are_ignored() {
-        assert_eq!(unknown(&["QUEEN_DATA_DIR", "QUEEN_CA_FILE", "PATH", "HOST", "BEE_QUEEN_X"]), []);
+        assert_eq!(unknown(&["QUEEN_DATA_DIR", "QUEEN_CA_FILE", "QUEEN_COMMIT", "PATH", "HOST", "BEE_QUEEN_X"]), []);
     }
 }
