@@ -15,11 +15,18 @@ pub enum Feature {
     KafkaTransactions,
     /// Large bodies of segments lie outside their rows: in files beside SQLite, or in tables of their own on PostgreSQL.
     BodiesApart,
+    /// Timers. The message of a timer has an id of its own in its record, and deleting a queue removes its timers.
+    Timers,
+    /// The payloads of queues with `encryptionEnabled` are stored encrypted.
+    Encryption,
+    /// Kafka's compaction. Segments then lack some of their offsets, and their rows change.
+    Compaction,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 2] = [Self::KafkaTransactions, Self::BodiesApart];
+    pub const ALL: [Self; 5] =
+        [Self::KafkaTransactions, Self::BodiesApart, Self::Timers, Self::Encryption, Self::Compaction];
 
     /// Its name in the store, in settings and in the API.
     #[must_use]
@@ -27,6 +34,9 @@ impl Feature {
         match self {
             Self::KafkaTransactions => "kafka-transactions",
             Self::BodiesApart => "bodiesApart",
+            Self::Timers => "timers",
+            Self::Encryption => "encryption",
+            Self::Compaction => "compaction",
         }
     }
 
@@ -36,6 +46,9 @@ impl Feature {
         match self {
             Self::KafkaTransactions => "Kafka producers with a transactional.id",
             Self::BodiesApart => "Large writes are stored beside the database's rows, which is faster",
+            Self::Timers => "Timers, which push a message later",
+            Self::Encryption => "Queues with encryptionEnabled are encrypted, once the broker has a key",
+            Self::Compaction => "Topics with cleanup.policy=compact lose the older records of each key",
         }
     }
 
@@ -43,7 +56,7 @@ impl Feature {
     #[must_use]
     pub fn is_reversible(self) -> bool {
         match self {
-            Self::KafkaTransactions => false,
+            Self::KafkaTransactions | Self::Timers | Self::Encryption | Self::Compaction => false,
             Self::BodiesApart => true,
         }
     }

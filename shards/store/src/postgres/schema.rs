@@ -44,6 +44,10 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_15.sql")),
     Migration::Additive(include_str!("schema_3_16.sql")),
     Migration::Additive(include_str!("schema_3_17.sql")),
+    Migration::Additive(include_str!("schema_3_18.sql")),
+    Migration::Additive(include_str!("schema_3_19.sql")),
+    Migration::Additive(include_str!("schema_3_20.sql")),
+    Migration::Additive(include_str!("schema_3_21.sql")),
 ];
 
 /// The version that this broker writes.

@@ -132,6 +132,14 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_16.sql")),
     // 5.17: whether the last stop was clean, for write caching.
     Migration::Additive(include_str!("schema_5_17.sql")),
+    // 5.18: timers.
+    Migration::Additive(include_str!("schema_5_18.sql")),
+    // 5.19: the positions of spools.
+    Migration::Additive(include_str!("schema_5_19.sql")),
+    // 5.20: encryption.
+    Migration::Additive(include_str!("schema_5_20.sql")),
+    // 5.21: compaction.
+    Migration::Additive(include_str!("schema_5_21.sql")),
 ];
 
 /// The version that this broker writes.

@@ -1,0 +1,1 @@
+-- For the positions of spools.
