@@ -106,6 +106,9 @@ impl<'a> Shape<'a> {
                 self.each(|member_id| of!(sync_group::Assignment, member_id, assignment: bytes))
             }),
             Api::DescribeGroups => request!(describe_groups, groups: names),
+            Api::ConsumerGroupHeartbeat => request!(consumer_group_heartbeat, group_id, member_id: names[0],
+                rebalance_timeout_ms: 1, subscribed_topic_names: Some(names.clone()), topic_partitions: Some(Vec::new())),
+            Api::ConsumerGroupDescribe => request!(consumer_group_describe, group_ids: names),
             Api::ListGroups => request!(list_groups, states_filter: names),
             Api::SaslHandshake => request!(sasl_handshake, mechanism: names[0]),
             Api::ApiVersions => request!(api_versions, client_software_name: names[0]),

@@ -2,7 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing, sasl::Mechanism, topic::DefaultWidth};
+use queen_kafka::{
+    cluster::KafkaNode,
+    group::{GroupConfig, consumer::ConsumerConfig},
+    registry::Timing,
+    sasl::Mechanism,
+    topic::DefaultWidth,
+};
 use queen_wire::kafka::REQUEST_ELEMENTS_MAX;
 
 use crate::net::tls::Tls;
@@ -18,8 +24,10 @@ pub struct KafkaConfig {
     pub cluster_id: String,
     /// The intervals of that cluster. `None` without a node id.
     pub cluster: Option<Timing>,
-    /// The timeouts of consumer groups (`QUEEN_KAFKA_GROUP_…`).
+    /// The timeouts of classic members of groups (`QUEEN_KAFKA_GROUP_…`).
     pub groups: GroupConfig,
+    /// Those of members with `group.protocol=consumer` (`QUEEN_KAFKA_GROUP_CONSUMER_…`).
+    pub consumer_groups: ConsumerConfig,
     /// How long the offsets of an unused group are kept (`QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`). `None` is for ever.
     pub offsets_retention: Option<Duration>,
     /// The longest timeout that a producer may give its transactions (`QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS`).

@@ -24,7 +24,7 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         | Api::FindCoordinator => return Ok(()),
         Api::DescribeConfigs | Api::DescribeProducers => (Access::Read, TOPIC),
         Api::ListTransactions | Api::DescribeTransactions => (Access::Read, TRANSACTION),
-        Api::ListGroups | Api::DescribeGroups => (Access::Read, GROUP),
+        Api::ListGroups | Api::DescribeGroups | Api::ConsumerGroupDescribe => (Access::Read, GROUP),
         Api::DescribeLogDirs | Api::DescribeAcls | Api::ListPartitionReassignments => (Access::Read, CLUSTER),
         Api::Produce => (Access::Push, TOPIC),
         Api::InitProducerId => (Access::Push, CLUSTER),
@@ -40,6 +40,7 @@ pub fn authorize(roles: Roles, api: Api) -> Result<(), KafkaError> {
         | Api::SyncGroup
         | Api::Heartbeat
         | Api::LeaveGroup
+        | Api::ConsumerGroupHeartbeat
         | Api::OffsetCommit
         | Api::OffsetFetch
         | Api::AddOffsetsToTxn

@@ -7,8 +7,8 @@ use queen_log::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId, Uuid},
     kafka::groups::{
-        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence, QueueOffsets,
-        Ranges, TakenGroup, Takeover,
+        GroupId, GroupJob, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
+        QueueOffsets, Ranges, TakenGroup, Takeover,
     },
 };
 use tokio_postgres::{
@@ -47,7 +47,11 @@ macro_rules! has_staged {
 /// The columns of [`presence`], from the table `k`.
 macro_rules! presence_columns {
     () => {
-        concat!("k.state, k.members, k.generation, k.protocol_type, ", now_us!(), " - k.written_us")
+        concat!(
+            "k.state, k.members, k.generation, k.protocol_type, ",
+            now_us!(),
+            " - k.written_us, k.consumer_generation"
+        )
     };
 }
 
@@ -243,18 +247,20 @@ pub(super) use write_offsets;
 
 /// Writes the group's row if the fence allows it, and then its offsets. Returns no row if the fence is too low.
 ///
-/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot.
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot, 16 the group's type.
 pub(super) const WRITE: Sql = Sql {
     text: concat!(
         "WITH owned AS (
             INSERT INTO queen.kafka_group AS k
-                (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot)
-            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, '')
+                (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot,
+                consumer_generation)
+            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, ''), $16
             FROM (SELECT ",
         now_us!(),
         " AS us OFFSET 0) now
             ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
                 generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
+                consumer_generation = CASE WHEN $7 = '' THEN k.consumer_generation ELSE $16 END,
                 written_us = excluded.written_us, snapshot_us = excluded.written_us,
                 snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
             WHERE $3 IS NULL OR k.fence <= $3
@@ -278,6 +284,7 @@ pub(super) const WRITE: Sql = Sql {
         Type::UUID_ARRAY,
         Type::TEXT_ARRAY,
         Type::BYTEA,
+        Type::INT4,
     ],
 };
 
@@ -312,7 +319,7 @@ pub(super) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcom
         GroupJob::Unstable(group) => GroupOutcome::Unstable(staged_offsets::unstable(session, group).await?),
         GroupJob::List(tenant, name) => {
             let rows = session.query(&LIST, &[&Id::from(*tenant), &name.as_deref()]).await?;
-            let group = |row| Ok::<_, QueryError>((text(row, 5)?, presence(row)?));
+            let group = |row| Ok::<_, QueryError>((text(row, 6)?, presence(row)?));
             GroupOutcome::Groups(rows.iter().map(group).collect::<Result<_, _>>()?)
         }
         GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
@@ -334,7 +341,7 @@ async fn take_over(session: &Session, Takeover { group, fence, by }: &Takeover) 
 }
 
 async fn stored_fence(session: &Session, group: &GroupId) -> Result<i64, QueryError> {
-    query_group(session, &GROUP, group).await?.first().map_or(Ok(0), |row| get(row, 5))
+    query_group(session, &GROUP, group).await?.first().map_or(Ok(0), |row| get(row, 6))
 }
 
 /// Runs a statement that lists the groups after one, and has two more parameters.
@@ -366,8 +373,9 @@ async fn query_group(session: &Session, sql: &Sql, group: &GroupId) -> Result<Ve
 
 fn presence(row: &Row) -> Result<Option<Presence>, QueryError> {
     let Some(state) = get::<Option<&str>>(row, 0)?.map(Arc::from) else { return Ok(None) };
-    let members = get::<i32>(row, 1)?.cast_unsigned();
-    Ok(Some(Presence { state, members, generation: get(row, 2)?, protocol_type: text(row, 3)? }.after(get(row, 4)?)))
+    let (members, generation) = (get::<i32>(row, 1)?.cast_unsigned(), get(row, 2)?);
+    let group_type = GroupType::stored(get(row, 5)?, generation);
+    Ok(Some(Presence { state, members, generation, protocol_type: text(row, 3)?, group_type }.after(get(row, 4)?)))
 }
 
 /// A group's offsets in those of the queues that exist. With `partitions`, only their cursors are read.
@@ -433,6 +441,7 @@ pub(super) fn write_columns<'a>(write: &'a GroupWrite, changes: &'a OffsetChange
     columns.add_one(&*presence.protocol_type);
     columns.add_offset_changes(random::number(), changes);
     columns.add_one(snapshot);
+    columns.add_one(presence.consumer_generation());
     columns
 }
 

@@ -8,8 +8,8 @@ use queen_log::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
     kafka::groups::{
-        GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence, QueueOffsets,
-        Ranges, TakenGroup,
+        GroupId, GroupJob, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
+        QueueOffsets, Ranges, TakenGroup,
     },
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
@@ -18,7 +18,7 @@ use super::{columns, disk_space, filter::equals_if, groups::registration, staged
 use crate::random;
 
 /// The columns of [`presence`], from the table `k`.
-const PRESENCE: &str = "k.state, k.members, k.generation, k.protocol_type, k.written_us";
+const PRESENCE: &str = "k.state, k.members, k.generation, k.protocol_type, k.written_us, k.consumer_generation";
 
 /// The condition that the row `k` has a snapshot, and that no older broker has written it since.
 const HAS_SNAPSHOT: &str =
@@ -141,7 +141,7 @@ fn list(connection: &Connection, tenant: TenantId, name: Option<&str>, now_us: i
         equals_if("g.group_name", "?2", name.is_some())
     ))?;
     let groups =
-        statement.query_map(params![tenant.0, name], |row| Ok((columns::text(row, 5)?, presence(row, now_us)?)))?;
+        statement.query_map(params![tenant.0, name], |row| Ok((columns::text(row, 6)?, presence(row, now_us)?)))?;
     groups.collect::<Result<_>>().map(GroupOutcome::Groups)
 }
 
@@ -182,8 +182,9 @@ pub(super) fn forget(connection: &Connection, tenant: TenantId, name: &str, now_
 
 fn presence(row: &Row<'_>, now_us: i64) -> Result<Option<Presence>> {
     let Some(state) = row.get::<_, Option<String>>(0)?.map(Arc::from) else { return Ok(None) };
-    let presence =
-        Presence { state, members: row.get(1)?, generation: row.get(2)?, protocol_type: columns::text(row, 3)? };
+    let (members, generation) = (row.get(1)?, row.get(2)?);
+    let group_type = GroupType::stored(row.get(5)?, generation);
+    let presence = Presence { state, members, generation, protocol_type: columns::text(row, 3)?, group_type };
     Ok(Some(presence.after(now_us - row.get::<_, i64>(4)?)))
 }
 
@@ -235,10 +236,12 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
     }
     connection
         .prepare_cached(
-            "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7)
+            "INSERT INTO kafka_group
+                (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us, consumer_generation)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7, ?8)
              ON CONFLICT DO UPDATE SET state = ?3, members = ?4, generation = max(generation, ?5),
-                protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7, snapshot_us = ?7",
+                protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7, snapshot_us = ?7,
+                consumer_generation = CASE WHEN ?6 = '' THEN consumer_generation ELSE ?8 END",
         )?
         .execute(params![
             group.tenant.0,
@@ -247,7 +250,8 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
             presence.members,
             presence.generation,
             presence.protocol_type,
-            now_us
+            now_us,
+            presence.consumer_generation()
         ])?;
     let lacks_snapshot = match &write.snapshot {
         Some(snapshot) => !replace_snapshot(connection, group, snapshot)?,

@@ -148,9 +148,7 @@ pub(in crate::facade) async fn list_groups(
     };
     let mut present = present_groups(backend, credential).await?;
     for (name, presence) in &mut groups {
-        let (generation, protocol_type) = (presence.generation, Arc::clone(&presence.protocol_type));
-        *presence =
-            present.remove(name.as_str()).unwrap_or(Presence { generation, protocol_type, ..Presence::default() });
+        *presence = present.remove(name.as_str()).unwrap_or_else(|| presence.clone().without_members());
     }
     Ok(Rc::new(groups))
 }

@@ -71,6 +71,7 @@ fn note_presence(held: &Held, mut presence: Presence) {
     let mut last = held.presence.borrow_mut();
     if presence.protocol_type.is_empty() {
         presence.protocol_type = Arc::clone(&last.protocol_type);
+        presence.group_type = last.group_type;
     }
     // Between two generations the group may have been elsewhere, or an operator may have moved it.
     if presence.generation != last.generation {

@@ -3,6 +3,7 @@
 use std::{cell::RefCell, collections::VecDeque, time::Duration};
 
 use futures_channel::oneshot::{self, Sender};
+use queen_kafka::group::consumer::Found;
 use queen_runtime::{self as rt, Notify};
 use queen_wire::kafka::ErrorCode;
 
@@ -16,6 +17,7 @@ const REQUESTS_MAX: usize = 10_000;
 pub(super) struct Asked {
     pub(super) credential: Credential,
     pub(super) request: GroupRequest,
+    pub(super) found: Option<Found>,
     pub(super) sender: Sender<GroupResult>,
 }
 
@@ -26,12 +28,12 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
-    pub(super) async fn ask(&self, credential: Credential, request: GroupRequest) -> GroupResult {
+    pub(super) async fn ask(&self, credential: Credential, request: GroupRequest, found: Option<Found>) -> GroupResult {
         if self.requests.borrow().len() >= REQUESTS_MAX {
             return Err(UNAVAILABLE);
         }
         let (sender, answer) = oneshot::channel();
-        self.requests.borrow_mut().push_back(Asked { credential, request, sender });
+        self.requests.borrow_mut().push_back(Asked { credential, request, found, sender });
         self.arrived.notify();
         answer.await.unwrap_or(Err(UNAVAILABLE))
     }

@@ -2,12 +2,18 @@
 
 use std::sync::Arc;
 
-use queen_kafka::group::{Join, MemberRef, Reply, SyncRequest};
+use queen_kafka::{
+    KafkaError,
+    group::{
+        Description, Join, MemberRef, Reply, Sender, SyncRequest,
+        consumer::{Found, Heartbeat, Lookup},
+    },
+};
 use queen_log::kafka::{
     groups::{GroupId, OffsetWrite},
     transactions::Serial,
 };
-use queen_wire::kafka::{ErrorCode, describe_groups};
+use queen_wire::kafka::{ErrorCode, consumer_group_heartbeat};
 
 use crate::kafka::storage::Credential;
 
@@ -17,6 +23,15 @@ pub struct GroupAsk {
     pub(super) credential: Credential,
     pub(super) group: GroupId,
     pub(super) request: GroupRequest,
+    /// The topics that were looked up, if the request has been [returned](Returned) for that.
+    pub(super) found: Option<Found>,
+}
+
+/// A request that a coordinator returns, because it has to know of some topics first.
+#[derive(Debug)]
+pub struct Returned {
+    pub(super) request: GroupRequest,
+    pub(super) lookups: Vec<Lookup>,
 }
 
 #[derive(Debug)]
@@ -28,6 +43,12 @@ pub(in crate::kafka) enum GroupRequest {
         generation: i32,
     },
     Leave(Vec<MemberRef>),
+    ConsumerHeartbeat(Box<Heartbeat>),
+    /// Checks the member that wants to read offsets.
+    CheckFetch {
+        member: MemberRef,
+        epoch: i32,
+    },
     Commit {
         member: MemberRef,
         generation: i32,
@@ -59,7 +80,25 @@ pub(in crate::kafka) struct Stage {
 impl GroupRequest {
     /// Whether it counts as a use of the group.
     pub(super) fn may_change_group(&self) -> bool {
-        !matches!(self, Self::Describe | Self::Load)
+        !matches!(self, Self::Describe | Self::Load | Self::CheckFetch { .. })
+    }
+
+    /// Whether it mainly keeps a session alive, and may pass other requests.
+    pub(super) fn is_heartbeat(&self) -> bool {
+        match self {
+            Self::ConsumerHeartbeat(heartbeat) => heartbeat.is_routine(),
+            _ => matches!(self, Self::Heartbeat { .. }),
+        }
+    }
+
+    /// Who sends it, if the group may have to know of topics for it.
+    pub(super) fn sender(&self) -> Option<Sender<'_>> {
+        match self {
+            Self::Join(join) => Some(Sender::Join(join)),
+            Self::Heartbeat { member, .. } => Some(Sender::Classic(member)),
+            Self::ConsumerHeartbeat(heartbeat) => Some(Sender::Consumer(heartbeat)),
+            _ => None,
+        }
     }
 
     /// The answer of a group without members, if that needs no coordinator.
@@ -67,13 +106,14 @@ impl GroupRequest {
         const UNKNOWN: ErrorCode = ErrorCode::UNKNOWN_MEMBER_ID;
         match self {
             Self::Join(join) if !join.member.member_id.is_empty() => Some(Err(UNKNOWN)),
+            Self::ConsumerHeartbeat(heartbeat) => (!heartbeat.is_join()).then_some(Err(UNKNOWN)),
             Self::Sync(_)
             | Self::Heartbeat { .. }
             | Self::Commit { generation: 0.., .. }
             | Self::Stage { generation: 0.., .. } => Some(Err(UNKNOWN)),
             Self::Leave(members) => Some(Ok(GroupAnswer::Codes(vec![UNKNOWN; members.len()]))),
             Self::Describe => Some(Ok(GroupAnswer::Description(None))),
-            Self::Load => Some(Ok(GroupAnswer::Done)),
+            Self::Load | Self::CheckFetch { .. } => Some(Ok(GroupAnswer::Done)),
             Self::Join(_) | Self::Commit { .. } | Self::Stage { .. } | Self::DeleteOffsets(_) | Self::Delete => None,
         }
     }
@@ -85,10 +125,14 @@ pub enum GroupAnswer {
     Done,
     /// To a join or a sync.
     Rebalance(Reply),
+    /// To a ConsumerGroupHeartbeat, whose errors have messages.
+    Heartbeat(Result<consumer_group_heartbeat::Response<'static>, KafkaError>),
+    /// To a join or a heartbeat. Handlers never see it.
+    Returned(Box<Returned>),
     /// A code for each member that leaves, or for each topic whose offsets are deleted.
     Codes(Vec<ErrorCode>),
     /// `None` if the group has no members.
-    Description(Option<describe_groups::Group<'static>>),
+    Description(Option<Description>),
 }
 
 pub(crate) type GroupResult = Result<GroupAnswer, ErrorCode>;

@@ -5,6 +5,7 @@
 
 mod coordinator;
 mod expiry;
+mod lookup;
 mod mailbox;
 pub(super) mod messages;
 mod preload;
@@ -25,7 +26,7 @@ use queen_wire::kafka::ErrorCode;
 pub(super) use self::messages::{GroupAnswer, GroupRequest, Stage};
 use self::{
     mailbox::Mailbox,
-    messages::{GroupAsk, GroupResult},
+    messages::{GroupAsk, GroupResult, Returned},
 };
 use super::{
     Host, Kafka,
@@ -71,20 +72,32 @@ impl<H: Host> Kafka<H> {
         if is_own && !self.host.is_stopping() { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
     }
 
-    /// Asks a group's coordinator on this broker.
+    /// Asks a group's coordinator on this broker, and looks up the topics that it needs for its answer.
     pub(super) async fn ask_group(
         self: &Rc<Self>,
         credential: Credential,
         group: GroupId,
         request: GroupRequest,
     ) -> GroupResult {
-        let owner = slice::owner(slice::slice(group.tenant, &group.name), self.host.shards());
-        let ask = GroupAsk { credential, group, request };
+        let ask = GroupAsk { credential: credential.clone(), group: group.clone(), request, found: None };
+        let Returned { request, lookups } = match self.ask_owner(ask).await? {
+            GroupAnswer::Returned(returned) => *returned,
+            answer => return Ok(answer),
+        };
+        let found = Some(Box::pin(self.look_up(&credential, &lookups)).await?);
+        self.ask_owner(GroupAsk { credential, group, request, found }).await
+    }
+
+    async fn ask_owner(self: &Rc<Self>, ask: GroupAsk) -> GroupResult {
+        let owner = slice::owner(slice::slice(ask.group.tenant, &ask.group.name), self.host.shards());
         if owner == self.host.id() { self.ask_here(ask).await } else { self.host.ask_shard(owner, ask).await }
     }
 
     /// Serves a request for a group that belongs to this shard.
-    pub(crate) async fn ask_here(self: &Rc<Self>, GroupAsk { credential, group, request }: GroupAsk) -> GroupResult {
+    pub(crate) async fn ask_here(
+        self: &Rc<Self>,
+        GroupAsk { credential, group, request, found }: GroupAsk,
+    ) -> GroupResult {
         self.check_coordinator(&group.name)?;
         let is_running = self.groups.mailboxes.borrow().contains_key(&group);
         // So a stranger's request does not create a group.
@@ -96,7 +109,7 @@ impl<H: Host> Kafka<H> {
         }
         let running = self.groups.mailboxes.borrow().get(&group).cloned();
         let mailbox = running.map_or_else(|| self.start_coordinator(credential.clone(), group), Ok)?;
-        mailbox.ask(credential, request).await
+        mailbox.ask(credential, request, found).await
     }
 
     fn start_coordinator(self: &Rc<Self>, credential: Credential, group: GroupId) -> Result<Rc<Mailbox>, ErrorCode> {

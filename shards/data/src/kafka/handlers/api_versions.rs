@@ -14,20 +14,28 @@ use super::{Call, Host};
 const TRANSACTION_FEATURE: &str = "transaction.version";
 const TRANSACTION_LEVEL: i16 = 2;
 
+/// The features with their levels. The second says that groups may have the type `consumer` (KIP-848).
+const FEATURES: [(&str, i16); 2] = [(TRANSACTION_FEATURE, TRANSACTION_LEVEL), ("group.version", 1)];
+
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     let (software, version) = (request.client_software_name, request.client_software_version);
     tracing::debug!(from = %call.client.address, software, version, "Kafka client connected");
-    let (name, level) = (TRANSACTION_FEATURE, TRANSACTION_LEVEL);
+    let supported = |(name, level): (&'static str, _)| SupportedFeature {
+        name: name.into(),
+        min_version: level,
+        max_version: level,
+    };
+    let finalized = |(name, level): (&'static str, _)| FinalizedFeature {
+        name: name.into(),
+        max_version_level: level,
+        min_version_level: level,
+    };
     Response {
         api_keys: Api::ALL.iter().copied().map(versions).collect(),
-        supported_features: vec![SupportedFeature { name: name.into(), min_version: level, max_version: level }],
+        supported_features: FEATURES.map(supported).into(),
         // Clients take the features with the highest epoch, so it has to rise whenever they change.
-        finalized_features_epoch: 1,
-        finalized_features: vec![FinalizedFeature {
-            name: name.into(),
-            max_version_level: level,
-            min_version_level: level,
-        }],
+        finalized_features_epoch: 2,
+        finalized_features: FEATURES.map(finalized).into(),
         ..Response::default()
     }
 }

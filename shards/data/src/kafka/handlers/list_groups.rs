@@ -8,9 +8,6 @@ use queen_wire::kafka::{
 use super::{Call, Host};
 use crate::kafka::{groups::refusal_code, storage::Storage};
 
-/// The type of all groups.
-const CLASSIC: &str = "classic";
-
 /// Kafka has fewer states and types than this.
 const FILTERS_MAX: usize = 32;
 
@@ -33,12 +30,13 @@ async fn list(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<Gr
             Err(ErrorCode::NOT_COORDINATOR | ErrorCode::INVALID_GROUP_ID) => continue,
             checked => checked?,
         };
-        if passes(&request.states_filter, &presence.state) && passes(&request.types_filter, CLASSIC) {
+        let group_type = presence.group_type.name();
+        if passes(&request.states_filter, &presence.state) && passes(&request.types_filter, group_type) {
             groups.push(Group {
                 group_id: name.clone().into(),
                 protocol_type: presence.protocol_type.to_string().into(),
                 group_state: presence.state.to_string().into(),
-                group_type: CLASSIC.into(),
+                group_type: group_type.into(),
             });
         }
     }

@@ -5,6 +5,8 @@ mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod alter_configs;
 mod api_versions;
+mod consumer_group_describe;
+mod consumer_group_heartbeat;
 mod create_partitions;
 mod create_topics;
 mod delete_groups;
@@ -223,10 +225,13 @@ async fn dispatch<'c>(
             call.frame(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
         }
         Api::OffsetFetch => call.frame(&Box::pin(offset_fetch::serve(call, call.decode(body, memory).await?)).await?),
+        Api::ConsumerGroupHeartbeat => call
+            .frame(&Box::pin(consumer_group_heartbeat::serve(call, call.decode(body, memory).await?, client_id)).await),
         Api::AddOffsetsToTxn => serve!(add_offsets_to_txn::serve),
         Api::AddPartitionsToTxn => serve!(add_partitions_to_txn::serve),
         Api::AlterConfigs => serve!(alter_configs::serve),
         Api::ApiVersions => serve!(api_versions::serve),
+        Api::ConsumerGroupDescribe => serve!(consumer_group_describe::serve),
         Api::CreateAcls => serve!(acls::serve_create),
         Api::CreatePartitions => serve!(create_partitions::serve),
         Api::CreateTopics => serve!(create_topics::serve),

@@ -3,6 +3,8 @@
 //! An offset that cannot be read is an error of the whole group. Reporting it as -1 would reset the consumer.
 //!
 //! With `require_stable`, a partition whose next offset waits for a transaction has an error, and the client asks again.
+//!
+//! A member that names its epoch has that checked, if it asks its coordinator.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -20,16 +22,17 @@ use queen_log::{
 };
 use queen_wire::kafka::{
     ErrorCode,
-    offset_fetch::{Request, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
+    offset_fetch::{Request, RequestGroup, RequestTopic, Response, ResponseGroup, ResponsePartition, ResponseTopic},
 };
 
 use super::{
     Call, Hangup, Host, for_each,
+    membership::member,
     memory::{RESPONSE_BYTES_MAX, ResponseMemory},
     remove_repeats,
 };
 use crate::kafka::{
-    groups::{UNAVAILABLE, refusal_code},
+    groups::{GroupRequest, UNAVAILABLE, refusal_code},
     storage::Storage,
     topics::{Freshness, TopicCopy},
 };
@@ -108,9 +111,20 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     }
     let mut groups = Vec::new();
     for group in request.groups {
-        groups.push(serve_group(call, group.group_id, group.topics, &mut draft).await);
+        groups.push(match check_member(call, &group).await {
+            Ok(()) => serve_group(call, group.group_id, group.topics, &mut draft).await,
+            Err(error_code) => ResponseGroup { group_id: group.group_id.into(), topics: Vec::new(), error_code },
+        });
     }
     Ok(Response { groups, ..Response::default() })
+}
+
+async fn check_member(call: Call<'_, impl Host>, group: &RequestGroup<'_>) -> Result<(), ErrorCode> {
+    if group.member_epoch < 0 || call.own_group(group.group_id).is_err() {
+        return Ok(());
+    }
+    let (member, epoch) = (member(group.member_id.unwrap_or_default(), None), group.member_epoch);
+    call.ask_group(group.group_id, GroupRequest::CheckFetch { member, epoch }).await.map(drop)
 }
 
 fn count_partitions(wanted: Option<&[RequestTopic<'_>]>) -> usize {

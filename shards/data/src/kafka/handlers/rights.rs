@@ -20,6 +20,7 @@ fn uses_group(api: Api) -> bool {
             | Api::SyncGroup
             | Api::Heartbeat
             | Api::LeaveGroup
+            | Api::ConsumerGroupHeartbeat
             | Api::OffsetCommit
             | Api::OffsetFetch
             | Api::OffsetDelete

@@ -16,7 +16,7 @@ use futures_channel::oneshot;
 use queen_fabric::{ShardId, budget::Pool};
 use queen_kafka::{
     cluster::{Address, KafkaNode},
-    group::GroupConfig,
+    group::{GroupConfig, consumer::ConsumerConfig},
     sasl::Mechanism,
     topic::DefaultWidth,
 };
@@ -89,6 +89,7 @@ fn config(listen: SocketAddr) -> KafkaConfig {
         cluster_id: "test".to_owned(),
         cluster: None,
         groups: GroupConfig { join_delay_ms: 0, session_min_ms: 1, session_max_ms: 3_600_000 },
+        consumer_groups: ConsumerConfig { heartbeat_interval_ms: 5000, session_timeout_ms: 45_000 },
         offsets_retention: None,
         transaction_timeout_max_ms: 900_000,
         default_retention_ms: None,

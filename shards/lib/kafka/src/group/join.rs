@@ -10,7 +10,7 @@ use super::{
 };
 
 /// From this version on, a dynamic member first fetches an id and then joins with it.
-const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
+pub const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
 
 /// From this version on, a leader can be told to keep the current assignments.
 const SKIP_ASSIGNMENT_VERSION: i16 = 9;
@@ -20,6 +20,14 @@ const NEW_MEMBER_TIMEOUT_MS: u64 = 5 * 60_000;
 
 /// How much of a client id or instance id goes into a member id, which has to fit in a string of the protocol.
 const ID_PREFIX_BYTES_MAX: usize = 255;
+
+/// An id for the sender of a join: its instance id or client id, followed by a UUID.
+pub fn member_id_for(join: &Join) -> String {
+    let name = join.member.instance_id.as_ref().unwrap_or(&join.client_id);
+    let prefix = &name[..name.floor_char_boundary(ID_PREFIX_BYTES_MAX)];
+    let hex = format!("{:032x}", join.entropy);
+    [prefix, &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
 
 impl<T: Copy> Group<T> {
     /// Handles a JoinGroup request. The token gets one [`Reply::Join`], now or when the join phase ends.
@@ -64,12 +72,9 @@ impl<T: Copy> Group<T> {
         }
     }
 
-    /// The instance id or client id, followed by a UUID. If that id is taken, the error makes the client try again.
+    /// If the id is taken, the error makes the client try again.
     fn new_member_id(&self, join: &Join) -> Result<MemberId, ErrorCode> {
-        let name = join.member.instance_id.as_ref().unwrap_or(&join.client_id);
-        let prefix = &name[..name.floor_char_boundary(ID_PREFIX_BYTES_MAX)];
-        let hex = format!("{:032x}", join.entropy);
-        let id = [prefix, &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-");
+        let id = member_id_for(join);
         if self.members.get(&id).is_some() || self.members.is_pending(&id) {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }

@@ -9,7 +9,10 @@ use std::{
 
 use queen_wire::kafka::ErrorCode;
 
-use super::{MemberRef, profile::Profile};
+use super::{
+    MemberRef,
+    profile::{Profile, Supporters},
+};
 
 /// Estimates of what an entry takes in the trees of [`Members`], without the strings that it points to.
 const MEMBER_OVERHEAD_BYTES: usize = 384;
@@ -106,8 +109,7 @@ pub struct Members<T> {
     pending_ids: BTreeMap<MemberId, u64>,
     /// The member that holds each instance id.
     instances: BTreeMap<Arc<str>, MemberId>,
-    /// How many members support each protocol.
-    supporters: BTreeMap<String, usize>,
+    supporters: Supporters,
     sessions: SessionIndex,
     base_bytes: usize,
 }
@@ -118,7 +120,7 @@ impl<T> Members<T> {
             by_id: BTreeMap::new(),
             pending_ids: BTreeMap::new(),
             instances: BTreeMap::new(),
-            supporters: BTreeMap::new(),
+            supporters: Supporters::default(),
             sessions: SessionIndex::default(),
             base_bytes: 0,
         }
@@ -182,9 +184,7 @@ impl<T> Members<T> {
         self.remove_pending(&member.id);
         self.base_bytes += member.base_bytes();
         self.sessions.add(&member);
-        for name in member.profile.protocol_names() {
-            *self.supporters.entry(name.to_owned()).or_default() += 1;
-        }
+        self.supporters.add(&member.profile);
         if let Some(instance_id) = &member.instance_id {
             self.instances.insert(instance_id.clone(), member.id.clone());
         }
@@ -195,13 +195,7 @@ impl<T> Members<T> {
         let member = self.by_id.remove(id).expect("the id is a member's");
         self.base_bytes -= member.base_bytes();
         self.sessions.remove(&member);
-        for name in member.profile.protocol_names() {
-            let count = self.supporters.get_mut(name).expect("the member was counted");
-            *count -= 1;
-            if *count == 0 {
-                self.supporters.remove(name);
-            }
-        }
+        self.supporters.remove(&member.profile);
         if let Some(instance_id) = &member.instance_id {
             self.instances.remove(instance_id);
         }
@@ -245,14 +239,12 @@ impl<T> Members<T> {
 
     /// Whether the profile has a protocol that all members support, apart from the one that it replaces.
     pub fn has_common_protocol(&self, profile: &Profile, previous: Option<&Member<T>>) -> bool {
-        let withdrawn: BTreeSet<_> = previous.iter().flat_map(|member| member.profile.protocol_names()).collect();
-        let others = self.len() - usize::from(previous.is_some());
-        profile.protocol_names().any(|name| self.supporters(name) - usize::from(withdrawn.contains(name)) == others)
+        self.supporters.agree_with(profile, self.len(), previous.map(|member| &member.profile))
     }
 
     /// Each member votes for its favourite among the protocols that all support. The leader's order breaks a tie.
     pub fn elect_protocol(&self, leader: &str) -> &str {
-        let is_common = |name: &&str| self.supporters(name) == self.len();
+        let is_common = |name: &&str| self.supporters.of(name) == self.len();
         let mut votes = BTreeMap::<_, usize>::new();
         for name in self.iter().filter_map(|member| member.profile.protocol_names().find(is_common)) {
             *votes.entry(name).or_default() += 1;
@@ -262,10 +254,6 @@ impl<T> Members<T> {
             .protocol_names()
             .min_by_key(|name| Reverse(votes.get(name)))
             .expect("a member has a protocol")
-    }
-
-    fn supporters(&self, protocol_name: &str) -> usize {
-        self.supporters.get(protocol_name).copied().unwrap_or(0)
     }
 }
 

@@ -1,12 +1,16 @@
-//! The classic group protocol: the state machine of one group.
+//! Groups. [`Group`] is the state machine of the classic protocol, [`consumer`] has that of KIP-848, and a coordinator
+//! drives an [`AnyGroup`], which is the one that its members need.
 //!
-//! A rebalance has two phases. First all members join, which starts a new generation. Then they sync: the leader sends
-//! the assignments, and each member receives its own.
+//! A classic rebalance has two phases. First all members join, which starts a new generation. Then they sync: the leader
+//! sends the assignments, and each member receives its own.
 //!
 //! Joins and syncs may have to wait for other members, so each carries a token that comes back with exactly one reply.
 //! After every change, the caller stores the [`Group::snapshot`] if its [`Group::revision`] is new, then sends what
 //! [`Group::take_replies`] returns, and sets its timer to [`Group::due_ms`].
 
+mod any;
+pub mod consumer;
+mod encoding;
 mod join;
 mod members;
 mod messages;
@@ -15,8 +19,12 @@ mod rebalance;
 mod snapshot;
 mod sync;
 
-use std::{collections::HashSet, mem};
+use std::{
+    collections::{BTreeMap, HashSet},
+    mem,
+};
 
+pub use any::{AnyGroup, Description, Sender};
 use members::{Member, MemberId, Members, Waiter};
 pub use messages::{Join, MemberRef, Reply, SyncRequest};
 use queen_wire::kafka::{ErrorCode, consumer_protocol, describe_groups};
@@ -87,7 +95,7 @@ impl GroupState {
     }
 }
 
-/// One group. `T` is the token that tells the caller where to send a reply.
+/// One classic group. `T` is the token that tells the caller where to send a reply.
 #[derive(Debug)]
 pub struct Group<T> {
     config: GroupConfig,
@@ -99,6 +107,8 @@ pub struct Group<T> {
     /// The leader of the current generation. It may have left if a rebalance has begun since.
     leader: MemberId,
     members: Members<T>,
+    /// The epochs that the members had when the group turned classic. Until the next generation they stand for this one.
+    inherited_epochs: BTreeMap<MemberId, i32>,
     replies: Vec<(T, Reply)>,
     revision: u64,
 }
@@ -114,6 +124,7 @@ impl<T: Copy> Group<T> {
             protocol_name: String::new(),
             leader: MemberId::default(),
             members: Members::new(),
+            inherited_epochs: BTreeMap::new(),
             replies: Vec::new(),
             revision: 0,
         }
@@ -307,7 +318,7 @@ impl<T: Copy> Group<T> {
     /// Checks that the sender is a member of the current generation, and renews its session.
     fn check_in(&mut self, sender: &MemberRef, generation: i32, now_ms: u64) -> Result<(), ErrorCode> {
         self.members.identify(sender)?;
-        if generation != self.generation {
+        if generation != self.generation && self.inherited_epochs.get(&*sender.member_id) != Some(&generation) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
         self.members.renew(&sender.member_id, now_ms);

@@ -122,6 +122,7 @@ impl<T: Copy> Group<T> {
         // A negative generation would stand for a client outside the group.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.phase = phase;
+        self.inherited_epochs.clear();
     }
 
     fn evict_unsynced(&mut self, now_ms: u64) {

@@ -4,21 +4,19 @@
 //! waiting requests: sessions start anew, and clients repeat what was not answered. A rebalance that was under way starts
 //! over, in a new generation.
 //!
-//! Numbers are big endian. Strings, bytes and lists begin with their length as a `u32`.
+//! Its primitives are those of [`super::encoding`].
 //!
 //! ```text
 //! snapshot = format:u8 is_stable:u8 generation:i32 protocol_type protocol_name leader [member]
-//! member   = id [instance_id] client_id client_host session_ms:u32 rebalance_ms:u32 [name metadata] assignment
+//! member   = id [instance_id] profile assignment
 //! ```
 
-use std::collections::BTreeSet;
-
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
 use super::{
     Group, GroupConfig, GroupState, MEMBERS_MAX,
+    encoding::{Input, put_bytes, put_optional_text, put_profile},
     members::Member,
-    profile::{Profile, Protocol},
     rebalance::Phase,
 };
 
@@ -66,7 +64,7 @@ impl<T: Copy> Group<T> {
             ..Self::new(config)
         };
         for _ in 0..input.number().filter(|count| (1..=MEMBERS_MAX).contains(&(*count as usize)))? {
-            let (member, members) = (input.member()?, &mut group.members);
+            let (member, members) = (read_member(&mut input)?, &mut group.members);
             let has_twin = member.instance_id.as_ref().is_some_and(|id| members.get_static(id).is_some());
             if has_twin || members.get(&member.id).is_some() || !members.has_common_protocol(&member.profile, None) {
                 return None;
@@ -84,76 +82,14 @@ impl<T: Copy> Group<T> {
 
 fn put_member<T>(out: &mut Vec<u8>, Member { id, instance_id, profile, session }: &Member<T>) {
     put_bytes(out, id.as_bytes());
-    out.put_u32(u32::from(instance_id.is_some()));
-    for text in instance_id.as_deref().into_iter().chain([&*profile.client_id, &*profile.client_host]) {
-        put_bytes(out, text.as_bytes());
-    }
-    out.put_u32(profile.session_timeout_ms as u32);
-    out.put_u32(profile.rebalance_timeout_ms as u32);
-    out.put_u32(profile.protocols.len() as u32);
-    for Protocol { name, metadata } in &profile.protocols {
-        put_bytes(out, name.as_bytes());
-        put_bytes(out, metadata);
-    }
+    put_optional_text(out, instance_id.as_deref());
+    put_profile(out, profile);
     put_bytes(out, &session.assignment);
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.put_u32(bytes.len() as u32);
-    out.put_slice(bytes);
-}
-
-/// What is left to read of a snapshot.
-struct Input<'a>(&'a [u8]);
-
-impl<'a> Input<'a> {
-    fn member<T>(&mut self) -> Option<Member<T>> {
-        let id = self.text()?.into();
-        let instance_id = match self.number()? {
-            0 => None,
-            1 => Some(self.text()?.into()),
-            _ => return None,
-        };
-        let profile = Profile {
-            client_id: self.text()?.to_owned(),
-            client_host: self.text()?.to_owned(),
-            session_timeout_ms: self.timeout_ms()?,
-            rebalance_timeout_ms: self.timeout_ms()?,
-            protocols: self.protocols()?,
-        };
-        let mut member = Member::new(id, instance_id, profile);
-        member.session.knows_id = true;
-        member.session.assignment = self.bytes()?.to_vec();
-        Some(member)
-    }
-
-    fn protocols(&mut self) -> Option<Vec<Protocol>> {
-        let (count, mut names) = (self.number()?, BTreeSet::new());
-        let protocol = |_| {
-            let name = self.text().filter(|name| names.insert(*name))?.to_owned();
-            Some(Protocol { name, metadata: self.bytes()?.to_vec() })
-        };
-        (0..count).map(protocol).collect()
-    }
-
-    fn timeout_ms(&mut self) -> Option<u64> {
-        self.number().filter(|ms| *ms > 0).map(u64::from)
-    }
-
-    fn text(&mut self) -> Option<&'a str> {
-        str::from_utf8(self.bytes()?).ok()
-    }
-
-    fn bytes(&mut self) -> Option<&'a [u8]> {
-        let len = self.number()?;
-        self.take(len as usize)
-    }
-
-    fn number(&mut self) -> Option<u32> {
-        self.0.try_get_u32().ok()
-    }
-
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        self.0.split_off(..len)
-    }
+fn read_member<T>(input: &mut Input<'_>) -> Option<Member<T>> {
+    let mut member = Member::new(input.text()?.into(), input.optional_text()?.map(Into::into), input.profile()?);
+    member.session.knows_id = true;
+    member.session.assignment = input.bytes()?.to_vec();
+    Some(member)
 }

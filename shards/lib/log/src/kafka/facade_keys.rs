@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    groups::{CommittedOffset, PRESENCE_US, Presence},
+    groups::{CommittedOffset, GroupType, PRESENCE_US, Presence},
     request::{PARTITIONS_MAX, index_of},
 };
 use crate::{id::QueueId, key::KeyName, row::QUEUE_MODE};
@@ -297,6 +297,8 @@ pub struct Group {
     pub protocol_type: Arc<str>,
     /// Its highest generation.
     pub generation: i32,
+    /// Its type when it last had a member.
+    pub group_type: GroupType,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -306,8 +308,14 @@ struct GroupJson {
     ts: u64,
     #[serde(default)]
     generation: i32,
+    #[serde(default, rename = "groupType", skip_serializing_if = "is_classic")]
+    group_type: GroupType,
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
+}
+
+fn is_classic(group_type: &GroupType) -> bool {
+    *group_type == GroupType::Classic
 }
 
 impl Group {
@@ -316,7 +324,12 @@ impl Group {
     pub fn read(key: &str, json: &[u8]) -> Option<Self> {
         let value: GroupJson = from_json(json)?;
         let name = group_of(key.strip_prefix(GROUPS_PREFIX)?, value.group.map(Arc::from))?;
-        let group = Self { name, protocol_type: bounded(value.pt).into(), generation: value.generation };
+        let group = Self {
+            name,
+            protocol_type: bounded(value.pt).into(),
+            generation: value.generation,
+            group_type: value.group_type,
+        };
         (group.key() == key).then_some(group)
     }
 
@@ -330,13 +343,18 @@ impl Group {
     #[must_use]
     pub fn value(&self, now_ms: u64) -> Vec<u8> {
         let (pt, group) = (Some(self.protocol_type.to_string()), name_for_value(&self.key(), &self.name));
-        to_json(&GroupJson { pt, ts: now_ms, generation: self.generation, group })
+        to_json(&GroupJson { pt, ts: now_ms, generation: self.generation, group_type: self.group_type, group })
     }
 
     /// Its presence while it is not [`Live`].
     #[must_use]
     pub fn presence(&self) -> Presence {
-        Presence { protocol_type: Arc::clone(&self.protocol_type), generation: self.generation, ..Presence::default() }
+        Presence {
+            protocol_type: Arc::clone(&self.protocol_type),
+            generation: self.generation,
+            group_type: self.group_type,
+            ..Presence::default()
+        }
     }
 }
 
@@ -360,6 +378,8 @@ struct LiveJson {
     #[serde(default)]
     generation: i32,
     protocol_type: Option<String>,
+    #[serde(default, skip_serializing_if = "is_classic")]
+    group_type: GroupType,
     /// The members by topic. A coordinator does not read subscriptions, so they are unknown.
     #[serde(skip_deserializing)]
     topics: (),
@@ -394,6 +414,7 @@ impl Live {
                 members: value.members,
                 generation: value.generation,
                 protocol_type: bounded(value.protocol_type).into(),
+                group_type: value.group_type,
             },
             fresh_ms: value.fresh_ms.unwrap_or(Self::FRESH_MS),
         };
@@ -421,6 +442,7 @@ impl Live {
             state: self.presence.state.to_string(),
             generation: self.presence.generation,
             protocol_type: Some(self.presence.protocol_type.to_string()),
+            group_type: self.presence.group_type,
             topics: (),
             committing: self.presence.members == 0,
             fresh_ms: Some(self.fresh_ms),
@@ -511,7 +533,12 @@ mod tests {
                 assert!(key.len() <= KEY_BYTES_MAX && key.starts_with(&group_offsets_prefix(&group)), "{key}");
                 assert_eq!(Offset::read(&key, &offset.value(1)), Some(offset));
             }
-            let stored = Group { name: group.into(), protocol_type: "consumer".into(), generation: 4 };
+            let stored = Group {
+                name: group.into(),
+                protocol_type: "consumer".into(),
+                generation: 4,
+                group_type: GroupType::Consumer,
+            };
             let live = Live { name: Arc::clone(&stored.name), presence: stored.presence(), fresh_ms: 5 };
             assert!(stored.key().len().max(live.key().len()) <= KEY_BYTES_MAX);
             assert_eq!(Group::read(&stored.key(), &stored.value(1)), Some(stored));

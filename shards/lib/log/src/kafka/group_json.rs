@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::groups::{CommittedOffset, Presence};
+use super::groups::{CommittedOffset, GroupType, Presence};
 use crate::id::QueueId;
 
 /// The `view` that an answer shows. A broker that knows no views leaves it out, so its answer is none of these types.
@@ -83,16 +83,26 @@ pub struct GroupJson {
     pub generation: i32,
     /// As in [`Presence`].
     pub protocol_type: String,
+    /// As in [`Presence`]. An older broker leaves it out.
+    #[serde(default)]
+    pub group_type: GroupType,
 }
 
 impl From<(String, Presence)> for GroupJson {
-    fn from((name, Presence { state, members, generation, protocol_type }): (String, Presence)) -> Self {
-        Self { name, state: state.to_string(), members, generation, protocol_type: protocol_type.to_string() }
+    fn from((name, Presence { state, members, generation, protocol_type, group_type }): (String, Presence)) -> Self {
+        Self {
+            name,
+            state: state.to_string(),
+            members,
+            generation,
+            protocol_type: protocol_type.to_string(),
+            group_type,
+        }
     }
 }
 
 impl From<GroupJson> for (String, Presence) {
-    fn from(GroupJson { name, state, members, generation, protocol_type }: GroupJson) -> Self {
-        (name, Presence { state: state.into(), members, generation, protocol_type: protocol_type.into() })
+    fn from(GroupJson { name, state, members, generation, protocol_type, group_type }: GroupJson) -> Self {
+        (name, Presence { state: state.into(), members, generation, protocol_type: protocol_type.into(), group_type })
     }
 }

@@ -17,6 +17,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
+use serde::{Deserialize, Serialize};
 
 use super::{
     group_json::TopicOffsets,
@@ -153,6 +154,35 @@ pub struct NodeRow {
     pub lease_us: i64,
 }
 
+/// The protocol by which a group is coordinated, as its members name it in `group.protocol`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GroupType {
+    /// All members join together, and one of them assigns the partitions.
+    #[default]
+    Classic,
+    /// The coordinator assigns them (KIP-848). Some members may still be classic.
+    Consumer,
+}
+
+impl GroupType {
+    /// Its name in ListGroups and in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Consumer => "consumer",
+        }
+    }
+
+    /// The type of a stored group, from the generation at which it was last [`Consumer`](Self::Consumer). An older
+    /// broker leaves that as it is when it starts a classic generation.
+    #[must_use]
+    pub fn stored(consumer_generation: Option<i32>, generation: i32) -> Self {
+        if consumer_generation == Some(generation) { Self::Consumer } else { Self::Classic }
+    }
+}
+
 /// What a coordinator says of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presence {
@@ -164,12 +194,15 @@ pub struct Presence {
     pub generation: i32,
     /// Its protocol type. An empty one does not replace the stored one.
     pub protocol_type: Arc<str>,
+    /// Its type. That is only stored together with a protocol type.
+    pub group_type: GroupType,
 }
 
 impl Default for Presence {
     /// A group that has never had a member.
     fn default() -> Self {
-        Self { state: "Empty".into(), members: 0, generation: 0, protocol_type: "".into() }
+        let group_type = GroupType::Classic;
+        Self { state: "Empty".into(), members: 0, generation: 0, protocol_type: "".into(), group_type }
     }
 }
 
@@ -177,11 +210,20 @@ impl Presence {
     /// The presence as it counts this long after it was written. If its coordinator is gone, so are the members.
     #[must_use]
     pub fn after(self, age_us: i64) -> Self {
-        if age_us.abs() < PRESENCE_US {
-            self
-        } else {
-            Self { generation: self.generation, protocol_type: self.protocol_type, ..Self::default() }
-        }
+        if age_us.abs() < PRESENCE_US { self } else { self.without_members() }
+    }
+
+    /// What remains of it when the members are gone.
+    #[must_use]
+    pub fn without_members(self) -> Self {
+        let Self { generation, protocol_type, group_type, .. } = self;
+        Self { generation, protocol_type, group_type, ..Self::default() }
+    }
+
+    /// What a store keeps of its type: see [`GroupType::stored`].
+    #[must_use]
+    pub fn consumer_generation(&self) -> Option<i32> {
+        (self.group_type == GroupType::Consumer).then_some(self.generation)
     }
 }
 

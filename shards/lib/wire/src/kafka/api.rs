@@ -113,6 +113,8 @@ apis! {
     DescribeProducers = 61, describe_producers, 0..=0, Some(0);
     DescribeTransactions = 65, describe_transactions, 0..=0, Some(0);
     ListTransactions = 66, list_transactions, 0..=1, Some(0);
+    ConsumerGroupHeartbeat = 68, consumer_group_heartbeat, 0..=1, Some(0);
+    ConsumerGroupDescribe = 69, consumer_group_describe, 0..=1, Some(0);
     DescribeTopicPartitions = 75, describe_topic_partitions, 0..=0, Some(0);
 }
 

@@ -16,8 +16,8 @@ pub const LENGTH_BYTES: usize = 4;
 /// A request header keeps its old encoding up to the client id, even in flexible versions.
 const HEADER_FORMAT: Format = Format { version: 1, is_flexible: false };
 
-/// How many partition indexes of an OffsetFetch count as one element. They become no structs when they are read, and
-/// the size of the response limits them.
+/// How many partition indexes of an OffsetFetch or a ConsumerGroupHeartbeat count as one element. They become no
+/// structs when they are read.
 const OFFSET_INDEXES_PER_ELEMENT: usize = 100;
 
 /// Returns the first frame of `input` without its length, or `None` if it is incomplete.
@@ -113,7 +113,8 @@ fn read_request<'a, R: RequestBody<'a>>(
     elements_max: usize,
     invalid_text: InvalidText<'a>,
 ) -> Result<(R, usize), DecodeError> {
-    let integers_per_element = if R::API == Api::OffsetFetch { OFFSET_INDEXES_PER_ELEMENT } else { 1 };
+    let integers_per_element =
+        if matches!(R::API, Api::OffsetFetch | Api::ConsumerGroupHeartbeat) { OFFSET_INDEXES_PER_ELEMENT } else { 1 };
     let mut reader = Reader {
         elements_max,
         integers_per_element,

@@ -33,7 +33,13 @@ async fn take(rig: &Rig, name: &str) -> TakenGroup {
 
 /// Writes generation 7.
 async fn write(rig: &Rig, name: &str, fence: Option<i64>, snapshot: Option<&[u8]>) -> GroupOutcome {
-    let presence = Presence { state: "Stable".into(), members: 1, generation: 7, protocol_type: "consumer".into() };
+    let presence = Presence {
+        state: "Stable".into(),
+        members: 1,
+        generation: 7,
+        protocol_type: "consumer".into(),
+        ..Presence::default()
+    };
     let (group, snapshot) = (group(name), snapshot.map(Vec::from));
     run(
         rig,

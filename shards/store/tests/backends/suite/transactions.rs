@@ -304,7 +304,13 @@ pub async fn transactions_keep_a_group_from_expiring_and_leave_its_members_alone
         let job = GroupJob::Idle { after: None, with_offsets_us: Some(600_000_000), without_offsets_us: 600_000_000 };
         for_group(rig, job).await != GroupOutcome::Page(Vec::new())
     };
-    let presence = Presence { state: "Stable".into(), members: 2, generation: 3, protocol_type: "consumer".into() };
+    let presence = Presence {
+        state: "Stable".into(),
+        members: 2,
+        generation: 3,
+        protocol_type: "consumer".into(),
+        ..Presence::default()
+    };
     let write =
         GroupWrite { presence: presence.clone(), renews_presence: true, snapshot: Some(vec![1]), ..plain(vec![]) };
     for_group(rig, GroupJob::Write(write)).await;

@@ -9,18 +9,26 @@
 //! members, it has to stay instead: see [`outage`].
 
 mod outage;
+mod requests;
 
-use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::HashMap,
+    mem,
+    pin::pin,
+    rc::Rc,
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 use futures_channel::oneshot::Sender;
 use futures_util::{StreamExt, stream};
-use queen_kafka::group::{Group, GroupState};
+use queen_kafka::group::{AnyGroup, GroupState};
 use queen_log::kafka::{
     groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
     transactions::StagedOffsets,
 };
 use queen_runtime as rt;
-use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
+use queen_wire::kafka::ErrorCode;
 
 use self::outage::Health;
 use super::{
@@ -36,6 +44,9 @@ use crate::kafka::{
 
 /// How many transactions have their offsets staged at the same time.
 const CONCURRENT_STAGES: usize = 32;
+
+/// How long a turn goes on applying requests once the group has changed. Each join may compute a new assignment.
+const TURN: Duration = Duration::from_millis(2);
 
 /// How often the presence is written if nothing changes.
 const RENEW_MS: u64 = PRESENCE_US as u64 / 1000 / 3;
@@ -64,7 +75,7 @@ struct Coordinator<'k, H> {
     /// What it writes with: the credential of the last request that may have changed something.
     credential: Credential,
     id: GroupId,
-    group: Group<u64>,
+    group: AnyGroup<u64>,
     /// When the broker took the group over, and the fence that it got then.
     since_ms: Millis,
     fence: Option<i64>,
@@ -130,7 +141,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             mailbox,
             credential,
             id,
-            group: Group::new(kafka.config.groups),
+            group: AnyGroup::new(kafka.config.groups, kafka.config.consumer_groups, 0),
             since_ms: kafka.host.now_ms(),
             fence: None,
             waiting: HashMap::new(),
@@ -162,15 +173,16 @@ impl<'k, H: Host> Coordinator<'k, H> {
             kafka.warn(None, "cannot load a Kafka group", "the members of all groups take too much memory");
             return Err(UNAVAILABLE);
         }
-        self.group.continue_after(generation);
-        if let Some(group) = Group::restore(kafka.config.groups, &snapshot, kafka.host.now_ms()) {
+        let (classic, consumer) = (kafka.config.groups, kafka.config.consumer_groups);
+        self.group = AnyGroup::new(classic, consumer, generation);
+        if let Some(group) = AnyGroup::restore(classic, consumer, &snapshot, kafka.host.now_ms()) {
             tracing::info!(group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded");
             self.group = group;
         } else if !snapshot.is_empty() {
             tracing::warn!(group = &*name, %tenant, "cannot read the stored members of a Kafka group; they join again");
             self.lacks_snapshot = true;
         }
-        (self.fence, self.stored, self.stored_revision) = (fence, self.presence(), self.group.revision());
+        (self.fence, self.stored, self.stored_revision) = (fence, self.group.presence(), self.group.revision());
         Ok(())
     }
 
@@ -184,9 +196,10 @@ impl<'k, H: Host> Coordinator<'k, H> {
             if !self.has_kept_group() {
                 return Ok(End::Outdated);
             }
-            let now_ms = self.kafka.host.now_ms();
-            while let Some(Asked { credential, request, sender }) =
-                self.mailbox.next_if(|asked| self.may_share_write(&asked.credential))
+            let (now_ms, began) = (self.kafka.host.now_ms(), Instant::now());
+            while (!self.has_changed() || began.elapsed() < TURN)
+                && let Some(Asked { credential, request, found, sender }) =
+                    self.mailbox.next_if(|asked| self.may_share_write(&asked.credential))
             {
                 if request.may_change_group() {
                     (self.credential, self.asked_ms) = (credential, now_ms);
@@ -195,7 +208,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
                     answer(sender, self.delete().await);
                     return Ok(End::Done);
                 }
-                self.apply(request, sender, now_ms);
+                self.receive(request, found, sender, now_ms);
             }
             self.answer_heartbeats();
             self.cancel_abandoned(now_ms);
@@ -231,83 +244,19 @@ impl<'k, H: Host> Coordinator<'k, H> {
 
     /// Serves the heartbeats that wait behind other requests, or for a write.
     fn answer_heartbeats(&mut self) {
-        let heartbeats = self.mailbox.take(|asked| matches!(asked.request, GroupRequest::Heartbeat { .. }));
-        for Asked { request, sender, .. } in heartbeats {
-            self.apply(request, sender, self.kafka.host.now_ms());
+        let heartbeats = self.mailbox.take(|asked| asked.request.is_heartbeat());
+        for Asked { request, found, sender, .. } in heartbeats {
+            self.receive(request, found, sender, self.kafka.host.now_ms());
         }
     }
 
     fn due_ms(&self) -> Millis {
+        // A heartbeat during the last write may have changed it.
+        if self.has_changed() {
+            return 0;
+        }
         let group_ms = self.group.due_ms().unwrap_or(self.asked_ms + VACANT_MS).min(self.renew_ms);
         if self.waiting.is_empty() { group_ms } else { group_ms.min(self.check_ms) }
-    }
-
-    fn apply(&mut self, request: GroupRequest, sender: Sender<GroupResult>, now_ms: Millis) {
-        let group = &mut self.group;
-        match request {
-            _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant) => {
-                self.kafka.warn(
-                    None,
-                    "refused a member of a Kafka group",
-                    "the members of all groups take too much memory",
-                );
-                answer(sender, Err(UNAVAILABLE));
-            }
-            GroupRequest::Join(join) => {
-                let token = self.park(sender);
-                self.group.join(token, join, now_ms);
-            }
-            GroupRequest::Sync(sync) => {
-                let token = self.park(sender);
-                self.group.sync(token, sync, now_ms);
-            }
-            GroupRequest::Heartbeat { member, generation } => match group.heartbeat(&member, generation, now_ms) {
-                ErrorCode::NONE => answer(sender, Ok(GroupAnswer::Done)),
-                code => answer(sender, Err(code)),
-            },
-            GroupRequest::Leave(members) => {
-                let codes = members.iter().map(|member| group.leave(member, now_ms)).collect();
-                self.after_write.push((sender, GroupAnswer::Codes(codes)));
-            }
-            GroupRequest::Commit { member, generation, offsets } => {
-                match group.check_commit(&member, generation, now_ms) {
-                    Ok(()) => {
-                        self.offsets.extend(offsets);
-                        self.after_write.push((sender, GroupAnswer::Done));
-                    }
-                    Err(code) => answer(sender, Err(code)),
-                }
-            }
-            GroupRequest::Stage { member, generation, stage } => {
-                match group.check_transactional_commit(&member, generation, now_ms) {
-                    Ok(()) if stage.offsets.is_empty() => answer(sender, Ok(GroupAnswer::Done)),
-                    Ok(()) => self.stages.push((sender, stage)),
-                    Err(code) => answer(sender, Err(code)),
-                }
-            }
-            GroupRequest::DeleteOffsets(topics) if group.members() == 0 || group.protocol_type() == PROTOCOL_TYPE => {
-                let subscribed = group.subscribed_topics();
-                let codes = topics.into_iter().map(|(topic, offsets)| {
-                    if subscribed.as_ref().is_none_or(|subscribed| subscribed.contains(&*topic)) {
-                        return ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC;
-                    }
-                    self.offsets.extend(offsets);
-                    ErrorCode::NONE
-                });
-                self.after_write.push((sender, GroupAnswer::Codes(codes.collect())));
-            }
-            GroupRequest::DeleteOffsets(_) | GroupRequest::Delete => answer(sender, Err(ErrorCode::NON_EMPTY_GROUP)),
-            GroupRequest::Describe => {
-                answer(sender, Ok(GroupAnswer::Description((group.members() > 0).then(|| group.describe()))))
-            }
-            GroupRequest::Load => answer(sender, Ok(GroupAnswer::Done)),
-        }
-    }
-
-    fn park(&mut self, sender: Sender<GroupResult>) -> u64 {
-        self.last_token += 1;
-        self.waiting.insert(self.last_token, sender);
-        self.last_token
     }
 
     /// Tells the group of the joins and syncs whose connections have ended.
@@ -378,28 +327,19 @@ impl<'k, H: Host> Coordinator<'k, H> {
     fn has_changed(&self) -> bool {
         let (stored, group) = (&self.stored, &self.group);
         (&*stored.state, stored.members as usize, stored.generation, self.stored_revision)
-            != (group.state().name(), group.members(), group.generation(), group.revision())
-    }
-
-    fn presence(&self) -> Presence {
-        Presence {
-            state: self.group.state().name().into(),
-            members: self.group.members() as u32,
-            generation: self.group.generation(),
-            protocol_type: self.group.protocol_type().into(),
-        }
+            != (group.state(), group.members(), group.generation(), group.revision())
     }
 
     /// Writes the presence, the snapshot if it has changed, and the offsets.
     async fn write(&mut self) -> Result<(), ErrorCode> {
-        let (now_ms, presence) = (self.kafka.host.now_ms(), self.presence());
+        let (now_ms, presence) = (self.kafka.host.now_ms(), self.group.presence());
         let renews_presence = self.has_changed() || now_ms >= self.renew_ms;
         if renews_presence {
             self.renew_ms = now_ms + RENEW_MS;
         }
         let before = mem::replace(&mut self.stored, presence.clone());
         let Presence { generation, members, .. } = presence;
-        if self.group.state() == GroupState::Stable
+        if self.group.state() == GroupState::Stable.name()
             && (&before.state, before.generation) != (&presence.state, generation)
         {
             self.kafka.counters.borrow_mut().rebalances += 1;
@@ -484,14 +424,5 @@ impl<'k, H: Host> Coordinator<'k, H> {
             (&mut *self.kafka.counters.borrow_mut(), mem::replace(&mut self.counted_members, members));
         counters.members = counters.members - before + members;
         counters.groups = counters.groups - before.min(1) + members.min(1);
-    }
-}
-
-/// Whether a request is refused when the groups have used up their memory. A rebalance of the usual size may still end.
-fn needs_memory(request: &GroupRequest) -> bool {
-    match request {
-        GroupRequest::Join(_) => true,
-        GroupRequest::Sync(sync) => sync.assignments.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > USUAL_BYTES,
-        _ => false,
     }
 }

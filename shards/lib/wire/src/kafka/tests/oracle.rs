@@ -76,6 +76,8 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 DescribeProducers: describe_producers, DescribeProducersRequest;
                 DescribeTransactions: describe_transactions, DescribeTransactionsRequest;
                 ListTransactions: list_transactions, ListTransactionsRequest;
+                ConsumerGroupHeartbeat: consumer_group_heartbeat, ConsumerGroupHeartbeatRequest;
+                ConsumerGroupDescribe: consumer_group_describe, ConsumerGroupDescribeRequest;
                 DescribeTopicPartitions: describe_topic_partitions, DescribeTopicPartitionsRequest;
             }
         }

@@ -1,0 +1,102 @@
+//! Finds the topics of the subscriptions that a coordinator asks about.
+//!
+//! It runs for a member's request, on the shard of its connection and with its credential. So a group only learns of
+//! topics that a member may read, and its coordinator never waits for them.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use queen_kafka::{
+    group::consumer::{Found, Lookup, Pattern, TOPICS_MAX, TopicShape},
+    topic::{TopicRef, check_name, topic_id, width},
+};
+use queen_log::kafka::request::TopicRow;
+use queen_runtime as rt;
+use queen_wire::kafka::ErrorCode;
+
+use super::{UNAVAILABLE, refusal_code};
+use crate::kafka::{
+    Host, Kafka,
+    storage::{Credential, Refusal},
+    topics::Freshness,
+};
+
+/// How many topics are read at the same time.
+const CONCURRENT_READS: usize = 32;
+
+/// How long a lookup may take. If the group can do without it, it may only take a third of a session.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long names are matched before the shard's other tasks get a turn.
+const MATCHING_SLICE: Duration = Duration::from_micros(500);
+
+impl<H: Host> Kafka<H> {
+    /// The topics of these subscriptions. If the group has known them before, a failure only leaves it with those.
+    pub(super) async fn look_up(&self, credential: &Credential, lookups: &[Lookup]) -> Result<Found, ErrorCode> {
+        let is_needed = lookups.iter().any(|lookup| lookup.is_first);
+        let session = Duration::from_millis(self.config.consumer_groups.session_timeout_ms);
+        let (freshness, timeout) = if is_needed {
+            (Freshness::Confirmed, LOOKUP_TIMEOUT)
+        } else {
+            (Freshness::Cached, LOOKUP_TIMEOUT.min(session / 3))
+        };
+        match rt::timeout(timeout, self.find_all(credential, lookups, freshness)).await {
+            Some(Ok(found)) => Ok(found),
+            _ if !is_needed => Ok(Found::new()),
+            Some(Err(refusal)) => Err(refusal_code(refusal)),
+            None => Err(UNAVAILABLE),
+        }
+    }
+
+    async fn find_all(
+        &self,
+        credential: &Credential,
+        lookups: &[Lookup],
+        freshness: Freshness,
+    ) -> Result<Found, Refusal> {
+        let (mut found, mut named) = (Found::new(), HashMap::<Arc<str>, Option<TopicShape>>::new());
+        for Lookup { subscription, .. } in lookups {
+            let unread = Vec::from_iter(subscription.names.iter().filter(|name| !named.contains_key(*name)));
+            let reads = stream::iter(unread).map(|name| async move {
+                let copy = self.topics.find(credential, &TopicRef::Name(Arc::clone(name)), freshness).await?;
+                Ok::<_, Refusal>((Arc::clone(name), copy.map(|copy| self.shape(&copy.get().row))))
+            });
+            named.extend(reads.buffer_unordered(CONCURRENT_READS).try_collect::<Vec<_>>().await?);
+            let mut topics = Vec::from_iter(subscription.names.iter().filter_map(|name| named[name].clone()));
+            if let Some(pattern) = subscription.regex.as_deref().and_then(|regex| Pattern::new(regex).ok()) {
+                let matched = self.find_matching(credential, &pattern).await?;
+                topics
+                    .extend(matched.into_iter().filter(|topic| subscription.names.binary_search(&topic.name).is_err()));
+                topics.sort();
+            }
+            found.insert(Arc::clone(subscription), topics);
+        }
+        Ok(found)
+    }
+
+    /// The topics that match a pattern, but only one more than a subscription may have.
+    async fn find_matching(&self, credential: &Credential, pattern: &Pattern) -> Result<Vec<TopicShape>, Refusal> {
+        let rows = self.topics.list(credential).await?;
+        let (mut matched, mut slice_began) = (Vec::new(), Instant::now());
+        for row in rows.iter().filter(|row| check_name(&row.queue.name).is_ok()) {
+            matched.extend(pattern.matches(&row.queue.name).then(|| self.shape(row)));
+            if matched.len() > TOPICS_MAX {
+                break;
+            }
+            if slice_began.elapsed() > MATCHING_SLICE {
+                rt::yield_now().await;
+                slice_began = Instant::now();
+            }
+        }
+        Ok(matched)
+    }
+
+    fn shape(&self, row: &TopicRow) -> TopicShape {
+        let width = width(row, self.config.default_partitions);
+        TopicShape { name: Arc::clone(&row.queue.name), id: topic_id(row.queue.id), width }
+    }
+}

@@ -1,0 +1,45 @@
+//! ConsumerGroupHeartbeat: checks the request, and hands it to the group's coordinator.
+
+use queen_kafka::{KafkaError, group::consumer::Heartbeat};
+use queen_runtime::random;
+use queen_wire::kafka::{
+    ErrorCode,
+    consumer_group_heartbeat::{Request, Response},
+};
+
+use super::{Call, Host};
+use crate::kafka::{
+    groups::{GroupAnswer, GroupRequest},
+    storage::Storage,
+};
+
+pub(super) async fn serve(
+    call: Call<'_, impl Host>,
+    request: Request<'_>,
+    client_id: Option<&str>,
+) -> Response<'static> {
+    beat(call, &request, client_id).await.unwrap_or_else(|KafkaError { code, message }| {
+        if let (ErrorCode::GROUP_MAX_SIZE_REACHED | ErrorCode::GROUP_ID_NOT_FOUND, Some(message)) = (code, &message) {
+            call.warn("refused a member of a Kafka group", message);
+        }
+        Response { error_code: code, error_message: message, ..Response::default() }
+    })
+}
+
+async fn beat<H: Host>(
+    call: Call<'_, H>,
+    request: &Request<'_>,
+    client_id: Option<&str>,
+) -> Result<Response<'static>, KafkaError> {
+    call.authorize()?;
+    let (client_id, client_host) = (client_id.unwrap_or_default().to_owned(), format!("/{}", call.client.address.ip()));
+    let heartbeat =
+        Heartbeat::new(request, call.version, client_id, client_host, u128::from_ne_bytes(random::bytes()))?;
+    if H::Storage::CHECKS_RIGHTS && heartbeat.is_join() && call.own_group(request.group_id).is_ok() {
+        call.storage().note_group(&call.credential(), request.group_id);
+    }
+    match call.ask_group(request.group_id, GroupRequest::ConsumerHeartbeat(Box::new(heartbeat))).await? {
+        GroupAnswer::Heartbeat(outcome) => outcome,
+        _ => unreachable!("the answer matches the request"),
+    }
+}
