@@ -8,11 +8,16 @@ use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_con
 
 use super::{Call, Host, describe_configs::TOPIC, for_each, remove_repeats};
 
+/// The operation that puts a config back to its default.
+const DELETE: i8 = 1;
+
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
     let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
-    let responses = for_each(&request.resources, async |resource| {
+    let responses = for_each(request.resources, async |mut resource| {
         let key = (resource.resource_type, resource.resource_name);
-        let altered = alter(call, key, repeated.contains(&key), request.validate_only, |configs| {
+        let has_repeats =
+            repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).is_empty();
+        let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
             configs.clear();
             resource.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
         });
@@ -31,10 +36,13 @@ pub(super) async fn serve_incremental<'a>(
         let has_repeats =
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).is_empty();
         let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
-            resource
-                .configs
-                .iter()
-                .try_for_each(|config| config::alter(configs, config.name, config.config_operation, config.value))
+            resource.configs.iter().try_for_each(|config| {
+                match config::alter(configs, config.name, config.config_operation, config.value) {
+                    // The name is unknown, so it is not set. Tools remove configs that only older Kafkas have.
+                    Err(_) if config.config_operation == DELETE => Ok(()),
+                    altered => altered,
+                }
+            })
         });
         describe(key, altered.await)
     });
@@ -62,7 +70,9 @@ async fn alter(
         ));
     }
     let default_ms = call.kafka.config.default_retention_ms;
-    let change = |configs: &mut Configs| config::change_with_default_retention(configs, default_ms, &change);
+    let change = |configs: &mut Configs| {
+        config::change_with_default_retention(configs, default_ms, |configs| config::check_lags(configs, &change))
+    };
     call.configure(name, validate_only, |topic| config::patch(&topic.get().row.queue.options, change)).await
 }
 

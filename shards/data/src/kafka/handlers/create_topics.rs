@@ -1,7 +1,8 @@
 //! CreateTopics: creates queues with a width and topic configs.
 
 use queen_kafka::{
-    KafkaError, assignment, config,
+    KafkaError, assignment,
+    config::{self, Configs},
     topic::{TopicRef, check_name, topic_id},
 };
 use queen_log::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
@@ -88,9 +89,10 @@ fn options(
     width: Option<u32>,
 ) -> Result<QueueOptions, KafkaError> {
     let options = config::with_retention_ms(call.kafka.topics.options(width), call.kafka.config.default_retention_ms);
-    let patch = config::patch(&options, |configs| {
+    let set_all = |configs: &mut Configs| {
         topic.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
-    })?;
+    };
+    let patch = config::patch(&options, |configs| config::check_lags(configs, set_all))?;
     Ok(patch.apply(&options, "", "").0)
 }
 

@@ -7,7 +7,7 @@ use queen_kafka::{
     config::{self, Definition, Kind, Source},
     topic::{TopicRef, check_name, is_internal},
 };
-use queen_log::kafka::transactions::ID_EXPIRY_US;
+use queen_log::{kafka::transactions::ID_EXPIRY_US, options::QueueOptions};
 use queen_wire::kafka::{
     ErrorCode,
     describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},
@@ -78,7 +78,7 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
         (false, true) => "SASL_SSL",
     };
     let advertised = format!("{protocol}://{}", config.node.address);
-    vec![
+    let mut entries = vec![
         entry("advertised.listeners", TEXT, &advertised, "QUEEN_KAFKA_ADVERTISED_ADDR"),
         entry(
             "auto.create.topics.enable",
@@ -89,6 +89,18 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
         entry("broker.id", INT, &config.node.id, "QUEEN_KAFKA_NODE_ID"),
         entry("default.replication.factor", INT, &1, "Replication is up to the database."),
         entry("delete.topic.enable", Kind::Boolean, &true, "Clients with the role admin may delete topics."),
+        entry(
+            "group.consumer.heartbeat.interval.ms",
+            INT,
+            &config.consumer_groups.heartbeat_interval_ms,
+            "QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS",
+        ),
+        entry(
+            "group.consumer.session.timeout.ms",
+            INT,
+            &config.consumer_groups.session_timeout_ms,
+            "QUEEN_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS",
+        ),
         entry("group.initial.rebalance.delay.ms", INT, &config.groups.join_delay_ms, "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS"),
         entry(
             "group.max.session.timeout.ms",
@@ -125,7 +137,17 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
             &(ID_EXPIRY_US / 1000),
             "A transactional id is forgotten when it has not been used for this long.",
         ),
-    ]
+    ];
+    entries.extend(topic_defaults());
+    entries
+}
+
+/// The defaults of topic configs, under the names that they have at a broker. Tools read `message.max.bytes` there.
+fn topic_defaults() -> impl Iterator<Item = Entry> {
+    config::describe(&QueueOptions::default()).filter_map(|(definition, value, _)| {
+        let name = definition.broker_name?;
+        Some((Definition { name, broker_name: None, ..definition }, value, Source::Broker))
+    })
 }
 
 fn describe((definition, value, source): Entry, request: &Request<'_>) -> Config<'static> {

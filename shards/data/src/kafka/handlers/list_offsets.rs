@@ -19,6 +19,7 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let copies = for_each(&request.topics, async |topic| {
@@ -72,8 +73,9 @@ async fn find(
         EARLIEST | EARLIEST_LOCAL => return Ok(Some((watermarks.log_start, NO_TIME))),
         MAX_TIMESTAMP => TimeTarget::Latest,
         time_ms @ 0.. => TimeTarget::From(time_ms),
-        // The others ask about tiered storage.
-        _ => return Ok(None),
+        LATEST_TIERED => return Ok(None),
+        // A consumer that is told of no such record goes to the end of the partition.
+        _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
     };
     let Some(head) = head else { return Ok(None) };
     if call.client.is_leaving.get() {
