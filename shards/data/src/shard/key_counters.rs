@@ -1,4 +1,4 @@
-//! Counters of the operations on keys.
+//! Counters of the operations on keys and locks.
 
 use std::cell::Cell;
 
@@ -35,7 +35,30 @@ kinds! {
     Check "check",
 }
 
-/// What became of an operation on keys.
+/// The kind of an operation on a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockOpKind {
+    Acquire,
+    Renew,
+    Release,
+    Get,
+}
+
+impl LockOpKind {
+    pub(crate) const ALL: [Self; 4] = [Self::Acquire, Self::Renew, Self::Release, Self::Get];
+
+    /// Its name in requests, responses and metrics.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Acquire => "acquire",
+            Self::Renew => "renew",
+            Self::Release => "release",
+            Self::Get => "get",
+        }
+    }
+}
+
+/// What became of an operation on keys or on a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyOutcome {
     /// It was a read, or it had an effect.
@@ -65,6 +88,31 @@ pub(crate) struct KeyCounts {
     ops: [[u64; KeyOutcome::ALL.len()]; KeyOpKind::ALL.len()],
     /// Bytes of values in requests and in responses.
     pub(crate) bytes: [u64; 2],
+    pub(crate) locks: LockCounts,
+}
+
+/// The counts of locks since boot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LockCounts {
+    ops: [[u64; KeyOutcome::ALL.len()]; LockOpKind::ALL.len()],
+    /// Calls that were rolled back because their guard had a token that is no longer valid.
+    pub(crate) lost_guards: u64,
+}
+
+impl LockCounts {
+    pub(crate) fn ops(&self, kind: LockOpKind, outcome: KeyOutcome) -> u64 {
+        self.ops[kind as usize][outcome as usize]
+    }
+
+    /// The sum of the counts of several shards.
+    pub(crate) fn sum(shards: impl Iterator<Item = Self>) -> Self {
+        shards.fold(Self::default(), |mut sum, shard| {
+            for (total, count) in sum.ops.as_flattened_mut().iter_mut().zip(shard.ops.as_flattened()) {
+                *total += count;
+            }
+            Self { lost_guards: sum.lost_guards + shard.lost_guards, ..sum }
+        })
+    }
 }
 
 impl KeyCounts {
@@ -87,6 +135,21 @@ impl KeyCounters {
         for (total, bytes) in counts.bytes.iter_mut().zip(bytes) {
             *total += bytes;
         }
+        self.0.set(counts);
+    }
+
+    /// Counts operations on locks with their outcomes.
+    pub(crate) fn count_locks(&self, ops: impl Iterator<Item = (LockOpKind, KeyOutcome)>) {
+        let mut counts = self.0.get();
+        for (kind, outcome) in ops {
+            counts.locks.ops[kind as usize][outcome as usize] += 1;
+        }
+        self.0.set(counts);
+    }
+
+    pub(crate) fn count_lost_guard(&self) {
+        let mut counts = self.0.get();
+        counts.locks.lost_guards += 1;
         self.0.set(counts);
     }
 

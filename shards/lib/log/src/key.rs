@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use crate::permit::{PermitChange, PermitResult};
+
 /// The name of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeyName {
@@ -95,6 +97,8 @@ pub enum Change {
         /// Whether the key must have one of them. Otherwise it must have none of them.
         is_among: bool,
     },
+    /// Acquires, renews or releases a permit of a lock: [`KeyResult::Permit`]. Made by [`PermitChange::into_op`].
+    Permit(PermitChange),
 }
 
 /// When a key expires.
@@ -146,6 +150,8 @@ pub enum KeyResult {
     },
     /// The outcome of a write or a check.
     Written(Written),
+    /// The outcome of a change of a permit.
+    Permit(PermitResult),
 }
 
 /// The outcome of a write or a check.

@@ -1,4 +1,4 @@
-//! Reads keys and receipts, and removes those that have expired.
+//! Reads keys and receipts, prolongs keys, and removes those that have expired.
 //!
 //! A key has a row for each version that an open snapshot may still need, and the index finds the newest first. So reads
 //! look at one row per key, however often it was written.
@@ -7,13 +7,17 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
+    bundle::{KeyChange, KeyWrite},
     key::{KeyName, KeyRange, KeyRow},
+    permit,
     store::Loaded,
     transaction::Receipt,
 };
 use tokio_postgres::{Row, types::Type};
 
 use super::{
+    bundles::DELETED_US,
+    columns::Columns,
     session::{QueryError, Session, Sql},
     values::{Id, count, get, text},
 };
@@ -98,17 +102,79 @@ const RECEIPT: Sql = Sql {
         AND until_us > (extract(epoch FROM clock_timestamp()) * 1000000)::int8",
     types: &[Type::UUID, Type::UUID],
 };
+/// An expired permit leaves its version behind as a deleted key does, so that the next token is higher even if the clock is
+/// set back, as by a failover.
+///
+/// Parameters: 1 limit, 2 the namespace of permits, 3 how long their versions are kept.
 const PRUNE: Sql = Sql {
     text: "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us),
-        keys AS (DELETE FROM queen.key_value WHERE ctid = ANY(ARRAY(
-                SELECT v.ctid FROM queen.key_value v WHERE v.expires_us <= (SELECT now_us FROM clock)
-                ORDER BY v.expires_us LIMIT $1 FOR UPDATE OF v SKIP LOCKED)) RETURNING 1),
+        expired AS MATERIALIZED (
+                SELECT v.ctid AS at, v.namespace = $2 AND v.value IS NOT NULL AS is_permit
+                FROM queen.key_value v WHERE v.expires_us <= (SELECT now_us FROM clock)
+                ORDER BY v.expires_us LIMIT $1 FOR UPDATE OF v SKIP LOCKED),
+        permits AS (UPDATE queen.key_value SET value = NULL, expires_us = (SELECT now_us FROM clock) + $3
+                WHERE ctid = ANY(ARRAY(SELECT at FROM expired WHERE is_permit))),
+        keys AS (DELETE FROM queen.key_value WHERE ctid = ANY(ARRAY(SELECT at FROM expired WHERE NOT is_permit))),
         receipts AS (DELETE FROM queen.receipt WHERE ctid = ANY(ARRAY(
                 SELECT r.ctid FROM queen.receipt r WHERE r.until_us <= (SELECT now_us FROM clock)
                 ORDER BY r.until_us LIMIT $1 FOR UPDATE OF r SKIP LOCKED)) RETURNING 1)
-        SELECT greatest((SELECT count(*) FROM keys), (SELECT count(*) FROM receipts))",
-    types: &[Type::INT8],
+        SELECT greatest((SELECT count(*) FROM expired), (SELECT count(*) FROM receipts))",
+    types: &[Type::INT8, Type::TEXT, Type::INT8],
 };
+/// Prolongs the keys of the bundles that were just written. A key that has expired since it was checked may be pruned
+/// already, and is written back then.
+///
+/// Parameters: 1 lane, 2 batch; 3-11 keys.
+pub(super) const PROLONG: Sql = Sql {
+    text: "INSERT INTO queen.key_value AS v (tenant, namespace, key, version, value, expires_us, updated_us)
+        SELECT k.tenant, k.namespace, k.key, k.version, k.value, greatest(k.until_us, l.now_us + k.for_us), k.updated_us
+        FROM queen.lane l CROSS JOIN unnest($3, $4, $5, $6, $7, $8, $9, $10, $11)
+            AS k(bundle, tenant, namespace, key, version, value, until_us, for_us, updated_us)
+        WHERE l.id = $1 AND l.batch = $2 AND NOT l.closed AND (k.bundle = ANY(l.rejected)) IS NOT TRUE
+        ON CONFLICT (tenant, namespace, key, version) DO UPDATE SET value = excluded.value,
+            expires_us = greatest(excluded.expires_us, CASE WHEN v.value IS NOT NULL THEN v.expires_us END)",
+    types: &[
+        Type::UUID,
+        Type::INT8,
+        Type::INT8_ARRAY,
+        Type::UUID_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+    ],
+};
+/// Begins a commit that locks a permit. A broker that is paused while it sends the rest of the commit would keep every other
+/// from that lock, so the server ends its session.
+pub(super) const LIMIT_PAUSE: Sql = Sql { text: "SET LOCAL idle_in_transaction_session_timeout = '5s'", types: &[] };
+
+/// Whether a permit is among the keys of a commit.
+pub(super) fn has_permit(keys: &[(i64, &KeyWrite)]) -> bool {
+    keys.iter().any(|(_, key)| &*key.name.namespace == permit::NAMESPACE)
+}
+
+/// The columns of [`PROLONG`] for the keys of a commit, each with the place of its bundle. `None` if none is prolonged.
+pub(super) fn prolonged<'a>(keys: &[(i64, &'a KeyWrite)]) -> Option<Columns<'a>> {
+    let keys = keys.iter().filter_map(|&(bundle, key)| match &key.change {
+        KeyChange::Prolong { row, for_us } => Some((bundle, key, row, *for_us)),
+        _ => None,
+    });
+    keys.clone().next()?;
+    let mut columns = Columns::default();
+    columns.add(keys.clone(), |(bundle, ..)| bundle);
+    columns.add(keys.clone(), |(_, key, ..)| Id::from(key.tenant));
+    columns.add(keys.clone(), |(_, key, ..)| &*key.name.namespace);
+    columns.add(keys.clone(), |(_, key, ..)| &*key.name.key);
+    columns.add(keys.clone(), |(.., row, _)| row.version.cast_signed());
+    columns.add(keys.clone(), |(.., row, _)| &*row.value);
+    columns.add(keys.clone(), |(.., row, _)| row.expires_us);
+    columns.add(keys.clone(), |(.., for_us)| for_us);
+    columns.add(keys, |(.., row, _)| row.updated_us);
+    Some(columns)
+}
 
 /// The keys that exist among those that are named.
 pub(super) async fn load(session: &Session, names: &[(TenantId, KeyName)]) -> Result<Loaded, QueryError> {
@@ -166,7 +232,7 @@ pub(super) async fn has_receipt(session: &Session, tenant: TenantId, receipt: Re
 
 /// Removes at most `limit` expired keys and as many receipts. Returns whether there may be more.
 pub(super) async fn prune(session: &Session, limit: u32) -> Result<bool, QueryError> {
-    let rows = session.query(&PRUNE, &[&i64::from(limit)]).await?;
+    let rows = session.query(&PRUNE, &[&i64::from(limit), &permit::NAMESPACE, &DELETED_US]).await?;
     let removed = rows.first().map_or(Ok(0), |row| count(row, 0))?;
     Ok(removed >= u64::from(limit))
 }

@@ -1,16 +1,18 @@
-//! Reads keys and receipts, and removes those that have expired.
+//! Reads keys and receipts, prolongs keys, and removes those that have expired.
 
 use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
+    bundle::KeyWrite,
     key::{KeyName, KeyRange, KeyRow},
+    permit,
     store::Loaded,
     transaction::Receipt,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params};
 
-use super::columns;
+use super::{bundles::DELETED_US, columns};
 use crate::key_range::end_of_prefix;
 
 /// The columns of [`row`].
@@ -69,21 +71,43 @@ pub(super) fn has_receipt(connection: &Connection, tenant: TenantId, receipt: Re
     Ok(Loaded::Receipt(kept))
 }
 
+/// Lets a key live at least until `until_us`.
+pub(super) fn prolong(connection: &Connection, key: &KeyWrite, until_us: i64) -> Result<()> {
+    connection
+        .prepare_cached(
+            "UPDATE key_value SET expires_us = max(expires_us, ?4) WHERE tenant = ?1 AND namespace = ?2 AND key = ?3",
+        )?
+        .execute(params![key.tenant.0, key.name.namespace, key.name.key, until_us])
+        .map(drop)
+}
+
 /// Removes at most `limit` expired keys and as many receipts. Returns whether there may be more.
+///
+/// An expired permit leaves its version behind as a deleted key does, so that the next token is higher even if the clock
+/// is set back.
 pub(super) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<bool> {
+    let permits = connection
+        .prepare_cached(
+            "UPDATE key_value SET value = NULL, expires_us = ?3 WHERE (tenant, namespace, key) IN (
+                SELECT tenant, namespace, key FROM (
+                    SELECT tenant, namespace, key, value IS NOT NULL AS has_value FROM key_value WHERE expires_us <= ?1
+                    ORDER BY expires_us LIMIT ?2)
+                WHERE namespace = ?4 AND has_value)",
+        )?
+        .execute(params![now_us, limit, now_us + DELETED_US, permit::NAMESPACE])?;
     let keys = connection
         .prepare_cached(
             "DELETE FROM key_value WHERE (tenant, namespace, key) IN (
                 SELECT tenant, namespace, key FROM key_value WHERE expires_us <= ?1 ORDER BY expires_us LIMIT ?2)",
         )?
-        .execute(params![now_us, limit])?;
+        .execute(params![now_us, limit - permits as u32])?;
     let receipts = connection
         .prepare_cached(
             "DELETE FROM receipt WHERE (tenant, digest) IN (
                 SELECT tenant, digest FROM receipt WHERE until_us <= ?1 ORDER BY until_us LIMIT ?2)",
         )?
         .execute(params![now_us, limit])?;
-    Ok(keys.max(receipts) >= limit as usize)
+    Ok((permits + keys).max(receipts) >= limit as usize)
 }
 
 fn row(row: &Row<'_>) -> Result<KeyRow> {

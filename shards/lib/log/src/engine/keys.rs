@@ -8,9 +8,11 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 
+use super::permits::{PermitPlanner, slots_to_read};
 use crate::{
     bundle::{KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     key::{Change, Expiry, KeyName, KeyOp, KeyRefusal, KeyResult, KeyRow, Number, Written},
+    permit::PermitResult,
 };
 
 /// The rows that were read, by name. `None` for keys that do not exist.
@@ -37,17 +39,21 @@ fn name_of(op: &KeyOp) -> Option<&KeyName> {
 /// The keys that are written or checked, in order and without repetitions.
 pub(super) fn names_to_lock(ops: &[KeyOp]) -> Vec<KeyName> {
     let written = ops.iter().filter(|op| matches!(op, KeyOp::Write { .. })).filter_map(name_of);
-    sorted(written)
+    sorted(written.cloned())
 }
 
 /// The keys whose rows the plan needs. A put without a condition needs none. With `all`, every single key is read.
 pub(super) fn names_to_read(ops: &[KeyOp], all: bool) -> Vec<KeyName> {
     let is_blind = |op: &KeyOp| matches!(op, KeyOp::Write { change: Change::Put { expect: None, .. }, .. });
-    sorted(ops.iter().filter(|op| all || !is_blind(op)).filter_map(name_of))
+    let slots = ops.iter().flat_map(|op| match op {
+        KeyOp::Write { change: Change::Permit(change), .. } => slots_to_read(change),
+        _ => Vec::new(),
+    });
+    sorted(ops.iter().filter(|op| all || !is_blind(op)).filter_map(name_of).cloned().chain(slots))
 }
 
-fn sorted<'a>(names: impl Iterator<Item = &'a KeyName>) -> Vec<KeyName> {
-    let mut names: Vec<_> = names.cloned().collect();
+fn sorted(names: impl Iterator<Item = KeyName>) -> Vec<KeyName> {
+    let mut names: Vec<_> = names.collect();
     names.sort_unstable();
     names.dedup();
     names
@@ -81,6 +87,9 @@ pub(super) fn plan(tenant: TenantId, ops: &[KeyOp], rows: &KeyRows) -> Result<Ke
         let mut state = KeyState::new(name, rows.get(name));
         for &(_, index) in of_key {
             plan.results[index] = Some(match &ops[index] {
+                KeyOp::Write { change: Change::Permit(change), .. } => {
+                    KeyResult::Permit(PermitPlanner { tenant, index, rows, plan: &mut plan }.plan(name, change))
+                }
                 KeyOp::Write { change, required, .. } => {
                     let written = state.apply(index, change);
                     if *required && written.refusal.is_some() {
@@ -111,12 +120,13 @@ impl KeyPlan {
         for &(result, write) in &self.versions {
             match &mut self.results[result] {
                 Some(KeyResult::Written(written)) => written.version = versions[write],
+                Some(KeyResult::Permit(PermitResult::Granted { token, .. })) => *token = versions[write],
                 Some(KeyResult::Found(Some(row))) => {
                     row.version = versions[write];
                     row.updated_us = now_us;
                     row.expires_us = match &self.writes[write].change {
                         KeyChange::Put { expiry, .. } => expiry.at_us(now_us),
-                        KeyChange::Keep | KeyChange::Delete => None,
+                        KeyChange::Keep | KeyChange::Prolong { .. } | KeyChange::Delete => None,
                     };
                 }
                 _ => unreachable!("only these have versions"),
@@ -193,6 +203,7 @@ impl<'a> KeyState<'a> {
                 self.change.get_or_insert(KeyChange::Keep);
                 Written { refusal: None, value: None, version }
             }
+            Change::Permit(_) => unreachable!("permits have a planner of their own"),
         }
     }
 
