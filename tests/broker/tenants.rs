@@ -201,8 +201,8 @@ impl Actor {
             Value::Object(members) => {
                 let normalize = |(name, member): (&String, &Value)| match name.as_str() {
                     // The version of a key is a time as well.
-                    "lagSeconds" | "version" | "maxTimeLag" | "timeLagSeconds" | "lag_hours" | "time_lag_seconds"
-                    | "lag" | "throughput" => (name.clone(), json!("a time")),
+                    "lagSeconds" | "version" | "token" | "expect" | "maxTimeLag" | "timeLagSeconds" | "lag_hours"
+                    | "time_lag_seconds" | "lag" | "throughput" => (name.clone(), json!("a time")),
                     "txnHash" | "tag" => (name.clone(), json!("a hash")),
                     _ => (name.clone(), self.normalized(member)),
                 };
@@ -217,6 +217,7 @@ impl Actor {
             0..=1 => return self.use_keys(),
             2 => return self.use_groups(),
             3 => return self.use_letters(),
+            4 => return self.use_locks_and_timers(),
             _ => {}
         }
         let queue = self.random.pick(&["orders", "a/b c:é", "x.y"]);
@@ -381,6 +382,27 @@ impl Actor {
                 let push = json!({ "type": "push", "queue": "orders", "payload": "in a transaction" });
                 let body = json!({ "operations": [push], "kv": count });
                 self.send("POST", "/api/v1/transaction", "/api/v1/transaction", &body);
+            }
+        }
+    }
+
+    fn use_locks_and_timers(&mut self) {
+        let (name, owner) = (self.random.pick(&["a/b", "c"]), self.random.pick(&["ann", "bob", "eve"]));
+        let (route, target) = ("/api/v1/timers/:queue/*timerKey", format!("/api/v1/timers/orders/{name}"));
+        match self.random.below(4) {
+            0 => {
+                let ops = json!([{ "op": "acquire", "name": name, "owner": owner, "limit": 2, "ttlSeconds": 3600 }]);
+                self.send("POST", "/api/v1/locks", "/api/v1/locks", &ops);
+                self.send("GET", "/api/v1/locks", "/api/v1/locks", &Value::Null);
+            }
+            1 => drop(self.send("DELETE", route, &target, &Value::Null)),
+            _ => {
+                let ops = json!([{
+                    "op": "schedule", "queue": "orders", "timerKey": name, "delayMs": 3_600_000, "txn": owner, "payload": "e30=",
+                }]);
+                self.send("GET", route, &target, &Value::Null);
+                self.send("POST", "/api/v1/timers", "/api/v1/timers", &ops);
+                self.send("GET", "/api/v1/timers/:queue", "/api/v1/timers/orders", &Value::Null);
             }
         }
     }

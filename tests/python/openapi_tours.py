@@ -128,6 +128,47 @@ def key_operations(key):
     ]
 
 
+def locks(api):
+    def call(op, **members):
+        return api.post("locks", {"operations": [{"op": op, "name": "report", "ttlSeconds": 600, **members}]})["results"][0]
+
+    call("acquire", owner="ann")
+    token = call("acquire", owner="ann")["token"]
+    call("acquire", owner="bob")
+    token = call("renew", token=token)["token"]
+    call("get")
+    api.get("locks")
+    for _ in range(2):
+        call("release", token=token)
+    api.post("locks", {"operations": [{"op": "steal"}]}, status=400)
+
+
+def timers(api):
+    schedule = {"op": "schedule", "queue": "reminders", "timerKey": "a", "delayMs": 600_000, "txn": "a", "payload": "e30="}
+    api.post("timers", {"operations": [schedule]})
+    api.post("transaction", {"timers": [schedule]})
+    api.get("timers/reminders")
+    for _ in range(2):
+        api.get("timers/reminders/a")
+        api.delete("timers/reminders/a")
+    api.post("timers", {"operations": [schedule | {"delayMs": 1e12}]}, status=403)
+    api.post("transaction", {"timers": [schedule | {"delayMs": 1e12}]}, status=403)
+
+
+def spool(api):
+    api.post("system/maintenance", {"enabled": True})
+    assert push(api, "postponed")[0]["status"] == "buffered"
+    api.post("system/maintenance", {"enabled": False})
+    eventually("an empty spool", lambda: api.get("system/maintenance")["bufferedMessages"] == 0)
+
+
+def encryption(api):
+    """Needs a broker with a key."""
+    api.post("configure", {"queue": "secrets", "options": {"encryptionEnabled": True}})
+    push(api, "secrets")
+    eventually("a key in use", lambda: api.get("/status")["encryption"]["keysInUse"])
+
+
 def transactions(api):
     api.put("kv/shop/a", {"value": 1, "forever": True})
     queue_id = api.post("configure", {"queue": "invoices"})["queueId"]
@@ -219,6 +260,8 @@ def switches_and_grants(api):
     for switch, enabled in ("ephemeral", True), ("maintenance", False), ("maintenance/pop", False):
         api.post(f"system/{switch}", {"enabled": enabled})
         api.get(f"system/{switch}")
+    api.post("system/kv-timers", {"timersFire": True})
+    api.get("system/kv-timers")
     api.put("system/features", {"enable": ["kafka-transactions"]})
     for kind in "ephemeral", "durable":
         quota = f"system/{kind}/quota/{TENANTS[1]}"

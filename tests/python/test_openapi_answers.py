@@ -15,6 +15,7 @@ from openapi_client import JSON, Client, Description
 # The members that no tour brings about, and why.
 UNSEEN = {
     "EphemeralExchanged.acksError": "needs a full lane between two shards",
+    "LockResult.truncated": "needs 4 MiB of permits",
     "Liveness.stalled": "needs a shard that stands still",
     "Liveness.stalled[]": "the same",
     "MeshStats.faults_by_reason[]": "needs a peer that breaks the protocol",
@@ -23,7 +24,7 @@ UNSEEN = {
 
 SINGLE_TOURS = (
     tours.ephemeral_queues, tours.pushes_and_pops, tours.keys, tours.transactions, tours.queues_and_groups, tours.logs,
-    tours.dead_letters, tours.switches_and_grants, tours.reports,
+    tours.locks, tours.timers, tours.spool, tours.dead_letters, tours.switches_and_grants, tours.reports,
 )
 
 
@@ -35,10 +36,13 @@ def description(broker):
 @pytest.mark.early
 def test_every_answer_is_described_and_everything_described_is_answered(start_node, database):
     # With so little room for answers, a page of ten large traces ends early.
-    alone = start_node(QUEEN_HTTP_MAX_UNSENT_BYTES=str(2 << 20), QUEEN_HTTP_MAX_ANSWER_BYTES=str(1 << 20))
+    alone = start_node(
+        QUEEN_HTTP_MAX_UNSENT_BYTES=str(2 << 20), QUEEN_HTTP_MAX_ANSWER_BYTES=str(1 << 20),
+        QUEEN_ENCRYPTION_KEY=os.urandom(32).hex(), QUEEN_ENCRYPTION_KEY_PREVIOUS=os.urandom(32).hex(),
+    )
     description = Description(alone.get("/openapi.json"))
     api = Client(description, alone)
-    for tour in tours.kafka_records_and_groups, *SINGLE_TOURS, tours.page_files:
+    for tour in tours.kafka_records_and_groups, *SINGLE_TOURS, tours.encryption, tours.page_files:
         tour(api)
     tours.traces(api, count=10)
 

@@ -216,7 +216,7 @@ fn a_transaction_that_cannot_be_read_says_why() {
         (json!({ "kv": [] }), "operations"),
         (json!({ "operations": [{ "type": "kv" }] }), "type"),
         (json!({ "operations": [{ "type": "push", "queue": "" }] }), "queue"),
-        (json!({ "operations": [], "timers": [{}] }), "no timers yet"),
+        (json!({ "operations": [], "timers": {} }), "`timers` must be an array"),
         (json!({ "kv": page }), "prefix"),
     ] {
         let response = client.post("/api/v1/transaction", body.to_string());

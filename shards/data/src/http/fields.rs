@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     Boolean,
     /// A whole number from this one on.
     Integer(i64),
+    /// A number that may have a fraction.
+    Number,
     /// One of these words.
     Word(&'static [&'static str]),
     Object(&'static [Field]),
@@ -199,6 +201,11 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
         ]),
         "The messages, in order; at most 20,000.",
     ),
+    field(
+        "spool",
+        Kind::Boolean,
+        "Whether the messages may be `buffered`; true by default, but for a push with `ifQueueIds`.",
+    ),
     IF_QUEUE_IDS,
 ];
 
@@ -281,6 +288,65 @@ pub(crate) const PUT_KEY: &[Field] = &[Field { is_required: true, ..VALUE }, KEY
 /// The body of a DELETE of a key.
 pub(crate) const DELETE_KEY: &[Field] = &[EXPECT, REQUIRED];
 
+/// The body of a call on locks.
+pub(crate) const LOCKS: &[Field] = &[required(
+    "operations",
+    Kind::Objects(&[
+        required("op", Kind::Word(&["acquire", "renew", "release", "get"]), "What to do."),
+        required("name", Kind::Text, "The lock: 1 to 256 bytes, without `#` and control characters."),
+        field("ttlSeconds", Kind::Integer(1), "The permit's lifetime from now on. `acquire` and `renew` need it."),
+        field(
+            "owner",
+            Kind::Text,
+            "Who asks, in up to 256 bytes. With it, an `acquire` or `renew` is safe to send again.",
+        ),
+        field("limit", Kind::Integer(1), "Of `acquire`: the number of permits, up to 1,024; 1 by default."),
+        field("token", Kind::Integer(1), "The permit's latest token. `renew` and `release` need it."),
+        field("slot", Kind::Integer(0), "Of `renew` and `release`: the permit's slot; 0 by default."),
+    ]),
+    "Up to 64 operations, each on another lock, with 4,096 slots together.",
+)];
+
+const ROWS: Field = field("limit", Kind::Integer(1), "The most rows to return; 100 by default, and 1,000 at most.");
+const NEXT_AFTER: Field = field("after", Kind::Text, "The `nextAfter` of the page before.");
+
+/// The query of the list of locks.
+pub(crate) const LOCK_LIST: &[Field] =
+    &[field("prefix", Kind::Text, "Only locks whose names begin so."), NEXT_AFTER, ROWS];
+
+const TIMER_OP: &[Field] = &[
+    required("op", Kind::Word(&["schedule", "reschedule", "cancel"]), "What to do. The first two do the same."),
+    required("queue", Kind::Text, "The queue, which need not exist."),
+    required("timerKey", Kind::Text, "The timer's name within the queue, in up to 1,024 bytes."),
+    PARTITION,
+    field("delayMs", Kind::Number, "The time until it fires, up to 90 days. A schedule needs it."),
+    field("txn", Kind::Text, "The message's `transactionId`. A schedule needs it."),
+    field("payload", Kind::Text, "The message: up to 1 MiB of JSON, in base64. A schedule needs it."),
+    field("payloadZstd", Kind::Boolean, "Whether the JSON is compressed with zstd."),
+    field(
+        "encrypted",
+        Kind::Boolean,
+        "Whether the client has encrypted it. Refused for a queue that the broker encrypts.",
+    ),
+];
+
+/// The body of a call on timers.
+pub(crate) const TIMERS: &[Field] =
+    &[required("operations", Kind::Objects(TIMER_OP), "Up to 256 operations, each on another timer.")];
+
+/// The query of the list of timers.
+pub(crate) const TIMER_LIST: &[Field] = &[NEXT_AFTER, ROWS];
+
+/// The query of a cancel.
+pub(crate) const CANCEL_TIMER: &[Field] = &[field("txn", Kind::Text, "Comes back if the timer is `absent`.")];
+
+/// The body that switches keys and timers. It needs one of its members.
+pub(crate) const KEYS_TIMERS: &[Field] = &[
+    field("kv", Kind::Boolean, "Whether calls on keys and locks are served from now on."),
+    field("timersSchedule", Kind::Boolean, "Whether timers may be scheduled."),
+    field("timersFire", Kind::Boolean, "Whether timers fire. Those that become due meanwhile wait."),
+];
+
 /// The body of a transaction.
 pub(crate) const TRANSACTION: &[Field] = &[
     field(
@@ -313,7 +379,8 @@ pub(crate) const TRANSACTION: &[Field] = &[
         "The pushes and acks, in the order of the results; at most 50,000 messages and acks.",
     ),
     field("requiredLeases", Kind::Texts, "Leases that have to be valid, or nothing is committed."),
-    field("kv", Kind::Objects(KEY_OP), "Up to 64 operations on 256 keys."),
+    field("kv", Kind::Objects(KEY_OP), "Up to 64 operations on 256 keys. The `guard` of a lock is one of them."),
+    field("timers", Kind::Objects(TIMER_OP), "Up to 256 operations, each on another timer."),
     IF_QUEUE_IDS,
 ];
 

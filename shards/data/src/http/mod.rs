@@ -2,7 +2,7 @@
 //!
 //! [`listener`] accepts connections, and [`connection`] reads their requests. [`dispatch`] finds the route of each
 //! request ([`routes`]), has the caller checked ([`admission`]), and calls the handler: in [`ephemeral`], [`durable`],
-//! [`system`], [`features`], [`observe`] or [`page`].
+//! [`system`], [`switches`], [`features`], [`observe`] or [`page`].
 
 pub(crate) mod admission;
 pub(crate) mod answers;
@@ -21,6 +21,7 @@ pub(crate) mod preconditions;
 pub(crate) mod reference;
 pub(crate) mod reply;
 pub(crate) mod routes;
+pub(crate) mod switches;
 pub(crate) mod system;
 
 use std::{

@@ -20,7 +20,7 @@ pub(crate) static OPENAPI: LazyLock<Vec<u8>> = LazyLock::new(openapi);
 fn error_statuses(surface: Surface) -> &'static [u16] {
     match surface {
         Surface::Ephemeral => &[400, 401, 403, 404, 409, 413, 429, 503, 504],
-        Surface::Durable => &[400, 401, 403, 404, 412, 413, 503],
+        Surface::Durable => &[400, 401, 403, 404, 412, 413, 429, 503],
         Surface::System => &[400, 401, 403, 404, 409, 412, 413, 503],
         Surface::Node => &[400, 401, 403, 503],
     }
@@ -166,6 +166,7 @@ fn append_type(out: &mut Vec<u8>, kind: Kind) {
         Kind::Any => {}
         Kind::Text => member(out, "type").plain("string"),
         Kind::Boolean => member(out, "type").plain("boolean"),
+        Kind::Number => member(out, "type").plain("number"),
         Kind::Integer(min) => {
             member(out, "type").plain("integer");
             member(out, "minimum").signed(min);
@@ -278,6 +279,7 @@ fn append_fields(text: &mut String, parent: &str, fields: &[Field]) {
             Kind::Text => ("string", &[][..], ""),
             Kind::Boolean => ("boolean", &[][..], ""),
             Kind::Integer(_) => ("integer", &[][..], ""),
+            Kind::Number => ("number", &[][..], ""),
             Kind::Word(all) => {
                 words = format!("`{}`", all.join("`, `"));
                 (&*words, &[][..], "")

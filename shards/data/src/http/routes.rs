@@ -182,7 +182,7 @@ routes! {
     /// Counts the messages that a queue holds.
     Depth "depth" Read ["/api/v1/ephemeral/queues/:queue/depth"] Read Ephemeral query DEPTH =>
         200 r#"{"queue":"jobs","group":null,"tier":"implicit","pending":0,"partitionsPending":0,"bytes":0,"partitions":[],"groups":[]}"#;
-    /// Stores messages. They are on disk when the answer arrives.
+    /// Stores messages. They are on disk when the answer arrives: in the store, or in the broker's spool if they are `buffered`.
     DurablePush "durable_push" Post ["/api/v1/push"] Push Durable body DURABLE_PUSH =>
         201 r#"[{"index":0,"message_id":"01a22c71-8773-7000-8000-010000000000","transaction_id":"order-8","queueName":"orders","status":"queued","offset":0}]"#;
     /// Leases messages to a consumer, and waits for some if there are none. 204 if there are none.
@@ -200,7 +200,7 @@ routes! {
     /// of them fails in the same call: then that one and all after it come back.
     DurableAckBatch "durable_ack_batch" Post ["/api/v1/ack/batch"] ReadWrite Durable body DURABLE_ACKS =>
         200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
-    /// Pushes messages, acknowledges others and changes keys, all or nothing.
+    /// Pushes messages, acknowledges others, and changes keys and timers, all or nothing.
     Transaction "transaction" Post ["/api/v1/transaction"] ReadWrite Durable body TRANSACTION =>
         200 r#"{"transactionId":"01a22c71-9d0e-7c5b-a3f1-6c0b7d1e2f34","success":true,"results":[{"index":0,"type":"ack","success":true,"transactionId":"order-8","error":null,"dlq":false},{"index":1,"type":"push","success":true,"transactionId":"invoice-8","messageId":"01a22c71-9d11-7000-8000-020000000000","queueName":"invoices"}]}"#;
     /// Reads and changes keys, all or nothing.
@@ -215,6 +215,25 @@ routes! {
     /// Deletes a key. 412 if `If-Match` or `If-None-Match` does not hold.
     DeleteKey "key_delete" Delete ["/api/v1/kv/:namespace/*key"] ReadWrite Durable body DELETE_KEY =>
         200 r#"{"index":0,"op":"delete","applied":true,"key":"order-8","value":{"step":2},"version":1796017304750000}"#;
+    /// Acquires, renews and releases locks and the permits of semaphores, in one commit. What is not granted is in the results,
+    /// and the status is 200 either way.
+    Locks "locks" Post ["/api/v1/locks"] ReadWrite Durable body LOCKS =>
+        200 r#"{"results":[{"index":0,"op":"acquire","name":"report","acquired":true,"slot":0,"token":1796017304750000,"owner":"worker-1","guard":{"op":"check","ns":"queen-locks","key":"report#0","expect":1796017304750000,"required":true}}]}"#;
+    /// Lists who holds which lock.
+    ListLocks "lock_list" Read ["/api/v1/locks"] Read Durable query LOCK_LIST =>
+        200 r#"{"rows":[{"name":"report","slot":0,"owner":"worker-1","token":1796017304750000,"since":"2026-11-30T05:41:44.750000Z","expiresAt":"2026-11-30T05:42:14.750000Z","renewedAt":"2026-11-30T05:41:44.750000Z"}],"truncated":false,"nextAfter":null}"#;
+    /// Schedules and cancels timers, all or nothing. A timer pushes a message when it is due.
+    Timers "timers" Post ["/api/v1/timers"] Push Durable body TIMERS =>
+        200 r#"{"results":[{"ok":true,"status":"scheduled","queue":"reminders","timerKey":"order-8","txn":"remind-8","messageId":"01a22c71-9d11-7000-8000-000000000007","deliverAt":"2026-11-30T06:41:44.750000Z"}]}"#;
+    /// Lists a queue's pending timers, in byte order of their keys.
+    ListTimers "timer_list" Read ["/api/v1/timers/:queue"] Read Durable query TIMER_LIST =>
+        200 r#"{"rows":[],"truncated":false,"nextAfter":null}"#;
+    /// Shows a pending timer with its payload.
+    PeekTimer "timer_peek" Read ["/api/v1/timers/:queue/*timerKey"] Read Durable =>
+        200 r#"{"found":false,"queue":"reminders","timerKey":"order-8"}"#;
+    /// Cancels a timer.
+    CancelTimer "timer_cancel" Delete ["/api/v1/timers/:queue/*timerKey"] ReadWrite Durable query CANCEL_TIMER =>
+        200 r#"{"ok":true,"status":"cancelled","queue":"reminders","timerKey":"order-8","txn":"remind-8"}"#;
     /// Extends a lease. A lease that would end later anyway stays as it is.
     ExtendLease "lease_extend" Post ["/api/v1/lease/:lease/extend"] ReadWrite Durable body EXTEND =>
         200 r#"{"leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","success":true,"renewed":1,"newExpiresAt":"2026-11-30T05:42:44.750000Z","expiresAt":"2026-11-30T05:42:44.750000Z","lease_expires_at":"2026-11-30T05:42:44.750000Z"}"#;
@@ -303,7 +322,7 @@ routes! {
     /// Shows a queue with its options and partitions.
     QueueStatus "queue_status" Read ["/api/v1/status/queues/:queue"] Read Durable =>
         200 r#"{"queue":{"id":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","name":"orders","namespace":"orders","task":"","createdAt":"2026-11-30T05:41:44.750Z","priority":0,"config":{"leaseTime":300,"retryLimit":3,"retryDelay":1000,"ttl":3600,"maxQueueSize":0,"deadLetterQueue":true}},"totals":{"messages":{"total":0,"pending":0,"processing":0,"completed":0,"failed":null,"deadLetter":0}},"partitions":[]}"#;
-    /// Says whether pushes can be stored. The other numbers are always 0, because no push is buffered.
+    /// Says whether pushes can be stored. It also counts what is in this broker's spool.
     BufferStatus "buffer_status" Read ["/api/v1/status/buffers"] Read Durable =>
         200 r#"{"pending":0,"failed":0,"dbHealthy":true,"worker":0}"#;
     /// Changes nothing: every answer counts anew, so there are no counts to refresh.
@@ -364,10 +383,10 @@ routes! {
     /// Counts what tenants have asked of durable queues, over all brokers. Some seconds may be missing.
     DurableUsage "durable_usage" Read ["/api/v1/system/durable/usage"] Admin System query DURABLE_USAGE =>
         200 r#"{"tenants":[{"tenant":"11111111-1111-4111-8111-111111111111","requests":3,"messages":2,"bytes":96}],"next":null}"#;
-    /// Says whether durable pushes are refused for maintenance.
+    /// Says whether push maintenance is on, and what this broker's spool holds.
     Maintenance "maintenance" Read ["/api/v1/system/maintenance"] Admin System =>
         200 r#"{"maintenanceMode":false,"popMaintenanceMode":false,"bufferedMessages":0,"bufferHealthy":true,"bufferStats":{"pendingCount":0,"failedCount":0,"dbHealthy":true,"failedFiles":{"count":0,"totalBytes":0,"totalMB":0,"failoverCount":0,"qos0Count":0}}}"#;
-    /// Refuses durable pushes, or accepts them again.
+    /// Switches push maintenance on or off. While it is on, pushes go to the spool, and other writers of messages get 503.
     SwitchMaintenance "maintenance_switch" Post ["/api/v1/system/maintenance"] Admin System body SWITCH =>
         200 r#"{"maintenanceMode":true,"bufferedMessages":0,"bufferHealthy":true,"message":"Push maintenance is on: durable pushes get a 503 until it is off"}"#;
     /// Says whether durable pops are paused for maintenance.
@@ -376,6 +395,12 @@ routes! {
     /// Pauses durable pops, or resumes them.
     SwitchPopMaintenance "pop_maintenance_switch" Post ["/api/v1/system/maintenance/pop"] Admin System body SWITCH =>
         200 r#"{"popMaintenanceMode":true,"message":"Pop maintenance is on: durable pops get no messages until it is off"}"#;
+    /// Says whether keys and locks are served, and whether timers may be scheduled and fire.
+    KeysTimersState "kv_timers_state" Read ["/api/v1/system/kv-timers"] Admin System =>
+        200 r#"{"kvEnabled":true,"timersScheduleEnabled":true,"timersFireEnabled":true,"quotaAgeMs":null,"quotaHot":0,"quotaTenants":0}"#;
+    /// Switches them off or on, on all brokers with the same store.
+    SwitchKeysTimers "kv_timers_switch" Post ["/api/v1/system/kv-timers"] Admin System body KEYS_TIMERS =>
+        200 r#"{"kvEnabled":true,"timersScheduleEnabled":true,"timersFireEnabled":false,"quotaAgeMs":null,"quotaHot":0,"quotaTenants":0}"#;
     /// Lists the features of the store that this broker knows, and says which are on.
     Features "features" Read ["/api/v1/system/features"] Admin System =>
         200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
@@ -472,6 +497,7 @@ impl Route {
                 | Self::DeleteDurableQuota
                 | Self::SwitchMaintenance
                 | Self::SwitchPopMaintenance
+                | Self::SwitchKeysTimers
                 | Self::ChangeFeatures
         )
     }

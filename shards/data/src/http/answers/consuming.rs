@@ -7,6 +7,7 @@ use super::{
         Kind::{self, Any, Boolean, Count, Either, Is, List, Object, OrNull, Text, Time, Uuid, Word},
         always, empty, maybe, null, shape,
     },
+    timers,
 };
 
 pub(super) const PUSH_RESULT: Kind = shape(
@@ -17,8 +18,12 @@ pub(super) const PUSH_RESULT: Kind = shape(
         maybe("message_id", Uuid, "The message's id; of a duplicate, that of the original. Missing if it has failed."),
         maybe("transaction_id", Text, "Its `transactionId`, or else its id. Missing if it has failed."),
         always("queueName", Text, "Its queue."),
-        always("status", Word(&["queued", "duplicate", "failed"]), "Only `queued` has stored a message."),
-        maybe("offset", Count, "Its offset in its partition. Missing if it has failed."),
+        always(
+            "status",
+            Word(&["queued", "duplicate", "failed", "buffered"]),
+            "`queued` has stored a message. One that is `buffered` is in the broker's spool, and is stored later.",
+        ),
+        maybe("offset", Count, "Its offset in its partition. Missing if it has failed or is `buffered`."),
         maybe(
             "code",
             Word(&["queue_not_found"]),
@@ -173,6 +178,17 @@ const KEY_STEP: Kind = shape(
     ],
 );
 
+const TIMER_STEP: Kind = shape(
+    "TransactionTimerResult",
+    "An operation on a timer of a transaction.",
+    &[
+        always("index", Count, "Its place in `results`, from 0."),
+        AllOf(timers::RESULT_MEMBERS),
+        always("opIndex", Count, "Its place in `timers`, from 0."),
+        always("type", Word(&["timer"]), "What it is."),
+    ],
+);
+
 const ROLLBACK_REASON: Kind =
     Word(&["duplicate", "queue_not_found", "ack_rejected", "kv_precondition", "placement", "bad_request", "db_error"]);
 
@@ -184,8 +200,8 @@ pub(super) const TRANSACTION: Kind = shape(
         always("success", Boolean, "Whether it was committed."),
         always(
             "results",
-            List(&Either(&[PUSH_STEP, ACK_STEP, KEY_STEP])),
-            "The messages and acks in order, then the operations on keys. Empty without success.",
+            List(&Either(&[PUSH_STEP, ACK_STEP, KEY_STEP, TIMER_STEP])),
+            "The messages and acks in order, then the operations on keys, then those on timers. Empty without success.",
         ),
         maybe("reason", ROLLBACK_REASON, "Without success: why, for programs."),
         maybe("error", Text, "Without success: why, for people."),

@@ -31,14 +31,28 @@ pub(super) const TRANSACTION: Kind = shape(
         AllOf(MEMBERS),
         maybe("transactionId", Uuid, "An id of this answer."),
         FAILED,
-        maybe("reason", Word(&["bad_request", "payload_too_large", "db_error"]), "The class of the error."),
+        maybe(
+            "reason",
+            Word(&[
+                "bad_request",
+                "payload_too_large",
+                "db_error",
+                "kv_disabled",
+                "timers_bad_request",
+                "timer_horizon_exceeded",
+                "timer_limit_exceeded",
+                "timers_disabled",
+                "timers_unavailable",
+            ]),
+            "The class of the error.",
+        ),
         maybe("results", List(&Any), "Always empty."),
     ],
 );
 
 pub(super) const KEYS: Kind = shape(
     "KeyError",
-    "An error of a call on keys. If it has a `detail`, `error` is the same as `code`.",
+    "An error of a call on keys, locks or timers. If it has a `detail`, `error` is the same as `code`.",
     &[
         AllOf(MEMBERS),
         maybe("reason", Text, "The exact cause, for programs."),

@@ -29,6 +29,7 @@ const LISTED_GROUP: Kind = shape(
         always("totalLag", Count, "The number of messages that it has yet to consume."),
         always("maxTimeLag", Count, "The age of the oldest of them in seconds, or 0."),
         always("state", Text, "Kafka's state, or `Lagging` (over 300 s), `Stable`, or `Dead` (has consumed nothing)."),
+        maybe("groupType", Word(&["classic", "consumer"]), "Of a Kafka group: its `group.protocol`."),
         always("storage", Word(&["segments"]), "How messages are stored."),
         CONFLATION,
         always(

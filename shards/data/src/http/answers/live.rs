@@ -159,7 +159,7 @@ pub(super) const LIVE: Kind = shape(
         always(
             "maintenance",
             Object(&[
-                always("push", Boolean, "Whether durable pushes are refused."),
+                always("push", Boolean, "Whether durable pushes are spooled or refused."),
                 always("pop", Boolean, "Whether durable pops are paused."),
             ]),
             "The maintenance switches.",
@@ -192,6 +192,7 @@ pub(super) const LIVE: Kind = shape(
             ]),
             "The numbers of all queues.",
         ),
+        AllOf(super::parts::MEMBERS),
         always("queues", List(&QUEUE), "At most 100, the one with the oldest waiting message first."),
         always("groups", List(&GROUP), "At most 100, the one furthest behind first."),
         always("countedAtMs", OrNull(&Count), "When all durable queues were last counted. Null before the first time."),

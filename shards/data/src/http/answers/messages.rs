@@ -46,7 +46,7 @@ const STORED_MEMBERS: &[Entry] = &[
     always("task", Text, "The queue's task."),
     always("status", STATE, "What has become of it."),
     always("leaseExpiresAt", OrNull(&Time), "When the last lease on it ends. Null if there is none."),
-    always("isEncrypted", Boolean, "Always false."),
+    always("isEncrypted", Boolean, "Whether the store has the message encrypted."),
 ];
 
 const LISTED_MESSAGE: Kind = shape(

@@ -9,13 +9,16 @@ mod errors;
 mod groups;
 mod keys;
 mod live;
+mod locks;
 mod messages;
 mod node;
+mod parts;
 mod queues;
 pub(crate) mod render;
 pub(crate) mod shape;
 mod status;
 mod system;
+mod timers;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -53,6 +56,13 @@ pub(crate) fn success(route: Route) -> Option<Body> {
         Route::Keys => &keys::RESULTS,
         Route::GetKey => &keys::RESULT,
         Route::PutKey | Route::DeleteKey => &keys::WRITTEN,
+        Route::Locks => &locks::RESULTS,
+        Route::ListLocks => &locks::PAGE,
+        Route::Timers => &timers::RESULTS,
+        Route::ListTimers => &timers::PAGE,
+        Route::PeekTimer => &timers::PEEKED,
+        Route::CancelTimer => &timers::RESULT,
+        Route::KeysTimersState | Route::SwitchKeysTimers => &timers::SWITCHES,
         Route::DurableConfigure => &queues::CONFIGURED,
         Route::DurableQueue => &queues::QUEUE,
         Route::DurableDelete => &queues::DELETED,
@@ -136,7 +146,11 @@ pub(crate) const ERROR: Kind = errors::ERROR;
 pub(crate) fn own_errors(route: Route) -> Option<(&'static [u16], &'static Kind)> {
     Some(match route {
         Route::DurablePop => (&[400], &errors::POP),
-        Route::Transaction => (&[400, 413, 503], &errors::TRANSACTION),
+        Route::Transaction => (&[400, 403, 413, 429, 503], &errors::TRANSACTION),
+        Route::Locks | Route::ListLocks | Route::ListTimers | Route::PeekTimer | Route::CancelTimer => {
+            (&[400, 503], &errors::KEYS)
+        }
+        Route::Timers => (&[400, 403, 413, 429, 503], &errors::KEYS),
         Route::Keys => (&[400, 413, 503], &errors::KEYS),
         Route::GetKey | Route::PutKey | Route::DeleteKey => (&[400, 412, 413, 503], &errors::KEYS),
         Route::SeekGroup => (&[404], &errors::SEEK),

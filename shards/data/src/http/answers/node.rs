@@ -190,6 +190,7 @@ pub(super) const STATUS: Kind = shape(
             Map(&OrNull(&Boolean)),
             "Whether each feature of the store is on. Null until the store was read.",
         ),
+        AllOf(super::parts::MEMBERS),
         always("rembus", REMBUS, "Its Rembus router."),
         maybe("kafka", Either(&[LISTENER, CHILD]), "There if it serves Kafka's clients."),
         always("mesh", MESH, "Its cluster."),

@@ -70,7 +70,7 @@ const OPTIONS: Kind = shape(
         KAFKA_PAYLOAD,
         PRIORITY,
         always("maxSize", Integer, "Stored and shown, without effect."),
-        always("encryptionEnabled", Boolean, "Stored and shown, without effect: payloads are not encrypted."),
+        always("encryptionEnabled", Boolean, "Whether payloads are stored encrypted, if the broker has a key."),
         always("retentionSinkHold", Boolean, "Stored and shown, without effect."),
         always("retentionSinkHoldMaxSeconds", Integer, "Stored and shown, without effect."),
     ],
@@ -88,6 +88,11 @@ pub(super) const CONFIGURED: Kind = shape(
         null("partitionId"),
         always("storage", Word(&["segments"]), "How messages are stored."),
         always("options", OPTIONS, "All its options."),
+        maybe(
+            "encryptionActive",
+            Boolean,
+            "With `encryptionEnabled`: whether the broker has a key, and the store the feature `encryption`.",
+        ),
     ],
 );
 

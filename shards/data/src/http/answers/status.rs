@@ -130,8 +130,13 @@ pub(super) const DB_HEALTHY: Entry = always("dbHealthy", Boolean, "Whether the s
 
 pub(super) const BUFFERS: Kind = shape(
     "BufferStatus",
-    "Whether pushes can be stored. None is ever buffered.",
-    &[zero("pending"), zero("failed"), DB_HEALTHY, zero("worker")],
+    "Whether pushes can be stored, and what this broker's spool holds.",
+    &[
+        always("pending", Count, "The messages that wait for the database."),
+        always("failed", Count, "What is set aside for an operator."),
+        DB_HEALTHY,
+        zero("worker"),
+    ],
 );
 
 pub(super) const REFRESHED: Kind = shape(

@@ -129,9 +129,9 @@ pub(super) const USAGE: Kind = shape(
 );
 
 const PUSHES_REFUSED: &[Entry] = &[
-    always("maintenanceMode", Boolean, "Whether durable pushes are refused."),
-    zero("bufferedMessages"),
-    always("bufferHealthy", Boolean, "Always true."),
+    always("maintenanceMode", Boolean, "Whether durable pushes are spooled or refused."),
+    always("bufferedMessages", Count, "The messages in this broker's spool."),
+    always("bufferHealthy", Boolean, "Whether its spool takes pushes, and drains when it may."),
 ];
 
 const POPS_PAUSED: Entry = always("popMaintenanceMode", Boolean, "Whether durable pops are paused.");
@@ -147,22 +147,22 @@ pub(super) const MAINTENANCE: Kind = shape(
         always(
             "bufferStats",
             Object(&[
-                zero("pendingCount"),
-                zero("failedCount"),
+                always("pendingCount", Count, "The same as `bufferedMessages`."),
+                always("failedCount", Count, "The pushes that were set aside since the start."),
                 DB_HEALTHY,
                 always(
                     "failedFiles",
                     Object(&[
-                        zero("count"),
-                        zero("totalBytes"),
-                        zero("totalMB"),
-                        zero("failoverCount"),
+                        always("count", Count, "Their number."),
+                        always("totalBytes", Count, "Their size."),
+                        always("totalMB", Count, "The same in MiB, rounded up."),
+                        always("failoverCount", Count, "The same as `count`."),
                         zero("qos0Count"),
                     ]),
-                    "The spool's files.",
+                    "The files that are set aside.",
                 ),
             ]),
-            "The spool for pushes, which this broker does not have.",
+            "This broker's spool for pushes.",
         ),
     ],
 );
@@ -194,7 +194,7 @@ pub(super) const FEATURES: Kind = shape(
 );
 
 const SWITCHES: &[Entry] = &[
-    always("maintenance_mode", Boolean, "Whether durable pushes are refused."),
+    always("maintenance_mode", Boolean, "Whether durable pushes are spooled or refused."),
     always("pop_maintenance_mode", Boolean, "Whether durable pops are paused."),
 ];
 

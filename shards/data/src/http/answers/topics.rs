@@ -141,6 +141,7 @@ const GROUP: Kind = shape(
         always("members", Count, "The number of its members."),
         always("generation", Integer, "Its generation."),
         always("protocolType", Text, "Its protocol type, such as `consumer`."),
+        always("groupType", Word(&["classic", "consumer"]), "The `group.protocol` by which it is coordinated."),
     ],
 );
 

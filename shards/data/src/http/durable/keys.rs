@@ -7,6 +7,7 @@ use std::{borrow::Cow, rc::Rc, sync::Arc};
 
 use queen_log::{
     key::{Change, Expiry, KeyName, KeyOp, KeyRange, KeyResult, KeyRow, Number, Written},
+    permit,
     request::{Failure, Request},
     transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -63,12 +64,15 @@ struct PlannedOp {
     kind: KeyOpKind,
     /// Empty if the operation reads several keys.
     key: Arc<str>,
+    /// Whether it checks the token of a lock.
+    is_guard: bool,
 }
 
 impl Edge {
     /// POST kv, and GET, PUT and DELETE of one key.
     pub(crate) fn keys(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
         match Self::plan_keys(call) {
+            _ if !self.grants.are_keys_enabled() => out.reply(&call.frame, &keys_disabled()),
             Ok((keys, plan)) if keys.is_empty() => plan.write_results(&[], &call.frame, out),
             Ok((keys, plan)) => {
                 let request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
@@ -122,7 +126,20 @@ fn precondition_failed(version: u64) -> Reply {
     error_reply(Code::PreconditionFailed, "kv_precondition", &preconditions::failure(version))
 }
 
-fn error_reply(code: Code, reason: &str, detail: &str) -> Reply {
+/// Why a call is refused while keys are switched off.
+pub(super) const KEYS_DISABLED: &str = "an operator has switched keys and locks off (POST /api/v1/system/kv-timers)";
+
+pub(super) fn keys_disabled() -> Reply {
+    error_reply(Code::KvDisabled, "switched_off", KEYS_DISABLED)
+}
+
+/// The response to a call that the store did not serve. Its code is `invalid` if another attempt cannot help.
+pub(super) fn unavailable(failure: &Failure, invalid: Code, unavailable: Code) -> Reply {
+    let code = if matches!(failure, Failure::UnencodableName(_)) { invalid } else { unavailable };
+    error_reply(code, ApiError::failed(failure).code.word(), &failure.to_string())
+}
+
+pub(super) fn error_reply(code: Code, reason: &str, detail: &str) -> Reply {
     let mut reply = Reply::object(code.status(), |body| {
         member(body, "error").plain(code.word());
         member(body, "reason").plain(reason);
@@ -143,7 +160,7 @@ impl KeysPlan {
                 self.write_results(results, frame, out);
             }
             TransactionOutcome::RolledBack(rollback) => {
-                self.ops.count_all(KeyOutcome::Rejected, &edge.metrics.keys);
+                self.ops.count_rollback(rollback, &edge.metrics.keys);
                 match rollback {
                     Rollback::Key { op, written } if *op < self.checks => {
                         out.reply(frame, &precondition_failed(written.version));
@@ -168,10 +185,7 @@ impl KeysPlan {
     /// Reports that the store is unavailable or overloaded.
     pub(super) fn fail(&self, failure: &Failure, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         self.ops.count_all(KeyOutcome::Failed, &edge.metrics.keys);
-        let reason = ApiError::failed(failure).code.word();
-        let code =
-            if matches!(failure, Failure::UnencodableName(_)) { Code::KvBadRequest } else { Code::KvUnavailable };
-        out.reply(frame, &error_reply(code, reason, &failure.to_string()));
+        out.reply(frame, &unavailable(failure, Code::KvBadRequest, Code::KvUnavailable));
     }
 
     fn write_results(&self, results: &[KeyResult], frame: &Frame, out: &mut ResponseBuffer) {
@@ -212,7 +226,7 @@ impl PlannedOps {
         let mut ops = Vec::with_capacity(parsed.len());
         let mut planned = Self { ops: Vec::with_capacity(parsed.len()), bytes: 0 };
         for op in parsed {
-            let namespace = Arc::from(&*op.namespace);
+            let (namespace, is_of_lock) = (Arc::from(&*op.namespace), op.namespace == permit::NAMESPACE);
             let (kind, key, op) = match op.action {
                 KeyAction::Get(key) => {
                     let key = Arc::from(&*key);
@@ -237,7 +251,7 @@ impl PlannedOps {
                     (kind, key, KeyOp::Write { name, change, required })
                 }
             };
-            planned.ops.push(PlannedOp { kind, key });
+            planned.ops.push(PlannedOp { kind, key, is_guard: is_of_lock && kind == KeyOpKind::Check });
             ops.push(op);
         }
         Ok((ops, planned))
@@ -263,6 +277,7 @@ impl PlannedOps {
                 KeyResult::Found(row) => of_rows(row.as_slice()),
                 KeyResult::Many { rows, .. } | KeyResult::Page { rows, .. } => of_rows(rows),
                 KeyResult::Written(written) => written.value.as_ref().map_or(0, |value| value.len()),
+                KeyResult::Permit(_) => 0,
             })
             .sum();
         let outcomes = self.ops.iter().zip(results).map(|(op, result)| match result {
@@ -270,6 +285,14 @@ impl PlannedOps {
             _ => (op.kind, KeyOutcome::Applied),
         });
         counters.count(outcomes, [self.bytes, returned as u64]);
+    }
+
+    /// Counts the operations of a call that was rolled back.
+    pub(super) fn count_rollback(&self, rollback: &Rollback, counters: &KeyCounters) {
+        self.count_all(KeyOutcome::Rejected, counters);
+        if matches!(rollback, Rollback::Key { op, .. } if self.ops.get(*op).is_some_and(|op| op.is_guard)) {
+            counters.count_lost_guard();
+        }
     }
 
     /// Counts the operations of a call that committed nothing.
@@ -336,6 +359,7 @@ fn append_result(body: &mut Vec<u8>, index: usize, op: &PlannedOp, result: &KeyR
             }
             member(body, "version").number(written.version);
         }
+        KeyResult::Permit(_) => unreachable!("only calls on locks change permits"),
     }
 }
 

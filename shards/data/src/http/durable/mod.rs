@@ -15,6 +15,7 @@ mod kafka_groups;
 mod keys;
 mod lease;
 mod letters;
+mod locks;
 mod log_start;
 mod messages;
 mod paging;
@@ -26,6 +27,7 @@ mod redrive;
 mod render;
 mod resources;
 mod status;
+mod timers;
 mod topics;
 mod traces;
 mod transaction;
@@ -39,7 +41,10 @@ use std::{
 };
 
 use futures_channel::oneshot::Receiver;
-use queen_contracts::store::{StoreAnswer, StoreAsk, StoreProtocol};
+use queen_contracts::{
+    spool::SpoolOutcome,
+    store::{StoreAnswer, StoreAsk, StoreProtocol},
+};
 use queen_fabric::port::Asked;
 use queen_log::{
     browse::MessageAddress,
@@ -50,10 +55,26 @@ use queen_log::{
 use queen_wire::{body::BodyError, name, target, target::Query};
 
 use self::{
-    ack::AckPlan, changed::ChangedPlan, configure::ConfigurePlan, delete::DeletePlan, fetch::FetchPlan,
-    group_changes::GroupChangePlan, groups::GroupsPlan, keys::KeysPlan, lease::ExtendPlan, letters::LettersPlan,
-    messages::MessagesPlan, pop::PopPlan, push::PushPlan, resources::ReadPlan, status::StatusPlan, topics::TopicPlan,
-    traces::TracesPlan, transaction::TransactionPlan,
+    ack::AckPlan,
+    changed::ChangedPlan,
+    configure::ConfigurePlan,
+    delete::DeletePlan,
+    fetch::FetchPlan,
+    group_changes::GroupChangePlan,
+    groups::GroupsPlan,
+    keys::KeysPlan,
+    lease::ExtendPlan,
+    letters::LettersPlan,
+    locks::LocksPlan,
+    messages::MessagesPlan,
+    pop::PopPlan,
+    push::PushPlan,
+    resources::ReadPlan,
+    status::StatusPlan,
+    timers::{TimerReadPlan, TimersPlan},
+    topics::TopicPlan,
+    traces::TracesPlan,
+    transaction::TransactionPlan,
 };
 use crate::{
     http::{
@@ -84,6 +105,9 @@ enum Plan {
     Ack(AckPlan),
     Transaction(Box<TransactionPlan>),
     Keys(KeysPlan),
+    Locks(LocksPlan),
+    Timers(TimersPlan),
+    TimerRead(TimerReadPlan),
     Extend(ExtendPlan),
     Configure(ConfigurePlan),
     Delete(DeletePlan),
@@ -138,6 +162,10 @@ impl Stored {
             Source::Own(asked) => match ready!(Pin::new(asked).poll(cx)).answer {
                 StoreAnswer::Log(answer) => *answer,
                 StoreAnswer::Unavailable(why) => Answer::Failed(Failure::Unavailable(why)),
+                StoreAnswer::Spooled(outcome) => {
+                    let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
+                    return Poll::Ready(Answered(Served::Spool(plan, outcome)));
+                }
                 _ => unreachable!("the answer matches the request"),
             },
             Source::Shared(list) => {
@@ -148,7 +176,7 @@ impl Stored {
             }
         };
         let plan = self.plan.take().expect("not polled after its answer");
-        Poll::Ready(Answered { plan, answer })
+        Poll::Ready(Answered(Served::Log(plan, answer)))
     }
 
     /// Ends the wait. A fetch or a watch is replaced by one that does not wait, which is returned. A pop is cancelled. The
@@ -181,20 +209,23 @@ impl Drop for Stored {
 }
 
 /// The store role's answer, and what is needed to turn it into a response.
-pub(crate) struct Answered {
-    plan: Plan,
-    answer: Answer,
+pub(crate) struct Answered(Served);
+
+/// Who has served a request.
+enum Served {
+    Log(Plan, Answer),
+    Spool(PushPlan, SpoolOutcome),
 }
 
 impl Answered {
     /// Whether it has leased messages, which can be requeued.
     pub(crate) fn has_leased_messages(&self) -> bool {
-        matches!(&self.answer, Answer::Popped(popped) if popped.lease.is_some() && !popped.runs.is_empty())
+        matches!(&self.0, Served::Log(_, Answer::Popped(popped)) if popped.lease.is_some() && !popped.runs.is_empty())
     }
 
     /// Requeues the messages of a client that is gone, and leaves an answer without messages.
     pub(crate) fn requeue(&mut self, edge: &Edge) {
-        if let Answer::Popped(popped) = &mut self.answer
+        if let Served::Log(_, Answer::Popped(popped)) = &mut self.0
             && let Some(leased) = LeasedMessages::of(&std::mem::take(popped))
         {
             edge.store.requeue(leased);
@@ -203,23 +234,29 @@ impl Answered {
 
     /// Renders the response.
     pub(crate) fn write(self, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
-        let answer = match self.answer {
-            Answer::Failed(failure) => {
-                return match self.plan {
+        let (plan, answer) = match self.0 {
+            Served::Spool(plan, outcome) => return plan.write_spooled(&outcome, frame, out),
+            Served::Log(plan, Answer::Failed(failure)) => {
+                return match plan {
                     Plan::Ack(plan) => plan.fail(&failure, frame, out),
                     Plan::Transaction(plan) => plan.fail(&failure, edge, frame, out),
                     Plan::Keys(plan) => plan.fail(&failure, edge, frame, out),
+                    Plan::Locks(plan) => plan.fail(&failure, edge, frame, out),
+                    Plan::Timers(_) | Plan::TimerRead(_) => out.reply(frame, &timers::failed(&failure)),
                     _ => out.reply(frame, &ApiError::failed(&failure).into()),
                 };
             }
-            answer => answer,
+            Served::Log(plan, answer) => (plan, answer),
         };
-        match (self.plan, answer) {
+        match (plan, answer) {
             (Plan::Push(plan), Answer::Pushed(parts)) => plan.write(&parts, edge, frame, out),
             (Plan::Pop(plan), Answer::Popped(popped)) => plan.write(&popped, edge, frame, out),
             (Plan::Ack(plan), Answer::Acked(acked)) => plan.write(&acked, edge, frame, out),
             (Plan::Transaction(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Keys(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
+            (Plan::Locks(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
+            (Plan::Timers(plan), Answer::Transaction(outcome)) => out.reply(frame, &plan.reply(&outcome)),
+            (Plan::TimerRead(plan), Answer::Timers(found)) => plan.write(&found, frame, out),
             (Plan::Extend(plan), Answer::Extended(extended)) => plan.write(extended, frame, out),
             (Plan::Configure(plan), Answer::Configured(row)) => plan.write(&row, frame, out),
             (Plan::Delete(plan), Answer::Deleted(existed)) => plan.write(existed, frame, out),
@@ -300,15 +337,20 @@ impl Call<'_> {
     }
 }
 
-/// How many items a request lists. A partition of a push weighs as much as several messages.
-fn items_of(request: &Request) -> usize {
+/// How many items a push lists. A partition weighs as much as several messages.
+fn items_of_parts(parts: &[PushPart]) -> usize {
     const PART_ITEMS: usize = 4;
-    let pushed = |parts: &[PushPart]| parts.iter().map(|part| PART_ITEMS + part.records.len()).sum::<usize>();
+    parts.iter().map(|part| PART_ITEMS + part.records.len()).sum()
+}
+
+/// How many items a request lists.
+fn items_of(request: &Request) -> usize {
     match request {
-        Request::Push(push) => pushed(&push.parts),
+        Request::Push(push) => items_of_parts(&push.parts),
         Request::Ack(ack) => ack.acks.len(),
         Request::Transaction(transaction) => {
-            pushed(&transaction.pushes) + transaction.acks.iter().map(|acks| acks.acks.len()).sum::<usize>()
+            let acks: usize = transaction.acks.iter().map(|acks| acks.acks.len()).sum();
+            items_of_parts(&transaction.pushes) + acks + transaction.timers.ops.len()
         }
         Request::Fetch(fetch) => fetch.entries.len(),
         _ => 0,

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use queen_log::{groups::Place, trace::Page};
-use queen_wire::{json::write::member, target::Query};
+use queen_wire::{body::BodyError, json::write::member, target::Query};
 
 use crate::shard::error::{ApiError, Code};
 
@@ -22,6 +22,12 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub(super) fn number<N: FromStr>(query: &Query<'_>, parameter: &'static str) -> Result<Option<N>, ApiError> {
     let text = query.once(parameter).map_err(|fault| ApiError::bad_request(&fault))?;
     Ok(text.and_then(|text| text.parse().ok()))
+}
+
+/// The `limit` of a list of locks or timers: 100 if there is none, and from 1 to 1,000.
+pub(super) fn rows_wanted(query: &Query<'_>) -> Result<u32, BodyError> {
+    let limit = query.once("limit")?.and_then(|text| text.parse::<i64>().ok());
+    Ok(limit.map_or(100, |limit| limit.clamp(1, 1000) as u32))
 }
 
 /// The `limit` in the query: `default` if there is none, and from 1 to `max`.

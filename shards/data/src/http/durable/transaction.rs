@@ -1,7 +1,7 @@
-//! POST transaction: pushes, acks and operations on keys, all or nothing.
+//! POST transaction: pushes, acks and operations on keys and timers, all or nothing.
 //!
 //! The results are a flat list: one for each message and each ack in the order of the request, then one for each
-//! operation on keys. Everything that can be wrong has the same form, whatever its status:
+//! operation on keys, then those on timers. Everything that can be wrong has the same form, whatever its status:
 //! `{"transactionId","success":false,"reason","error","results":[]}`.
 
 use std::{borrow::Cow, collections::HashMap, rc::Rc, sync::Arc};
@@ -23,10 +23,11 @@ use ring::digest::{Context, SHA256};
 use super::{
     Plan,
     ack::to_log_ack,
-    keys::{PlannedOps, append_lost},
+    keys::{KEYS_DISABLED, PlannedOps, append_lost},
     new_id,
     push::{self, Message, PushPlan},
     queue_ids::parse_queue_ids,
+    timers::{PlannedTimers, TimerRefusal},
 };
 use crate::{
     http::{
@@ -49,9 +50,13 @@ pub(super) struct TransactionPlan {
     /// The transaction ids of the acks, as concatenated JSON strings.
     ack_ids: Vec<u8>,
     keys: PlannedOps,
+    timers: PlannedTimers,
     /// Whether the results of messages have their offsets, as they do with `ifQueueIds`.
     shows_offsets: bool,
 }
+
+/// A request to the log, and what its response needs.
+type Planned = (TransactionRequest, TransactionPlan);
 
 /// A message or an ack.
 enum PlannedStep {
@@ -80,24 +85,46 @@ impl Edge {
                 Step::Push(_) => None,
             }));
             let receipt = is_sent_once(&transaction).then(|| receipt(call.tenant, call.request.body));
-            plan(call.tenant, call.producer(), transaction, receipt)
+            plan(call.tenant, call.producer(), transaction, receipt, self.node.config.json_depth_max)
         });
-        let (request, plan) = match planned {
+        let planned = planned.map_err(|fault| refusal(new_id(), &fault));
+        let (mut request, plan) = match planned.and_then(|planned| self.check_switches(planned)) {
             Ok(planned) => planned,
-            Err(fault) => {
-                out.reply(&call.frame, &refusal(new_id(), &fault));
+            Err(refusal) => {
+                out.reply(&call.frame, &refusal);
                 return Ok(HandlerOutcome::Done);
             }
         };
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
-        self.check_durable_push(call.tenant, &request.pushes, call.now)?;
-        if plan.steps.is_empty() && request.keys.is_empty() && request.leases.is_empty() {
+        if plan.timers.has_schedules() {
+            self.charge_schedules(&mut request, call)?;
+        } else {
+            self.check_durable_push(call.tenant, &request.pushes, call.now)?;
+        }
+        let has_riders = !request.keys.is_empty() || !request.timers.ops.is_empty();
+        if plan.steps.is_empty() && !has_riders && request.leases.is_empty() {
             plan.write(&TransactionOutcome::Committed(Committed::default()), self, &call.frame, out);
             return Ok(HandlerOutcome::Done);
         }
+        if self.must_confirm(&plan.timers) {
+            let edge = Rc::clone(self);
+            return Ok(call.respond_with(async move {
+                let outcome = edge.confirm_and_commit(request, &plan.timers).await;
+                Ok(outcome.map_or_else(|refusal| of_timers(plan.id, &refusal), |outcome| plan.reply(&outcome, &edge)))
+            }));
+        }
         self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Transaction(Box::new(plan)))
+    }
+
+    /// Refuses a transaction with keys or schedules that an operator has switched off.
+    fn check_switches(&self, (request, plan): Planned) -> Result<Planned, Reply> {
+        if !request.keys.is_empty() && !self.grants.are_keys_enabled() {
+            return Err(failure(plan.id, Some(Code::KvDisabled), Code::KvDisabled.word(), KEYS_DISABLED, |_| {}));
+        }
+        self.check_timers_switch(&plan.timers).map_err(|refusal| of_timers(plan.id, &refusal))?;
+        Ok((request, plan))
     }
 }
 
@@ -126,9 +153,11 @@ fn plan(
     producer: Option<&str>,
     transaction: Transaction<'_>,
     receipt: Option<Receipt>,
-) -> Result<(TransactionRequest, TransactionPlan), TransactionFault> {
+    depth_max: u32,
+) -> Result<Planned, TransactionFault> {
     let queue_ids = parse_queue_ids(&transaction.queue_ids)?;
     let (keys, planned_keys) = PlannedOps::new(transaction.keys)?;
+    let (timer_ops, timers) = PlannedTimers::new(transaction.timers, producer, depth_max)?;
     let messages: Vec<_> = transaction
         .steps
         .iter()
@@ -165,9 +194,13 @@ fn plan(
         });
     }
     let leases = transaction.leases.iter().map(|lease| Uuid::parse(lease)).collect();
-    let request = TransactionRequest { tenant, pushes, acks, leases, keys, letters: Vec::new(), receipt };
+    let mut request = TransactionRequest { tenant, pushes, acks, leases, keys, receipt, ..Default::default() };
+    request.timers.ops = timer_ops;
     let (id, shows_offsets) = (new_id(), !queue_ids.is_empty());
-    Ok((request, TransactionPlan { id, steps, pushes: planned_pushes, ack_ids, keys: planned_keys, shows_offsets }))
+    Ok((
+        request,
+        TransactionPlan { id, steps, pushes: planned_pushes, ack_ids, keys: planned_keys, timers, shows_offsets },
+    ))
 }
 
 /// The response to a transaction that is not valid.
@@ -176,6 +209,7 @@ fn refusal(id: Uuid, fault: &TransactionFault) -> Reply {
         TransactionFault::Body(fault) => {
             return failure(id, Some(Code::BadRequest), "bad_request", &fault.to_string(), |_| {});
         }
+        TransactionFault::Timers(fault) => return of_timers(id, &fault.into()),
         TransactionFault::Keys(fault) => fault,
     };
     match fault.reason {
@@ -188,6 +222,11 @@ fn refusal(id: Uuid, fault: &TransactionFault) -> Reply {
         // Clients know all other mistakes in operations on keys as a transaction that was rolled back.
         reason => failure(id, None, "bad_request", reason.as_str(), |body| member(body, "detail").text(&fault.detail)),
     }
+}
+
+/// The response to a transaction whose timers are refused.
+fn of_timers(id: Uuid, refusal: &TimerRefusal) -> Reply {
+    failure(id, Some(refusal.code), refusal.code.word(), &refusal.detail, |_| {})
 }
 
 /// The response to a transaction that was not committed: an error, or a 200 if there is no code. `append` adds members.
@@ -210,6 +249,27 @@ fn failure(id: Uuid, code: Option<Code>, reason: &str, error: &str, append: impl
 
 impl TransactionPlan {
     pub(super) fn write(&self, outcome: &TransactionOutcome, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
+        self.count(outcome, edge);
+        match outcome {
+            TransactionOutcome::Committed(committed) => out.with_body(frame, 200, |body| self.render(committed, body)),
+            TransactionOutcome::RolledBack(rollback) => out.reply(frame, &self.rolled_back(rollback)),
+        }
+    }
+
+    /// The same as a complete response, for a task.
+    fn reply(&self, outcome: &TransactionOutcome, edge: &Edge) -> Reply {
+        self.count(outcome, edge);
+        match outcome {
+            TransactionOutcome::Committed(committed) => {
+                let mut body = Vec::new();
+                self.render(committed, &mut body);
+                Reply::json(200, body)
+            }
+            TransactionOutcome::RolledBack(rollback) => self.rolled_back(rollback),
+        }
+    }
+
+    fn count(&self, outcome: &TransactionOutcome, edge: &Edge) {
         edge.metrics.transaction(matches!(outcome, TransactionOutcome::Committed(_)));
         match outcome {
             TransactionOutcome::Committed(committed) => {
@@ -218,12 +278,8 @@ impl TransactionPlan {
                 edge.metrics.durable_pushed(queued as u64);
                 edge.metrics.durable_acked(committed.acks.iter().map(|acks| acks.len() as u64).sum());
                 self.keys.count(&committed.keys, &edge.metrics.keys);
-                out.with_body(frame, 200, |body| self.render(committed, body));
             }
-            TransactionOutcome::RolledBack(rollback) => {
-                self.keys.count_all(KeyOutcome::Rejected, &edge.metrics.keys);
-                out.reply(frame, &self.rolled_back(rollback));
-            }
+            TransactionOutcome::RolledBack(rollback) => self.keys.count_rollback(rollback, &edge.metrics.keys),
         }
     }
 
@@ -275,6 +331,7 @@ impl TransactionPlan {
                     });
                 }
                 self.keys.append_to_transaction(body, self.steps.len(), &committed.keys);
+                self.timers.append_to_transaction(body, self.steps.len() + committed.keys.len(), &committed.timers);
             });
         });
     }
@@ -318,7 +375,12 @@ impl TransactionPlan {
                 );
                 ("bad_request", None, why)
             }
-            Rollback::Letter { .. } => unreachable!("the route takes no dead letters"),
+            Rollback::TimerLimit { wanted, limit } => {
+                return of_timers(self.id, &TimerRefusal::over_limit(*wanted, *limit));
+            }
+            Rollback::Letter { .. } | Rollback::Refused { .. } => {
+                unreachable!("the route takes no dead letters, and skips no duplicates")
+            }
         };
         failure(self.id, None, reason, &format!("{why}; the transaction was rolled back"), |body| {
             if let Some(index) = index {
@@ -358,7 +420,7 @@ mod tests {
 
     fn planned(body: &str) -> (TransactionRequest, TransactionPlan) {
         let transaction = parse_transaction(body.as_bytes(), 8).expect("a transaction");
-        let (request, plan) = plan(TenantId::DEFAULT, None, transaction, None).expect("valid keys");
+        let (request, plan) = plan(TenantId::DEFAULT, None, transaction, None, 8).expect("valid keys");
         (request, TransactionPlan { id: Uuid([0x11; 16]), ..plan })
     }
 
@@ -388,12 +450,16 @@ mod tests {
         let queued = |offset| Pushed::Queued { offset, stamp_us: 1_000 };
         let committed = Committed {
             pushes: vec![
-                PushPartResult { number: 7, messages: vec![queued(4), queued(5)] },
-                PushPartResult { number: 0, messages: vec![Pushed::Duplicate { offset: 0, stamp_us: 0 }] },
+                PushPartResult { number: 7, messages: vec![queued(4), queued(5)], ..Default::default() },
+                PushPartResult {
+                    number: 0,
+                    messages: vec![Pushed::Duplicate { offset: 0, stamp_us: 0 }],
+                    ..Default::default()
+                },
             ],
             acks: vec![acked(true), acked(false)],
             keys: vec![KeyResult::Written(Written { refusal: None, value: Some(b"1"[..].into()), version: 3 })],
-            wrote_nothing: false,
+            ..Committed::default()
         };
         let mut body = Vec::new();
         plan.render(&committed, &mut body);

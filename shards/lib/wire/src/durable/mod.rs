@@ -14,10 +14,14 @@ mod keys;
 mod lease;
 mod letters;
 mod list;
+mod locks;
 mod log_start;
+mod operations;
 mod pop;
 mod push;
 mod queue_ids;
+mod switches;
+mod timers;
 mod trace;
 mod transaction;
 
@@ -35,10 +39,16 @@ pub use keys::{
 pub use lease::{EXTEND_DEFAULT_S, parse_extend};
 pub use letters::{LETTER_IDS_MAX, LetterQuery, LetterSelection};
 pub use list::{MessageQuery, PAGE_OFFSET_MAX, PAGE_ROWS_MAX, Page};
+pub use locks::{LOCK_NAME_BYTES_MAX, LockAction, LockFault, LockOp, parse_locks};
 pub use log_start::{LOG_STARTS_MAX, LogStart, LogStarts, PartitionRef, parse_log_starts};
 pub use pop::{PopQuery, Start};
 pub use push::{Item, Push, parse_push};
 pub use queue_ids::{QUEUE_IDS_MAX, QueueIds};
+pub use switches::{KeyTimerSwitches, parse_key_timer_switches};
+pub use timers::{
+    Schedule, TIMER_HORIZON_MS, TIMER_KEY_BYTES_MAX, TIMER_PAYLOAD_BYTES_MAX, TimerAction, TimerFault, TimerOp,
+    TimerReason, check_timer_key, parse_timers,
+};
 pub use trace::{TRACE_BYTES_MAX, TRACE_NAMES_MAX, TraceBody, parse_trace};
 pub use transaction::{LEASES_MAX, STEPS_MAX, Step, Transaction, TransactionFault, TransactionPush, parse_transaction};
 

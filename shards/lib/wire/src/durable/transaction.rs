@@ -1,5 +1,5 @@
 //! The body of a transaction: `{"operations": [push or ack, …], "requiredLeases"?: […], "kv"?: [operation, …],
-//! "ifQueueIds"?: {…}}`.
+//! "timers"?: [operation, …], "ifQueueIds"?: {…}}`.
 
 use std::borrow::Cow;
 
@@ -8,6 +8,7 @@ use super::conditions::{self, Comparisons, Misnamed};
 use super::keys::{KeyCall, KeyFault, KeyList, KeyOp};
 use super::push::DEFAULT_PARTITION;
 use super::queue_ids::{IF_QUEUE_IDS, QueueIds, queue_ids};
+use super::timers::{TimerFault, TimerList, TimerOp, timer_ops};
 use super::{checked, free_text, kafka_timestamp, queue, text};
 use crate::body::fields::{self, Member, required};
 use crate::body::{BodyError, Context};
@@ -32,6 +33,8 @@ pub struct Transaction<'a> {
     pub leases: Vec<Cow<'a, str>>,
     /// The operations on keys.
     pub keys: Vec<KeyOp<'a>>,
+    /// The operations on timers.
+    pub timers: Vec<TimerOp<'a>>,
     /// The ids that the queues of its messages must have.
     pub queue_ids: QueueIds<'a>,
 }
@@ -65,12 +68,15 @@ pub struct TransactionPush<'a> {
 /// Why a transaction is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransactionFault {
-    /// Something other than an operation on keys is wrong.
+    /// Something other than an operation on keys or timers is wrong.
     #[error(transparent)]
     Body(#[from] BodyError),
     /// An operation on keys is wrong.
     #[error("in `kv`: {0}")]
     Keys(#[from] KeyFault),
+    /// An operation on a timer is wrong.
+    #[error("in `timers`: {0}")]
+    Timers(#[from] TimerFault),
 }
 
 /// Reads the body of a transaction.
@@ -78,9 +84,9 @@ pub enum TransactionFault {
 /// # Errors
 /// [`TransactionFault`]. A payload may be nested `depth_max` deep.
 pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transaction<'_>, TransactionFault> {
-    let (mut transaction, keys) = fields::body(body, context, |scanner, depth_max| {
+    let (mut transaction, keys, timers) = fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut steps, mut required_leases) = (Ok(None), Vec::new(), Ok(None));
-        let (mut keys, mut timers, mut ids) = (Ok(None), Ok(()), Ok(None));
+        let (mut keys, mut timers, mut ids) = (Ok(None), Ok(None), Ok(None));
         let (mut misnamed, mut comparisons) = (None, Comparisons::default());
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("operations") {
@@ -96,7 +102,7 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
             } else if key.is(IF_QUEUE_IDS) {
                 ids = queue_ids(scanner, depth_max)?;
             } else if key.is("timers") {
-                timers = no_timers(scanner, depth_max)?;
+                timers = timer_list(scanner, depth_max)?;
             } else {
                 if misnamed.is_none() && comparisons.take() {
                     misnamed = Misnamed::find(key, conditions::OF_TRANSACTION);
@@ -107,21 +113,23 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
         })?;
         Ok((|| {
             let (listed, keys) = (listed?, keys?.unwrap_or_default());
-            timers?;
+            let timers = timers?.unwrap_or_default();
             if let Some(misnamed) = misnamed {
                 return Err(misnamed.into());
             }
-            if listed.is_none() && keys.is_empty() {
+            if listed.is_none() && keys.is_empty() && timers.count == 0 {
                 return Err(BodyError::Missing { field: "operations".into(), expected: "an array of pushes and acks" });
             }
             if steps.len() > STEPS_MAX {
                 return Err(BodyError::TooMany { field: "operations", max: STEPS_MAX });
             }
             let leases = required_leases?.unwrap_or_default();
-            Ok((Transaction { steps, leases, keys: Vec::new(), queue_ids: ids?.unwrap_or_default() }, keys))
+            let queue_ids = ids?.unwrap_or_default();
+            Ok((Transaction { steps, leases, queue_ids, ..Transaction::default() }, keys, timers))
         })())
     })?;
     transaction.keys = keys.ops(KeyCall::Transaction)?;
+    transaction.timers = timer_ops(timers)?;
     Ok(transaction)
 }
 
@@ -155,8 +163,8 @@ fn operation<'a>(
         } else if key.is("group") {
             group = read_group(scanner, "group", depth_max)?;
         } else {
-            misplaced =
-                misplaced.or_else(|| ["kv", "requiredLeases", IF_QUEUE_IDS].into_iter().find(|name| key.is(name)));
+            misplaced = misplaced
+                .or_else(|| ["kv", "timers", "requiredLeases", IF_QUEUE_IDS].into_iter().find(|name| key.is(name)));
             // A push and an ack both have a transaction id, with different rules.
             return Ok(message.read(scanner, key, depth_max)? || ack.read(scanner, key, depth_max)?);
         }
@@ -285,13 +293,11 @@ fn key_list<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<KeyL
     fields::null_or(scanner, depth_max, || BodyError::Wrong { field: "kv".into(), expected: "an array of objects" })
 }
 
-/// Reads the timers, of which there may be none.
-fn no_timers(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Result<(), BodyError>, JsonError> {
-    let span = scanner.value(depth_max)?;
-    let list = scanner.text(span);
-    let is_none = list == "null" || list.strip_prefix('[').is_some_and(|rest| rest.trim_ascii_start() == "]");
-    let expected = "absent or empty: this broker has no timers yet";
-    Ok(if is_none { Ok(()) } else { Err(BodyError::Wrong { field: "timers".into(), expected }) })
+fn timer_list<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<TimerList<'a>>, JsonError> {
+    if scanner.peek() == Some(b'[') {
+        return TimerList::read(scanner, depth_max).map(Ok);
+    }
+    fields::null_or(scanner, depth_max, || BodyError::Wrong { field: "timers".into(), expected: "an array of objects" })
 }
 
 #[cfg(test)]
@@ -374,7 +380,8 @@ mod tests {
         for (member, expected) in [
             (r#""kv":{}"#, "`kv` must be an array of objects"),
             (r#""requiredLeases":[1]"#, "`requiredLeases` must be an array of strings"),
-            (r#""timers":[{}]"#, "`timers` must be absent or empty: this broker has no timers yet"),
+            (r#""timers":{}"#, "`timers` must be an array of objects"),
+            (r#""timers":[7]"#, "in `timers`: in operation 0: an operation must be an object"),
         ] {
             assert_eq!(message(&format!(r#"{{"operations":[],{member}}}"#)), expected);
         }

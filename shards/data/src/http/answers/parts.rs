@@ -1,0 +1,102 @@
+//! The members about the spool, timers, locks, encryption and compaction, which `/status` and the live view share.
+
+use super::shape::{
+    Entry,
+    Kind::{self, Boolean, Count, List, OrNull, Text, Word},
+    always, shape,
+};
+
+const SPOOL: Kind = shape(
+    "SpoolStatus",
+    "The pushes that this broker keeps on its disk for the database.",
+    &[
+        always(
+            "state",
+            Word(&["healthy", "full", "stalled"]),
+            "`full` refuses pushes, and `stalled` keeps failing to hand them to the database.",
+        ),
+        always("pendingMessages", Count, "The messages that wait."),
+        always("bytes", Count, "The size of its files."),
+        always("maxBytes", Count, "The limit of that."),
+        always("failedFiles", Count, "The files that it has set aside for an operator."),
+        always("buffered", Count, "The messages that it has taken since the start."),
+        always("drained", Count, "Those that it has handed to the database."),
+        always("rejectedPushes", Count, "The pushes that it could not write."),
+    ],
+);
+
+const TIMERS: Kind = shape(
+    "TimersStatus",
+    "The timers of the store. `scheduled` and the members after it count what this broker has done since its start.",
+    &[
+        always("scheduling", Boolean, "Whether timers may be scheduled."),
+        always("firing", Boolean, "Whether they fire. False if that is switched off, and during push maintenance."),
+        always("pending", Count, "The number of timers, a few seconds ago at most."),
+        always("bytes", Count, "The size of their messages."),
+        always("overdueMs", Count, "For how long the first one has been due, or 0."),
+        always("scheduled", Count, "Timers that were scheduled, also in place of others."),
+        always("cancelled", Count, "Timers that were cancelled."),
+        always("fired", Count, "Timers that have stored their message."),
+        always("duplicates", Count, "Timers whose partition had a message with their `txn` already."),
+        always("postponed", Count, "Attempts to fire that have failed and are repeated."),
+        always("dead", Count, "Timers that have become dead letters."),
+    ],
+);
+
+const LOCKS: Kind = shape(
+    "LocksStatus",
+    "The operations on locks at this broker since its start.",
+    &[
+        always("enabled", Boolean, "Whether calls on keys and locks are served."),
+        always("acquired", Count, "Acquires that got a permit."),
+        always("refused", Count, "Those that got none."),
+        always("renewed", Count, "Renewals."),
+        always("released", Count, "Releases."),
+        always("lost", Count, "Renewals and releases whose token was no longer valid."),
+        always("lostGuards", Count, "Transactions that were rolled back for that reason."),
+    ],
+);
+
+const KEY_USE: Kind = shape(
+    "EncryptionKeyUse",
+    "A key that the store needs.",
+    &[
+        always("id", Text, "Its id."),
+        always("queues", Count, "The number of queues that may have payloads under it."),
+        always("written", Boolean, "Whether a running broker writes with it."),
+        always("missing", Boolean, "Whether this broker lacks it."),
+    ],
+);
+
+const ENCRYPTION: Kind = shape(
+    "EncryptionStatus",
+    "The keys of encryption at rest, by their ids.",
+    &[
+        always("presentKey", OrNull(&Text), "The key with which this broker writes. Null if it has none."),
+        always("previousKeys", List(&Text), "Its other keys."),
+        always("keysInUse", OrNull(&List(&KEY_USE)), "No other key is needed. Null until the store was read."),
+        always(
+            "queuesWithPlaintext",
+            Count,
+            "The queues with `encryptionEnabled` that may have payloads which are not encrypted.",
+        ),
+    ],
+);
+
+const COMPACTION: Kind = shape(
+    "CompactionStatus",
+    "What this broker has done for compacted topics since its start.",
+    &[
+        always("runs", Count, "Compactions of a partition."),
+        always("removedMessages", Count, "The messages that they have removed."),
+        always("failingPartitions", Count, "The partitions that it has failed to compact."),
+    ],
+);
+
+pub(super) const MEMBERS: &[Entry] = &[
+    always("spool", SPOOL, "Its spool."),
+    always("timers", TIMERS, "Timers."),
+    always("locks", LOCKS, "Locks and semaphores."),
+    always("encryption", ENCRYPTION, "Encryption at rest."),
+    always("compaction", COMPACTION, "Compaction."),
+];
