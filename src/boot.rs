@@ -212,8 +212,8 @@ fn check_config(mut settings: Settings) -> Exit {
 
 /// Fits the budgets to the process, and prints the warnings that a boot would log.
 pub fn print_warnings(settings: &mut Settings) {
-    let budgets = fit_to_process(settings).warning();
-    for warning in budgets.iter().chain(&env_file_warnings()).chain(&settings.kafka.overridden) {
+    let (budgets, key) = (fit_to_process(settings).warning(), settings.encryption.warning());
+    for warning in budgets.iter().chain(&key).chain(&env_file_warnings()).chain(&settings.kafka.overridden) {
         print_error(settings.program, &format!("warning: {warning}"));
     }
 }

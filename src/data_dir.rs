@@ -3,11 +3,12 @@
 //! The lock is a kernel lock (`flock`) on `queen.lock`. The kernel releases it when the process ends for any reason, so
 //! a file that is left behind does no harm. The file contains the process id of the holder, for people.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use queen_store::create_durably;
 use queen_store::restore::{self, BROKER_LOCK_FILE as LOCK_FILE};
 use rustix::fs::OFlags;
 
@@ -97,20 +98,6 @@ impl DataDir {
     }
 }
 
-/// Creates a directory and its parents, and syncs their names. Otherwise a power failure could take a new one away, with
-/// all that is in it.
-fn create_durably(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    // A process that was killed may have created the last one, and not synced it.
-    let unsynced = path.ancestors().take_while(|directory| !directory.exists()).count().max(1);
-    fs::create_dir_all(&path)?;
-    for parent in path.ancestors().skip(1).take(unsynced) {
-        // This user may not be allowed to read it, and some file systems cannot sync a directory.
-        let _best_effort = File::open(parent).and_then(|parent| parent.sync_all());
-    }
-    Ok(())
-}
-
 /// Writes this process's id to the lock file.
 fn write_holder(lock: &mut File) -> io::Result<()> {
     lock.set_len(0)?;
@@ -129,6 +116,8 @@ fn holder(lock: &mut File) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

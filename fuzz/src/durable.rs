@@ -59,7 +59,12 @@ pub fn durable_push_body(data: &[u8]) {
         (Err(error), Ok(theirs)) => {
             let breaks_own_rule = match innermost(&error) {
                 // The oracle ignores these members.
-                _ if ["ifQueueIds", "kafkaTimestamp"].iter().any(|name| error.to_string().contains(name)) => true,
+                _ if ["ifQueueIds", "kafkaTimestamp", "`spool`"]
+                    .iter()
+                    .any(|name| error.to_string().contains(name)) =>
+                {
+                    true
+                }
                 BodyError::Name { .. } => theirs.items.iter().any(|item| {
                     name::check_queue("queue", &item.queue).is_err()
                         || item.partition.as_ref().is_some_and(|name| name::check_partition("", name).is_err())

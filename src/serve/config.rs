@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use queen_data::{DataConfig, KafkaConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
 use queen_runtime as rt;
-use queen_store::{Start, StoreConfig};
+use queen_store::{SpoolConfig, Start, StoreConfig};
 
 use crate::settings::{Settings, SubscriptionMode};
 
@@ -27,8 +27,10 @@ pub(super) fn data_config(
         header_timeout_ms: http.header_timeout_ms,
         idle_timeout_ms: http.idle_timeout_ms,
         json_depth_max: saturated(http.json_depth_max),
+        timers_max: http.timers_max,
         slow_threshold_us: http.slow_threshold_us,
         tenancy_header: http.tenancy_header,
+        has_encryption_key: settings.encryption.has_key(),
         ephemeral_require_grant: settings.requires_grant(),
         ephemeral_max_bytes: ephemeral.max_bytes,
         ephemeral_max_queues: ephemeral.max_queues,
@@ -37,6 +39,7 @@ pub(super) fn data_config(
         ephemeral_burst: ephemeral.burst(),
         shutdown_grace_ms: settings.process.shutdown_grace_ms,
         health_needs_store: settings.process.health_needs_store,
+        spools_on_maintenance: settings.spool.on_maintenance,
         rembus,
         kafka,
     }
@@ -64,6 +67,14 @@ pub(super) fn store_config(settings: &Settings) -> StoreConfig {
     StoreConfig {
         database: storage.config(),
         files: storage.files,
+        keys: settings.encryption.key_ring(),
+        malformed_key: settings.encryption.malformed_key(),
+        spool: SpoolConfig {
+            directory: settings.spool.directory.as_ref().map(Into::into),
+            bytes_max: settings.spool.max_bytes,
+            on_maintenance: settings.spool.on_maintenance,
+            on_outage: settings.spool.on_outage,
+        },
         cache_bytes: usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX),
         requests_max: STORE_REQUESTS_MAX + usize::try_from(settings.ephemeral.max_parked).unwrap_or(usize::MAX),
         request_timeout: STORE_TIMEOUT,

@@ -3,7 +3,11 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use queen_data::{KafkaConfig, Tls};
-use queen_kafka::{cluster::KafkaNode, group::GroupConfig, registry::Timing};
+use queen_kafka::{
+    cluster::KafkaNode,
+    group::{GroupConfig, consumer::ConsumerConfig},
+    registry::Timing,
+};
 use queen_store::DatabaseConfig;
 
 use crate::{
@@ -47,6 +51,10 @@ pub(super) fn listener(
             join_delay_ms: kafka.join_delay_ms,
             session_min_ms: kafka.session_min_ms,
             session_max_ms: kafka.session_max_ms,
+        },
+        consumer_groups: ConsumerConfig {
+            heartbeat_interval_ms: kafka.consumer_heartbeat_ms,
+            session_timeout_ms: kafka.consumer_session_ms,
         },
         offsets_retention: kafka.offsets_retention_minutes.map(Duration::from_mins),
         transaction_timeout_max_ms: kafka.transaction_timeout_max_ms as u32,

@@ -398,7 +398,7 @@ fn the_rate_limit_of_a_tenant_applies_across_all_shards() {
 
 #[test]
 fn a_change_holds_on_every_connection_as_soon_as_it_is_answered() {
-    let broker = Broker::start(&[TENANCY]);
+    let broker = Broker::start(&[TENANCY, ("QUEEN_SPOOL_ON_MAINTENANCE", "false")]);
     let mut operator = broker.connect();
     // Enough connections that each shard has some.
     let mut clients: Vec<_> = (0..8).map(|_| broker.connect()).collect();

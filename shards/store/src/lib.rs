@@ -7,7 +7,9 @@
 //! pinning.
 
 mod bodies;
+mod compaction;
 mod database;
+mod encryption;
 mod error;
 mod facade;
 mod key_range;
@@ -19,6 +21,7 @@ mod postgres;
 mod random;
 mod retention;
 mod role;
+mod spool;
 mod sqlite;
 mod survey;
 mod traces;
@@ -26,14 +29,17 @@ mod transaction_row;
 
 pub use bodies::Reference;
 pub use database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, Outcome};
+pub use encryption::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, QueueKeyRow, Seal, TimerCopy};
 pub use error::StoreError;
 pub use migration::SchemaVersion;
 pub use postgres::{
     PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, SyntaxError, TlsError,
     UnknownSslMode,
 };
+pub use queen_log::encryption::{Key, KeyRing, MalformedKey};
 pub use queen_log::request::Start;
 pub use role::{OnEvent, Store, StoreConfig, run};
+pub use spool::{SpoolConfig, SpoolError, create_durably, format as spool_format};
 pub use sqlite::backup::{BackupError, BackupReport, Step, back_up, restore};
 pub use sqlite::{DATABASE_FILE, FileOptions};
 pub use survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage};

@@ -12,6 +12,8 @@ use super::{
 use crate::common::{Broker, unique};
 
 const PUSHES: &str = "/api/v1/system/maintenance";
+/// With this, the status of a push tells whether maintenance is on.
+const NO_SPOOL: (&str, &str) = ("QUEEN_SPOOL_ON_MAINTENANCE", "false");
 const POPS: &str = "/api/v1/system/maintenance/pop";
 
 fn put(broker: &Broker, switch: &str, on: bool) -> Value {
@@ -30,7 +32,7 @@ fn wait_until_pushes(broker: &Broker, status: u16) {
 
 #[test]
 fn maintenance_mode_applies_to_every_broker() {
-    let cluster = Cluster::start(3, &[("DATABASE_URL", &database())]);
+    let cluster = Cluster::start(3, &[("DATABASE_URL", &database()), NO_SPOOL]);
     let [one, other, third] = &cluster.brokers[..] else { unreachable!("three") };
     assert_eq!(put(one, PUSHES, true)["maintenanceMode"], true);
     for broker in [one, other, third] {
@@ -149,8 +151,12 @@ fn a_queue_configuration_applies_to_every_broker() {
 #[test]
 fn without_the_mesh_a_switch_is_read_from_the_store() {
     let database = database();
-    let settings =
-        [("DATABASE_URL", &*database), ("QUEEN_SYNC_ENABLED", "0"), ("QUEEN_CACHE_REFRESH_INTERVAL_MS", "200")];
+    let settings = [
+        ("DATABASE_URL", &*database),
+        ("QUEEN_SYNC_ENABLED", "0"),
+        ("QUEEN_CACHE_REFRESH_INTERVAL_MS", "200"),
+        NO_SPOOL,
+    ];
     let cluster = Cluster::start_without_waiting(2, &settings);
     let [one, other] = &cluster.brokers[..] else { unreachable!("two") };
     put(one, PUSHES, true);
@@ -173,7 +179,7 @@ fn a_maintenance_switch_survives_a_restart_and_accepts_only_a_boolean() {
     }
     broker.kill9();
     broker.start_again();
-    assert_eq!(broker.connect().durable_push("q", json!(1)).failure(), (503, "maintenance".to_owned()));
+    assert_eq!(broker.connect().durable_push("q", json!(1)).json()[0]["status"], "buffered");
     assert_eq!(broker.connect().get("/api/v1/pop/queue/q").status, 204);
     let state = broker.connect().get("/api/v1/system/shared-state").json();
     let expected = json!({
@@ -186,7 +192,7 @@ fn a_maintenance_switch_survives_a_restart_and_accepts_only_a_boolean() {
 #[test]
 fn the_store_overrides_the_switches_that_a_peer_announces() {
     let (database, port) = (database(), free_port());
-    let broker = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[("DATABASE_URL", &database)]);
+    let broker = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[("DATABASE_URL", &database), NO_SPOOL]);
     let mut peer = Peer::connect_legacy(port, "by-hand");
     peer.send(&Message::Maintenance(true));
     peer.send(&Message::PopMaintenance(true));

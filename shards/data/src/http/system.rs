@@ -4,6 +4,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_contracts::{
     control::{Control, ControlAsk, Grant, Switch},
+    spool::SpoolStatus,
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::port::Asked;
@@ -134,40 +135,35 @@ impl Edge {
         })
     }
 
-    /// Reads or sets push maintenance, which refuses durable pushes.
+    /// Reads or sets push maintenance, which keeps durable pushes from the database.
     pub(crate) fn maintenance(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+        let node = Arc::clone(&self.node);
         if call.frame.route == Route::Maintenance {
-            let healthy = self.node.is_store_connected();
             let asked = self.store.control_now()?;
             return Ok(self.respond_with_control(call, asked, move |control, _| {
+                let spool = node.spool_status();
                 Reply::object(200, |body| {
                     member(body, "maintenanceMode").boolean(control.push_maintenance);
                     member(body, "popMaintenanceMode").boolean(control.pop_maintenance);
-                    append_no_spool(body);
-                    member(body, "bufferStats").object(|body| {
-                        member(body, "pendingCount").number(0);
-                        member(body, "failedCount").number(0);
-                        member(body, "dbHealthy").boolean(healthy);
-                        member(body, "failedFiles").object(|body| {
-                            for name in ["count", "totalBytes", "totalMB", "failoverCount", "qos0Count"] {
-                                member(body, name).number(0);
-                            }
-                        });
-                    });
+                    append_spool(body, &spool);
+                    member(body, "bufferStats")
+                        .object(|body| append_spool_stats(body, &spool, node.is_store_connected()));
                 })
             }));
         }
         let ask = self.put_switch(call, Switch::PushMaintenance)?;
-        self.ask_control(call, ask, |control, _| {
+        self.ask_control(call, ask, move |control, _| {
             let on = control.push_maintenance;
-            let message = if on {
+            let message = if on && node.config.spools_on_maintenance {
+                "Push maintenance is on: durable pushes are spooled until it is off"
+            } else if on {
                 "Push maintenance is on: durable pushes get a 503 until it is off"
             } else {
                 "Push maintenance is off: durable pushes are accepted"
             };
             Reply::object(200, |body| {
                 member(body, "maintenanceMode").boolean(on);
-                append_no_spool(body);
+                append_spool(body, &node.spool_status());
                 member(body, "message").plain(message);
             })
         })
@@ -215,7 +211,7 @@ impl Edge {
 }
 
 /// The switches and grants in an answer of the store, their version, and whether the request has changed them.
-fn control_of(answer: StoreAnswer) -> Result<(Arc<Control>, u64, bool), ApiError> {
+pub(super) fn control_of(answer: StoreAnswer) -> Result<(Arc<Control>, u64, bool), ApiError> {
     match answer {
         StoreAnswer::Control { control, version, changed } => Ok((control, version, changed)),
         StoreAnswer::Unavailable(why) => {
@@ -226,10 +222,24 @@ fn control_of(answer: StoreAnswer) -> Result<(Arc<Control>, u64, bool), ApiError
     }
 }
 
-/// Appends the members about the message spool. This broker has none.
-fn append_no_spool(body: &mut Vec<u8>) {
-    member(body, "bufferedMessages").number(0);
-    member(body, "bufferHealthy").boolean(true);
+/// Appends the members about this broker's spool.
+fn append_spool(body: &mut Vec<u8>, spool: &SpoolStatus) {
+    member(body, "bufferedMessages").number(spool.pending_messages);
+    member(body, "bufferHealthy").boolean(spool.is_healthy());
+}
+
+/// Appends its details in the form of queen-engine. That has two kinds of files, and all of ours are of the first.
+fn append_spool_stats(body: &mut Vec<u8>, spool: &SpoolStatus, is_store_connected: bool) {
+    member(body, "pendingCount").number(spool.pending_messages);
+    member(body, "failedCount").number(spool.damaged_total + spool.refused_total);
+    member(body, "dbHealthy").boolean(is_store_connected);
+    member(body, "failedFiles").object(|body| {
+        member(body, "count").number(spool.failed_files);
+        member(body, "totalBytes").number(spool.failed_bytes);
+        member(body, "totalMB").number(spool.failed_bytes.div_ceil(1 << 20));
+        member(body, "failoverCount").number(spool.failed_files);
+        member(body, "qos0Count").number(0);
+    });
 }
 
 /// Appends the maintenance switches.

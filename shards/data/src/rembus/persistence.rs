@@ -7,6 +7,7 @@ use std::{cell::RefCell, collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use queen_contracts::store::store_id_ops;
 use queen_ids::TenantId;
 use queen_log::{
     key::{Change, Expiry, KeyName, KeyOp, KeyRange, KeyResult},
@@ -123,11 +124,7 @@ const SHARED: &str = "$rembus";
 
 /// The id of the database. The first broker that uses the database chooses it.
 pub(super) async fn store_id(shard: &Shard) -> String {
-    let name = KeyName { namespace: SHARED.into(), key: "store".into() };
-    let value = format!("\"{:016x}\"", shard.node.boot_epoch).into_bytes().into();
-    let change = Change::Put { value, expiry: Expiry::Never, expect: Some(0) };
-    let ops = [KeyOp::Write { name: name.clone(), change, required: false }, KeyOp::Get(name)];
-    match run_with_retries(shard, &ops).await.pop() {
+    match run_with_retries(shard, &store_id_ops(shard.node.boot_epoch)).await.pop() {
         Some(KeyResult::Found(Some(row))) => String::from_utf8_lossy(&row.value).into_owned(),
         other => unreachable!("the key was just written, found {other:?}"),
     }

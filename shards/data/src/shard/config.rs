@@ -29,10 +29,14 @@ pub struct DataConfig {
     pub idle_timeout_ms: u64,
     /// The deepest nesting of JSON that is accepted (`QUEEN_JSON_DEPTH_MAX`).
     pub json_depth_max: u32,
+    /// The most pending timers of a tenant (`QUEEN_TIMERS_MAX`).
+    pub timers_max: u64,
     /// From this time on a request counts as slow, in microseconds (`QUEEN_SLOW_THRESHOLD_US`).
     pub slow_threshold_us: u64,
     /// Whether the header `x-queen-tenant` names the tenant (`QUEEN_TENANCY_HEADER`).
     pub tenancy_header: bool,
+    /// Whether the store has a key to encrypt payloads with (`QUEEN_ENCRYPTION_KEY`).
+    pub has_encryption_key: bool,
     /// Whether a tenant needs a grant to use ephemeral queues (`QUEEN_EPHEMERAL_REQUIRE_GRANT`).
     pub ephemeral_require_grant: bool,
     /// Memory that ephemeral queues may use on the node (`QUEEN_EPHEMERAL_MAX_BYTES`).
@@ -49,6 +53,8 @@ pub struct DataConfig {
     pub shutdown_grace_ms: u64,
     /// Whether `/health` is 503 without the database (`QUEEN_HEALTH_NEEDS_STORE`).
     pub health_needs_store: bool,
+    /// Whether pushes are spooled during push maintenance (`QUEEN_SPOOL_ON_MAINTENANCE`).
+    pub spools_on_maintenance: bool,
     /// How Rembus components are served.
     pub rembus: RembusConfig,
     /// How Kafka's clients are served, if they are (`QUEEN_KAFKA`).

@@ -47,6 +47,10 @@ codes! {
     TlsRequired 400 "tls_required" None;
     /// A call on keys is invalid. `reason` says in a word why.
     KvBadRequest 400 "kv_bad_request" None;
+    /// A call on locks is invalid. `reason` says in a word why.
+    LocksBadRequest 400 "locks_bad_request" None;
+    /// A call on timers is invalid. `reason` says in a word why.
+    TimersBadRequest 400 "timers_bad_request" None;
     /// `x-queen-tenant` is not a UUID.
     BadTenant 400 "bad_tenant" None;
     /// The request carries no token.
@@ -63,6 +67,8 @@ codes! {
     EphemeralQuotaExceeded 403 "ephemeral_quota_exceeded" None;
     /// The tenant stores as much in durable queues as it may.
     StorageQuotaExceeded 403 "storage_quota_exceeded" None;
+    /// A timer's delay is longer than 90 days.
+    TimerHorizonExceeded 403 "timer_horizon_exceeded" None;
     /// The queue's name is reserved for inboxes.
     ReservedName 403 "reserved_name" None;
     /// The path does not exist.
@@ -101,6 +107,8 @@ codes! {
     QueueFull 429 "queue_full" None;
     /// The tenant pushes faster than its rate allows.
     RateLimited 429 "rate_limited" Some(1);
+    /// The tenant has as many pending timers as `QUEEN_TIMERS_MAX` allows, or as many bytes in them as it may store.
+    TimerLimitExceeded 429 "timer_limit_exceeded" None;
     /// The node has reached its limit of queues.
     QueueLimit 429 "queue_limit" None;
     /// The queue has reached its limit of partitions.
@@ -119,14 +127,22 @@ codes! {
     OwnerMoved 503 "owner_moved" Some(1);
     /// The node that owns the partition could not be reached.
     EphemeralForwardFailed 503 "ephemeral_forward_failed" Some(1);
-    /// An operator has switched push maintenance on.
+    /// An operator has switched push maintenance on, and the request cannot be spooled.
     Maintenance 503 "maintenance" Some(5);
+    /// The push had to be spooled, and the broker's spool is at its limit or cannot write to its disk.
+    SpoolFull 503 "spool_full" Some(5);
     /// The keys for the verification of tokens cannot be fetched.
     AuthUnavailable 503 "auth_unavailable" Some(1);
     /// The store of the durable queues cannot be reached.
     StoreUnavailable 503 "store_unavailable" Some(1);
     /// The store did not serve a call on keys. `reason` says in a word why.
     KvUnavailable 503 "kv_unavailable" Some(1);
+    /// An operator has switched keys and locks off.
+    KvDisabled 503 "kv_disabled" Some(5);
+    /// The store did not serve a call on timers. `reason` says in a word why.
+    TimersUnavailable 503 "timers_unavailable" Some(1);
+    /// An operator has switched the scheduling of timers off, or the store feature `timers` is not on.
+    TimersDisabled 503 "timers_disabled" Some(5);
     /// A lane or the node's buffers are full, or the node is stopping and accepts no more clients.
     Overloaded 503 "overloaded" Some(1);
 }

@@ -164,7 +164,7 @@ impl Grants {
         self.latest.borrow().ephemeral_enabled
     }
 
-    /// Whether durable pushes are refused.
+    /// Whether durable pushes are kept from the database.
     pub(crate) fn is_push_maintenance(&self) -> bool {
         self.latest.borrow().push_maintenance
     }
@@ -172,6 +172,21 @@ impl Grants {
     /// Whether durable pops return nothing.
     pub(crate) fn is_pop_maintenance(&self) -> bool {
         self.latest.borrow().pop_maintenance
+    }
+
+    /// Whether calls on keys and locks are served.
+    pub(crate) fn are_keys_enabled(&self) -> bool {
+        self.latest.borrow().keys_enabled
+    }
+
+    /// Whether timers may be scheduled.
+    pub(crate) fn may_schedule_timers(&self) -> bool {
+        self.latest.borrow().timers_schedule
+    }
+
+    /// Whether timers fire when they are due.
+    pub(crate) fn do_timers_fire(&self) -> bool {
+        self.latest.borrow().timers_fire
     }
 
     /// The features of the store that are on. `None` until the store was read.

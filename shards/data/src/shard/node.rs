@@ -11,10 +11,13 @@ use std::{
     time::Instant,
 };
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam_skiplist::SkipMap;
 use queen_auth::{Authenticator, SharedKeys, Verifier};
-use queen_contracts::store::{StoreEvent, StoreFault};
+use queen_contracts::{
+    spool::SpoolStatus,
+    store::{StoreEvent, StoreFault},
+};
 use queen_fabric::budget::Pool;
 use queen_ids::QueueKey;
 use queen_kafka::registry::Duplicate;
@@ -168,6 +171,7 @@ pub struct Node {
     stopping: AtomicBool,
     /// The state of the database of the durable queues.
     pub(crate) store_health: StoreHealth,
+    spool: ArcSwap<SpoolStatus>,
     /// Errors of the store's database, by kind.
     store_faults: [AtomicU64; StoreFault::WORDS.len()],
     /// During a stop, the number of data shards that still have connections to serve.
@@ -217,6 +221,7 @@ impl Node {
             rembus_ready: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             store_health: StoreHealth::default(),
+            spool: ArcSwap::default(),
             store_faults: Default::default(),
             undrained_shards: AtomicUsize::new(data_shards),
             remaining_shards: AtomicUsize::new(data_shards),
@@ -233,6 +238,7 @@ impl Node {
             StoreEvent::Full { pops_work: true } => self.store_health.set_state(StoreState::Full),
             StoreEvent::Full { pops_work: false } => self.store_health.set_state(StoreState::Exhausted),
             StoreEvent::Disk(usage) => self.store_health.set_disk_usage(usage),
+            StoreEvent::Spool(status) => self.spool.store(Arc::new(status)),
             StoreEvent::Failed(fault) => drop(self.store_faults[fault as usize].fetch_add(1, Ordering::Relaxed)),
             StoreEvent::UsedElsewhere { tenant, limits, usage, over } => {
                 let since = self.boot.elapsed().saturating_sub(over);
@@ -240,6 +246,11 @@ impl Node {
             }
             StoreEvent::Stored { tenant, bytes } => self.quotas.set_stored(tenant, bytes),
         }
+    }
+
+    /// What the store role has last reported about the spool.
+    pub(crate) fn spool_status(&self) -> SpoolStatus {
+        **self.spool.load()
     }
 
     /// The number of errors of the store's database, by kind.

@@ -126,6 +126,18 @@ impl Shard {
         taken.map_err(|excess| refusal(&excess, limits))
     }
 
+    /// The same for the messages of timers, which are charged when they are scheduled.
+    pub(crate) fn check_durable_usage(
+        &self,
+        tenant: TenantId,
+        usage: DurableUsage,
+        now: Instant,
+    ) -> Result<(), ApiError> {
+        let Some(limits) = self.grants.durable_limits_of(tenant) else { return Ok(()) };
+        let taken = self.node.quotas.take(tenant, limits, usage, self.since_boot_ns(now));
+        taken.map_err(|excess| refusal(&excess, limits))
+    }
+
     /// Charges messages to a tenant's rates even if they exceed them. The caller has to make their sender pause.
     pub(crate) fn borrow_durable(&self, tenant: TenantId, usage: DurableUsage) -> Debt {
         let Some(limits) = self.grants.durable_limits_of(tenant) else { return Debt::default() };

@@ -11,10 +11,16 @@ use crate::features::Features;
 pub struct Control {
     /// Whether ephemeral queues are served at all.
     pub ephemeral_enabled: bool,
-    /// Whether durable pushes are refused.
+    /// Whether durable pushes are kept from the database: spooled, or refused.
     pub push_maintenance: bool,
     /// Whether durable pops return nothing.
     pub pop_maintenance: bool,
+    /// Whether calls on keys and locks are served.
+    pub keys_enabled: bool,
+    /// Whether timers may be scheduled.
+    pub timers_schedule: bool,
+    /// Whether timers fire when they are due.
+    pub timers_fire: bool,
     /// The tenants' grants.
     pub grants: HashMap<TenantId, Grant>,
     /// The limits of tenants that may not use durable queues as much as they like.
@@ -32,6 +38,9 @@ impl Default for Control {
             ephemeral_enabled: true,
             push_maintenance: false,
             pop_maintenance: false,
+            keys_enabled: true,
+            timers_schedule: true,
+            timers_fire: true,
             grants: HashMap::new(),
             durable_limits: HashMap::new(),
             features: Features::NONE,
@@ -47,6 +56,9 @@ impl Control {
             Switch::Ephemeral => &mut self.ephemeral_enabled,
             Switch::PushMaintenance => &mut self.push_maintenance,
             Switch::PopMaintenance => &mut self.pop_maintenance,
+            Switch::Keys => &mut self.keys_enabled,
+            Switch::TimersSchedule => &mut self.timers_schedule,
+            Switch::TimersFire => &mut self.timers_fire,
         } = on;
     }
 }
@@ -56,15 +68,28 @@ impl Control {
 pub enum Switch {
     /// Whether ephemeral queues are served.
     Ephemeral,
-    /// Whether durable pushes are refused.
+    /// Whether durable pushes are kept from the database.
     PushMaintenance,
     /// Whether durable pops return nothing.
     PopMaintenance,
+    /// Whether calls on keys and locks are served.
+    Keys,
+    /// Whether timers may be scheduled.
+    TimersSchedule,
+    /// Whether timers fire when they are due.
+    TimersFire,
 }
 
 impl Switch {
     /// All switches.
-    pub const ALL: [Self; 3] = [Self::Ephemeral, Self::PushMaintenance, Self::PopMaintenance];
+    pub const ALL: [Self; 6] = [
+        Self::Ephemeral,
+        Self::PushMaintenance,
+        Self::PopMaintenance,
+        Self::Keys,
+        Self::TimersSchedule,
+        Self::TimersFire,
+    ];
 
     /// Its name in the store.
     #[must_use]
@@ -73,6 +98,9 @@ impl Switch {
             Self::Ephemeral => "ephemeral",
             Self::PushMaintenance => "maintenance",
             Self::PopMaintenance => "pop_maintenance",
+            Self::Keys => "kv",
+            Self::TimersSchedule => "timers_schedule",
+            Self::TimersFire => "timers_fire",
         }
     }
 
@@ -85,7 +113,7 @@ impl Switch {
     /// The value of a switch that was never set. The store has no entry for such a switch.
     #[must_use]
     pub fn default_on(self) -> bool {
-        self == Self::Ephemeral
+        !matches!(self, Self::PushMaintenance | Self::PopMaintenance)
     }
 }
 

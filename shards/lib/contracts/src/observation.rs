@@ -94,6 +94,17 @@ pub struct StoreOverview {
     pub counted_at: Option<Instant>,
 }
 
+/// What the parts of the store role report about themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoreFigures {
+    /// Timers.
+    pub timers: queen_log::timer::TimerFigures,
+    /// Kafka's compaction.
+    pub compaction: queen_log::compaction::Figures,
+    /// The keys of encryption.
+    pub encryption: queen_log::encryption::EncryptionStatus,
+}
+
 /// What the store role has measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreObservation {

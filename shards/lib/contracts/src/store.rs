@@ -5,11 +5,15 @@ use std::{sync::Arc, time::Duration};
 
 use queen_fabric::port::Protocol;
 use queen_ids::{QueueKey, TenantId};
-use queen_log::request::{Answer, Request};
+use queen_log::{
+    key::{Change, Expiry, KeyName, KeyOp},
+    request::{Answer, PushRequest, Request},
+};
 
 use crate::{
     control::{Control, ControlAsk, DurableLimits},
     observation::{Latencies, StoreObservation, StoreOverview, TransactionCounts},
+    spool::{SpoolOutcome, SpoolStatus},
     usage::DurableUsage,
 };
 
@@ -39,6 +43,16 @@ pub struct Declaration {
     pub origin: String,
 }
 
+/// The operations that read the id of the database. The first broker that uses the database chooses it, as `proposal`.
+#[must_use]
+pub fn store_id_ops(proposal: u64) -> [KeyOp; 2] {
+    // Rembus was the first to need it, and stores have it under that name.
+    let name = KeyName { namespace: "$rembus".into(), key: "store".into() };
+    let value = format!("\"{proposal:016x}\"").into_bytes().into();
+    let change = Change::Put { value, expiry: Expiry::Never, expect: Some(0) };
+    [KeyOp::Write { name: name.clone(), change, required: false }, KeyOp::Get(name)]
+}
+
 /// What the store role reports to its node about the database, and about what is in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreEvent {
@@ -53,6 +67,8 @@ pub enum StoreEvent {
     },
     /// The space on the disk of the database has changed. Only SQLite reports it.
     Disk(DiskUsage),
+    /// The state of the spool has changed.
+    Spool(SpoolStatus),
     /// The database answered with an error, or not at all.
     Failed(StoreFault),
     /// Other brokers have accepted messages of a tenant that has limits for durable queues.
@@ -143,6 +159,8 @@ pub enum StoreAsk {
     Declarations,
     /// Serve a durable request. Answered by [`StoreAnswer::Log`]. A request that waits may be cancelled.
     Log(Box<Request>),
+    /// Serve a push that may be spooled. Answered by [`StoreAnswer::Log`] or [`StoreAnswer::Spooled`].
+    Push(Box<PushRequest>),
     /// Change or read switches and grants. Answered by [`StoreAnswer::Control`].
     Control(Box<ControlAsk>),
     /// Send the switches and grants as soon as the role knows a version other than `seen`. That may be never;
@@ -169,6 +187,8 @@ pub enum StoreAsk {
     Observe,
     /// Count Kafka's transactions. Answered at once, by [`StoreAnswer::Transactions`].
     CountTransactions,
+    /// Send the figures of the role's parts. Answered at once, by [`StoreAnswer::Figures`].
+    Figures,
     /// Count what is due of the durable queues, and send the results. Answered by [`StoreAnswer::Overview`] within half a
     /// second, with older results if the database takes longer.
     Overview,
@@ -196,6 +216,8 @@ pub enum StoreAnswer {
     Declarations(Vec<Declaration>),
     /// The answer to a durable request.
     Log(Box<Answer>),
+    /// A push went to the spool.
+    Spooled(SpoolOutcome),
     /// The switches and grants.
     Control {
         /// All of them.
@@ -218,6 +240,8 @@ pub enum StoreAnswer {
     Observed(Box<StoreObservation>),
     /// The counts of Kafka's transactions.
     Transactions(Box<TransactionCounts>),
+    /// The figures of the role's parts.
+    Figures(Box<crate::observation::StoreFigures>),
     /// The role's part of the live report.
     Overview(Box<StoreOverview>),
     /// How long messages have waited for their delivery.

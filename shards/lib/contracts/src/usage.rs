@@ -26,6 +26,18 @@ impl DurableUsage {
         }
     }
 
+    /// The messages that a transaction pushes or schedules.
+    #[must_use]
+    pub fn of_transaction(transaction: &queen_log::transaction::TransactionRequest) -> Self {
+        let mut usage = Self::of_messages(&transaction.pushes);
+        for op in &transaction.timers.ops {
+            if let queen_log::timer::TimerOp::Schedule { message, .. } = op {
+                usage += Self { requests: 0, messages: 1, bytes: message.bytes() };
+            }
+        }
+        usage
+    }
+
     /// The messages of a request, without the request itself.
     #[must_use]
     pub fn of_messages(parts: &[PushPart]) -> Self {

@@ -1,1 +1,1 @@
--- For the positions of spools.
+-- Changes nothing: the positions of spools are keys.

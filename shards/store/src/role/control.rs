@@ -139,8 +139,8 @@ impl ControlState {
             match switch {
                 Switch::PushMaintenance => *push = on,
                 Switch::PopMaintenance => *pop = on,
-                // Brokers do not send this one to each other.
-                Switch::Ephemeral => {}
+                // Brokers do not send these to each other.
+                Switch::Ephemeral | Switch::Keys | Switch::TimersSchedule | Switch::TimersFire => {}
             }
             let mut control = Control::clone(&self.control);
             control.set(switch, on);

@@ -4,6 +4,7 @@
 //! return to the log, and its answers leave over the port. Declarations of ephemeral queues bypass the log, as do
 //! switches, grants ([`control`]) and [`features`], what tenants use ([`usage`]) and what the metrics
 //! and the live report show of the store ([`survey`], [`overview`]).
+//! Pushes may take a detour through the [`spool`].
 //! Nothing here blocks, so the task may run on a data shard's executor.
 
 mod control;
@@ -14,6 +15,7 @@ mod overview;
 mod peers;
 mod queue_findings;
 mod recount;
+mod spool;
 mod survey;
 mod unconfirmed;
 mod usage;
@@ -29,9 +31,9 @@ use std::{
 
 use hashbrown::HashMap;
 use queen_contracts::{
-    Control, Features, Switch,
+    Control, Feature, Features, Switch,
     mesh::MeshProtocol,
-    observation::{StoreObservation, TransactionCounts},
+    observation::{StoreFigures, StoreObservation, TransactionCounts},
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
 use queen_fabric::{
@@ -42,8 +44,9 @@ use queen_ids::TenantId;
 use queen_log::{
     engine::{Log, LogConfig, OpKey, PeerHint},
     placement::placement_of,
-    request::{Skipped, Start},
+    request::{Request, Skipped, Start},
     store::StoreFailure,
+    timer::TimerMode,
 };
 use queen_runtime::Deadline;
 use queen_wire::mesh::{Message, Place, QueueName};
@@ -54,13 +57,15 @@ use self::{
     features::FeatureWatch,
     overview::Overview,
     peers::Peers,
+    spool::SpoolGate,
     survey::SurveyState,
     unconfirmed::UnconfirmedAnswers,
     usage::{UsageState, durable_limits},
 };
 use crate::{
-    StoreError,
+    SpoolConfig, StoreError,
     database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase},
+    encryption::{self, Gate},
 };
 
 /// Why a request that the log does not handle has failed at its timeout.
@@ -80,6 +85,12 @@ pub struct StoreConfig {
     pub database: DatabaseConfig,
     /// How the embedded store keeps large bodies.
     pub files: crate::FileOptions,
+    /// The keys of encrypted queues and of the spool.
+    pub keys: crate::KeyRing,
+    /// What is wrong with the key that was given, if there are none for that reason.
+    pub malformed_key: Option<crate::MalformedKey>,
+    /// Where pushes wait while the database cannot take them, and when they do.
+    pub spool: SpoolConfig,
     /// How many bytes of the newest messages stay in memory.
     pub cache_bytes: usize,
     /// The maximum number of durable requests in progress, including those that wait for messages.
@@ -123,6 +134,7 @@ pub struct Store {
     init: DatabaseInit,
     /// `None` if the database was unavailable.
     control: Option<Control>,
+    spool: SpoolGate,
     config: StoreConfig,
     on_event: OnEvent,
 }
@@ -138,9 +150,13 @@ impl Store {
         dir: &Path,
         on_event: OnEvent,
     ) -> Result<(Self, Option<Vec<Declaration>>), StoreError> {
+        let (features, keys) = (config.new_store_features, config.keys.clone());
         let OpenDatabase { init, declarations, control } =
-            DatabaseInit::open_with_files(&config.database, dir, config.new_store_features, config.files)?;
-        Ok((Self { init, control, config, on_event }, declarations))
+            DatabaseInit::open_with_keys(&config.database, dir, features, config.files, keys)?;
+        encryption::check_keys(&config.keys, config.malformed_key, control.as_ref())?;
+        let spool = SpoolGate::open(&config, dir)?;
+        on_event(spool.report());
+        Ok((Self { init, control, spool, config, on_event }, declarations))
     }
 }
 
@@ -160,7 +176,7 @@ pub async fn run(store: Store, port: Port<StoreProtocol>, peers: Option<Port<Mes
 /// The running role.
 struct Role {
     database: Database,
-    log: Log<Ticket>,
+    log: Log<Caller>,
     port: Port<StoreProtocol>,
     started: Instant,
     deadline: Deadline,
@@ -176,14 +192,25 @@ struct Role {
     survey: SurveyState,
     overview: Overview,
     dormant_limits: DormantLimits,
+    encryption: Gate,
+    spool: SpoolGate,
     /// The maintenance switches for pushes and pops that are in force.
     switches: Option<(bool, bool)>,
+    timer_mode: Option<TimerMode>,
     peers: Option<Peers>,
     has_tenants: bool,
     /// The timeout for requests about declarations, switches and grants.
     timeout: Duration,
     health: Health,
     on_event: OnEvent,
+}
+
+/// Who gets an answer of the log.
+#[derive(Clone, Copy)]
+enum Caller {
+    Shard(Ticket),
+    /// The spool's drain, for the request with this index.
+    Drain(u32),
 }
 
 /// Requests about declarations.
@@ -200,7 +227,7 @@ struct DeclarationRequests {
 
 impl Role {
     fn new(store: Store, port: Port<StoreProtocol>, peers: Option<Port<MeshProtocol>>) -> Self {
-        let Store { init, control, config, on_event } = store;
+        let Store { init, control, spool, config, on_event } = store;
         let database = init.start();
         let refresh_intervals_us = database.is_shared().then(|| {
             let most_us = micros(config.refresh_interval_max).max(1000);
@@ -245,7 +272,10 @@ impl Role {
             survey: SurveyState::new(config.metrics_names_max),
             overview: Overview::new(),
             dormant_limits,
+            encryption: Gate::new(config.keys),
+            spool,
             switches: None,
+            timer_mode: None,
             peers: peers.map(Peers::new),
             has_tenants: config.has_tenants,
             timeout: config.request_timeout,
@@ -275,13 +305,19 @@ impl Role {
         }
         more |= envelopes == ENVELOPES_PER_TURN;
         self.apply_switches();
+        let spool = self.turn_spool(cx);
         self.log.turn(self.now_us());
         for (job, work) in self.log.take_work() {
-            self.database.start(job, Job::Log(work));
+            self.encryption.start(job, work, &self.database);
         }
-        for (ticket, answer) in self.log.take_answers() {
-            self.operations.remove(&ticket);
-            self.unconfirmed.send(ticket, answer, &self.database, &self.port);
+        for (caller, answer) in self.log.take_answers() {
+            match caller {
+                Caller::Shard(ticket) => {
+                    self.operations.remove(&ticket);
+                    self.unconfirmed.send(ticket, answer, &self.database, &self.port);
+                }
+                Caller::Drain(index) => self.spool.answered(index, answer),
+            }
         }
         // The answers need not wait for the rest of this turn and the start of the next.
         self.port.flush();
@@ -320,12 +356,13 @@ impl Role {
             more = true;
         }
         let features = self.features.turn(&mut self.control, &self.database);
+        let keys = self.encryption.turn(self.control.known(), &self.database);
         let surveys = self.count_and_survey();
         let overview = self.answer_overviews();
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
-        let due = [log_time, self.control.due(), features, surveys, overview, hints, timeout, standby];
+        let due = [log_time, self.control.due(), features, keys, surveys, overview, hints, timeout, standby, spool];
         self.deadline.set(due.into_iter().flatten().min());
         more |= self.deadline.poll(cx).is_ready();
         if more {
@@ -393,13 +430,17 @@ impl Role {
             peers.set_switches(confirmed);
         }
         let Some(control) = self.control.known() else { return };
+        let timer_mode = timer_mode(control);
+        if self.timer_mode.replace(timer_mode) != Some(timer_mode) {
+            self.log.set_timer_mode(timer_mode, self.now_us());
+        }
         let now = (control.push_maintenance, control.pop_maintenance);
         if self.switches == Some(now) {
             return;
         }
         let before = self.switches.replace(now).unwrap_or_default();
         if before.0 != now.0 {
-            tracing::warn!(on = now.0, "push maintenance: durable pushes are refused while it is on");
+            tracing::warn!(on = now.0, "push maintenance: durable pushes do not reach the database while it is on");
         }
         if before.1 != now.1 {
             tracing::warn!(on = now.1, "pop maintenance: durable pops get nothing while it is on");
@@ -429,13 +470,8 @@ impl Role {
     fn on_incoming(&mut self, incoming: Incoming<StoreProtocol>) {
         match incoming {
             Incoming::Ask { ticket, ask } => match ask {
-                StoreAsk::Log(request) => {
-                    if self.has_tenants || !durable_limits(&self.control).is_empty() {
-                        self.usage.count(&request);
-                    }
-                    let key = self.log.submit(ticket, *request, self.now_us());
-                    self.operations.insert(ticket, key);
-                }
+                StoreAsk::Log(request) => self.submit(ticket, *request),
+                StoreAsk::Push(push) => self.on_push(ticket, *push),
                 StoreAsk::Declare(declaration) => self.start_declaration_job(ticket, Job::Declare(declaration)),
                 StoreAsk::Remove(key) => self.start_declaration_job(ticket, Job::Remove(key)),
                 StoreAsk::Declarations => {
@@ -450,6 +486,14 @@ impl Role {
                     let delivered = self.log.delivery_times();
                     let observation = StoreObservation { delivered, backlogs: self.survey.watch() };
                     self.port.answer(ticket, StoreAnswer::Observed(Box::new(observation)));
+                }
+                StoreAsk::Figures => {
+                    let figures = StoreFigures {
+                        timers: self.log.timer_figures(),
+                        compaction: self.database.compaction(),
+                        encryption: self.encryption.status(),
+                    };
+                    self.port.answer(ticket, StoreAnswer::Figures(Box::new(figures)));
                 }
                 StoreAsk::Overview => self.ask_overview(ticket),
                 StoreAsk::Deliveries => {
@@ -469,6 +513,22 @@ impl Role {
         }
     }
 
+    /// Hands a shard's request to the log.
+    fn submit(&mut self, ticket: Ticket, request: Request) {
+        if let Some(why) = self.encryption.refusal(&request) {
+            return self.port.answer(ticket, StoreAnswer::Unavailable(why));
+        }
+        if self.counts_usage() {
+            self.usage.count(&request);
+        }
+        let key = self.log.submit(Caller::Shard(ticket), request, self.now_us());
+        self.operations.insert(ticket, key);
+    }
+
+    fn counts_usage(&self) -> bool {
+        self.has_tenants || !durable_limits(&self.control).is_empty()
+    }
+
     fn count_transactions(&self) -> TransactionCounts {
         let counters = self.log.counters();
         TransactionCounts {
@@ -486,6 +546,7 @@ impl Role {
                 other => panic!("a job of the log was answered with {other:?}"),
             });
             self.log.done(job, outcome, self.now_us());
+            self.encryption.job_ended(job, &self.database);
             return;
         }
         match job {
@@ -496,6 +557,12 @@ impl Role {
                 return self.overview.surveyed(progress);
             }
             overview::FIRST_JOB..=overview::LAST_JOB => return self.overview.done(job, outcome, &self.database),
+            encryption::JOB => {
+                if self.encryption.done(outcome, &self.database) {
+                    self.log.look_again(self.now_us());
+                }
+                return;
+            }
             dormant_limits::JOB => return self.dormant_limits.read(outcome, &self.database),
             unconfirmed::JOB => return self.unconfirmed.done(outcome.map(drop), &self.port),
             _ => {}
@@ -523,6 +590,7 @@ impl Role {
                 | JobOutput::OlderBrokers(_)
                 | JobOutput::Surveyed(_)
                 | JobOutput::Queues(_)
+                | JobOutput::Encryption(_)
                 | JobOutput::Replicated),
             ) => {
                 panic!("a job about declarations was answered with {other:?}")
@@ -612,6 +680,16 @@ impl Role {
             self.control.reload(&self.database);
             self.dormant_limits.resume(&self.database);
         }
+    }
+}
+
+fn timer_mode(control: &Control) -> TimerMode {
+    if !control.features.contains(Feature::Timers) {
+        TimerMode::Off
+    } else if control.push_maintenance || !control.timers_fire {
+        TimerMode::Paused
+    } else {
+        TimerMode::Firing
     }
 }
 

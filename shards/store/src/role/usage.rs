@@ -15,7 +15,10 @@ use std::{
 
 use queen_contracts::{DurableLimits, DurableUsage, store::StoreEvent};
 use queen_ids::TenantId;
-use queen_log::{request::Request, store::StoreFailure};
+use queen_log::{
+    request::{PushRequest, Request},
+    store::StoreFailure,
+};
 
 use super::{OnEvent, control::ControlState};
 use crate::database::{Database, Job, JobOutput};
@@ -68,6 +71,8 @@ struct StoredBytes {
     pushed: u64,
     /// Bytes that were pushed after the running survey has begun.
     pushed_during_survey: u64,
+    /// Bytes that wait in the spool, where no survey finds them.
+    spooled: u64,
 }
 
 impl StoredBytes {
@@ -77,7 +82,7 @@ impl StoredBytes {
     }
 
     fn total(&self) -> Option<u64> {
-        self.measured.map(|measured| measured + self.pushed)
+        self.measured.map(|measured| measured + self.pushed + self.spooled)
     }
 }
 
@@ -85,13 +90,41 @@ impl UsageState {
     /// Counts a request.
     pub(super) fn count(&mut self, request: &Request) {
         let Some((tenant, messages)) = counted(request) else { return };
-        let usage = DurableUsage { requests: 1, ..messages };
-        let state = self.tenants.entry(tenant).or_default();
-        state.unwritten += usage;
-        state.stored.push(usage.bytes);
+        self.add(tenant, messages).push(messages.bytes);
+    }
+
+    /// Counts a push that goes to the spool, and reports what its tenant stores with it.
+    pub(super) fn count_spooled(&mut self, push: &PushRequest, report: &OnEvent) {
+        let messages = DurableUsage::of_messages(&push.parts);
+        let stored = self.add(push.tenant, messages);
+        stored.spooled += messages.bytes;
+        if let Some(bytes) = stored.total() {
+            report(StoreEvent::Stored { tenant: push.tenant, bytes });
+        }
+    }
+
+    /// Notes that bytes leave the spool for the database.
+    pub(super) fn count_drained(&mut self, tenant: TenantId, bytes: u64) {
+        if let Some(TenantState { stored, .. }) = self.tenants.get_mut(&tenant) {
+            let moved = bytes.min(stored.spooled);
+            stored.spooled -= moved;
+            stored.push(moved);
+        }
+    }
+
+    /// Forgets the bytes that the spool has rejected or set aside.
+    pub(super) fn spool_is_empty(&mut self) {
+        self.tenants.values_mut().for_each(|state| state.stored.spooled = 0);
+    }
+
+    /// Counts a request with these messages, and returns what its tenant stores.
+    fn add(&mut self, tenant: TenantId, messages: DurableUsage) -> &mut StoredBytes {
         if self.unwritten_since.is_none() && self.writing.is_none() {
             self.unwritten_since = Some(Instant::now());
         }
+        let state = self.tenants.entry(tenant).or_default();
+        state.unwritten += DurableUsage { requests: 1, ..messages };
+        &mut state.stored
     }
 
     /// When [`write`](Self::write) is due.
@@ -188,7 +221,7 @@ fn counted(request: &Request) -> Option<(TenantId, DurableUsage)> {
         Request::Push(push) => (push.tenant, DurableUsage::of_messages(&push.parts)),
         Request::Produce(produce) => (produce.tenant, DurableUsage::of_batches(&produce.parts)),
         Request::Consume(consume) => (consume.tenant, DurableUsage::default()),
-        Request::Transaction(transaction) => (transaction.tenant, DurableUsage::of_messages(&transaction.pushes)),
+        Request::Transaction(transaction) => (transaction.tenant, DurableUsage::of_transaction(transaction)),
         Request::Pop(pop) => (pop.tenant, DurableUsage::default()),
         Request::Fetch(fetch) => (fetch.tenant, DurableUsage::default()),
         Request::Ack(ack) => (ack.tenant, DurableUsage::default()),

@@ -68,7 +68,7 @@ fn with_store<F: Future<Output = ()> + 'static>(
     test: impl FnOnce(StoreClient) -> F + Send + 'static,
 ) {
     let config = StoreConfig { reconcile_interval, ..beside::config(on_server(database)) };
-    beside::run_with_store(config, Path::new("/nonexistent"), Box::new(|_| {}), test);
+    beside::run_with_store(config, tempfile::tempdir().expect("a directory").path(), Box::new(|_| {}), test);
 }
 
 /// Waits for a version other than `seen`.
@@ -135,7 +135,7 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
         assert!(!control.ephemeral_enabled);
         assert!(matches!(declare().await, StoreAnswer::Done { .. }));
     };
-    beside::run_with_store(config, Path::new("/nonexistent"), Box::new(|_| {}), test);
+    beside::run_with_store(config, tempfile::tempdir().expect("a directory").path(), Box::new(|_| {}), test);
 }
 
 #[test]

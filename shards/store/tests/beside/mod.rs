@@ -5,7 +5,7 @@ use std::{future::poll_fn, path::Path, time::Duration};
 use queen_contracts::store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol};
 use queen_fabric::port::{MeshOptions, Port, mesh};
 use queen_runtime::{Executor, ExecutorOptions, spawn_local};
-use queen_store::{DatabaseConfig, OnEvent, Start, Store, StoreConfig, run};
+use queen_store::{DatabaseConfig, OnEvent, SpoolConfig, Start, Store, StoreConfig, run};
 
 /// The store's index among the ports.
 const STORE: u16 = 1;
@@ -66,7 +66,10 @@ pub fn run_with_store<F: Future<Output = ()> + 'static>(
 pub fn config(database: DatabaseConfig) -> StoreConfig {
     StoreConfig {
         files: queen_store::FileOptions::DEFAULT,
+        keys: queen_store::KeyRing::default(),
+        malformed_key: None,
         database,
+        spool: SpoolConfig { directory: None, bytes_max: 1 << 20, on_maintenance: true, on_outage: false },
         cache_bytes: 1 << 20,
         requests_max: 1000,
         new_store_features: queen_contracts::Features::NONE,

@@ -155,7 +155,8 @@ fn build(
     let mut body = Vec::with_capacity(512 + estimated_bytes.min(bytes_max));
     body.push(b'{');
     member(&mut body, "ifQueueIds").object(|ids| member(ids, &batches[0].queue).plain(topic.text()));
-    body.extend_from_slice(br#","items":["#);
+    // Producers need offsets, which a spooled push does not have.
+    body.extend_from_slice(br#","spool":false,"items":["#);
     batches[0].append_items(&mut body, bytes_max)?;
     let fits = |batch: &&NamedBatch| body.len() < shared_bytes_max && batch.append_items(&mut body, bytes_max).is_ok();
     let count = 1 + batches[1..].iter().take_while(fits).count();
@@ -216,7 +217,7 @@ fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pushed, Refusal> {
     }
     let items: Vec<Item<'_>> = answer.json()?;
     let count: usize = batches.iter().map(|batch| batch.count() as usize).sum();
-    if items.len() != count || items.iter().any(|item| item.status == "failed") {
+    if items.len() != count || items.iter().any(|item| matches!(&*item.status, "failed" | "buffered")) {
         return Err(Refusal::new(Cause::Unavailable, "Queen has not confirmed all records of a push"));
     }
     let bases = batches.iter().scan(0, |next, batch| {

@@ -1,9 +1,13 @@
-//! POST push: groups the items by partition and sends them to the log in one request.
+//! POST push: groups the items by partition and sends them to the store role in one request.
 
 use std::{collections::HashMap, ops::Range, rc::Rc};
 
+use queen_contracts::{
+    spool::{BufferedIds, SpoolOutcome},
+    store::StoreAsk,
+};
 use queen_log::{
-    id::{Uuid, message_id},
+    id::Uuid,
     record::{Record, Records},
     request::{PushPart, PushPartResult, PushRequest, Pushed, QueueIds, Request},
 };
@@ -12,7 +16,7 @@ use queen_wire::{
     json::write::{Value, append_string, member},
 };
 
-use super::{Plan, queue_ids::parse_queue_ids};
+use super::{Plan, Source, items_of_parts, queue_ids::parse_queue_ids};
 use crate::{
     http::{
         Edge,
@@ -68,19 +72,26 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         let body = call.request.body;
         let bad_request = |fault| ApiError::bad_request(&fault);
-        let Push { items, queue_ids } = parse_push(body, call).map_err(bad_request)?;
+        let Push { items, queue_ids, forbids_spool } = parse_push(body, call).map_err(bad_request)?;
         let queue_ids = parse_queue_ids(&queue_ids).map_err(bad_request)?;
         if items.is_empty() {
             out.with_body(&call.frame, 201, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);
         }
-        if self.grants.is_push_maintenance() {
+        // Only the database can tell whether a queue has an id.
+        let may_spool = !forbids_spool && queue_ids.is_empty();
+        if self.grants.is_push_maintenance() && !(may_spool && self.node.config.spools_on_maintenance) {
             return Err(ApiError::maintenance());
         }
         let (parts, plan) = plan(messages(body, &items), call.producer(), &queue_ids);
         self.check_durable_push(call.tenant, &parts, call.now)?;
         let request = PushRequest { tenant: call.tenant, parts };
-        self.serve_from_store(call, Request::Push(request), Plan::Push(plan))
+        if !may_spool {
+            return self.serve_from_store(call, Request::Push(request), Plan::Push(plan));
+        }
+        let items = items_of_parts(&request.parts);
+        let asked = self.store.ask(StoreAsk::Push(Box::new(request)))?;
+        Ok(call.pending(self.store_work(Source::Own(asked), items, Plan::Push(plan), None)))
     }
 }
 
@@ -214,6 +225,44 @@ impl PushPlan {
         edge.metrics.durable_pushed(queued);
     }
 
+    /// `201 [{"index","message_id","transaction_id","queueName","status":"buffered"}, …]`, or 503.
+    pub(super) fn write_spooled(&self, outcome: &SpoolOutcome, frame: &Frame, out: &mut ResponseBuffer) {
+        match outcome {
+            SpoolOutcome::Buffered(ids) => out.with_body(frame, 201, |body| self.render_buffered(*ids, body)),
+            SpoolOutcome::Full(why) => {
+                let message = format!("The database takes no pushes now, and neither does this broker's spool: {why}");
+                out.reply(frame, &ApiError::new(Code::SpoolFull, message).into());
+            }
+        }
+    }
+
+    fn render_buffered(&self, ids: BufferedIds, body: &mut Vec<u8>) {
+        body.reserve(self.items.len() * RESULT_BYTES + self.ids.len());
+        Value::new(body).array(self.places().enumerate(), |(index, (part, at, own_id)), value| {
+            let id = ids.of(part, at);
+            value.object(|body| {
+                member(body, "index").number(index as u64);
+                member(body, "message_id").plain(id.text());
+                append_transaction_id(own_id, id, member(body, "transaction_id"));
+                member(body, "queueName").json(&self.queues[part]);
+                member(body, "status").plain("buffered");
+            });
+        });
+    }
+
+    /// Each message's part, its place there and its own transaction id, in the order of the request.
+    fn places(&self) -> impl Iterator<Item = (usize, usize, &[u8])> {
+        let mut next = vec![0; self.queues.len()];
+        let mut id_start = 0;
+        self.items.iter().map(move |item| {
+            let part = item.part as usize;
+            let own_id = &self.ids[id_start..item.id_end as usize];
+            id_start = item.id_end as usize;
+            next[part] += 1;
+            (part, next[part] - 1, own_id)
+        })
+    }
+
     /// Renders the results and returns how many messages were stored.
     fn render(&self, parts: &[PushPartResult], body: &mut Vec<u8>) -> u64 {
         body.reserve(self.items.len() * RESULT_BYTES + self.ids.len());
@@ -242,20 +291,14 @@ impl PushPlan {
         &'p self,
         parts: &'p [PushPartResult],
     ) -> impl Iterator<Item = Option<PushedMessage<'p>>> {
-        let mut next = vec![0; parts.len()];
-        let mut id_start = 0;
-        self.items.iter().map(move |item| {
-            let part = item.part as usize;
-            let own_id = &self.ids[id_start..item.id_end as usize];
-            id_start = item.id_end as usize;
-            let PushPartResult { number, messages } = &parts[part];
-            let (is_duplicate, offset, stamp_us) = match *messages.get(next[part])? {
+        self.places().map(move |(part, at, own_id)| {
+            let result = &parts[part];
+            let (is_duplicate, offset, stamp_us) = match *result.messages.get(at)? {
                 Pushed::Queued { offset, stamp_us } => (false, offset, stamp_us),
                 Pushed::Duplicate { offset, stamp_us } => (true, offset, stamp_us),
             };
-            next[part] += 1;
             // Number 0 means that the id is unknown.
-            let id = if *number == 0 { Uuid::default() } else { message_id(*number, offset, stamp_us) };
+            let id = if result.number == 0 { Uuid::default() } else { result.message_id(offset, stamp_us) };
             Some(PushedMessage { id, own_id, queue: &self.queues[part], offset, is_duplicate })
         })
     }
@@ -281,12 +324,18 @@ pub(super) struct PushedMessage<'p> {
 impl PushedMessage<'_> {
     /// Appends the transaction id. A message without one has its message id instead.
     pub(super) fn append_transaction_id(&self, value: Value<'_>) {
-        if self.own_id.is_empty() { value.plain(self.id.text()) } else { value.json(self.own_id) }
+        append_transaction_id(self.own_id, self.id, value);
     }
+}
+
+fn append_transaction_id(own_id: &[u8], id: Uuid, value: Value<'_>) {
+    if own_id.is_empty() { value.plain(id.text()) } else { value.json(own_id) }
 }
 
 #[cfg(test)]
 mod tests {
+    use queen_log::id::message_id;
+
     use super::*;
 
     fn planned(body: &str) -> (Vec<PushPart>, PushPlan) {
@@ -334,7 +383,7 @@ mod tests {
             r#"{"items":[{"queue":"b","payload":1},{"queue":"a\"","payload":2,"transactionId":""},
             {"queue":"b","payload":3,"transactionId":"t"}]}"#,
         );
-        let part = |number, messages| PushPartResult { number, messages };
+        let part = |number, messages| PushPartResult { number, messages, ..PushPartResult::default() };
         let parts = [
             part(
                 7,

@@ -129,7 +129,10 @@ pub(super) struct Message {
 /// The records of a run in a partition with this number, each with its message id.
 pub(super) fn records(number: u64, slices: &[Slice]) -> impl Iterator<Item = (Record<'_>, Uuid)> {
     let all = slices.iter().flat_map(move |slice| {
-        let with_id = move |offset| (slice.segment.record(offset), message_id(number, offset, slice.segment.stamp_us));
+        let with_id = move |offset| {
+            let record = slice.segment.record(offset);
+            (record, record.message_id.unwrap_or_else(|| message_id(number, offset, slice.segment.stamp_at(offset))))
+        };
         (slice.from..slice.to).map(with_id)
     });
     all.filter(|(record, _)| !record.control)

@@ -1,5 +1,5 @@
 //! The body of a push: `{"items": [{"queue": …, "payload": …, "partition"?: …, "transactionId"?: …}, …],
-//! "ifQueueIds"?: {…}}`.
+//! "ifQueueIds"?: {…}, "spool"?: …}`.
 
 use std::borrow::Cow;
 
@@ -20,6 +20,8 @@ pub struct Push<'a> {
     pub items: Vec<Item<'a>>,
     /// The ids that their queues must have.
     pub queue_ids: QueueIds<'a>,
+    /// Whether it says that it must not be spooled.
+    pub forbids_spool: bool,
 }
 
 /// One message.
@@ -46,9 +48,14 @@ pub struct Item<'a> {
 pub fn parse_push(body: &[u8], context: impl Context) -> Result<Push<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut items, mut ids) = (Ok(None), Vec::new(), Ok(None));
+        let mut spool = Ok(None);
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is(IF_QUEUE_IDS) {
                 ids = queue_ids(scanner, depth_max)?;
+                return Ok(true);
+            }
+            if key.is("spool") {
+                spool = fields::boolean(scanner, "spool", depth_max)?;
                 return Ok(true);
             }
             if !key.is("items") {
@@ -61,9 +68,9 @@ pub fn parse_push(body: &[u8], context: impl Context) -> Result<Push<'_>, BodyEr
             })?;
             Ok(true)
         })?;
-        Ok(required(listed, "items", "an array of objects")
-            .and(ids)
-            .map(|ids| Push { items, queue_ids: ids.unwrap_or_default() }))
+        Ok(required(listed, "items", "an array of objects").and(ids).and_then(|ids| {
+            Ok(Push { items, queue_ids: ids.unwrap_or_default(), forbids_spool: spool? == Some(false) })
+        }))
     })
 }
 

@@ -1,0 +1,250 @@
+//! Decides whether a push goes to the log or to the [spool](crate::spool), and serves the requests of the spool's drain.
+//!
+//! While the spool has anything, pushes go behind it. Under steady load it would then never run empty. So when little is
+//! left, new pushes wait here until the drain is done, and go on to the log in their order.
+
+use std::{
+    collections::VecDeque,
+    mem,
+    path::Path,
+    sync::mpsc::Sender,
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
+
+use queen_contracts::{
+    DurableUsage,
+    spool::SpoolOutcome,
+    store::{StoreAnswer, StoreEvent},
+};
+use queen_fabric::port::Ticket;
+use queen_ids::TenantId;
+use queen_log::request::{Answer, PushRequest, Request};
+
+use super::{Caller, Role, StoreConfig};
+use crate::{
+    database::{DatabaseConfig, Health},
+    spool::{Call, Event, Progress, ROUND_BYTES, Spool, SpoolError},
+};
+
+/// How long a push waits for the drain's last rounds before it is spooled after all.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// The spool, and the requests that wait for it. Each of those is unanswered, which limits their number and size.
+pub(super) struct SpoolGate {
+    // These two have to be dropped before the spool.
+    /// Requests of the drain that may not be served yet.
+    paused: Option<Call>,
+    serving: Option<Serving>,
+    spool: Spool,
+    on_maintenance: bool,
+    on_outage: bool,
+    progress: Progress,
+    /// Whether the threads have nothing to say until they get a push.
+    is_idle: bool,
+    /// Pushes that are being written, and since when.
+    writing: VecDeque<(Ticket, Instant)>,
+    /// How many pushes before those have timed out.
+    overdue: usize,
+    /// Pushes that wait until the spool is empty, and since when.
+    held: VecDeque<(Ticket, PushRequest, Instant)>,
+    /// Whether the drain has kept held pushes waiting too long, and has not got further since.
+    is_slow: bool,
+}
+
+/// Requests of the drain that the log has.
+struct Serving {
+    answers: Vec<Option<Answer>>,
+    reply: Sender<Vec<Answer>>,
+}
+
+/// What keeps the database from taking pushes.
+#[derive(Clone, Copy)]
+struct Conditions {
+    is_maintenance: bool,
+    is_away: bool,
+}
+
+/// Where a push goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Log,
+    Spool,
+    Hold,
+    Refused(&'static str),
+}
+
+impl SpoolGate {
+    /// Opens the spool of a broker with this data directory. This blocks.
+    pub(super) fn open(config: &StoreConfig, data_dir: &Path) -> Result<Self, SpoolError> {
+        let has_store = matches!(config.database, DatabaseConfig::Sqlite);
+        let (spool, progress) = Spool::open(&config.spool, config.keys.clone(), data_dir, has_store)?;
+        Ok(Self {
+            paused: None,
+            serving: None,
+            spool,
+            on_maintenance: config.spool.on_maintenance,
+            on_outage: config.spool.on_outage,
+            progress,
+            is_idle: false,
+            writing: VecDeque::new(),
+            overdue: 0,
+            held: VecDeque::new(),
+            is_slow: false,
+        })
+    }
+
+    /// Its state, for the node.
+    pub(super) fn report(&self) -> StoreEvent {
+        StoreEvent::Spool(self.progress.status)
+    }
+
+    /// Takes the log's answer to a request of the drain.
+    pub(super) fn answered(&mut self, index: u32, answer: Answer) {
+        let serving = self.serving.as_mut().expect("the drain has asked");
+        serving.answers[index as usize] = Some(answer);
+        if let Some(Serving { answers, reply }) = self.serving.take_if(|it| it.answers.iter().all(Option::is_some)) {
+            // The drain waits for this, unless it has panicked.
+            let _sent = reply.send(answers.into_iter().flatten().collect());
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.progress.pending_bytes == 0 && self.writing.is_empty() && self.overdue == 0
+    }
+
+    /// The way of a push that no held one is ahead of.
+    fn way(&self, Conditions { is_maintenance, is_away }: Conditions) -> Way {
+        if is_maintenance && self.on_maintenance || is_away && self.on_outage {
+            Way::Spool
+        } else if self.is_empty() {
+            Way::Log
+        } else if is_maintenance {
+            Way::Refused("push maintenance is on")
+        } else if is_away {
+            Way::Refused("the database cannot be reached")
+        } else if self.progress.status.is_stalled {
+            if self.on_outage { Way::Spool } else { Way::Refused("earlier pushes in the spool cannot be stored") }
+        } else if self.progress.pending_bytes <= ROUND_BYTES && !self.is_slow {
+            Way::Hold
+        } else {
+            Way::Spool
+        }
+    }
+
+    /// When the oldest waiting push has waited too long.
+    fn due(&self, timeout: Duration) -> Option<Instant> {
+        let written = self.writing.front().map(|&(_, since)| since + timeout);
+        written.into_iter().chain(self.held.front().map(|&(.., since)| since + HOLD_MAX)).min()
+    }
+}
+
+impl Role {
+    fn conditions(&self) -> Conditions {
+        let is_maintenance = self.control.latest().push_maintenance;
+        Conditions { is_maintenance, is_away: matches!(self.health, Health::Disconnected(_)) }
+    }
+
+    /// Takes a push that may be spooled.
+    pub(super) fn on_push(&mut self, ticket: Ticket, push: PushRequest) {
+        if let Some(why) = self.encryption.refusal_of_push(&push) {
+            return self.port.answer(ticket, StoreAnswer::Unavailable(why));
+        }
+        let way = if self.spool.held.is_empty() { self.spool.way(self.conditions()) } else { Way::Hold };
+        self.send_push(way, ticket, push);
+    }
+
+    fn send_push(&mut self, way: Way, ticket: Ticket, push: PushRequest) {
+        let refusal = match way {
+            Way::Log => return self.submit(ticket, Request::Push(push)),
+            Way::Hold => return self.spool.held.push_back((ticket, push, Instant::now())),
+            Way::Refused(why) => StoreAnswer::Unavailable(why.into()),
+            Way::Spool if push.tenant != TenantId::DEFAULT && self.control.known().is_none() => {
+                StoreAnswer::Unavailable("the tenant's limits could not be read yet, so nothing was spooled".into())
+            }
+            Way::Spool if self.spool.overdue > 0 => slow_disk(),
+            Way::Spool => {
+                if self.counts_usage() {
+                    self.usage.count_spooled(&push, &self.on_event);
+                }
+                self.spool.is_idle = false;
+                self.spool.writing.push_back((ticket, Instant::now()));
+                return self.spool.spool.write(push);
+            }
+        };
+        self.port.answer(ticket, refusal);
+    }
+
+    /// Processes what the spool's threads have sent, and moves waiting pushes on. Returns when it is due again.
+    pub(super) fn turn_spool(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
+        if self.spool.is_idle {
+            return None;
+        }
+        while let Poll::Ready(event) = self.spool.spool.poll_event(cx) {
+            self.on_spool_event(event);
+        }
+        self.serve_drain();
+        while let Some((ticket, _)) = self.spool.writing.pop_front_if(|(_, since)| since.elapsed() >= self.timeout) {
+            self.spool.overdue += 1;
+            self.port.answer(ticket, slow_disk());
+        }
+        self.spool.is_slow |= self.spool.held.front().is_some_and(|(.., since)| since.elapsed() >= HOLD_MAX);
+        let way = self.spool.way(self.conditions());
+        if way != Way::Hold {
+            for (ticket, push, _) in mem::take(&mut self.spool.held) {
+                self.send_push(way, ticket, push);
+            }
+        }
+        self.spool.due(self.timeout)
+    }
+
+    fn on_spool_event(&mut self, event: Event) {
+        let gate = &mut self.spool;
+        gate.is_idle = matches!(event, Event::Idle) && gate.is_empty();
+        match event {
+            Event::Written(outcomes) => {
+                let overdue = gate.overdue.min(outcomes.len());
+                gate.overdue -= overdue;
+                for outcome in outcomes.into_iter().skip(overdue) {
+                    let (ticket, _) = gate.writing.pop_front().expect("an outcome has a push");
+                    self.port.answer(ticket, StoreAnswer::Spooled(outcome));
+                }
+            }
+            Event::Changed(progress) => {
+                let before = mem::replace(&mut gate.progress, progress);
+                gate.is_slow &= progress.pending_bytes >= before.pending_bytes;
+                match (before.pending_bytes > 0, progress.pending_bytes > 0) {
+                    (false, true) => tracing::warn!("spool: durable pushes are buffered on this broker's disk"),
+                    (true, false) => {
+                        tracing::info!("spool: empty again");
+                        self.usage.spool_is_empty();
+                    }
+                    _ => {}
+                }
+                (self.on_event)(gate.report());
+            }
+            Event::Call(call) => gate.paused = Some(call),
+            Event::Idle => {}
+        }
+    }
+
+    /// Hands the drain's requests to the log, once the database may get them.
+    fn serve_drain(&mut self) {
+        let Conditions { is_maintenance, is_away } = self.conditions();
+        let may_push = !is_maintenance && self.control.known().is_some();
+        let has_pushes = |request: &Request| matches!(request, Request::Transaction(it) if !it.pushes.is_empty());
+        let may_serve = |call: &mut Call| !is_away && (may_push || !call.requests.iter().any(has_pushes));
+        let Some(Call { requests, reply }) = self.spool.paused.take_if(may_serve) else { return };
+        self.spool.serving = Some(Serving { answers: requests.iter().map(|_| None).collect(), reply });
+        for (index, request) in (0..).zip(requests) {
+            if let Request::Transaction(transaction) = &request {
+                self.usage.count_drained(transaction.tenant, DurableUsage::of_messages(&transaction.pushes).bytes);
+            }
+            self.log.submit(Caller::Drain(index), request, self.now_us());
+        }
+    }
+}
+
+fn slow_disk() -> StoreAnswer {
+    StoreAnswer::Spooled(SpoolOutcome::Full("its disk does not answer in time".into()))
+}

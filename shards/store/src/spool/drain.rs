@@ -1,0 +1,322 @@
+//! The thread `queen-drain`, which stores the spool's pushes in the database, oldest first, and removes their files.
+//!
+//! A round reads some records, and commits one transaction for each tenant among them. After a setback the rounds get
+//! smaller, until the record that the database refuses is alone in one. Such a record is set aside, as is a damaged one.
+
+use std::{
+    io,
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use hashbrown::{HashMap, HashSet};
+use queen_contracts::DurableUsage;
+use queen_ids::TenantId;
+use queen_log::{
+    encryption::{OpenError, Purpose},
+    request::{PushPart, PushRequest},
+};
+
+use super::{
+    ROUND_BYTES, Shared,
+    backlog::Task,
+    batch::Batch,
+    format::{FileName, Frame, Item, PLAIN, SEALED, decode_push},
+    positions::{Positions, Setback, TENANTS_MAX},
+};
+
+/// A round takes no more pushes once it has this many messages, or this many partitions.
+const MESSAGES_MAX: u64 = 20_000;
+const PARTITIONS_MAX: usize = 2_000;
+
+/// How often the database has to refuse a push before it is set aside.
+const REFUSALS_MAX: u32 = 5;
+
+/// The pause after a failure doubles from the first to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// After this many failures in a row, the drain counts as stalled. Their pauses take some five seconds.
+const STALLED_AFTER_FAILURES: u32 = 12;
+
+/// How often a stalled drain says so.
+const COMPLAINT_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Drain {
+    shared: Arc<Shared>,
+    positions: Positions,
+    /// Files for another database. They stay where they are, for a broker that has it.
+    foreign: Vec<FileName>,
+    /// The maximum number of pushes in the next round.
+    pushes_max: usize,
+    /// Failures in a row, and refusals in a row of a single push.
+    failures: u32,
+    refusals: u32,
+    complained_at: Option<Instant>,
+}
+
+/// A record that was read.
+struct Entry<'a> {
+    place: Range<u64>,
+    frame: Frame<'a>,
+    push: PushRequest,
+}
+
+/// The pushes of a round.
+#[derive(Default)]
+struct Round {
+    batches: HashMap<TenantId, Batch>,
+    /// How many records it covers, where they end, and their messages.
+    pushes: usize,
+    end: u64,
+    messages: u64,
+    /// The messages among them that are not stored yet.
+    new_messages: u64,
+}
+
+impl From<io::Error> for Setback {
+    fn from(error: io::Error) -> Self {
+        Self::Failed(format!("its disk: {error}"))
+    }
+}
+
+impl Drain {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        let positions = Positions::new(Arc::clone(&shared));
+        let pushes_max = MESSAGES_MAX as usize;
+        Self { shared, positions, foreign: Vec::new(), pushes_max, failures: 0, refusals: 0, complained_at: None }
+    }
+
+    /// Drains until the spool stops.
+    pub(super) fn run(mut self) {
+        let store = loop {
+            match self.positions.store_id() {
+                Ok(store) => break store,
+                Err(_) if !self.shared.backlog.pause(PAUSE_MAX) => return,
+                Err(setback) => tracing::debug!("spool: cannot read the id of the database: {setback:?}"),
+            }
+        };
+        self.bind(store);
+        while let Some(task) = self.shared.backlog.next_task() {
+            let outcome = match task {
+                Task::Drain(file, rest) => self.drain(file, rest),
+                Task::Remove(file) => self.remove(file),
+                Task::Recount => Ok(()),
+            };
+            match outcome {
+                Ok(()) => self.succeeded(),
+                Err(Setback::Stopped) => return,
+                Err(Setback::Failed(why) | Setback::Refused(why)) => self.failed(&why),
+            }
+            self.recount();
+        }
+    }
+
+    fn bind(&mut self, store: u64) {
+        self.foreign = self.shared.backlog.bind(store);
+        for &file in &self.foreign {
+            let (path, renamed) = (self.shared.directory.path_of(file), FileName { store, ..file });
+            tracing::error!(
+                "spool: {path:?} has pushes for another database, and is left alone. Start the broker with that \
+                 database. To store them in this one, rename the file to {renamed} and restart"
+            );
+        }
+        self.recount();
+    }
+
+    fn recount(&self) {
+        let measured = self.shared.directory.measure_failed(&self.foreign);
+        self.shared.backlog.note(|status| (status.failed_files, status.failed_bytes) = measured);
+    }
+
+    fn succeeded(&mut self) {
+        self.failures = 0;
+        if self.complained_at.take().is_some() {
+            tracing::info!("spool: draining again");
+            self.shared.backlog.note(|status| status.is_stalled = false);
+        }
+    }
+
+    fn failed(&mut self, why: &str) {
+        self.failures = self.failures.saturating_add(1);
+        if self.failures >= STALLED_AFTER_FAILURES
+            && self.complained_at.is_none_or(|at| at.elapsed() >= COMPLAINT_INTERVAL)
+        {
+            self.complained_at = Some(Instant::now());
+            tracing::error!("spool: cannot drain, and keeps trying: {why}");
+            self.shared.backlog.note(|status| status.is_stalled = true);
+        }
+        self.shared.backlog.pause(PAUSE_MAX.min(PAUSE_MIN * (1 << (self.failures - 1).min(10))));
+    }
+
+    fn remove(&mut self, file: FileName) -> Result<(), Setback> {
+        let removed = self.shared.directory.remove(file);
+        if let Err(error) = &removed {
+            tracing::warn!("spool: cannot remove {file}, whose pushes are stored: {error}");
+        }
+        self.positions.retire(file, removed.is_ok())
+    }
+
+    /// One round.
+    fn drain(&mut self, file: FileName, rest: Range<u64>) -> Result<(), Setback> {
+        let bytes = self.read(file, &rest)?;
+        let entries = self.decode(file, &bytes, rest.start)?;
+        let Some(first) = entries.first() else { return self.set_damage_aside(file, &bytes, rest.start) };
+        let (first_place, first_frame, first_tenant) = (first.place.clone(), first.frame, first.push.tenant);
+        let tenants: HashSet<_> = entries.iter().map(|entry| entry.push.tenant).collect();
+        if self.positions.load(file, tenants.into_iter().collect())? {
+            tracing::warn!("spool: the database has lost commits, so {file} is drained again from where it stands now");
+            self.shared.backlog.rewind();
+            return Ok(());
+        }
+        let Round { batches, pushes, end, messages, new_messages } = self.join(entries)?;
+        let parts = batches.into_iter().map(|(tenant, batch)| (tenant, batch.into_parts())).collect();
+        match self.positions.commit(file, parts, end) {
+            Ok(()) => {
+                (self.pushes_max, self.refusals) = ((self.pushes_max * 2).min(MESSAGES_MAX as usize), 0);
+                self.shared.backlog.note(|status| status.drained_total += new_messages);
+                self.shared.backlog.advance(end, messages);
+                Ok(())
+            }
+            Err(Setback::Refused(_)) if pushes > 1 => {
+                self.pushes_max = pushes / 2;
+                Ok(())
+            }
+            Err(Setback::Refused(why)) if self.refusals + 1 >= REFUSALS_MAX => {
+                self.set_refused_aside(file, first_place, first_frame, first_tenant, &why)
+            }
+            Err(setback) => {
+                self.pushes_max = pushes.div_ceil(2);
+                self.refusals += u32::from(matches!(setback, Setback::Refused(_)));
+                Err(setback)
+            }
+        }
+    }
+
+    /// Reads enough for a round. The first item is complete.
+    fn read(&self, file: FileName, rest: &Range<u64>) -> io::Result<Vec<u8>> {
+        let (directory, all_bytes) = (&self.shared.directory, rest.end - rest.start);
+        let bytes = directory.read(file, rest.start, all_bytes.min(ROUND_BYTES))?;
+        let is_enough =
+            all_bytes <= ROUND_BYTES || matches!(file.items(&bytes, rest.start).next(), Some((_, Item::Intact(_))));
+        if is_enough { Ok(bytes) } else { directory.read(file, rest.start, all_bytes) }
+    }
+
+    /// The records of a round. They end before one that cannot be read, which so becomes the first of the next round.
+    fn decode<'a>(&self, file: FileName, bytes: &'a [u8], offset: u64) -> Result<Vec<Entry<'a>>, Setback> {
+        let (mut entries, mut tenants, mut messages) = (Vec::new(), HashSet::new(), 0);
+        let mut partitions = HashSet::new();
+        for (place, item) in file.items(bytes, offset).take(self.pushes_max) {
+            let Item::Intact(frame) = item else { break };
+            let push = match self.open(frame) {
+                Ok(Some(push)) => push,
+                Err(why) if entries.is_empty() => return Err(Setback::Failed(format!("{file}: {why}"))),
+                Ok(None) | Err(_) => break,
+            };
+            tenants.insert(push.tenant);
+            partitions.extend(push.parts.iter().map(|part| (Arc::clone(&part.queue), Arc::clone(&part.partition))));
+            messages += u64::from(frame.messages);
+            let is_large = place.end - offset >= ROUND_BYTES || messages >= MESSAGES_MAX;
+            entries.push(Entry { place, frame, push });
+            if is_large || partitions.len() >= PARTITIONS_MAX || tenants.len() == TENANTS_MAX {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
+    /// The push in a record; `None` if it is damaged. An error means that another key or another broker can read it.
+    fn open(&self, frame: Frame<'_>) -> Result<Option<PushRequest>, String> {
+        match frame.form {
+            PLAIN => Ok(decode_push(frame.body)),
+            SEALED => {
+                let mut body = frame.body.to_vec();
+                match self.shared.keys.open(Purpose::Spool, &mut body) {
+                    Ok(Some(_)) => Ok(decode_push(&body)),
+                    Ok(None) | Err(OpenError::Damaged) => Ok(None),
+                    Err(OpenError::Missing(key)) => Err(key.to_string()),
+                }
+            }
+            form => Err(format!("a newer broker has written a record of form {form}: start that broker again")),
+        }
+    }
+
+    /// Joins the pushes that are not stored yet.
+    fn join(&self, entries: Vec<Entry<'_>>) -> Result<Round, Setback> {
+        let mut round = Round::default();
+        let mut deduplicating = HashSet::new();
+        for Entry { place, frame, push: PushRequest { tenant, parts } } in entries {
+            let batch = round.batches.entry(tenant).or_default();
+            if place.start >= self.positions.of(tenant) {
+                if !self.may_join(batch, tenant, &parts, &mut deduplicating)? {
+                    break;
+                }
+                round.new_messages += DurableUsage::of_messages(&parts).messages;
+                parts.into_iter().for_each(|part| batch.add(part));
+            }
+            (round.pushes, round.end) = (round.pushes + 1, place.end);
+            round.messages += u64::from(frame.messages);
+        }
+        Ok(round)
+    }
+
+    /// Within one push, a transaction id counts once. So a push that repeats one of an earlier push may only be joined with
+    /// that if the queue would drop it anyway. `deduplicating` remembers such queues.
+    fn may_join(
+        &self,
+        batch: &Batch,
+        tenant: TenantId,
+        parts: &[PushPart],
+        deduplicating: &mut HashSet<(TenantId, Arc<str>)>,
+    ) -> Result<bool, Setback> {
+        for part in parts.iter().filter(|part| batch.repeats(part)) {
+            if deduplicating.insert((tenant, Arc::clone(&part.queue)))
+                && !self.positions.deduplicates(tenant, &part.queue)?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Copies the first item of `bytes` to `failed/`, and goes on behind it.
+    fn set_damage_aside(&self, file: FileName, bytes: &[u8], offset: u64) -> Result<(), Setback> {
+        let (place, item) = file.items(bytes, offset).next().expect("something was left to read");
+        let damaged = &bytes[..(place.end - offset) as usize];
+        let path = self.shared.directory.set_aside(&format!("{file}.{offset}.damaged"), damaged)?;
+        tracing::error!(%file, offset, bytes = damaged.len(), "spool: a damaged record is set aside in {path:?}; its push is not stored");
+        let messages = match item {
+            Item::Intact(Frame { messages, .. }) | Item::Damaged { messages } => messages,
+            Item::Torn => 0,
+        };
+        self.recount();
+        self.shared.backlog.note(|status| status.damaged_total += 1);
+        self.shared.backlog.advance(place.end, messages.into());
+        Ok(())
+    }
+
+    /// Makes a file of its own for a push in `failed/`, which an operator can move back, and goes on behind it.
+    fn set_refused_aside(
+        &mut self,
+        file: FileName,
+        place: Range<u64>,
+        frame: Frame<'_>,
+        tenant: TenantId,
+        why: &str,
+    ) -> Result<(), Setback> {
+        // The push is only to blame if the database takes the position without it.
+        self.positions.load(file, vec![tenant])?;
+        self.positions.commit(file, vec![(tenant, Vec::new())], place.start)?;
+        let (name, mut record) = (file.of_record(place.start), Vec::new());
+        name.append(&mut record, 0, frame);
+        let path = self.shared.directory.set_aside(&name.to_string(), &record)?;
+        self.positions.commit(file, vec![(tenant, Vec::new())], place.end)?;
+        tracing::error!(%tenant, messages = frame.messages, "spool: a push is set aside in {path:?}, because the database refuses it: {why}");
+        self.refusals = 0;
+        self.recount();
+        self.shared.backlog.note(|status| status.refused_total += 1);
+        self.shared.backlog.advance(place.end, frame.messages.into());
+        Ok(())
+    }
+}
