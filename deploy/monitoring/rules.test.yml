@@ -440,3 +440,123 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="QueenEphemeralDrops", alertstate="firing", severity="warning", job="queen", cause="bounds"}'
             value: 1
+
+  - name: QueenSpoolUnhealthy fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_spool_healthy{job="queen", instance="a"}'
+        values: 1x9 0x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSpoolUnhealthy", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSpoolUnhealthy", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSpoolUnhealthy", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenSpoolWaits fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_spool_pending_messages{job="queen", instance="a"}'
+        values: 0x9 7x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSpoolWaits", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSpoolWaits", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSpoolWaits", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenSpoolSetAside fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_spool_failed_files{job="queen", instance="a"}'
+        values: 0x9 1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSpoolSetAside", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSpoolSetAside", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSpoolSetAside", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenTimersLate fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_timers_overdue_seconds{job="queen", instance="a"}'
+        values: 0.2x9 90x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTimersLate", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTimersLate", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTimersLate", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenTimersDead fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_timers_dead_total{job="queen", instance="a"}'
+        values: 0x19 1x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTimersDead", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTimersDead", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTimersDead", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenLocksLost fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_lock_ops_total{job="queen", instance="a", op="renew", result="rejected"}'
+        values: 0x9 1+1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenLocksLost", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenLocksLost", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenLocksLost", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenEncryptionKeyMissing fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_encryption_keys_missing{job="queen", instance="a"}'
+        values: 0x9 1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenEncryptionKeyMissing", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenEncryptionKeyMissing", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenEncryptionKeyMissing", alertstate="firing", severity="critical", job="queen", instance="a"}'
+            value: 1
+
+  - name: QueenCompactionFails fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_compaction_failing_partitions{job="queen", instance="a"}'
+        values: 0x9 1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenCompactionFails", alertstate="firing"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenCompactionFails", alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenCompactionFails", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1

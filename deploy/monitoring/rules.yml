@@ -177,3 +177,75 @@ groups:
           description: >-
             With bounds or ttl, consumers are too slow or absent. With retry, they fail. If your queues drop on purpose,
             leave that cause out of this rule.
+
+  - name: queen-store-parts
+    rules:
+      - alert: QueenSpoolUnhealthy
+        expr: queen_spool_healthy == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The spool of {{ $labels.instance }} is full, or does not drain"
+          description: >-
+            `queen status` says which, and the broker's log says why. If it is full, end the maintenance or bring the
+            database back, or give it more room. See docs/operate/spool.md.
+      - alert: QueenSpoolWaits
+        expr: queen_spool_pending_messages > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} messages wait in the spool of {{ $labels.instance }}"
+          description: >-
+            Consumers do not see them, and only this broker's disk has them. End the maintenance with `queen maintenance
+            off`, or bring the database back. Do not remove this broker before its spool is empty.
+      - alert: QueenSpoolSetAside
+        expr: queen_spool_failed_files > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The spool of {{ $labels.instance }} has set {{ $value }} files aside"
+          description: >-
+            They hold pushes that were answered `buffered`, and that are damaged or were refused by the database. The
+            broker's log names each. See docs/operate/spool.md.
+      - alert: QueenTimersLate
+        expr: max by (job) (queen_timers_overdue_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Timers are {{ $value | humanizeDuration }} late"
+          description: >-
+            If `queen status` says that they are paused, run `queen timer resume` or end the maintenance. Otherwise more
+            are due than the store can write, or it refuses them: read the brokers' logs.
+      - alert: QueenTimersDead
+        expr: sum by (job) (increase(queen_timers_dead_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Timers could not fire, and have become dead letters"
+          description: >-
+            `queen dlq ls -g __timer__` shows them with their errors. Remove the cause, then run `queen dlq redrive`.
+      - alert: QueenLocksLost
+        expr: sum by (job) (increase(queen_lock_ops_total{op="renew", result="rejected"}[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Holders keep losing their locks before they renew them"
+          description: >-
+            They pause for longer than their ttlSeconds, or reach the broker too slowly. Raise ttlSeconds, or renew
+            earlier. `queen lock ls` shows who holds the locks now.
+      - alert: QueenEncryptionKeyMissing
+        expr: queen_encryption_keys_missing > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} lacks an encryption key that the store needs"
+          description: >-
+            It refuses the pushes and reads of the queues that need it. `queen status` names the key's id. Add the key
+            to QUEEN_ENCRYPTION_KEY_PREVIOUS, and restart this broker.
+      - alert: QueenCompactionFails
+        expr: queen_compaction_failing_partitions > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot compact {{ $value }} partitions"
+          description: >-
+            They keep growing. The log line `not compacted` names each with its cause, such as a damaged segment, a
+            missing key or a full disk.

@@ -1,5 +1,6 @@
 """Every command that calls a broker, against three brokers on one PostgreSQL: its JSON, its exit code and its table."""
 
+import base64
 import json
 import re
 import signal
@@ -321,13 +322,61 @@ def test_maintenance_holds_for_all_brokers_and_is_a_warning(clis, queue):
     assert "sees 3 of 4 members" in a.run("check", "health", "--members", 4, code=1)[0]
     try:
         assert a.json("maintenance", "on") == {"push": True, "pop": False}
-        assert "queen maintenance off" in a.error("push", queue, 1)
+        assert a.json("push", queue, 1)["buffered"] == a.json("status")["spool"]["buffered"] == 1
+        assert "keeps 1 in its spool" in a.run("push", queue, 2, "-o", "table")[0]
         assert a.json("check", "health", "-o", "json", code=1)["state"] == "warning"
         eventually("the switch at another broker", lambda: b.json("maintenance")["push"])
         assert a.json("maintenance", "on", "pop") == a.json("maintenance", "show") == {"push": True, "pop": True}
     finally:
         assert c.json("maintenance", "off") == {"push": False, "pop": False}
         eventually("its end everywhere", lambda: not any(any(cli.json("status")["maintenance"].values()) for cli in clis))
+
+
+@covers("timer ls", "timer show", "timer cancel")
+def test_timers_are_listed_shown_and_cancelled(nodes, clis, queue):
+    a, b, c = clis
+    keys = [HOSTILE_NAME + "/..", *(f"k{number:04}" for number in range(1100))]
+    payload = base64.b64encode(json.dumps({"text": HOSTILE}, ensure_ascii=False).encode()).decode()
+    timer = {"op": "schedule", "queue": queue, "delayMs": 3_600_000, "txn": "t", "payload": payload}
+    for start in range(0, len(keys), 256):
+        nodes[0].call("POST", "timers", [timer | {"timerKey": key} for key in keys[start:start + 256]])
+    assert [row["timerKey"] for row in b.json("timer", "ls", queue)["timers"]] == sorted(keys)
+    assert len(b.json("timer", "ls", queue, "-n", 3)["timers"]) == 3
+    assert c.json("timer", "show", queue, keys[0])["data"] == {"text": HOSTILE}
+    screen = a.terminal("timer", "show", queue, keys[0]) + a.terminal("timer", "ls", queue)
+    assert "FIRES AT" in screen and not {"\x1b", "\x9b", "\u202e"} & set(screen)
+
+    assert a.json("timer", "cancel", queue, keys[0], "typo") == {"queue": queue, "cancelled": 1, "absent": ["typo"]}
+    assert "no pending timer" in a.error("timer", "show", queue, keys[0])
+    assert "cancel 1100 timers" in a.error("timer", "cancel", queue, "--all")
+    assert a.json("timer", "cancel", queue, "--all", "--yes")["cancelled"] == 1100
+    assert "no pending timers" in b.terminal("timer", "ls", queue)
+
+
+@covers("timer pause", "timer resume")
+def test_paused_timers_are_a_warning(clis):
+    a, b, _ = clis
+    try:
+        assert a.json("timer", "pause") == {"firing": False}
+        eventually("the switch at another broker", lambda: not b.json("status")["timers"]["firing"])
+        assert "timers are paused" in b.run("check", "health", code=1)[0]
+    finally:
+        assert a.json("timer", "resume") == {"firing": True}
+        eventually("its end everywhere", lambda: all(cli.json("status")["timers"]["firing"] for cli in clis))
+
+
+@covers("lock ls", "lock release")
+def test_the_holders_of_locks_are_listed_and_a_permit_can_be_taken_away(nodes, clis, queue):
+    a, b, _ = clis
+    for owner in "ann", "bob":
+        nodes[2].call("POST", "locks", [{"op": "acquire", "name": queue, "owner": owner, "limit": 2, "ttlSeconds": 600}])
+    assert [(row["slot"], row["owner"]) for row in a.json("lock", "ls", queue)["locks"]] == [(0, "ann"), (1, "bob")]
+    assert re.search(rf"{queue} +1 +bob", a.terminal("lock", "ls"))
+    assert 'away from "bob"' in b.error("lock", "release", queue, "--slot", 1)
+    assert b.json("lock", "release", queue, "--slot", 1, "--yes")["owner"] == "bob"
+    assert "nobody holds slot 1" in b.error("lock", "release", queue, "--slot", 1, "--yes")
+    assert "neither a control character nor `#`" in b.error("lock", "release", "a#b")
+    assert [row["owner"] for row in a.json("lock", "ls", queue)["locks"]] == ["ann"]
 
 
 @covers("features ls", "features enable", "features disable")

@@ -379,3 +379,25 @@ def test_behind_a_balancer_with_a_path_prefix_it_stays_with_one_broker_until_tha
         brokers.reverse()
         tab.sees("#server", "other")
         tab.sees("#first-steps", f"'{url}/api/v1/ephemeral/pop?queue=hello&autoAck=true'")
+
+
+def test_the_spool_timers_and_locks_appear_once_they_are_used(open_tab, node):
+    tab = open_tab(node.url)
+    tab.sees("#state", "Healthy")
+    assert not tab.page.locator(".part").locator("visible=true").count()
+    timer = {"op": "schedule", "queue": "later", "timerKey": SCRIPT, "delayMs": 600_000, "txn": "t", "payload": "e30="}
+    node.call("POST", "timers", [timer])
+    node.call("POST", "locks", [{"op": "acquire", "name": "report", "owner": SCRIPT, "ttlSeconds": 600}])
+    node.call("POST", "system/kv-timers", {"timersFire": False})
+    tab.sees("#notices", "Timers are paused")
+    node.call("POST", "system/maintenance", {"enabled": True})
+    node.call("POST", "push", {"items": [{"queue": "held", "payload": 1}]})
+    tab.sees("#spool div", "Waiting1")
+    tab.sees("#timers div", "Pending1")
+    tab.sees("#locks td", SCRIPT)
+
+    tab.expects_failures = True
+    tab.open_queue("later")
+    tab.sees("#queue-problem", "does not exist yet")
+    tab.sees("#queue-timers td", SCRIPT)
+    assert tab.page.evaluate("window.broken") is None and tab.fits()

@@ -257,6 +257,7 @@ fn health(client: &Client, members_min: Option<u64>) -> Result<Verdict> {
     if live["maintenance"]["push"] == true || live["maintenance"]["pop"] == true {
         warnings.push(format!("maintenance is {}", maintenance_text(&live["maintenance"])));
     }
+    warnings.append(&mut crate::status::warnings(&live));
     let (state, summary) = match warnings.as_slice() {
         [] => (State::Ok, format!("{} is healthy, version {}", client.url(), health.version)),
         warnings => (State::Warning, warnings.join("; ")),

@@ -11,6 +11,7 @@ mod completions;
 mod dlq;
 mod error;
 mod group;
+mod lock;
 pub mod manual;
 mod message;
 pub mod output;
@@ -18,6 +19,7 @@ mod queue;
 mod slow;
 mod status;
 mod switches;
+mod timer;
 
 use std::{ffi::OsString, process::ExitCode};
 
@@ -48,6 +50,10 @@ enum Command {
     Group(group::Command),
     #[command(subcommand)]
     Dlq(dlq::Command),
+    #[command(subcommand)]
+    Timer(timer::Command),
+    #[command(subcommand)]
+    Lock(lock::Command),
     Maintenance(switches::Maintenance),
     Features(switches::Features),
     #[command(subcommand)]
@@ -135,7 +141,12 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 impl Command {
     fn run(self, context: &Context) -> Result {
-        if !matches!(self, Self::Status | Self::Maintenance(_) | Self::Features(_) | Self::Slow(_)) {
+        let has_tenant = match &self {
+            Self::Status | Self::Maintenance(_) | Self::Features(_) | Self::Slow(_) => false,
+            Self::Timer(command) => command.has_tenant(),
+            _ => true,
+        };
+        if has_tenant {
             context.client.check_tenant()?;
         }
         match self {
@@ -146,6 +157,8 @@ impl Command {
             Self::Tail(tail) => tail.run(context),
             Self::Group(command) => command.run(context),
             Self::Dlq(command) => command.run(context),
+            Self::Timer(command) => command.run(context),
+            Self::Lock(command) => command.run(context),
             Self::Maintenance(maintenance) => maintenance.run(context),
             Self::Features(features) => features.run(context),
             Self::Slow(slow) => slow.run(context),

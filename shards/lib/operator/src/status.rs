@@ -9,7 +9,7 @@ use crate::{
     error::Result,
     output::{
         cells::{self, elements, micros, plain, seconds},
-        note,
+        counted, note,
     },
 };
 
@@ -69,6 +69,11 @@ fn text(status: &Value) -> String {
             ("Ephemeral queues", "/queueCount/ephemeral", plain),
             ("Pushed", "/messages/pushed", plain),
             ("Popped", "/messages/popped", plain),
+            ("Spool", "/spool", spool),
+            ("Timers", "/timers", timers),
+            ("Locks", "/locks", locks),
+            ("Encryption", "/encryption", encryption),
+            ("Compaction", "/compaction", compaction),
         ],
     );
     let latency = ["requests", "deliveries"].into_iter().filter(|of| status["latency"][of].is_object());
@@ -108,7 +113,66 @@ fn text(status: &Value) -> String {
 
 fn health(status: &Value) -> String {
     let words: Vec<_> = [&status["health"]].into_iter().chain(elements(&status["degraded"])).map(plain).collect();
-    words.join(": ")
+    [vec![words.join(": ")], warnings(status)].concat().join("; ")
+}
+
+fn count(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+fn spool(spool: &Value) -> String {
+    let (waiting, size) = (counted(count(&spool["pendingMessages"]), "message"), cells::size(&spool["bytes"]));
+    format!("{}, {waiting}, {size} of {}", plain(&spool["state"]), cells::size(&spool["maxBytes"]))
+}
+
+fn timers(timers: &Value) -> String {
+    let paused = if timers["firing"] == false { ", paused" } else { "" };
+    format!("{} pending, {} fired here{paused}", timers["pending"], timers["fired"])
+}
+
+fn locks(locks: &Value) -> String {
+    format!("{} acquired, {} refused, {} lost here", locks["acquired"], locks["refused"], locks["lost"])
+}
+
+fn encryption(keys: &Value) -> String {
+    let present = keys["presentKey"].as_str().map_or_else(|| "no key".to_owned(), |id| format!("key {id}"));
+    let in_use: Vec<_> = elements(&keys["keysInUse"]).iter().map(|key| plain(&key["id"])).collect();
+    if in_use.is_empty() { present } else { format!("{present}; in use: {}", in_use.join(", ")) }
+}
+
+fn compaction(compaction: &Value) -> String {
+    let removed = counted(count(&compaction["removedMessages"]), "message");
+    format!("{removed} removed in {} here", counted(count(&compaction["runs"]), "run"))
+}
+
+/// What an operator has to see to in a live report, beside health and maintenance.
+pub(crate) fn warnings(live: &Value) -> Vec<String> {
+    /// From this delay on, timers are late.
+    const OVERDUE_MS: u64 = 60_000;
+    let (spool, timers, mut warnings) = (&live["spool"], &live["timers"], Vec::new());
+    if let Some(state) = spool["state"].as_str().filter(|state| *state != "healthy") {
+        warnings.push(format!("the spool is {state}"));
+    }
+    if count(&spool["failedFiles"]) > 0 {
+        warnings.push(format!("the spool has set {} aside", counted(count(&spool["failedFiles"]), "file")));
+    }
+    if timers["firing"] == false && live["maintenance"]["push"] != true {
+        warnings.push("timers are paused".to_owned());
+    } else if count(&timers["overdueMs"]) >= OVERDUE_MS {
+        warnings.push(format!("timers are {} late", seconds(&(count(&timers["overdueMs"]) / 1000).into())));
+    }
+    if timers["scheduling"] == false {
+        warnings.push("the scheduling of timers is switched off".to_owned());
+    }
+    if live["locks"]["enabled"] == false {
+        warnings.push("keys and locks are switched off".to_owned());
+    }
+    if let failing @ 1.. = count(&live["compaction"]["failingPartitions"]) {
+        warnings.push(format!("{} cannot be compacted", counted(failing, "partition")));
+    }
+    let missing = elements(&live["encryption"]["keysInUse"]).iter().filter(|key| key["missing"] == true);
+    warnings.extend(missing.map(|key| format!("the encryption key {} is missing", plain(&key["id"]))));
+    warnings
 }
 
 fn percent(share: &Value) -> String {

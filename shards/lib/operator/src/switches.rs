@@ -29,7 +29,7 @@ pub(crate) struct Maintenance {
 enum MaintenanceCommand {
     /// Show what is held back
     Show,
-    /// Refuse durable pushes, or pause durable pops
+    /// Divert durable pushes to the brokers' spools, or pause durable pops
     On {
         /// What to hold back
         #[arg(default_value = "push")]
@@ -80,9 +80,9 @@ impl Maintenance {
 pub(crate) fn maintenance_text(state: &Value) -> String {
     match (state["push"] == true, state["pop"] == true) {
         (false, false) => "off",
-        (true, false) => "on: durable pushes are refused",
+        (true, false) => "on: durable pushes are spooled or refused",
         (false, true) => "on: durable pops are paused",
-        (true, true) => "on: durable pushes are refused, and pops are paused",
+        (true, true) => "on: durable pushes are spooled or refused, and pops are paused",
     }
     .to_owned()
 }

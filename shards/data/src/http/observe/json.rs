@@ -3,7 +3,7 @@
 use queen_contracts::mesh::Report;
 use queen_wire::json::write::{Value, member};
 
-use super::{ENGINE, process, transactions::TransactionReport};
+use super::{ENGINE, parts::PartsReport, process, transactions::TransactionReport};
 use crate::{
     http::reply::Reply,
     shard::{
@@ -14,7 +14,13 @@ use crate::{
 };
 
 /// `/status`: the node's roles, their cores and their load.
-pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report, transactions: &TransactionReport) -> Reply {
+pub(super) fn status(
+    node: &Node,
+    shards: &[Observation],
+    mesh: &Report,
+    transactions: &TransactionReport,
+    parts: &PartsReport,
+) -> Reply {
     let sum = |of: fn(&Observation) -> u64| shards.iter().map(of).sum::<u64>();
     Reply::object(200, |body| {
         member(body, "status").plain("ok");
@@ -36,6 +42,7 @@ pub(super) fn status(node: &Node, shards: &[Observation], mesh: &Report, transac
             member(body, "enabled").boolean(shards.iter().all(|shard| shard.ephemeral_enabled));
         });
         transactions.append_features(body);
+        parts.append(body);
         member(body, "rembus").object(|body| {
             let load = shards.iter().map(|shard| shard.rembus.load).find(|load| load.links > 0).unwrap_or_default();
             member(body, "links").number(load.links);

@@ -8,6 +8,7 @@ mod analytics;
 mod json;
 mod live;
 mod mesh;
+mod parts;
 mod probes;
 mod process;
 mod prometheus;
@@ -84,16 +85,19 @@ impl Edge {
             _ => {}
         }
         let mesh = self.mesh.report().await?;
-        match route {
-            Route::Status => return Ok(json::status(&self.node, &shards, &mesh, &self.transaction_report().await)),
-            Route::SystemMetrics => return Ok(analytics::system_metrics(&self.node, &shards, &mesh)),
-            _ => {}
+        if route == Route::SystemMetrics {
+            return Ok(analytics::system_metrics(&self.node, &shards, &mesh));
+        }
+        let transactions = self.transaction_report().await;
+        let parts = self.parts_report(self.store_figures().await, shards.iter().map(|shard| shard.counters.keys.locks));
+        if route == Route::Status {
+            return Ok(json::status(&self.node, &shards, &mesh, &transactions, &parts));
         }
         let mut store = self.store.observe().await;
         if !shows_names {
             store.backlogs = Arc::new(store.backlogs.without_names());
         }
-        let page = prometheus::render(&self.node, &shards, &mesh, &store, &self.transaction_report().await);
+        let page = prometheus::render(&self.node, &shards, &mesh, &store, &transactions, &parts);
         let mut reply = Reply::json(200, page.into_bytes());
         reply.content_type = ContentType::Prometheus;
         Ok(reply)

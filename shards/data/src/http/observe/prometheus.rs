@@ -13,7 +13,7 @@ use queen_contracts::{
 use queen_rembus::router::Load;
 use queen_wire::kafka::Api;
 
-use super::{process, queues, transactions::TransactionReport};
+use super::{parts::PartsReport, process, queues, transactions::TransactionReport};
 use crate::{
     http::routes::Route,
     kafka::KafkaObservation,
@@ -87,11 +87,13 @@ pub(super) fn render(
     mesh: &Report,
     store: &StoreObservation,
     transactions: &TransactionReport,
+    parts: &PartsReport,
 ) -> String {
     let mut page = Page { text: String::with_capacity(16 * 1024) };
     process_families(&mut page, node, shards);
     edge_families(&mut page, node, shards);
     durable_families(&mut page, node, shards);
+    parts.write_families(&mut page);
     queues::delivery_times(&mut page, shards, store);
     queues::backlogs(&mut page, node, &store.backlogs);
     ephemeral_families(&mut page, node, shards);
@@ -258,7 +260,7 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         page.sample(name, &[("kind", &kind)], count);
     }
     for (index, (name, help)) in [
-        ("queen_maintenance_mode_enabled", "Whether durable pushes are refused."),
+        ("queen_maintenance_mode_enabled", "Whether durable pushes are spooled or refused."),
         ("queen_pop_maintenance_mode_enabled", "Whether durable pops get no messages."),
     ]
     .into_iter()

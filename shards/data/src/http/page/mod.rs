@@ -37,6 +37,7 @@ const FILES: &[(&str, ContentType, &str)] = &[
     ("messages.js", ContentType::JavaScript, include_str!("web/messages.js")),
     ("overview.js", ContentType::JavaScript, include_str!("web/overview.js")),
     ("page.css", ContentType::Css, include_str!("web/page.css")),
+    ("parts.js", ContentType::JavaScript, include_str!("web/parts.js")),
     ("poller.js", ContentType::JavaScript, include_str!("web/poller.js")),
     ("queue.js", ContentType::JavaScript, include_str!("web/queue.js")),
     ("slow.js", ContentType::JavaScript, include_str!("web/slow.js")),

@@ -59,6 +59,7 @@ pub(crate) struct ShardGauges {
     /// Of all protocols.
     pub(crate) connections: u64,
     pub(crate) stalls: u64,
+    pub(crate) locks: crate::shard::key_counters::LockCounts,
     /// These three are about ephemeral queues.
     pub(crate) queues: u64,
     pub(crate) pushed: u64,
@@ -123,6 +124,7 @@ pub(crate) struct Collector {
     /// The last report of each shard.
     pub(crate) shards: Vec<Source<(ShardGauges, Ranking)>>,
     pub(crate) store: Source<StoreOverview>,
+    pub(crate) store_figures: Source<queen_contracts::observation::StoreFigures>,
     /// The store role's deliveries that are in the history.
     pub(crate) store_deliveries: Source<Latencies>,
 }

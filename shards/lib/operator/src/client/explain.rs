@@ -60,7 +60,8 @@ impl Client {
         let (url, status) = (&self.base, answer.status);
         let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         let code = body["code"].as_str().unwrap_or_default();
-        let said = body["error"].as_str().map(|text| self.quote(text));
+        // The errors of keys, locks and timers have their sentence in `detail`.
+        let said = body["detail"].as_str().or(body["error"].as_str()).map(|text| self.quote(text));
         let message = match (status, code, said) {
             (300..=399, ..) => {
                 let location = answer.header("location").unwrap_or_default();

@@ -243,6 +243,30 @@ impl Client {
         }
     }
 
+    /// The rows of a listing that names its next page in `nextAfter`: all of them, or the first `limit`.
+    pub(crate) fn rows(&self, path: &str, prefix: Option<&str>, limit: Option<u64>) -> Result<Vec<Value>> {
+        const PAGE_ROWS: u64 = 1000;
+        let (mut rows, mut after) = (Vec::new(), None::<String>);
+        loop {
+            let wanted = limit.map_or(PAGE_ROWS, |limit| limit.saturating_sub(rows.len() as u64).min(PAGE_ROWS));
+            if wanted == 0 {
+                return Ok(rows);
+            }
+            let request = Request::get(path).with("prefix", prefix).with("after", after.as_deref());
+            let answer = self.send(&request.with("limit", Some(&wanted.to_string())))?;
+            let mut page: serde_json::Map<String, Value> = answer.json()?;
+            let Some(Value::Array(mut more)) = page.remove("rows") else { return Err(Error::Failed(answer.foreign())) };
+            rows.append(&mut more);
+            match page.remove("nextAfter") {
+                Some(Value::String(next)) if after.as_ref() == Some(&next) => {
+                    return Err(Error::Failed(answer.foreign()));
+                }
+                Some(Value::String(next)) => after = Some(next),
+                _ => return Ok(rows),
+            }
+        }
+    }
+
     /// Sends a request, as often as its [`Retry`] allows, and returns an answer that is a success.
     pub(crate) fn send(&self, request: &Request) -> Result<Answer> {
         let (mut first_failure, mut pause) = (None, BACKOFF_MIN);

@@ -71,16 +71,19 @@ impl Push {
         };
         // What came before a wrong line is pushed too, so that it is known where to go on.
         let outcome = producer.flush().and(outcome);
-        let Producer { kind, done, duplicates, progress, .. } = producer;
+        let Producer { kind, done, duplicates, buffered, progress, .. } = producer;
         drop(progress);
         outcome.map_err(|error| error.and(&format!("{} pushed before that", counted(done, "message"))))?;
         let (queue, pushed) = (&self.queue, done - duplicates);
         let skipped =
             if duplicates == 0 { String::new() } else { format!(", and skipped {duplicates} that it has already") };
-        context.say(
-            &json!({ "queue": queue, "kind": kind, "partition": self.partition, "pushed": pushed, "duplicates": duplicates }),
-            &format!("Pushed {} to the {kind} queue {queue:?}{skipped}", counted(pushed, "message")),
-        )
+        let mut result = json!({ "queue": queue, "kind": kind, "partition": self.partition, "pushed": pushed, "duplicates": duplicates });
+        let mut line = format!("Pushed {} to the {kind} queue {queue:?}{skipped}", counted(pushed, "message"));
+        if buffered > 0 {
+            result["buffered"] = buffered.into();
+            line = format!("{line}; the broker keeps {buffered} in its spool until it may store them");
+        }
+        context.say(&result, &line)
     }
 
     fn read_stdin(&self, producer: &mut Producer<'_>) -> Result {
@@ -141,6 +144,8 @@ struct Producer<'a> {
     /// How many messages the broker has, with the `duplicates` that it had before this command.
     done: u64,
     duplicates: u64,
+    /// How many of them are in its spool.
+    buffered: u64,
     progress: Option<Progress>,
 }
 
@@ -183,6 +188,7 @@ impl<'a> Producer<'a> {
             batch_bytes: 0,
             done: 0,
             duplicates: 0,
+            buffered: 0,
             progress: None,
         })
     }
@@ -243,7 +249,8 @@ impl<'a> Producer<'a> {
         if self.push.id.is_some() {
             self.duplicates += count("duplicate") as u64;
         }
-        check_count(count("queued") + count("duplicate"), payloads)
+        self.buffered += count("buffered") as u64;
+        check_count(count("queued") + count("duplicate") + count("buffered"), payloads)
     }
 
     fn send_ephemeral(&self, payloads: &[String]) -> Result {

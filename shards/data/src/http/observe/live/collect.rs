@@ -37,9 +37,11 @@ impl Edge {
     pub(super) async fn report_here(&self) -> ShardReport {
         let ranking = self.rank_queues().await;
         let engine = self.engine.borrow().stats();
+        let counters = self.metrics.counters();
         let gauges = ShardGauges {
             connections: self.connections.used() + self.kafka.as_ref().map_or(0, |kafka| kafka.connections()),
-            stalls: self.metrics.counters().stalls,
+            stalls: counters.stalls,
+            locks: counters.keys.locks,
             queues: engine.queues,
             pushed: engine.pushed,
             popped: engine.popped,
@@ -55,6 +57,7 @@ impl Edge {
         let mut reports: Vec<_> =
             (0..shards as ShardId).map(|shard| spawn(Rc::clone(self).collect_shard(shard))).collect();
         reports.push(spawn(Rc::clone(self).collect_store()));
+        reports.push(spawn(Rc::clone(self).collect_store_figures()));
         reports.push(spawn(Rc::clone(self).record_store_deliveries(self.node.boot.elapsed().as_secs() + 1)));
         let _in_time = rt::timeout(REPORTS_TIMEOUT, join_all(reports)).await;
         self.node.live_snapshot.store(Some(Arc::new(self.snapshot(taken))));
@@ -86,6 +89,13 @@ impl Edge {
         }
     }
 
+    async fn collect_store_figures(self: Rc<Self>) {
+        if self.live.collector.borrow_mut().store_figures.begin_asking() {
+            let figures = self.store_figures().await;
+            self.live.collector.borrow_mut().store_figures.answered(figures);
+        }
+    }
+
     fn snapshot(&self, taken: Instant) -> Snapshot {
         let (mut collector, uptime) = (self.live.collector.borrow_mut(), self.node.boot.elapsed());
         collector.history.advance(uptime);
@@ -99,8 +109,11 @@ impl Edge {
         let rankings = reports.flatten().map(|(_, ranking)| ranking).chain(store.map(|store| &store.ranking));
         let ranking = Ranking::of(rankings.clone().flat_map(|of| &of.queues), rankings.flat_map(|of| &of.groups));
         let unix_ms_at = |at: Instant| boot_ms + at.saturating_duration_since(self.node.boot).as_millis() as u64;
+        let mut figures_json = render::figures(&collector.history, &shards, store, taken, unix_ms_at);
+        let store_figures = collector.store_figures.latest.clone().unwrap_or_default();
+        self.parts_report(store_figures, shards.iter().map(|shard| shard.locks)).append(&mut figures_json);
         Snapshot {
-            figures_json: render::figures(&collector.history, &shards, store, taken, unix_ms_at),
+            figures_json,
             lists_json: render::lists(&ranking, self.node.config.tenancy_header),
             taken,
             boot_ms,

@@ -65,6 +65,57 @@ export interface Live {
   countedAtMs: number | null;
   members: { id: string; httpAddr: string | null; isSelf: boolean }[];
   refusals: { protocol: string; code: string; total: number; lastMinute: number }[];
+  spool: Spool;
+  compaction: { runs: number; removedMessages: number; failingPartitions: number };
+  timers: Timers;
+  locks: { enabled: boolean; acquired: number; refused: number; renewed: number; lost: number; lostGuards: number };
+  encryption: {
+    presentKey: string | null;
+    keysInUse: { id: string; missing: boolean }[] | null;
+    queuesWithPlaintext: number;
+  };
+}
+
+export interface Spool {
+  state: "healthy" | "full" | "stalled";
+  pendingMessages: number;
+  bytes: number;
+  maxBytes: number;
+  failedFiles: number;
+  buffered: number;
+  drained: number;
+}
+
+export interface Timers {
+  scheduling: boolean;
+  firing: boolean;
+  pending: number;
+  overdueMs: number;
+  scheduled: number;
+  fired: number;
+  dead: number;
+}
+
+/** GET /api/v1/locks, and GET /api/v1/timers/:queue */
+export interface Page<Row> {
+  rows: Row[];
+  truncated: boolean;
+}
+
+export interface Permit {
+  name: string;
+  slot: number;
+  owner: string | null;
+  since: string;
+  expiresAt: string | null;
+}
+
+export interface Timer {
+  timerKey: string;
+  partition: string;
+  deliverAt: string;
+  attempts: number;
+  lastError: string | null;
 }
 
 export interface SlowRequest {

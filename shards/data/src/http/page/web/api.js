@@ -47,8 +47,9 @@ export async function get(route, { query = {}, tenant = null, timeoutMs = 30_000
     throw new ApiError(status, "", `The answer has the status ${status}, and is not the broker's JSON`);
   }
   if (status === 200) return body;
-  const { code = "", error = `The answer has the status ${status}` } = Object(body);
-  throw new ApiError(status, String(code), String(error));
+  // The errors of locks and timers have their sentence in `detail`.
+  const { code = "", error = `The answer has the status ${status}`, detail = error } = Object(body);
+  throw new ApiError(status, String(code), String(detail));
 }
 
 /** @param {URL} url @param {string | null} tenant @param {number} timeoutMs */

@@ -1,5 +1,5 @@
-// The live page. It polls the broker, hands the answers to `feed`, and has `status`, `overview` and `slow` show them.
-// If the fragment of the URL names a queue, `queue` takes the place of the overview.
+// The live page. It polls the broker, hands the answers to `feed`, and has `status`, `overview`, `parts` and `slow` show
+// them. If the fragment of the URL names a queue, `queue` takes the place of the overview.
 
 /** @import { Live, Slow } from "./answers.js" */
 
@@ -7,6 +7,7 @@ import { ApiError, BASE, asApiError, get } from "./api.js";
 import { byId, inputById } from "./dom.js";
 import { Feed } from "./feed.js";
 import { showOverview } from "./overview.js";
+import { pollPermits, showParts } from "./parts.js";
 import { Poller } from "./poller.js";
 import { addressIn, linkToQueue, showQueue } from "./queue.js";
 import { showSlow, showSlowProblem } from "./slow.js";
@@ -36,7 +37,9 @@ async function poll() {
   }
   if (!failure) {
     hideTokenForm();
-    if (startedMs >= slowDueMs && !byId("overview").hidden) await pollSlow(startedMs);
+    if (startedMs >= slowDueMs && feed.live && !byId("overview").hidden) {
+      await Promise.all([pollSlow(startedMs), pollPermits(feed.live, TIMEOUT_MS)]);
+    }
   }
   return Math.max(LIVE_EVERY_MS - (performance.now() - startedMs), LIVE_EVERY_MS / 10);
 }
@@ -75,7 +78,10 @@ function arrange() {
   const { live } = feed;
   const showsOverview = live !== null && byId("queue").hidden;
   byId("overview").hidden = !showsOverview;
-  if (showsOverview) showOverview(live, feed.points);
+  if (showsOverview) {
+    showOverview(live, feed.points);
+    showParts(live);
+  }
   const isEmpty = showsOverview && live.queueCount.ephemeral === 0 && !live.queueCount.durable;
   byId("first-steps").classList.toggle("wanted", isEmpty);
 }

@@ -1,6 +1,6 @@
 // The view of one queue, and its address in the fragment of the URL. Nothing that it asks for takes a lease.
 
-/** @import { DurableGroup, DurableQueue, EphemeralDepth, Kind } from "./answers.js" */
+/** @import { DurableGroup, DurableQueue, EphemeralDepth, Kind, Page, Timer } from "./answers.js" */
 
 import { ApiError, asApiError, get } from "./api.js";
 import { Figures, addRemark, byId, replaceText, setText } from "./dom.js";
@@ -12,7 +12,15 @@ import { Table } from "./table.js";
 /** @typedef {{name: string, kind: Kind | null, tenant: string | null}} Address Without a kind, either will do. */
 /** @typedef {{name: string, tag: string, lag: number, ageMs: number | null}} Group */
 /** @typedef {{name: string, pending: number}} Partition */
-/** @typedef {{kind: Kind, totals: string[][], groups: Group[], partitions: Partition[], problem: string}} Reading */
+/**
+ * @typedef {object} Reading
+ * @property {Kind} kind
+ * @property {string[][]} totals
+ * @property {Group[]} groups
+ * @property {Partition[]} partitions
+ * @property {Page<Timer>} [timers]
+ * @property {string} problem
+ */
 
 const PAUSE_MS_MIN = 5000;
 const PAUSE_MS_MAX = 120_000;
@@ -50,6 +58,24 @@ const partitions = new Table(byId("queue-partitions"), {
   columns: [
     { title: "Partition", style: "name", text: (row) => row.name },
     { title: "Pending", style: "number", text: (row) => format.shortCount(row.pending) },
+  ],
+});
+
+const timersRemark = addRemark(byId("queue-timers"));
+
+/** @type {Table<Timer>} */
+const timers = new Table(byId("queue-timers"), {
+  key: (row) => [row.timerKey],
+  columns: [
+    { title: "Key", style: "name", text: (row) => row.timerKey },
+    { title: "Partition", style: "name wide", text: (row) => row.partition },
+    {
+      title: "Last error",
+      style: "name wide",
+      text: (row) => row.lastError ?? format.NONE,
+      tone: (row) => (row.attempts > 0 ? "warning" : "faint"),
+    },
+    { title: "Fires at", style: "date", text: (row) => format.clock(Date.parse(row.deliverAt)) },
   ],
 });
 
@@ -126,6 +152,9 @@ function showReading(address, reading) {
   const listed = (rows) => (rows.length > ROWS_MAX ? `${ROWS_MAX} of ${format.count(rows.length)}, ` : "");
   setText(groupsRemark, `${listed(reading.groups)}largest lag first`);
   setText(partitionsRemark, `${listed(reading.partitions)}fullest first`);
+  byId("queue-timers").hidden = !reading.timers?.rows.length;
+  timers.show(reading.timers?.rows ?? [], "");
+  setText(timersRemark, reading.timers?.truncated ? `the first ${ROWS_MAX} by key` : "by key");
 }
 
 /** @param {ApiError} failure */
@@ -172,8 +201,17 @@ async function readEphemeral({ name, tenant }) {
 
 /** @param {Address} address @returns {Promise<Reading>} */
 async function readDurable({ name, tenant }) {
+  /** @type {Page<Timer>} */
+  const timers = await get(`timers/${encodeURIComponent(name)}`, { query: { limit: String(ROWS_MAX) }, tenant });
   /** @type {DurableQueue} */
-  const queue = await get(`resources/queues/${encodeURIComponent(name)}`, { tenant });
+  let queue;
+  try {
+    queue = await get(`resources/queues/${encodeURIComponent(name)}`, { tenant });
+  } catch (error) {
+    if (timers.rows.length === 0 || asApiError(error).status !== 404) throw error;
+    const problem = "The queue does not exist yet. The first timer that fires makes it.";
+    return { kind: "durable", totals: [["Pending", "0"]], groups: [], partitions: [], timers, problem };
+  }
   // A page of this list ends with a whole queue. This one begins before the queue's first partition.
   /** @type {DurableGroup[]} */
   const sums = await get("consumer-groups", { query: { after: `0:${name}`, limit: "1" }, tenant });
@@ -196,6 +234,7 @@ async function readDurable({ name, tenant }) {
         ageMs: sum.totalLag > 0 ? sum.maxTimeLag * 1000 : null,
       })),
     partitions: queue.partitions.map(({ name, stats }) => ({ name, pending: stats.pending })),
+    timers,
     problem: "",
   };
 }

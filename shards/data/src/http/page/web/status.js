@@ -1,6 +1,7 @@
 // What the reader has to know before any figure: whether the figures are current, and what is wrong with the broker.
 
 /** @import { ApiError } from "./api.js" */
+/** @import { Live } from "./answers.js" */
 /** @import { Feed } from "./feed.js" */
 
 import { byId, element, replaceText } from "./dom.js";
@@ -58,8 +59,9 @@ function brokerNotices({ live, restartedAtMs, other }) {
     notices.push(["bad", "The disk is full, so durable pushes fail. Delete queues, or free space on it."]);
   }
   if (live.health === "stopping") notices.push(["warning", "The broker is stopping."]);
-  if (live.maintenance.push) notices.push(["warning", "Push maintenance is on: durable pushes are refused."]);
+  if (live.maintenance.push) notices.push(["warning", "Push maintenance is on: durable pushes are spooled or refused."]);
   if (live.maintenance.pop) notices.push(["warning", "Pop maintenance is on: durable pops are paused."]);
+  notices.push(...partNotices(live));
   if (restartedAtMs !== null && live.nowMs - restartedAtMs < HISTORY_MS) {
     notices.push(["info", `The broker restarted at ${clock(restartedAtMs)}. Charts and totals begin there.`]);
   }
@@ -71,6 +73,22 @@ function brokerNotices({ live, restartedAtMs, other }) {
     notices.push(["info", `The broker has the version ${live.version} now. Reload to get its page.`]);
   }
   return notices;
+}
+
+/** @param {Live} live @returns {Notice[]} */
+function partNotices({ spool, timers, locks, encryption, maintenance }) {
+  const missing = (encryption.keysInUse ?? []).filter((key) => key.missing).map(({ id }) => id);
+  /** @type {[boolean, ...Notice][]} */
+  const cases = [
+    [missing.length > 0, "bad", `This broker lacks the encryption key ${missing.join(", ")}. Queues that need it fail.`],
+    [spool.state === "full", "bad", "The spool is full, so pushes that need it fail."],
+    [spool.state === "stalled", "bad", "The spool does not drain. The broker's log says why."],
+    [spool.failedFiles > 0, "warning", "The spool has set pushes aside. They are not stored until an operator acts."],
+    [!timers.firing && !maintenance.push, "warning", "Timers are paused."],
+    [!timers.scheduling, "warning", "The scheduling of timers is switched off."],
+    [!locks.enabled, "warning", "Keys and locks are switched off."],
+  ];
+  return cases.filter(([holds]) => holds).map(([, tone, text]) => [tone, text]);
 }
 
 /** Leaves alone those that are there already, or a screen reader would repeat them. @param {Notice[]} notices */

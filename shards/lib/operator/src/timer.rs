@@ -1,0 +1,171 @@
+//! `queen timer`: the pending timers of a queue, and the switch that holds all timers back.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+
+use crate::{
+    Context,
+    client::{Request, escaped},
+    error::{Error, Result},
+    output::{
+        cells::{self, plain},
+        confirm, counted, safe_json,
+    },
+};
+
+const TIMERS: &str = "/api/v1/timers";
+const SWITCHES: &str = "/api/v1/system/kv-timers";
+
+/// How many timers one request cancels.
+const CANCEL_STEP: usize = 256;
+
+/// List, show and cancel timers, or pause them all
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the pending timers of a queue, by key
+    #[command(alias = "list")]
+    Ls {
+        /// The queue, which need not exist
+        #[arg(value_parser = crate::not_empty)]
+        queue: String,
+        /// Only the first N
+        #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        limit: Option<u64>,
+    },
+    /// Show a timer with its payload
+    Show {
+        /// The queue
+        #[arg(value_parser = crate::not_empty)]
+        queue: String,
+        /// The timer's key
+        #[arg(value_parser = crate::not_empty)]
+        key: String,
+    },
+    /// Cancel timers, so that they never fire
+    #[command(alias = "rm")]
+    Cancel {
+        /// The queue
+        #[arg(value_parser = crate::not_empty)]
+        queue: String,
+        /// The timers' keys
+        #[arg(value_name = "KEY", required_unless_present = "all", value_parser = crate::not_empty)]
+        keys: Vec<String>,
+        /// All that the queue has now
+        #[arg(long, conflicts_with = "keys")]
+        all: bool,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Keep all timers from firing, on all brokers. They can still be scheduled and cancelled
+    Pause,
+    /// Let timers fire again, first those that have become due meanwhile
+    Resume,
+}
+
+impl Command {
+    /// Whether it is about the timers of one tenant.
+    pub(crate) fn has_tenant(&self) -> bool {
+        !matches!(self, Self::Pause | Self::Resume)
+    }
+
+    pub(crate) fn run(self, context: &Context) -> Result {
+        match self {
+            Self::Ls { queue, limit } => list(context, &queue, limit),
+            Self::Show { queue, key } => show(context, &queue, &key),
+            Self::Cancel { queue, keys, all: false, .. } => cancel(context, &queue, keys),
+            Self::Cancel { queue, yes, .. } => {
+                let rows = context.client.rows(&path_of(&queue), None, None)?;
+                if !rows.is_empty() {
+                    confirm(&format!("cancel {} of the queue {queue:?}", counted(rows.len() as u64, "timer")), yes)?;
+                }
+                cancel(context, &queue, rows.iter().map(|row| plain(&row["timerKey"])).collect())
+            }
+            Self::Pause => switch(context, false, "Timers are paused; `queen timer resume` lets them fire"),
+            Self::Resume => switch(context, true, "Timers fire again"),
+        }
+    }
+}
+
+fn path_of(queue: &str) -> String {
+    format!("{TIMERS}/{}", escaped(queue))
+}
+
+fn list(context: &Context, queue: &str, limit: Option<u64>) -> Result {
+    let rows = context.client.rows(&path_of(queue), None, limit)?;
+    context.report(&json!({ "timers": rows }), || {
+        if rows.is_empty() {
+            return "There are no pending timers\n".to_owned();
+        }
+        let columns: [(_, _, cells::Cell); 5] = [
+            ("KEY", "/timerKey", plain),
+            ("PARTITION", "/partition", plain),
+            ("FIRES AT", "/deliverAt", plain),
+            ("TRANSACTION ID", "/txn", plain),
+            ("ATTEMPTS", "/attempts", plain),
+        ];
+        cells::table(&rows, &columns)
+    })
+}
+
+fn show(context: &Context, queue: &str, key: &str) -> Result {
+    let mut timer: Value = context.client.get(&format!("{}/{}", path_of(queue), escaped(key)))?;
+    if timer["found"] != true {
+        return Err(Error::Failed(format!("the queue {queue:?} has no pending timer {key:?}; it may have fired")));
+    }
+    let payload = timer["payload"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
+    let payload = String::from_utf8_lossy(&payload);
+    // `payload` stays in base64, with every digit of its numbers.
+    timer["data"] = serde_json::from_str(&payload).unwrap_or_default();
+    context.report(&timer, || {
+        let fields = cells::fields(
+            &timer,
+            &[
+                ("Key", "/timerKey", plain),
+                ("Queue", "/queue", plain),
+                ("Partition", "/partition", plain),
+                ("Fires at", "/deliverAt", plain),
+                ("Transaction id", "/txn", plain),
+                ("Message id", "/messageId", plain),
+                ("Scheduled at", "/createdAt", plain),
+                ("Scheduled by", "/producerSub", plain),
+                ("Attempts", "/attempts", plain),
+                ("Last error", "/lastError", plain),
+            ],
+        );
+        format!("{fields}\n{}\n", safe_json(&payload))
+    })
+}
+
+fn cancel(context: &Context, queue: &str, mut keys: Vec<String>) -> Result {
+    keys.sort_unstable();
+    keys.dedup();
+    let (mut cancelled, mut absent) = (0, Vec::new());
+    for step in keys.chunks(CANCEL_STEP) {
+        let ops: Value = step.iter().map(|key| json!({ "op": "cancel", "queue": queue, "timerKey": key })).collect();
+        let answer = context.client.call::<Value>(&Request::post(TIMERS, ops.to_string()));
+        let answer =
+            answer.map_err(|error| error.and(&format!("{} cancelled before that", counted(cancelled, "timer"))))?;
+        for result in cells::elements(&answer["results"]) {
+            if result["ok"] == true {
+                cancelled += 1;
+            } else {
+                absent.push(plain(&result["timerKey"]));
+            }
+        }
+    }
+    let rest = match &absent[..] {
+        [] => String::new(),
+        [key] => format!("; {key:?} was not pending, and may have fired"),
+        keys => format!("; {} were not pending, and may have fired", keys.len()),
+    };
+    context.say(
+        &json!({ "queue": queue, "cancelled": cancelled, "absent": absent }),
+        &format!("Cancelled {} of the queue {queue:?}{rest}", counted(cancelled, "timer")),
+    )
+}
+
+fn switch(context: &Context, fires: bool, line: &str) -> Result {
+    let state: Value = context.client.call(&Request::post(SWITCHES, json!({ "timersFire": fires }).to_string()))?;
+    context.say(&json!({ "firing": state["timersFireEnabled"] }), line)
+}
