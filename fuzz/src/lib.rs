@@ -3,6 +3,7 @@
 //! The binaries in `fuzz_targets/` call them from libFuzzer. `tests/bounded.rs` calls them with seeded mutations, so
 //! that every `cargo test` runs them for a few seconds.
 
+mod compacted;
 mod connection_string;
 mod durable;
 mod exchange;
@@ -13,6 +14,7 @@ mod http;
 mod json;
 mod kafka;
 mod kafka_group;
+mod locks_timers;
 mod mesh;
 mod message_id;
 mod peer;
@@ -20,9 +22,12 @@ mod push;
 mod recording;
 mod reference;
 mod rembus;
+mod sealed;
+mod spool;
 mod token;
 mod transaction;
 
+pub use compacted::compacted;
 pub use connection_string::connection_string;
 pub use durable::{durable_bodies, durable_push_body, durable_query};
 pub use exchange::exchange_body;
@@ -33,6 +38,7 @@ pub use http::http;
 pub use json::json;
 pub use kafka::{kafka, kafka_batch};
 pub use kafka_group::kafka_group;
+pub use locks_timers::lock_and_timer_bodies;
 pub use mesh::mesh;
 pub use message_id::message_id;
 pub use peer::peer;
@@ -40,5 +46,7 @@ pub use push::push_body;
 pub use recording::recording;
 pub use reference::reference;
 pub use rembus::rembus;
+pub use sealed::sealed;
+pub use spool::spool_file;
 pub use token::token;
 pub use transaction::transaction_bodies;

@@ -199,11 +199,32 @@ fn any_output_of_a_child_gives_short_and_plain_lines() {
 }
 
 #[test]
+fn only_what_was_sealed_opens_and_it_opens_as_it_was() {
+    let trailer = b"\x99\x2a\x19\x54sixteen of salt.counter.sixteen of a tag";
+    let (body, bytes) = ([b"\x01\x80\x03abc", &trailer[..]].concat(), [b"\xff\xffabc", &trailer[..]].concat());
+    let seeds: &[&[u8]] = &[&body, &bytes, b"\x01\x00\x05\x00\x03abc", &[b'a'; 64]];
+    run_cases(10_000, queen_fuzz::sealed, seeds, &[b"\0\0\0\0", b"\x80", b"\x81", b"\xc0", b"\xff\xff", b" "]);
+}
+
+#[test]
 fn references_to_bodies_keep_their_meaning_when_they_are_stored_again() {
     run(
         queen_fuzz::reference,
         &[b"\x02\x02\xac\x02\x80\x20checksum", b"\x01\x02\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01checksum"],
         &[b"\0", b"\x80", b"\xff\xff\xff\xff"],
+    );
+}
+
+#[test]
+fn a_spool_finds_its_records_around_any_bytes_and_keeps_their_pushes() {
+    run(
+        queen_fuzz::spool_file,
+        &[
+            b"sixteen of bytes\x02\x01q\x01p\x00\x02\x00\x02{}\x02\x01t\x011\x01r\x00\x01the time\x01\x80\x02\x02me\x010",
+            b"QSPL\x01\0\0\0\x01\0\0\0\x04\0\0\0body sumhead sumbody",
+            b"0000000001-00000000000000ff-000000000000000000000000000000ab.spool",
+        ],
+        &[b"\0", b"\x80", b"\xff\xff\xff\xff", b"QSPL"],
     );
 }
 
@@ -295,6 +316,32 @@ fn the_other_durable_bodies_are_what_serde_json_reads() {
             br#"{"ifQueueId":"i","partitions":[{"partition":5,"offset":7},{"partitionId":"p","offset":"end"}]}"#,
         ],
         &words,
+    );
+}
+
+#[test]
+fn accepted_calls_on_locks_and_timers_are_what_serde_json_reads() {
+    let words: &[&[u8]] = &[
+        b"\"op\":\"cancel\",",
+        b"\"op\":\"get\",",
+        b"\"name\":\"n\",",
+        b"\"limit\":1024,",
+        b"\"slot\":1023,",
+        b"\"owner\":null,",
+        b"\"delayMs\":-1e300,",
+        b"\"partition\":\"p\",",
+        b"\"_x\":1,",
+    ];
+    run(
+        queen_fuzz::lock_and_timer_bodies,
+        &[
+            br#"{"operations":[{"op":"acquire","name":"a\u00e9","ttlSeconds":30,"owner":"me","limit":3},{"op":"get","name":"b"}]}"#,
+            br#"[{"op":"renew","name":"a","token":7,"ttlSeconds":1,"slot":2},{"op":"release","name":"b","token":9}]"#,
+            br#"[{"op":"schedule","queue":"q","timerKey":"a/b","delayMs":1.5,"txn":"t","payload":"e30="}]"#,
+            br#"{"timers":[{"op":"cancel","queue":"q","timerKey":"k","txn":"t"}],"kv":true,"timersFire":false}"#,
+            br#"{"timers":[{"op":"reschedule","queue":"q","timerKey":"k","delayMs":0,"txn":"t","payload":""}]}"#,
+        ],
+        &[JSON_WORDS, words].concat(),
     );
 }
 
@@ -620,7 +667,18 @@ fn snapshots_of_kafka_groups_survive_a_round_trip() {
         [[1, 0], [1, 1]].map(|start| [&start[..], one, &text(b't'), &text(b'r'), &text(b'a'), &members].concat());
     let config = queen_kafka::group::GroupConfig { join_delay_ms: 0, session_min_ms: 1, session_max_ms: 1 };
     assert!(seeds.iter().all(|seed| queen_kafka::group::Group::<()>::restore(config, seed, 0).is_some()));
-    run(queen_fuzz::kafka_group, &[&seeds[0], &seeds[1]], &[b"\0", b"\x01", b"a", one, b"\xff\xff\xff\xff", &rest]);
+    // A group of the type `consumer` with one topic of one partition, one subscription, and one member that has it.
+    let (none, id) = (&[0_u8; 4][..], &[7_u8; 16][..]);
+    let (topic, partitions) = ([id, &text(b't')].concat(), [one, id, one, none].concat());
+    let subscription = [one, &text(b't'), none, one, &topic, one].concat();
+    let declared = [&text(b'a')[..], none, &text(b'c'), &text(b'h'), one, one, none, none, none, none].concat();
+    let member = [&declared[..], one, none, none, &partitions, &partitions, none].concat();
+    let consumer = [&[2][..], one, one, b"\0\0\0\x05range", one, &topic, one, &subscription, one, &member].concat();
+    let times = queen_kafka::group::consumer::ConsumerConfig { heartbeat_interval_ms: 1, session_timeout_ms: 2 };
+    assert!(queen_kafka::group::AnyGroup::<()>::restore(config, times, &consumer, 0).is_some());
+    let embedded = b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
+    let seeds: [&[u8]; 5] = [&seeds[0], &seeds[1], &consumer, embedded, br"(\Qa.\E|b{1,9})[a-z]*"];
+    run(queen_fuzz::kafka_group, &seeds, &[b"\0", b"\x01", b"a", one, b"\xff\xff\xff\xff", &rest, &member]);
 }
 
 #[test]

@@ -46,6 +46,10 @@ pub struct Kafka {
     pub session_min_ms: u64,
     /// `QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS`
     pub session_max_ms: u64,
+    /// `QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS`
+    pub consumer_heartbeat_ms: u64,
+    /// `QUEEN_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS`
+    pub consumer_session_ms: u64,
     /// `QUEEN_KAFKA_DEFAULT_RETENTION_MS`
     pub default_retention_ms: Option<u64>,
     /// `QUEEN_KAFKA_OFFSETS_RETENTION_MINUTES`
@@ -131,6 +135,15 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
             &kafka.session_min_ms.to_string(),
             &format!("at most {other} ({})", kafka.session_max_ms),
+            other,
+        );
+    }
+    if kafka.consumer_session_ms <= kafka.consumer_heartbeat_ms {
+        let other = "QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS";
+        refuse(
+            "QUEEN_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS",
+            &kafka.consumer_session_ms.to_string(),
+            &format!("more than {other} ({})", kafka.consumer_heartbeat_ms),
             other,
         );
     }

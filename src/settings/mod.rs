@@ -4,6 +4,7 @@
 //! generated from it. This file has the typed result, and the checks that involve more than one setting. It is pure:
 //! the environment is passed in as a function, so a test passes a closure. Called at boot.
 
+mod encryption;
 mod env_file;
 mod facade;
 pub mod jwt;
@@ -17,12 +18,14 @@ mod program;
 mod redact;
 mod rembus;
 mod render;
+mod spool;
 mod storage;
 mod table;
 mod unknown;
 
 use std::{net::IpAddr, path::PathBuf};
 
+pub use encryption::Encryption;
 pub use env_file::env_file_warnings;
 pub use facade::Facade;
 use jwt::Jwt;
@@ -39,6 +42,7 @@ use queen_wire::pem::shown_path;
 pub use redact::redacted;
 pub use rembus::Rembus;
 pub use render::{effective, help, markdown, non_default};
+pub use spool::Spool;
 pub use storage::{Secret, Storage, SubscriptionMode};
 pub use table::secret_names;
 pub use unknown::unknown_names;
@@ -58,6 +62,10 @@ pub struct Settings {
     pub process: Process,
     /// Where durable queues are kept.
     pub storage: Storage,
+    /// The keys of encrypted queues.
+    pub encryption: Encryption,
+    /// Where pushes wait while the database cannot take them.
+    pub spool: Spool,
     /// Limits and defaults of ephemeral queues.
     pub ephemeral: Ephemeral,
     /// The other brokers.
@@ -116,6 +124,8 @@ pub struct Http {
     pub idle_timeout_ms: u64,
     /// `QUEEN_JSON_DEPTH_MAX`: the deepest nesting of a payload.
     pub json_depth_max: u64,
+    /// `QUEEN_TIMERS_MAX`: the most pending timers of a tenant.
+    pub timers_max: u64,
     /// `QUEEN_SLOW_THRESHOLD_US`: from this time on a request counts as slow.
     pub slow_threshold_us: u64,
     /// `QUEEN_TENANCY_HEADER`: whether `x-queen-tenant` names the tenant.
@@ -259,6 +269,8 @@ impl Settings {
             cores: Cores::default(),
             process: Process::default(),
             storage: Storage::default(),
+            encryption: Encryption::default(),
+            spool: Spool::default(),
             ephemeral: Ephemeral::default(),
             mesh: Mesh::default(),
             rembus: Rembus::default(),
@@ -402,6 +414,7 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         ("QUEEN_TLS_CERT", &settings.listen.tls_certificate),
         ("QUEEN_TLS_KEY", &settings.listen.tls_key),
     ));
+    found.extend(settings.encryption.error().map(|error| Contradiction { error, others: Vec::new() }));
     let storage = &settings.storage;
     found.extend(storage.error().map(|error| Contradiction { error, others: vec!["PG_SSLMODE", "PG_PORT"] }));
     if let (Some(url), Some(_)) = (&storage.url, &storage.host) {

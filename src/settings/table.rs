@@ -204,6 +204,14 @@ pub(super) const TABLE: &[Setting] = &[
         "The deepest nesting of a payload; a deeper one gets 400."
     ),
     integer!(
+        "QUEEN_TIMERS_MAX",
+        "10000000",
+        "timers",
+        0..=1_000_000_000_000,
+        http.timers_max,
+        "The most pending timers of a tenant; beyond that, 429 `timer_limit_exceeded`."
+    ),
+    integer!(
         "QUEEN_SLOW_THRESHOLD_US",
         "1000",
         "µs",
@@ -396,6 +404,56 @@ pub(super) const TABLE: &[Setting] = &[
         meaning: "The features that a new store gets; older brokers refuse a store that has one. An existing store stays \
                   as it is, until PUT /api/v1/system/features.",
         kind: Kind::Features(field!(storage.features)),
+    },
+    Setting {
+        name: "QUEEN_ENCRYPTION_KEY",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "The key that encrypts the payloads of queues with `encryptionEnabled`, and the spool: 64 hex digits; never shown.",
+        kind: Kind::Secret(field!(encryption.key)),
+    },
+    Setting {
+        name: "QUEEN_ENCRYPTION_KEY_PREVIOUS",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "More such keys, separated by commas, that are only used for reading while the key is changed; never shown.",
+        kind: Kind::Secret(field!(encryption.previous)),
+    },
+    Setting {
+        name: "FILE_BUFFER_DIR",
+        aliases: &[],
+        unset: Unset::Derived("`spool` in the data directory"),
+        unit: "",
+        meaning: "Where the spool keeps pushes that were answered `buffered`. It has to outlive the process, and each broker \
+                  needs its own.",
+        kind: Kind::Text(field!(spool.directory)),
+    },
+    integer!(
+        "QUEEN_SPOOL_MAX_BYTES",
+        "1073741824",
+        "bytes",
+        4096..=17_592_186_044_416,
+        spool.max_bytes,
+        "The size of the spool's files. A push that does not fit gets 503 `spool_full`."
+    ),
+    Setting {
+        name: "QUEEN_SPOOL_ON_MAINTENANCE",
+        aliases: &[],
+        unset: Unset::Value("true"),
+        unit: "",
+        meaning: "Whether HTTP pushes are spooled during push maintenance. Otherwise they get 503 `maintenance`.",
+        kind: Kind::Boolean(field!(spool.on_maintenance)),
+    },
+    Setting {
+        name: "QUEEN_SPOOL_ON_OUTAGE",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether HTTP pushes are spooled while PostgreSQL is away. Otherwise they get 503 `store_unavailable`, and \
+                  clients try another broker.",
+        kind: Kind::Boolean(field!(spool.on_outage)),
     },
     Setting {
         name: "DEFAULT_SUBSCRIPTION_MODE",
@@ -900,6 +958,22 @@ pub(super) const TABLE: &[Setting] = &[
         1..=3_600_000,
         kafka.session_max_ms,
         "The longest `session.timeout.ms` that a member may ask for."
+    ),
+    integer!(
+        "QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS",
+        "5000",
+        "ms",
+        10..=600_000,
+        kafka.consumer_heartbeat_ms,
+        "How often a member with `group.protocol=consumer` sends a heartbeat, by which it learns of its partitions."
+    ),
+    integer!(
+        "QUEEN_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS",
+        "45000",
+        "ms",
+        100..=3_600_000,
+        kafka.consumer_session_ms,
+        "How long such a member may be silent before others get its partitions. It has to be above the heartbeat interval."
     ),
     Setting {
         name: "QUEEN_KAFKA_DEFAULT_RETENTION_MS",

@@ -17,6 +17,7 @@ use queen_contracts::{
 };
 use queen_ids::{QueueKey, TenantId};
 use queen_log::{
+    encryption::KeyRing,
     kafka::{convert::Conversion, epochs::Restart},
     store::{Done, StoreFailure, Work},
 };
@@ -24,6 +25,7 @@ use queen_runtime as rt;
 
 use crate::{
     StoreError,
+    encryption::{KeyJob, KeyOutcome},
     outcomes::Outcomes,
     postgres::{Postgres, PostgresConfig, PostgresInit},
     sqlite::{DATABASE_FILE, FileOptions, Sqlite, threads::Threads},
@@ -70,6 +72,8 @@ pub enum Job {
         /// The maximum number of names.
         limit: u32,
     },
+    /// Read or write which encryption keys are in use: [`JobOutput::Encryption`].
+    Encryption(KeyJob),
 }
 
 /// The result of a [`Job`], once it is durable.
@@ -108,6 +112,8 @@ pub enum JobOutput {
     Surveyed(Box<SurveyFindings>),
     /// The number of queues, and the newest.
     Queues(QueueList),
+    /// The result of a job for encryption.
+    Encryption(KeyOutcome),
     /// The result of [`Database::await_standby`].
     Replicated,
 }
@@ -167,21 +173,35 @@ impl DatabaseInit {
         Self::open_with_files(config, dir, features, FileOptions::DEFAULT)
     }
 
-    /// Opens a database, or creates it with `features`; `dir` is the data directory. This blocks on the disk and the
-    /// network, for up to 10 s if PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since
-    /// the threads that it starts inherit that.
+    /// Opens a database as [`open_with_keys`](Self::open_with_keys) does, without a key.
     ///
     /// # Errors
-    /// See [`StoreError`]. An unreachable PostgreSQL is not an error: the broker keeps trying.
+    /// See [`StoreError`].
     pub fn open_with_files(
         config: &DatabaseConfig,
         dir: &Path,
         features: Features,
         files: FileOptions,
     ) -> Result<OpenDatabase, StoreError> {
+        Self::open_with_keys(config, dir, features, files, KeyRing::default())
+    }
+
+    /// Opens a database, or creates it with `features`; `dir` is the data directory. This blocks on the disk and the
+    /// network, for up to 10 s if PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since
+    /// the threads that it starts inherit that.
+    ///
+    /// # Errors
+    /// See [`StoreError`]. An unreachable PostgreSQL is not an error: the broker keeps trying.
+    pub fn open_with_keys(
+        config: &DatabaseConfig,
+        dir: &Path,
+        features: Features,
+        files: FileOptions,
+        keys: KeyRing,
+    ) -> Result<OpenDatabase, StoreError> {
         match config {
             DatabaseConfig::Sqlite => {
-                let (threads, declarations, control) = Sqlite::start(dir, features, files)?;
+                let (threads, declarations, control) = Sqlite::start(dir, features, files, keys)?;
                 let init = Self(InitKind::Sqlite(Box::new(threads)));
                 Ok(OpenDatabase { init, declarations: Some(declarations), control: Some(control) })
             }
@@ -189,7 +209,7 @@ impl DatabaseInit {
                 let mut in_file = if dir.join(DATABASE_FILE).exists() { Sqlite::open(dir)?.1 } else { Vec::new() };
                 // Only nodes without a shared store need tombstones.
                 in_file.retain(|declared| declared.options_json.is_some());
-                let (init, data) = PostgresInit::open(config, in_file, features)?;
+                let (init, data) = PostgresInit::open(config, in_file, features, keys)?;
                 let (declarations, control) = data.unzip();
                 Ok(OpenDatabase { init: Self(InitKind::Postgres(Box::new(init))), declarations, control })
             }
@@ -260,6 +280,11 @@ impl Database {
         }
     }
 
+    /// Ends a job without starting it.
+    pub(crate) fn fail(&self, job: u64, failure: StoreFailure) {
+        self.outcomes().deliver([(job, Err(failure))]);
+    }
+
     /// Starts a job that ends when the synchronous standby, if there is one, has all commits that can be read now.
     pub fn await_standby(&self, job: u64) {
         match &self.0 {
@@ -308,6 +333,12 @@ impl Database {
     /// [health](Self::health) changes, so check the health too after each wake-up.
     pub fn poll_done(&self, cx: &mut Context<'_>) -> Poll<Vec<Outcome>> {
         self.outcomes().poll(cx)
+    }
+
+    /// What this broker's compaction has done.
+    #[must_use]
+    pub fn compaction(&self) -> queen_log::compaction::Figures {
+        self.outcomes().compaction()
     }
 
     /// Errors since the last call.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use queen_contracts::features::UnknownFeatures;
+use queen_log::encryption::MalformedKey;
 use queen_runtime::ExecutorError;
 use rusqlite::ErrorCode;
 
@@ -103,6 +104,12 @@ pub enum StoreError {
         /// Their names.
         features: UnknownFeatures,
     },
+    /// The store has the feature `encryption`, and the key is none.
+    #[error("QUEEN_ENCRYPTION_KEY {0}: set it to 64 hex digits, such as `openssl rand -hex 32` prints, or unset it")]
+    MalformedKey(MalformedKey),
+    /// The spool could not be opened.
+    #[error(transparent)]
+    Spool(#[from] crate::SpoolError),
     /// A thread could not be started.
     #[error("the store's threads cannot be started: {0}")]
     Thread(#[from] io::Error),
@@ -161,10 +168,12 @@ impl StoreError {
             Self::Foreign { .. }
             | Self::Newer { .. }
             | Self::UnknownFeatures { .. }
+            | Self::MalformedKey(_)
             | Self::Tls(_)
             | Self::Encoding { .. }
             | Self::NewerSchema { .. }
             | Self::OlderSchema { .. } => true,
+            Self::Spool(error) => !matches!(error, crate::SpoolError::Thread(_)),
             Self::Unusable { .. }
             | Self::Damaged { .. }
             | Self::MissingBodies { .. }

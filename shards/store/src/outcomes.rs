@@ -24,6 +24,7 @@ struct State {
     is_disk_usage_new: bool,
     /// Goes out with the next disk usage.
     body_files: BodyFiles,
+    compaction: queen_log::compaction::Figures,
     /// Wakes the role's task while it waits.
     waker: Option<Waker>,
 }
@@ -37,6 +38,7 @@ impl Outcomes {
             disk_usage: None,
             is_disk_usage_new: false,
             body_files: BodyFiles::default(),
+            compaction: queen_log::compaction::Figures::default(),
             waker: None,
         }))
     }
@@ -85,6 +87,16 @@ impl Outcomes {
     /// Sets what every further [`set_disk_usage`](Self::set_disk_usage) says about the files of bodies.
     pub(crate) fn set_body_files(&self, files: BodyFiles) {
         self.lock().body_files = files;
+    }
+
+    /// Sets what compaction has done.
+    pub(crate) fn set_compaction(&self, figures: queen_log::compaction::Figures) {
+        self.lock().compaction = figures;
+    }
+
+    /// What compaction has done.
+    pub(crate) fn compaction(&self) -> queen_log::compaction::Figures {
+        self.lock().compaction
     }
 
     /// The space on the disk, if it has changed since the last call.

@@ -37,7 +37,7 @@ pub struct QueueOptions {
     pub min_pop_wait_ms: i64,
     /// Deduplication window in seconds: a repeated transaction id within it is a duplicate. 0 disables deduplication.
     pub dedup_window_s: i64,
-    /// Stored and returned, without effect: payloads are not encrypted.
+    /// Whether the store [encrypts](crate::encryption) the payloads, if it has a key.
     pub encryption_enabled: bool,
     /// Whether the next two options apply.
     pub retention_enabled: bool,

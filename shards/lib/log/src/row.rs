@@ -159,7 +159,8 @@ pub struct SegmentRow {
     pub next: u64,
     /// When it was stored. Never earlier than the segment before it.
     pub stamp_us: i64,
-    /// The hashes of its transaction ids, 8 bytes each, little endian. Empty if no record has one.
+    /// The hashes of its transaction ids, 8 bytes each, little endian. Empty if no record has one. A
+    /// [compacted](crate::segment::compacted) row has its layout behind them.
     pub hashes: Vec<u8>,
     /// The records, in a [stored form](crate::stored).
     pub data: Vec<u8>,
@@ -195,6 +196,8 @@ pub struct DeadLetter {
     pub error: String,
     /// How often it had failed before.
     pub retries: i64,
-    /// Its encoded record. A copy, because retention may remove its segment. Empty if the letter is about a hole.
+    /// Its encoded record. A copy, because retention may remove its segment. Empty if it is about an unreadable batch.
     pub record: Vec<u8>,
+    /// Its queue, if the store is to encrypt the record. Of the reads, only that of a single message sets it.
+    pub encrypted_in: Option<QueueId>,
 }

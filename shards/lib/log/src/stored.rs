@@ -8,8 +8,11 @@
 //! [decompresses](Packer::decompress) on threads of its own. Form 2 is a store's reference to a body that lies
 //! elsewhere; the log sees one only if the store could not resolve it.
 //!
+//! A store also [seals and opens](crate::encryption) the bodies of encrypted queues. The upper bits of the form byte
+//! tell that a body is sealed, or that it was when it was read.
+//!
 //! The offsets are in the segment's row. Batches get theirs whenever they are read into memory, so a body does not
-//! depend on its place in the log.
+//! depend on its place in the log. Only those of a [compacted](crate::segment::compacted) row keep their own.
 
 use std::{borrow::Cow, fmt};
 
@@ -18,14 +21,18 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use crate::{
     kafka::{batch::RecordBatch, compression::Codec},
-    record::{Reader, decode},
+    record::{Reader, ends_of},
     row::SegmentRow,
-    segment::{Format, Segment, SegmentError},
+    segment::{Format, Segment, SegmentError, compacted::is_compacted},
 };
 
 const PLAIN: u8 = 0;
 const ZSTD: u8 = 1;
 const REFERENCE: u8 = 2;
+/// In the form byte: the content is encrypted.
+const SEALED: u8 = 0x80;
+/// In the form byte, but never in a store: the content was encrypted there.
+const OPENED: u8 = 0x40;
 
 /// Two bytes and a varint.
 const HEADER_BYTES_MAX: usize = 12;
@@ -49,6 +56,7 @@ const ZSTD_LEVEL: i32 = -5;
 struct Header {
     format: Format,
     form: u8,
+    was_sealed: bool,
     raw_bytes: usize,
 }
 
@@ -65,12 +73,15 @@ impl Header {
         let form = reader.byte().ok_or(damaged("it has no form byte"))?;
         let raw_bytes =
             reader.varint().and_then(|length| u32::try_from(length).ok()).ok_or(damaged("invalid length"))?;
-        Ok((Self { format, form, raw_bytes: raw_bytes as usize }, reader.0))
+        Ok((
+            Self { format, form: form & !OPENED, was_sealed: form & OPENED != 0, raw_bytes: raw_bytes as usize },
+            reader.0,
+        ))
     }
 
     fn encode(self) -> EncodedHeader {
         let (mut bytes, mut len, mut rest) = ([0; HEADER_BYTES_MAX], 2, self.raw_bytes);
-        (bytes[0], bytes[1]) = (self.format as u8, self.form);
+        (bytes[0], bytes[1]) = (self.format as u8, self.form | if self.was_sealed { OPENED } else { 0 });
         while rest >= 0x80 {
             bytes[len] = rest as u8 | 0x80;
             (len, rest) = (len + 1, rest >> 7);
@@ -106,6 +117,7 @@ pub struct StoredBody {
     /// Empty if the first part begins with the header.
     header: EncodedHeader,
     parts: Vec<Bytes>,
+    wants_encryption: bool,
 }
 
 impl StoredBody {
@@ -113,7 +125,32 @@ impl StoredBody {
     #[must_use]
     pub fn plain(format: Format, parts: Vec<Bytes>) -> Self {
         let raw_bytes = parts.iter().map(Bytes::len).sum();
-        Self { header: Header { format, form: PLAIN, raw_bytes }.encode(), parts }
+        let header = Header { format, form: PLAIN, was_sealed: false, raw_bytes }.encode();
+        Self { header, parts, wants_encryption: false }
+    }
+
+    /// The same body, which the store is to encrypt or not.
+    #[must_use]
+    pub fn encrypted_if(self, wants_encryption: bool) -> Self {
+        Self { wants_encryption, ..self }
+    }
+
+    /// Whether the store has yet to encrypt it.
+    #[must_use]
+    pub fn wants_encryption(&self) -> bool {
+        self.wants_encryption
+    }
+
+    /// Its bytes with the header of a sealed body and room for `spare_bytes` more, and the size of that header. `None` if
+    /// it is sealed already, or has no content here.
+    pub(crate) fn copy_to_seal(&self, spare_bytes: usize) -> Option<(Vec<u8>, usize)> {
+        let (header, content) = self.read().filter(|(header, _)| header.form < SEALED && header.form != REFERENCE)?;
+        let content_bytes: usize = content.clone().map(<[u8]>::len).sum();
+        let header = Header { form: header.form | SEALED, was_sealed: false, ..header };
+        let mut copy = header.buffer(content_bytes + spare_bytes);
+        let header_bytes = copy.len();
+        content.for_each(|part| copy.extend_from_slice(part));
+        Some((copy, header_bytes))
     }
 
     /// Its size in bytes, with the header.
@@ -184,7 +221,7 @@ fn joined<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Cow<'a, [u8]> {
 /// Takes bytes that are in a stored form already.
 impl From<Vec<u8>> for StoredBody {
     fn from(stored: Vec<u8>) -> Self {
-        Self { header: EncodedHeader::default(), parts: vec![stored.into()] }
+        Self { header: EncodedHeader::default(), parts: vec![stored.into()], wants_encryption: false }
     }
 }
 
@@ -203,11 +240,35 @@ impl fmt::Debug for StoredBody {
     }
 }
 
+/// The size of a stored body's header, if the body is sealed.
+pub(crate) fn sealed_header_bytes(stored: &[u8]) -> Option<usize> {
+    stored.get(1).filter(|form| **form >= SEALED)?;
+    Some(stored.len() - Header::read(stored, 0).ok()?.1.len())
+}
+
+/// Corrects the header of a sealed body whose content was decrypted.
+pub(crate) fn mark_opened(stored: &mut [u8]) {
+    stored[1] = (stored[1] & !SEALED) | OPENED;
+}
+
+/// Whether the body of a row is encrypted in the store, be it opened or not.
+#[must_use]
+pub fn is_encrypted(row: &SegmentRow) -> bool {
+    row.data.get(1).is_some_and(|form| form & (SEALED | OPENED) != 0)
+}
+
 /// How many bytes [`Packer::decompress`] would produce for a row. `None` if it is not compressed.
 #[must_use]
 pub fn decompressed_bytes(row: &SegmentRow) -> Option<usize> {
     let (header, _) = Header::read(&row.data, row.base).ok()?;
     (header.form == ZSTD).then_some(header.raw_bytes)
+}
+
+/// The size of a row's records or batches, if its body is sealed.
+#[must_use]
+pub fn sealed_raw_bytes(row: &SegmentRow) -> Option<usize> {
+    let (header, _) = Header::read(&row.data, row.base).ok()?;
+    (header.form >= SEALED).then_some(header.raw_bytes)
 }
 
 /// Compresses, decompresses and decodes stored bodies. It makes zstd's contexts on first use and keeps them, because
@@ -228,7 +289,7 @@ impl Packer {
     /// Turns a body into form 1 if that saves an eighth, and leaves it as it is otherwise.
     pub fn compress(&mut self, body: &mut StoredBody) {
         if let Some(compressed) = body.may_compress().then(|| self.compressed(body)).flatten() {
-            *body = compressed.into();
+            *body = StoredBody::from(compressed).encrypted_if(body.wants_encryption);
         }
     }
 
@@ -300,7 +361,7 @@ impl Packer {
     /// The same for a segment of this leader epoch.
     pub(crate) fn unpack_in(&mut self, leader_epoch: i32, mut row: SegmentRow) -> Result<Segment, SegmentError> {
         self.decompress(&mut row);
-        let SegmentRow { base, next, stamp_us, data, .. } = row;
+        let SegmentRow { base, next, stamp_us, hashes, data, .. } = row;
         let damaged = |what| SegmentError::Damaged { base, what };
         let (header, content) = Header::read(&data, base)?;
         match header.form {
@@ -308,28 +369,22 @@ impl Packer {
             PLAIN => return Err(damaged("its size differs from the stored length")),
             ZSTD => return Err(damaged("zstd cannot read it")),
             REFERENCE => return Err(damaged("its body, which is stored apart, is missing or has a wrong checksum")),
+            SEALED.. => return Err(damaged("its encrypted body was changed, or belongs to another row")),
             _ => return Err(damaged("its form byte is unknown")),
         }
         let start = data.len() - content.len();
+        if is_compacted(&hashes) {
+            return Segment::of_compacted(header.format, (base..next, stamp_us), &hashes, (data, start), leader_epoch);
+        }
         let segment = match header.format {
             Format::Batches => Segment::of_batches_at(start, base, stamp_us, data, leader_epoch),
             Format::Records => {
-                let ends = record_ends(content, next.saturating_sub(base)).ok_or(damaged("a record is truncated"))?;
+                let ends = ends_of(content, next.saturating_sub(base)).ok_or(damaged("a record is truncated"))?;
                 Segment::of_records_at(start, base, stamp_us, data, ends.into())
             }
         };
         if segment.next() == next { Ok(segment) } else { Err(damaged("its record count differs from its row")) }
     }
-}
-
-/// Where each record ends, of which there should be `count`. `None` if the last is truncated.
-fn record_ends(records: &[u8], count: u64) -> Option<Vec<u32>> {
-    let (mut ends, mut at) = (Vec::with_capacity(count.min(records.len() as u64) as usize), 0);
-    while at < records.len() {
-        at += decode(&records[at..])?.1;
-        ends.push(at as u32);
-    }
-    Some(ends)
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ macro_rules! selected {
                 CROSS JOIN LATERAL (
                     SELECT d.* FROM queen.dead_letter d
                     WHERE d.partition_id = p.id AND ($4 IS NULL OR d.group_name = $4) AND d.failed_us <= $5
-                    AND (d.at_offset, d.id) > (CASE WHEN p.number = $6 THEN $7 ELSE -1 END, $8)
+                    AND (d.at_offset, d.id) > (CASE WHEN p.number = $6 THEN $7 ELSE -2 END, $8)
                     ORDER BY d.at_offset, d.id LIMIT $9) d
                 WHERE p.number >= $6 LIMIT $9
             ) "
@@ -287,6 +287,7 @@ fn letter(row: &Row) -> Result<LetterRow, QueryError> {
             error: lossy(5)?,
             retries: get(row, 6)?,
             record: get(row, 7)?,
+            encrypted_in: None,
         },
         failed_us: get(row, 8)?,
         queue: text(row, 9)?,

@@ -18,7 +18,7 @@ use super::{
     changes,
     facade::Schema,
     kafka_groups, keys,
-    lookup::{offset_at_time, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
+    lookup::{partition_by_id, partition_by_name, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{
         self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -154,14 +154,6 @@ const INDEXES: Sql = Sql {
         ORDER BY base DESC LIMIT 10000",
     types: &[Type::UUID, Type::INT8, Type::INT8],
 };
-const OFFSET_AT: Sql = Sql {
-    text: concat!(
-        "SELECT greatest(p.log_start, ",
-        offset_at_time!("p.id", "$2"),
-        ") FROM queen.partition p WHERE p.id = $1"
-    ),
-    types: &[Type::UUID, Type::INT8],
-};
 const CLOCK: Sql = Sql { text: "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8", types: &[] };
 
 /// Runs one load.
@@ -223,7 +215,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::Segments { partition, from, max_bytes, limit } => {
             let parameters: [&(dyn ToSql + Sync); 4] =
                 [&Id(*partition), &from.cast_signed(), &i64::from(*max_bytes), &i64::from(*limit)];
-            Loaded::Segments(read::decompress(read::segments(session, &SEGMENTS, &parameters).await?).await)
+            Loaded::Segments(read::segments(session, &SEGMENTS, &parameters).await?)
         }
         Load::Indexes { partition, since_us, below } => {
             let rows = session.query(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()]).await?;
@@ -235,8 +227,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         }
         Load::Aborted { partition, from } => aborted::load(session, *partition, *from).await?,
         Load::OffsetAt { partition, stamp_us } => {
-            let rows = session.query(&OFFSET_AT, &[&Id(*partition), stamp_us]).await?;
-            Loaded::Offset(rows.first().map_or(Ok(0), |row| count(row, 0))?)
+            Loaded::Offset(super::groups::offset_at(session, *partition, *stamp_us).await?)
         }
         Load::Lease { tenant, lease } => {
             let rows = session.query(&LEASE, &[&Id::from(*tenant), &Id(*lease)]).await?;
@@ -248,6 +239,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::Keys(names) => keys::load(session, names).await?,
         Load::KeyPage { tenant, range, max_bytes } => keys::page(session, *tenant, range, *max_bytes).await?,
         Load::Receipt(tenant, receipt) => keys::has_receipt(session, *tenant, *receipt).await?,
+        Load::Timers(load) => Loaded::Timers(super::timers::load(session, load).await?),
         Load::Clock => {
             let rows = session.query(&CLOCK, &[]).await?;
             Loaded::Clock(rows.first().map_or(Ok(0), |row| get(row, 0))?)

@@ -7,6 +7,7 @@ use queen_log::{
         AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
         PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
+    encryption::KeyRing,
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
     store::{Load, Loaded},
@@ -17,12 +18,14 @@ use tokio_postgres::{
 };
 
 use super::{
-    bodies::read::segments,
+    bodies::read::{open, segments},
+    encryption::refusal,
     letters, load,
     lookup::{groups_of, has_no_cursor, offset_at_time, partitions_of, queues_of, segment_at},
     session::{QueryError, Session, Sql},
     values::{self, Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
 };
+use crate::encryption::payloads::open_letters;
 
 /// The partitions that match, those with the newest messages first.
 const PARTITIONS: Sql = Sql {
@@ -60,10 +63,11 @@ const REGISTERED: Sql = Sql {
 const SPANS: Sql = Sql {
     text: "SELECT w.id, s.base, s.next, s.stamp_us, ARRAY(SELECT DISTINCT d.at_offset FROM queen.dead_letter d
             WHERE d.partition_id = w.id AND d.at_offset >= s.base AND d.at_offset < s.next ORDER BY d.at_offset),
-            s.may_hide
+            s.may_hide, s.is_compacted
         FROM unnest($1, $2) WITH ORDINALITY AS w(id, below, place)
         CROSS JOIN LATERAL (
-            SELECT s.base, s.next, s.stamp_us, s.stable IS NOT NULL AND s.time_max_ms IS NOT NULL AS may_hide
+            SELECT s.base, s.next, s.stamp_us, s.stable IS NOT NULL AND s.time_max_ms IS NOT NULL AS may_hide,
+                octet_length(s.hashes) % 8 = 1 AS is_compacted
             FROM queen.segment s
             WHERE s.partition_id = w.id AND s.base < w.below ORDER BY s.base DESC LIMIT $3) s
         ORDER BY w.place, s.base DESC",
@@ -97,7 +101,7 @@ const SEGMENTS_WITH_HASH: Sql = Sql {
 };
 
 /// A page of messages, the newest first.
-pub(super) async fn list(session: &Session, list: &MessageList) -> Result<MessagePage, QueryError> {
+pub(super) async fn list(session: &Session, keys: &KeyRing, list: &MessageList) -> Result<MessagePage, QueryError> {
     let now_us = now_us(session).await?;
     let parameters: [&(dyn ToSql + Sync); 7] = [
         &Id::from(list.tenant),
@@ -116,21 +120,25 @@ pub(super) async fn list(session: &Session, list: &MessageList) -> Result<Messag
         match read {
             BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
             BrowseRead::Contents(mut read) => {
-                let segments = first_segments(session, &read.segments).await?;
+                let segments = first_segments(session, keys, &read.segments).await?;
                 find_aborted(session, &mut read.aborted).await?;
                 browser.add_contents(&read, &segments);
             }
         }
     }
-    let segments = first_segments(session, &browser.segments()).await?;
+    let segments = first_segments(session, keys, &browser.segments()).await?;
     Ok(browser.page(&segments))
 }
 
 /// The first of these segments, up to the limit of their size.
-async fn first_segments(session: &Session, wanted: &[(PartitionId, u64)]) -> Result<Vec<SegmentRow>, QueryError> {
+async fn first_segments(
+    session: &Session,
+    keys: &KeyRing,
+    wanted: &[(PartitionId, u64)],
+) -> Result<Vec<SegmentRow>, QueryError> {
     let (partitions, bases): (Vec<_>, Vec<_>) =
         wanted.iter().map(|&(partition, base)| (Id(partition), base.cast_signed())).unzip();
-    segments(session, &SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await
+    open(keys, segments(session, &SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await?).await
 }
 
 async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(), QueryError> {
@@ -141,7 +149,11 @@ async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(
 }
 
 /// One message.
-pub(super) async fn find(session: &Session, address: &MessageAddress) -> Result<Option<MessageDetail>, QueryError> {
+pub(super) async fn find(
+    session: &Session,
+    keys: &KeyRing,
+    address: &MessageAddress,
+) -> Result<Option<MessageDetail>, QueryError> {
     let MessageAddress { tenant, partition, transaction_id } = address;
     let Loaded::PartitionById(Some((partition, queue, _))) =
         load::load(session, &Load::PartitionById(*partition)).await?
@@ -162,7 +174,9 @@ pub(super) async fn find(session: &Session, address: &MessageAddress) -> Result<
     found.extend(segments(session, &SEGMENTS_WITH_HASH, &parameters).await?);
     let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
     find_aborted(session, &mut aborted).await?;
-    let letters = letters::of_message(session, address).await?.rows;
+    let found = open(keys, found).await?;
+    let mut letters = letters::of_message(session, address).await?.rows;
+    open_letters(keys, &mut letters, Some(queue.id)).map_err(refusal)?;
     let now_us = now_us(session).await?;
     let progress = with_groups(session, vec![(partition, queue)], now_us).await?.pop();
     Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters)))
@@ -212,6 +226,7 @@ async fn spans(session: &Session, read: &SpanRead) -> Result<Vec<Span>, QueryErr
             stamp_us: get(row, 3)?,
             dead: get::<Vec<i64>>(row, 4)?.into_iter().map(i64::cast_unsigned).collect(),
             may_hide: get(row, 5)?,
+            is_compacted: get(row, 6)?,
         })
     };
     session.query(&SPANS, &[&partitions, &below, &i64::from(read.limit)]).await?.iter().map(span).collect()

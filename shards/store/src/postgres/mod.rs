@@ -16,7 +16,7 @@
 //! features  those of the store, and older brokers
 //! bodies    tables for the bodies of large segments
 //! load, create, admin, retain, reclaim, read, keys, groups, letters, messages, summary, traces, declarations, control,
-//! usage, survey, kafka_transactions, staged_offsets, aborted: the other jobs
+//! usage, survey, kafka_transactions, staged_offsets, aborted, timers, encryption: the other jobs
 //! ```
 //!
 //! A lost connection is replaced at once. If that fails, the server counts as unreachable, and jobs fail immediately.
@@ -47,6 +47,7 @@ mod create;
 mod declarations;
 mod dial;
 mod encoding;
+mod encryption;
 mod epochs;
 mod facade;
 mod faults;
@@ -81,6 +82,8 @@ mod staged_offsets;
 mod standby;
 mod summary;
 mod survey;
+mod timer_writes;
+mod timers;
 mod tls;
 mod topics;
 mod traces;
@@ -101,8 +104,9 @@ use std::{
 
 use queen_contracts::{Control, Features, store::Declaration};
 use queen_log::{
+    encryption::KeyRing,
     kafka::{epochs::Restart, groups::GroupJob},
-    store::{Admin, Done, StoreFailure, Work},
+    store::{Admin, Done, Loaded, StoreFailure, Work},
 };
 use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
@@ -134,6 +138,7 @@ pub(crate) use self::{
 use crate::{
     StoreError,
     database::{Health, Job, JobOutput},
+    encryption::{KeyJob, payloads},
     outcomes::Outcomes,
 };
 
@@ -165,6 +170,7 @@ pub(crate) struct PostgresInit {
     local_declarations: Vec<Declaration>,
     /// The features that a new schema gets.
     features: Features,
+    keys: KeyRing,
     /// Why the server was unavailable at boot; `None` if it was available.
     unavailable: Option<Box<str>>,
     /// The primary at boot.
@@ -192,6 +198,7 @@ impl PostgresInit {
         config: &PostgresConfig,
         local_declarations: Vec<Declaration>,
         features: Features,
+        keys: KeyRing,
     ) -> Result<(Self, Option<BootData>), StoreError> {
         let tls = tls::client_config(&config.tls)?;
         if config.options.allow_lost_commits() {
@@ -204,6 +211,7 @@ impl PostgresInit {
             tls,
             local_declarations,
             features,
+            keys,
             unavailable: None,
             location: None,
             control: Control::default(),
@@ -265,7 +273,7 @@ async fn boot(
 }
 
 /// The running database on this executor.
-pub(crate) struct Postgres(Rc<Server>);
+pub(crate) struct Postgres(Rc<Server>, bodies::site::RemoteRewriter);
 
 /// The state that all tasks share.
 struct Server {
@@ -274,12 +282,13 @@ struct Server {
     local_declarations: Vec<Declaration>,
     /// The features that a new schema gets.
     features: Features,
+    keys: KeyRing,
     outcomes: Arc<Outcomes>,
     packing: Packing,
     lanes: RefCell<Lanes>,
     upkeep: Upkeep,
     changer: SharedConnection,
-    /// For Kafka's groups, and for its registry. Neither may wait behind retention, nor one behind the other.
+    /// For Kafka's groups, and for its registry and the list of encryption keys. Neither may wait behind retention, nor one behind the other.
     kafka_groups: SharedConnection,
     registry: SharedConnection,
     transactions: kafka_transactions::Connections,
@@ -307,7 +316,7 @@ struct Server {
 
 impl Postgres {
     pub(crate) fn start(init: PostgresInit) -> Self {
-        let PostgresInit { config, tls, local_declarations, features, unavailable, location, control } = init;
+        let PostgresInit { config, tls, local_declarations, features, keys, unavailable, location, control } = init;
         let was_unavailable = unavailable.is_some();
         let outcomes = Arc::new(Outcomes::new(unavailable.map_or(Health::Connected, Health::Disconnected)));
         let faults = Rc::new(Faults::new(Arc::clone(&outcomes)));
@@ -316,6 +325,7 @@ impl Postgres {
             pool: Pool::default(),
             local_declarations,
             features,
+            keys,
             outcomes,
             packing: Packing::default(),
             lanes: RefCell::default(),
@@ -343,7 +353,8 @@ impl Postgres {
         if was_unavailable {
             server.start_recovery();
         }
-        Self(server)
+        let rewriter = bodies::site::RemoteRewriter::start(&server);
+        Self(server, rewriter)
     }
 
     pub(crate) fn commits_in_parallel(&self) -> usize {
@@ -373,6 +384,7 @@ impl Postgres {
     }
 
     pub(crate) fn start_job(&self, number: u64, job: Job) {
+        self.1.note(&job);
         match job {
             Job::Log(Work::Commit(batch)) => pack::start(&self.0, number, Unpacked::Batch(batch)),
             Job::Log(Work::Bundles(bundles)) => pack::start(&self.0, number, Unpacked::Bundles(bundles)),
@@ -412,13 +424,14 @@ impl Server {
                 GroupJob::List(..) | GroupJob::Idle { .. } | GroupJob::Unattended { .. } => &self.reader,
                 GroupJob::Heartbeat(..) | GroupJob::Leave(..) => &self.registry,
             },
+            Job::Encryption(KeyJob::Renew(_) | KeyJob::Register { .. }) => &self.registry,
             _ => &self.changer,
         };
         let mut may_be_done = matches!(job, Job::Remove(_));
         let attempt = async |session: &Rc<Session>| {
             // What an earlier attempt has written is not written again, and the standby may lack it.
             let awaits_standby = std::mem::replace(&mut may_be_done, true) && connection.purpose == Purpose::Change;
-            let done = execute(session, &self.upkeep, &job).await?;
+            let done = execute(session, self, &job).await?;
             if awaits_standby {
                 standby::catch_up(session).await?;
             }
@@ -632,12 +645,17 @@ async fn sweep_periodically(server: Weak<Server>) {
     }
 }
 
-async fn execute(session: &Session, upkeep: &Upkeep, job: &Job) -> Result<JobOutput, QueryError> {
+async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOutput, QueryError> {
+    let Server { upkeep, keys, .. } = server;
     let done = match job {
-        Job::Log(Work::Load(load)) => Done::Loaded(load::load(session, load).await?),
+        Job::Log(Work::Load(load)) => Done::Loaded(opened(keys, load::load(session, load).await?).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),
         Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, upkeep, admin).await?),
-        Job::Log(Work::Read(read)) => Done::Read(read::read(session, read).await?),
+        Job::Log(Work::Read(read)) => {
+            let mut answer = read::read(session, keys, read).await?;
+            payloads::open_answer(keys, &mut answer).map_err(encryption::refusal)?;
+            Done::Read(answer)
+        }
         Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Commit(_) | Work::Bundles(_)) => unreachable!("lanes commit these"),
         Job::Declare(declaration) => return declarations::declare(session, declaration).await,
@@ -648,8 +666,21 @@ async fn execute(session: &Session, upkeep: &Upkeep, job: &Job) -> Result<JobOut
         Job::Usage { after, limit } => return usage::load(session, *after, *limit).await.map(JobOutput::Usage),
         Job::Survey(page) => return survey::survey(session, page).await,
         Job::Queues { limit } => return survey::queues(session, *limit).await.map(JobOutput::Queues),
+        Job::Encryption(job) => return encryption::run(session, job).await.map(JobOutput::Encryption),
     };
     Ok(JobOutput::Log(Box::new(done)))
+}
+
+/// Decrypts and decompresses the payloads of a load.
+async fn opened(keys: &KeyRing, loaded: Loaded) -> Result<Loaded, QueryError> {
+    Ok(match loaded {
+        Loaded::Segments(rows) => Loaded::Segments(bodies::read::unpack(keys, rows).await?),
+        Loaded::Timers(mut found) => {
+            payloads::open_timers(keys, &mut found.rows);
+            Loaded::Timers(found)
+        }
+        other => other,
+    })
 }
 
 /// A connection that several jobs share. The first job that needs it opens it, and opens it again when it is lost.

@@ -7,6 +7,7 @@
 
 use queen_ids::TenantId;
 use queen_log::{
+    encryption::KeyRing,
     kafka::transactions::Visibility,
     read::{ChangedEntry, ChangedRow, Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
     row::{QUEUE_MODE, QueueRow},
@@ -155,7 +156,7 @@ const CHANGED: Sql = Sql {
 };
 
 /// Runs one read.
-pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, QueryError> {
+pub(super) async fn read(session: &Session, keys: &KeyRing, read: &Read) -> Result<ReadAnswer, QueryError> {
     Ok(match read {
         Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(session, *tenant, *id).await?),
         Read::SegmentAt(partition, target) => {
@@ -206,8 +207,8 @@ pub(super) async fn read(session: &Session, read: &Read) -> Result<ReadAnswer, Q
             ReadAnswer::Count(letters::letter_count(session, selection, *limit).await?)
         }
         Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(session, message).await?),
-        Read::Messages(list) => ReadAnswer::Messages(messages::list(session, list).await?),
-        Read::Message(address) => ReadAnswer::Message(messages::find(session, address).await?.map(Box::new)),
+        Read::Messages(list) => ReadAnswer::Messages(messages::list(session, keys, list).await?),
+        Read::Message(address) => ReadAnswer::Message(messages::find(session, keys, address).await?.map(Box::new)),
     })
 }
 

@@ -114,7 +114,7 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
              WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
              AND {} AND (:group IS NULL OR d.group_name = :group)
              AND d.failed_us <= :until_us
-             AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -1 END, :id)
+             AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -2 END, :id)
              ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
             equals_if("p.name", ":partition", partition.is_some())
         ))?
@@ -167,6 +167,7 @@ fn letter(row: &Row<'_>, with_record: bool) -> Result<LetterRow> {
             error: row.get(5)?,
             retries: row.get(6)?,
             record: if with_record { row.get(12)? } else { Vec::new() },
+            encrypted_in: None,
         },
         failed_us: row.get(7)?,
         queue: columns::text(row, 8)?,

@@ -110,6 +110,7 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Keys(names) => keys::load(connection, names, now_us)?,
         Load::KeyPage { tenant, range, max_bytes } => keys::page(connection, *tenant, range, *max_bytes, now_us)?,
         Load::Receipt(tenant, receipt) => keys::has_receipt(connection, *tenant, *receipt, now_us)?,
+        Load::Timers(load) => Loaded::Timers(super::timers::load(connection, load, now_us)?),
         Load::Clock => unreachable!("the thread itself returns the time"),
         Load::Changed { since_us } => changed(connection, *since_us, now_us, safe_us)?,
     })
@@ -190,7 +191,7 @@ fn offset_at(connection: &Connection, partition: Uuid, stamp_us: i64) -> Result<
         )?
         .query_row(params![partition.0, stamp_us], |row| columns::count(row, 0))
         .optional()?;
-    Ok(offset.unwrap_or(0))
+    offset.map_or(Ok(0), |offset| super::groups::past_older_messages(connection, partition, offset, stamp_us))
 }
 
 /// Loads what has changed. `safe_us` must have been read before this query.

@@ -7,6 +7,7 @@ use queen_log::{
         AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
         PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
+    encryption::KeyRing,
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
 };
@@ -15,14 +16,17 @@ use rusqlite::{Connection, Result, named_params, params};
 use super::{
     bodies::reader::BodyReader,
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    encryption::refusal,
     filter::equals_if,
     letters, load, segments,
 };
+use crate::encryption::payloads::{open_letters, open_rows};
 
 /// A page of messages, the newest first.
 pub(super) fn list(
     connection: &Connection,
     bodies: &mut BodyReader,
+    keys: &KeyRing,
     list: &MessageList,
     now_us: i64,
 ) -> Result<MessagePage> {
@@ -31,13 +35,13 @@ pub(super) fn list(
         match read {
             BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
             BrowseRead::Contents(mut read) => {
-                let segments = contents(connection, bodies, &read.segments)?;
+                let segments = contents(connection, bodies, keys, &read.segments)?;
                 find_aborted(connection, &mut read.aborted, now_us)?;
                 browser.add_contents(&read, &segments);
             }
         }
     }
-    let segments = contents(connection, bodies, &browser.segments())?;
+    let segments = contents(connection, bodies, keys, &browser.segments())?;
     Ok(browser.page(&segments))
 }
 
@@ -45,6 +49,7 @@ pub(super) fn list(
 fn contents(
     connection: &Connection,
     bodies: &mut BodyReader,
+    keys: &KeyRing,
     wanted: &[(PartitionId, u64)],
 ) -> Result<Vec<SegmentRow>> {
     let (mut segments, mut bytes) = (Vec::new(), 0);
@@ -58,6 +63,7 @@ fn contents(
             segments.push(row);
         }
     }
+    open_rows(keys, &mut segments).map_err(refusal)?;
     Ok(segments)
 }
 
@@ -72,6 +78,7 @@ fn find_aborted(connection: &Connection, search: &mut AbortedSearch, now_us: i64
 pub(super) fn find(
     connection: &Connection,
     bodies: &mut BodyReader,
+    keys: &KeyRing,
     address: &MessageAddress,
     now_us: i64,
 ) -> Result<Option<MessageDetail>> {
@@ -103,7 +110,8 @@ pub(super) fn find(
     for base in with_hash {
         segments.extend(segments::holding(connection, bodies, partition.id, base)?);
     }
-    let letters = letters::of_message(connection, address, now_us)?.rows;
+    let mut letters = letters::of_message(connection, address, now_us)?.rows;
+    open_rows(keys, &mut segments).and_then(|()| open_letters(keys, &mut letters, Some(queue.id))).map_err(refusal)?;
     let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
     find_aborted(connection, &mut aborted, now_us)?;
     let progress = progress(connection, queue, partition, now_us)?;
@@ -175,7 +183,7 @@ fn spans(connection: &Connection, read: &SpanRead) -> Result<Vec<Span>> {
         "SELECT base, next, stamp_us, EXISTS (
              SELECT 1 FROM segment_visibility v CROSS JOIN segment t INDEXED BY segment_time
              WHERE v.partition_id = ?1 AND v.base = s.base
-             AND t.partition_id = ?1 AND t.base = v.base AND t.time_max_ms IS NOT NULL)
+             AND t.partition_id = ?1 AND t.base = v.base AND t.time_max_ms IS NOT NULL), length(hashes) % 8 = 1
          FROM segment s WHERE partition_id = ?1 AND base < ?2 ORDER BY base DESC LIMIT ?3",
     )?;
     let mut dead = connection.prepare_cached(
@@ -195,6 +203,7 @@ fn spans(connection: &Connection, read: &SpanRead) -> Result<Vec<Span>> {
                 stamp_us: row.get(2)?,
                 dead: dead.collect::<Result<_>>()?,
                 may_hide: row.get(3)?,
+                is_compacted: row.get(4)?,
             });
         }
     }

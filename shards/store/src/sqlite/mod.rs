@@ -19,6 +19,7 @@ mod control;
 mod create;
 mod declarations;
 mod disk_space;
+mod encryption;
 mod epochs;
 mod facade;
 mod failure;
@@ -44,6 +45,7 @@ mod staged_offsets;
 mod summary;
 mod survey;
 pub(crate) mod threads;
+mod timers;
 mod topics;
 mod traces;
 mod usage;
@@ -58,6 +60,7 @@ use std::{
 };
 
 use queen_contracts::{Control, Features, store::Declaration};
+use queen_log::encryption::KeyRing;
 use rusqlite::{Connection, config::DbConfig};
 
 pub use self::bodies::options::FileOptions;
@@ -140,6 +143,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_20.sql")),
     // 5.21: compaction.
     Migration::Additive(include_str!("schema_5_21.sql")),
+    // 5.22: the consumer protocol of Kafka's groups.
+    Migration::Additive(include_str!("schema_5_22.sql")),
 ];
 
 /// The version that this broker writes.
@@ -150,6 +155,8 @@ const VERSION: SchemaVersion = SchemaVersion::of(MIGRATIONS);
 pub(crate) struct Sqlite {
     path: PathBuf,
     connection: Connection,
+    /// None, unless the store's threads are started on it.
+    keys: KeyRing,
 }
 
 impl Sqlite {
@@ -186,7 +193,7 @@ impl Sqlite {
             return Err(StoreError::UnknownFeatures { store: path.display().to_string(), features });
         }
         let declarations = declarations::load(&connection).map_err(failed)?;
-        Ok((Self { path, connection }, declarations))
+        Ok((Self { path, connection, keys: KeyRing::default() }, declarations))
     }
 
     /// Opens the file as [`open_with`](Self::open_with) does, and starts the store's threads on it.
@@ -197,11 +204,12 @@ impl Sqlite {
         dir: &Path,
         features: Features,
         files: FileOptions,
+        keys: KeyRing,
     ) -> Result<(threads::Threads, Vec<Declaration>, Control), StoreError> {
         bodies::start::check_database_exists(&bodies::directory::Directory::of(dir))?;
         let (file, declarations) = Self::open_with(dir, features)?;
         let control = file.control()?;
-        Ok((threads::Threads::start(file, files)?, declarations, control))
+        Ok((threads::Threads::start(Self { keys, ..file }, files)?, declarations, control))
     }
 
     /// Loads all switches and grants.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_log::{
+    encryption::KeyRing,
     kafka::transactions::Visibility,
     read::{ChangedEntry, ChangedRow, Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
     row::{QUEUE_MODE, QueueRow},
@@ -56,6 +57,7 @@ const OLDEST: &str = "CASE WHEN p.readable_end > p.position THEN (
 pub(super) fn read(
     connection: &Connection,
     bodies: &mut BodyReader,
+    keys: &KeyRing,
     read: &Read,
     now_us: i64,
     safe_us: i64,
@@ -104,9 +106,9 @@ pub(super) fn read(
         }
         Read::LetterCount { selection, limit } => ReadAnswer::Count(letters::count(connection, selection, *limit)?),
         Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(connection, message, now_us)?),
-        Read::Messages(list) => ReadAnswer::Messages(messages::list(connection, bodies, list, now_us)?),
+        Read::Messages(list) => ReadAnswer::Messages(messages::list(connection, bodies, keys, list, now_us)?),
         Read::Message(address) => {
-            ReadAnswer::Message(messages::find(connection, bodies, address, now_us)?.map(Box::new))
+            ReadAnswer::Message(messages::find(connection, bodies, keys, address, now_us)?.map(Box::new))
         }
     })
 }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use queen_log::{
+    encryption::KeyRing,
     store::{Admin, Done, Load, Loaded, Work},
     stored::Packer,
 };
@@ -24,6 +25,7 @@ use super::{
     bodies::{open_files::OpenFiles, reader::BodyReader},
     clock::Clock,
     control, declarations,
+    encryption::{self, refusal},
     failure::failure,
     load, read, segments, survey, usage,
     worker::Worker,
@@ -31,6 +33,7 @@ use super::{
 use crate::{
     StoreError,
     database::{Job, JobOutput},
+    encryption::payloads,
     outcomes::Outcomes,
 };
 
@@ -56,12 +59,14 @@ impl Readers {
         open_files: &Arc<OpenFiles>,
         outcomes: &Arc<Outcomes>,
         clock: &Arc<Clock>,
+        keys: &KeyRing,
     ) -> Result<Self, StoreError> {
         let start = |name| -> Result<_, StoreError> {
             let queries = Queries {
                 connection: open_query_only(path)?,
                 bodies: BodyReader::new(Arc::clone(open_files)),
                 packer: Packer::default(),
+                keys: keys.clone(),
                 clock: Arc::clone(clock),
             };
             let (outcomes, unfinished_jobs) = (Arc::clone(outcomes), Arc::<AtomicUsize>::default());
@@ -117,6 +122,7 @@ struct Queries {
     connection: Connection,
     bodies: BodyReader,
     packer: Packer,
+    keys: KeyRing,
     clock: Arc<Clock>,
 }
 
@@ -131,21 +137,28 @@ impl Queries {
     }
 
     fn run(&mut self, job: &Job) -> rusqlite::Result<JobOutput> {
-        let Self { connection, bodies, packer, clock } = self;
+        let Self { connection, bodies, packer, keys, clock } = self;
         // Read before the query, so that the query sees every segment with an earlier timestamp.
         let safe_us = clock.safe_us();
         match job {
             Job::Log(Work::Load(Load::Clock)) => Ok(log(Done::Loaded(Loaded::Clock(clock.now_us())))),
             &Job::Log(Work::Load(Load::Segments { partition, from, max_bytes, limit })) => {
                 let mut rows = segments::starting_at(connection, bodies, partition, from, max_bytes, limit)?;
+                payloads::open_rows(keys, &mut rows).map_err(refusal)?;
                 packer.decompress_load(&mut rows);
                 Ok(log(Done::Loaded(Loaded::Segments(rows))))
             }
             Job::Log(Work::Load(load)) => {
-                load::load(connection, load, clock.now_us(), safe_us).map(|loaded| log(Done::Loaded(loaded)))
+                let mut loaded = load::load(connection, load, clock.now_us(), safe_us)?;
+                if let Loaded::Timers(found) = &mut loaded {
+                    payloads::open_timers(keys, &mut found.rows);
+                }
+                Ok(log(Done::Loaded(loaded)))
             }
             Job::Log(Work::Read(read)) => {
-                read::read(connection, bodies, read, clock.now_us(), safe_us).map(|answer| log(Done::Read(answer)))
+                let mut answer = read::read(connection, bodies, keys, read, clock.now_us(), safe_us)?;
+                payloads::open_answer(keys, &mut answer).map_err(refusal)?;
+                Ok(log(Done::Read(answer)))
             }
             Job::Log(Work::Admin(job @ (Admin::KafkaTransactions(_) | Admin::KafkaGroups(_)))) => {
                 admin::admin(connection, job, 0, clock.now_us()).map(|outcome| log(Done::Admin(outcome)))
@@ -155,6 +168,7 @@ impl Queries {
             Job::Usage { after, limit } => usage::load(connection, *after, *limit).map(JobOutput::Usage),
             Job::Survey(page) => survey::survey(connection, page, clock.now_us()),
             Job::Queues { limit } => survey::queues(connection, *limit).map(JobOutput::Queues),
+            Job::Encryption(job) => encryption::run(connection, job).map(JobOutput::Encryption),
             _ => unreachable!("the writing thread runs all other jobs"),
         }
     }

@@ -22,7 +22,7 @@ pub(super) fn starting_at(
         let rows = rows_starting_at(connection, partition, from, max_bytes, limit)?;
         let mut segments = Vec::with_capacity(rows.len());
         for row in rows {
-            // If it is gone, the log's start has moved past it.
+            // If it is gone, the log's start has moved past it, or it was merged with others.
             let Some(segment) = bodies.resolve(connection, row)? else { continue 'load };
             segments.push(segment);
         }
@@ -69,12 +69,15 @@ pub(super) fn holding(
     partition: PartitionId,
     offset: u64,
 ) -> Result<Option<SegmentRow>> {
-    let row = connection
-        .prepare_cached(&format!(
-            "SELECT {SEGMENT} FROM segment WHERE partition_id = ?1 AND next > ?2
-             AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)"
-        ))?
-        .query_row(params![partition.0, offset.cast_signed()], StoredRow::of)
-        .optional()?;
-    row.map_or(Ok(None), |row| bodies.resolve(connection, row))
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT {SEGMENT} FROM segment WHERE partition_id = ?1 AND next > ?2
+         AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)"
+    ))?;
+    while let Some(row) = statement.query_row(params![partition.0, offset.cast_signed()], StoredRow::of).optional()? {
+        // If it is gone, it may have been merged with others.
+        if let Some(segment) = bodies.resolve(connection, row)? {
+            return Ok(Some(segment));
+        }
+    }
+    Ok(None)
 }

@@ -1,13 +1,17 @@
 //! A job on its way to the writing thread, and what it does in the transaction there.
 
 use queen_log::{
+    encryption::KeyRing,
     store::{Append, Done, Work},
     stored::{Packer, StoredBody},
 };
 use rusqlite::{Result, Transaction};
 
-use super::{admin, bodies::file::Place, bundles, commit, control, create, declarations, usage};
-use crate::database::{Job, JobOutput};
+use super::{admin, bodies::file::Place, bundles, commit, control, create, declarations, encryption, usage};
+use crate::{
+    database::{Job, JobOutput},
+    encryption::payloads::Writes,
+};
 
 /// A job that writes.
 #[derive(Debug)]
@@ -59,6 +63,13 @@ impl Write {
         }
     }
 
+    /// Encrypts the payloads that are marked for that. Bodies cannot be compressed afterwards.
+    pub(super) fn seal(&mut self, keys: &KeyRing) {
+        if let Job::Log(work) = &mut self.job {
+            Writes::of(work).seal(keys);
+        }
+    }
+
     /// The size of the bodies and values that it adds to the store.
     pub(super) fn appended_bytes(&self) -> u64 {
         let values = if let Job::Log(Work::Bundles(bundles)) = &self.job { bundles::value_bytes(bundles) } else { 0 };
@@ -85,6 +96,7 @@ impl Write {
             Job::Remove(key) => declarations::remove(transaction, key, now_us)?,
             Job::Control(ask) => control::control(transaction, ask)?,
             Job::AddUsage(used) => JobOutput::Usage(usage::add(transaction, used)?),
+            Job::Encryption(job) => JobOutput::Encryption(encryption::run(transaction, job)?),
             Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
             Job::Log(Work::Load(_) | Work::Read(_))
             | Job::Declarations

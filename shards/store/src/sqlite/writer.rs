@@ -15,6 +15,7 @@ use std::{
 
 use queen_contracts::store::StoreFault;
 use queen_log::{
+    encryption::KeyRing,
     kafka::epochs::Restart,
     store::{Admin, StoreFailure, Work},
     stored::Packer,
@@ -67,6 +68,7 @@ pub(super) struct Writer {
     wal: WalSize,
     cache: WriteCache,
     packer: Packer,
+    keys: KeyRing,
     clock: Arc<Clock>,
     outcomes: Arc<Outcomes>,
     files: Arc<Status>,
@@ -79,7 +81,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Prepares to write to an open file, and reports the space on its disk.
     pub(super) fn new(
-        Sqlite { path, connection }: Sqlite,
+        Sqlite { path, connection, keys }: Sqlite,
         clock: Arc<Clock>,
         outcomes: Arc<Outcomes>,
         files: Arc<Status>,
@@ -101,6 +103,7 @@ impl Writer {
             wal,
             cache,
             packer,
+            keys,
             clock,
             outcomes,
             files,
@@ -194,6 +197,7 @@ impl Writer {
     fn write_and_deliver(&mut self, writes: &mut [Write]) {
         for write in &mut *writes {
             write.compress_once(&mut self.packer);
+            write.seal(&self.keys);
         }
         self.clock.open();
         let result = self.write_group(writes);

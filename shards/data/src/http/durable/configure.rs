@@ -5,6 +5,7 @@
 
 use std::{convert::Infallible, rc::Rc, sync::Arc};
 
+use queen_contracts::Feature;
 use queen_ids::TenantId;
 use queen_kafka::config::{self, Configs};
 use queen_log::{
@@ -39,6 +40,10 @@ const ATTEMPTS_MAX: usize = 16;
 pub(super) struct ConfigurePlan {
     /// The client asked for encrypted payloads.
     encryption: bool,
+    /// Whether the broker has a key.
+    has_key: bool,
+    /// Whether the store has the feature for encryption.
+    has_feature: bool,
 }
 
 impl Edge {
@@ -48,7 +53,11 @@ impl Edge {
         let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
         let patch = Box::new(patch(configure)?);
-        let plan = ConfigurePlan { encryption: patch.encryption_enabled == Change::Set(true) };
+        let plan = ConfigurePlan {
+            encryption: patch.encryption_enabled == Change::Set(true),
+            has_key: self.node.config.has_encryption_key,
+            has_feature: self.has_feature(Feature::Encryption),
+        };
         if !if_absent && id.is_none() && patch.topic.based_on.is_none() && patch.topic.configs.is_empty() {
             return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
         }
@@ -246,14 +255,15 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
 
 impl ConfigurePlan {
     /// `200 {"configured","queueId","queue","namespace","task","partitionId","storage","options"}`. The options are
-    /// those now in effect.
+    /// those now in effect. If they ask for encryption, `encryptionActive` tells whether it takes place.
     pub(super) fn write(&self, row: &QueueRow, frame: &Frame, out: &mut ResponseBuffer) {
         out.with_body(frame, 200, |body| Value::new(body).object(|body| self.append(body, row)));
     }
 
     fn append(&self, body: &mut Vec<u8>, row: &QueueRow) {
-        if self.encryption {
-            tracing::warn!(queue = &*row.name, "encryptionEnabled is stored and shown, but payloads are not encrypted");
+        if let Some(reason) = self.why_not_encrypted().filter(|_| self.encryption) {
+            let queue = &*row.name;
+            tracing::warn!(queue, "encryptionEnabled is stored and shown, but payloads are not encrypted: {reason}");
         }
         member(body, "configured").boolean(true);
         member(body, "queueId").plain(row.id.text());
@@ -263,6 +273,17 @@ impl ConfigurePlan {
         member(body, "partitionId").null();
         member(body, "storage").plain("segments");
         member(body, "options").object(|body| append_options(body, row));
+        if row.options.encryption_enabled {
+            member(body, "encryptionActive").boolean(self.has_key && self.has_feature);
+        }
+    }
+
+    fn why_not_encrypted(&self) -> Option<String> {
+        match (self.has_key, self.has_feature) {
+            (true, true) => None,
+            (true, false) => Some(format!("the store feature encryption is off; {}", Feature::Encryption.remedy())),
+            (false, _) => Some("QUEEN_ENCRYPTION_KEY has no key".into()),
+        }
     }
 }
 

@@ -119,6 +119,7 @@ pub(super) mod tests {
                 error: "no".into(),
                 retries: 3,
                 record: encoded,
+                encrypted_in: None,
             },
             failed_us: 1_500_999,
             queue: "q".into(),

@@ -143,7 +143,7 @@ fn append_message(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
         &["data", "payload"],
         &record,
     );
-    member(body, "isEncrypted").boolean(false);
+    member(body, "isEncrypted").boolean(row.is_encrypted);
 }
 
 fn append_row(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
@@ -230,7 +230,15 @@ mod tests {
         encode(&mut record, &Record { id: Some(b"t"), payload: b"[1.50]", ..Record::default() });
         let progress = PartitionProgress { queue, partition, groups };
         let status = progress.status(5, false);
-        MessageRow { progress: Arc::new(progress), offset: 5, base: 4, stamp_us: 1_500_000, status, record }
+        MessageRow {
+            progress: Arc::new(progress),
+            offset: 5,
+            base: 4,
+            stamp_us: 1_500_000,
+            status,
+            record,
+            is_encrypted: false,
+        }
     }
 
     fn group(name: &str, next: u64, leased: Option<(u64, i64)>) -> GroupProgress {

@@ -88,7 +88,7 @@ fn append_bytes(value: Value<'_>, bytes: &[u8]) {
 fn for_each_message<'s>(slices: &'s [Slice], mut each: impl FnMut(u64, i64, &[u8], Record<'s>)) {
     let mut timestamp = Vec::with_capacity(32);
     for slice in slices {
-        let stamp_us = slice.segment.stamp_us;
+        let stamp_us = slice.segment.stamp_at(slice.from);
         timestamp.clear();
         time::append_us(&mut timestamp, stamp_us);
         for offset in slice.from..slice.to {
@@ -123,7 +123,7 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
     let mut count = 0;
     for_each_message(&run.slices, |offset, stamp_us, timestamp, record| {
         count += 1;
-        let id = message_id(run.number, offset, stamp_us);
+        let id = record.message_id.unwrap_or_else(|| message_id(run.number, offset, stamp_us));
         element(out).object(|out| {
             member(out, "id").plain(id.text());
             append_transaction_id(member(out, "transactionId"), &record, id);

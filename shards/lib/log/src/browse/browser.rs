@@ -2,7 +2,7 @@
 //!
 //! Timestamps rise with offsets, so each partition is read from its end. A partition is read only when it may have the
 //! next message, and twice as far each time. Segments that may have markers or aborted records are opened before their
-//! offsets are counted, so that pages are full and continue each other.
+//! offsets are counted, so that pages are full and continue each other. So are compacted ones, which count run by run.
 
 use std::{
     collections::{BinaryHeap, VecDeque},
@@ -13,7 +13,13 @@ use std::{
 use hashbrown::HashMap;
 
 use super::{AbortedSearch, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress};
-use crate::{id::PartitionId, kafka::aborted::range_with, row::SegmentRow, segment::Segment, stored::Packer};
+use crate::{
+    id::PartitionId,
+    kafka::aborted::range_with,
+    row::SegmentRow,
+    segment::{Segment, compacted::is_compacted, layout::Layout},
+    stored::{Packer, is_encrypted},
+};
 
 /// Number of segments that are looked at for one page. A page ends there, even if it is not full.
 const SPANS_MAX: usize = 100_000;
@@ -45,6 +51,15 @@ pub struct Span {
     pub dead: Vec<u64>,
     /// Whether it may have markers or aborted records: it has Kafka's batches, and a visibility.
     pub may_hide: bool,
+    /// Whether it was compacted: it may have holes, and messages that are older than its timestamp.
+    pub is_compacted: bool,
+}
+
+impl Span {
+    /// Whether only its content tells which of its offsets have messages.
+    fn is_opaque(&self) -> bool {
+        self.may_hide || self.is_compacted
+    }
 }
 
 /// What a [`Browser`] needs next.
@@ -105,11 +120,38 @@ struct Source {
     spans: VecDeque<Span>,
     /// The offsets without messages in those that were opened, by base.
     hidden: HashMap<u64, Vec<Range<u64>>>,
+    /// The layouts of those among them that were compacted, by base.
+    layouts: HashMap<u64, Layout>,
     /// Segments that begin below this offset are not read yet.
     unread_below: u64,
 }
 
 impl Source {
+    /// Whether the newest segment has to be opened for a page that ends at this time.
+    fn must_open(&self, to_us: i64) -> bool {
+        self.spans.front().is_some_and(|span| {
+            let earliest_us =
+                if span.is_compacted { self.spans.get(1).map_or(i64::MIN, |it| it.stamp_us) } else { span.stamp_us };
+            span.is_opaque() && earliest_us <= to_us && !self.hidden.contains_key(&span.base)
+        })
+    }
+
+    /// Takes the newest messages that have the newest segment's timestamp, and returns them with their first offset.
+    /// What is left of a compacted segment stays, with the timestamp of its last run.
+    fn take_newest(&mut self) -> Option<(Span, u64)> {
+        let span = self.spans.pop_front()?;
+        let Some(layout) = self.layouts.get(&span.base) else {
+            let from = span.base;
+            return Some((span, from));
+        };
+        let run = layout.run_below(span.next).filter(|run| run.stamp_us >= span.stamp_us);
+        if let Some(older) = layout.run_below(run.map_or(span.next, |run| run.from)) {
+            let (next, stamp_us) = (older.to, older.stamp_us);
+            self.spans.push_front(Span { next, stamp_us, may_hide: false, is_compacted: false, ..span.clone() });
+        }
+        run.map(|run| (Span { next: run.to, ..span }, run.from))
+    }
+
     fn has_unread(&self) -> bool {
         self.unread_below > self.progress.partition.log_start
     }
@@ -135,6 +177,7 @@ impl Browser {
             progress: Arc::new(progress),
             spans: VecDeque::new(),
             hidden: HashMap::new(),
+            layouts: HashMap::new(),
         };
         let sources: Vec<_> = partitions.into_iter().map(source).collect();
         let rows = || sources.iter().map(|source| &source.progress.partition).enumerate();
@@ -179,14 +222,11 @@ impl Browser {
                     self.newest.pop();
                     self.newest.push((stamp_us, number, index));
                 }
-                Some(span)
-                    if span.may_hide && span.stamp_us <= self.to_us && !source.hidden.contains_key(&span.base) =>
-                {
-                    return self.open_more(index).map(BrowseRead::Contents);
-                }
+                Some(_) if source.must_open(self.to_us) => return self.open_more(index).map(BrowseRead::Contents),
                 Some(_) => {
-                    let span = source.spans.pop_front().expect("just seen");
-                    self.choose(index, &span);
+                    if let Some((span, from)) = source.take_newest() {
+                        self.choose(index, &span, from);
+                    }
                 }
             }
         }
@@ -240,7 +280,7 @@ impl Browser {
         }
         let Source { progress, spans, .. } = &self.sources[index];
         let (end, wanted) = (spans.front()?.next, 2 * (self.skip + self.limit - self.chosen.len()) as u64);
-        let hiding = spans.iter().filter(|span| span.may_hide).take(OPENED_AT_ONCE_MAX).enumerate();
+        let hiding = spans.iter().filter(|span| span.is_opaque()).take(OPENED_AT_ONCE_MAX).enumerate();
         let needed = hiding.take_while(|(before, span)| end - span.next < wanted || *before < self.opened);
         let segments: Vec<_> = needed.map(|(_, span)| (span.partition, span.base)).collect();
         Some(ContentRead { aborted: AbortedSearch::new(&progress.partition, segments.last()?.1..end), segments })
@@ -251,7 +291,8 @@ impl Browser {
         let Some(&(partition, first)) = read.segments.first() else { return };
         let (source, mut packer) = (&mut self.sources[self.indexes[&partition]], Packer::default());
         if rows.first().is_none_or(|row| row.base != first) {
-            // Retention has removed it since, with all before it.
+            // Retention has removed it since, with all before it. Or it was merged, and the page ends early.
+            self.more |= source.spans.iter().any(|span| span.is_compacted);
             (source.spans, source.unread_below) = (VecDeque::new(), 0);
             return;
         }
@@ -259,6 +300,9 @@ impl Browser {
             // A damaged segment is listed, without payloads.
             let segment = packer.unpack(row.clone()).ok();
             self.opened += 1;
+            if is_compacted(&row.hashes) {
+                source.layouts.insert(row.base, Layout::decode(&row.hashes, row.base..row.next).unwrap_or_default());
+            }
             self.opened_bytes += segment.as_ref().map_or(row.data.len(), Segment::len_bytes);
             source.hidden.insert(row.base, segment.map_or_else(Vec::new, |segment| read.aborted.hidden_in(&segment)));
             if self.opened_bytes > OPENED_BYTES_MAX {
@@ -267,14 +311,14 @@ impl Browser {
         }
     }
 
-    /// Takes the messages of a segment, the newest first.
-    fn choose(&mut self, index: usize, span: &Span) {
+    /// Takes the messages of a segment down to an offset, the newest first.
+    fn choose(&mut self, index: usize, span: &Span, from: u64) {
         if span.stamp_us > self.to_us {
             return;
         }
         let Source { progress, hidden, .. } = &mut self.sources[index];
         let hidden = hidden.remove(&span.base).unwrap_or_default();
-        let offsets = span.base.max(progress.partition.log_start)..span.next.min(progress.readable_end());
+        let offsets = from.max(progress.partition.log_start)..span.next.min(progress.readable_end());
         for offset in offsets.rev().filter(|&offset| range_with(&hidden, offset).is_none()) {
             let status = progress.status(offset, span.dead.binary_search(&offset).is_ok());
             if self.status.is_some_and(|wanted| wanted != status) {
@@ -318,6 +362,11 @@ impl Browser {
             // Of Kafka's batches, only those with a chosen message are decoded.
             let mut records: Option<Segment> = None;
             for &Chosen { base, offset, status, .. } in chosen {
+                if segment.as_ref().is_some_and(|segment| segment.hole_at(offset).is_some()) {
+                    // Compaction has removed it since.
+                    continue;
+                }
+                let stamp_us = segment.as_ref().map_or(row.stamp_us, |segment| segment.stamp_at(offset));
                 if records.as_ref().is_none_or(|records| !(records.base..records.next()).contains(&offset)) {
                     if decoded_bytes > DECODED_BYTES_MAX {
                         page.more = true;
@@ -327,8 +376,8 @@ impl Browser {
                     decoded_bytes += records.as_ref().map_or(0, Segment::len_bytes);
                 }
                 let record = records.as_ref().map_or_else(Vec::new, |records| records.encoded(offset).to_vec());
-                let (progress, stamp_us) = (Arc::clone(progress), row.stamp_us);
-                page.rows.push(MessageRow { progress, offset, base, stamp_us, status, record });
+                let (progress, is_encrypted) = (Arc::clone(progress), is_encrypted(row));
+                page.rows.push(MessageRow { progress, offset, base, stamp_us, status, record, is_encrypted });
             }
         }
         page
@@ -365,7 +414,15 @@ mod tests {
     }
 
     fn span(number: u64, base: u64, next: u64, stamp_us: i64) -> Span {
-        Span { partition: Uuid([number as u8; 16]), base, next, stamp_us, dead: Vec::new(), may_hide: false }
+        Span {
+            partition: Uuid([number as u8; 16]),
+            base,
+            next,
+            stamp_us,
+            dead: Vec::new(),
+            may_hide: false,
+            is_compacted: false,
+        }
     }
 
     /// A partition with these segments, the oldest first.

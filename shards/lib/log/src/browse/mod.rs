@@ -19,7 +19,7 @@ use crate::{
     kafka::{aborted::range_with, transactions::Visibility},
     letter::LetterRow,
     row::{CursorRow, PartitionRow, QUEUE_MODE, QueueRow, SegmentRow},
-    stored::Packer,
+    stored::{Packer, is_encrypted},
 };
 
 /// Maximum size in bytes of the stored segments that are read for one page. The first one is read whatever its size.
@@ -220,13 +220,16 @@ pub struct MessageRow {
     pub status: MessageStatus,
     /// Its encoded record. Empty if its segment is damaged.
     pub record: Vec<u8>,
+    /// Whether the store has it encrypted.
+    pub is_encrypted: bool,
 }
 
 impl MessageRow {
     /// Its id.
     #[must_use]
     pub fn id(&self) -> Uuid {
-        message_id(self.progress.partition.number, self.offset, self.stamp_us)
+        let own = crate::record::decode(&self.record).and_then(|(record, _)| record.message_id);
+        own.unwrap_or_else(|| message_id(self.progress.partition.number, self.offset, self.stamp_us))
     }
 }
 
@@ -283,27 +286,31 @@ impl MessageDetail {
         let found = segments.iter().find_map(|row| {
             let segment = packer.unpack(row.clone()).ok()?;
             let kept = segment.base.max(progress.partition.log_start)..segment.next().min(stable);
-            let offset = kept.rev().find(|&offset| segment.has_id(offset, id.as_bytes(), number))?;
+            let mut offsets = Vec::from_iter(segment.runs_in(kept)).into_iter().flat_map(|run| run.from..run.to);
+            let offset = offsets.rfind(|&offset| segment.has_id(offset, id.as_bytes(), number))?;
             if range_with(&aborted.hidden_in(&segment), offset).is_some() {
                 return None;
             }
-            Some((offset, segment.base, segment.stamp_us, segment.records_at(offset).encoded(offset).to_vec()))
+            let record = segment.records_at(offset).encoded(offset).to_vec();
+            Some((offset, segment.base, segment.stamp_at(offset), record, is_encrypted(row)))
         });
         let of_message =
             |letter: &&LetterRow| found.as_ref().is_none_or(|(offset, ..)| letter.letter.offset == *offset);
         let letter = letters.iter().filter(of_message).max_by_key(|letter| letter.failed_us);
-        let (offset, base, stamp_us, record) = match (found, letter) {
+        let (offset, base, stamp_us, record, is_encrypted) = match (found, letter) {
             (Some(found), _) => found,
             (None, Some(LetterRow { letter, failed_us, .. })) => {
                 // A message without a transaction id of its own has its message id, which tells its time.
                 let own_ms = Uuid::parse(&letter.transaction_id).filter(|_| is_message_id(&letter.transaction_id));
                 let own_us = own_ms.and_then(Uuid::v7_ms).map(|ms| ms as i64 * 1000);
-                (letter.offset, letter.offset, own_us.unwrap_or(*failed_us), letter.record.clone())
+                let stamp_us = own_us.unwrap_or(*failed_us);
+                (letter.offset, letter.offset, stamp_us, letter.record.clone(), letter.encrypted_in.is_some())
             }
             (None, None) => return None,
         };
         let status = progress.status(offset, letter.is_some());
         let letter = letter.map(|LetterRow { letter, .. }| (letter.error.clone(), letter.retries));
-        Some(Self { row: MessageRow { progress: Arc::new(progress), offset, base, stamp_us, status, record }, letter })
+        let row = MessageRow { progress: Arc::new(progress), offset, base, stamp_us, status, record, is_encrypted };
+        Some(Self { row, letter })
     }
 }

@@ -43,6 +43,7 @@ impl World {
                 error: String::new(),
                 retries: 0,
                 record: Vec::new(),
+                encrypted_in: None,
             });
         }
         for _ in 0..1 + self.below(3) {

@@ -1,4 +1,4 @@
-//! Gets the bodies of a commit ready for its lane: compresses them, and makes references to the large ones.
+//! Gets the bodies of a commit ready for its lane: compresses and encrypts them, and makes references to the large ones.
 //!
 //! A small commit goes to its lane at once. Others are packed on the helper thread, one after the other. A batch that has
 //! to follow one of those queues behind it, however small it is.
@@ -7,14 +7,18 @@ use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
 use queen_log::{
     bundle::Bundle,
+    encryption::KeyRing,
     store::{Append, Batch, JobId},
 };
 use queen_runtime as rt;
 
 use super::{PACKER, write::Apart};
-use crate::postgres::{
-    Server,
-    lane::{self, LaneWork},
+use crate::{
+    encryption::payloads::Writes,
+    postgres::{
+        Server,
+        lane::{self, LaneWork},
+    },
 };
 
 /// The store role's thread packs this much by itself. The helper may have to wait for a core, and the commit with it. Commits
@@ -51,7 +55,7 @@ pub(in crate::postgres) fn start(server: &Rc<Server>, job: JobId, mut commit: Un
     let mut queue = server.packing.0.borrow_mut();
     let is_queued = |job| queue.current == Some(job) || queue.waiting.iter().any(|waiting| waiting.job == job);
     if commit.is_light(group_bytes.is_some()) && !commit.behind().is_some_and(is_queued) {
-        let apart = commit.pack(group_bytes);
+        let apart = commit.pack(group_bytes, &server.keys);
         return to_lane(server, Waiting { job, commit, failovers }, apart);
     }
     let waiting = Waiting { job, commit, failovers };
@@ -74,7 +78,8 @@ async fn pack_in_order(server: Rc<Server>, first: Waiting) {
     while let Some(mut waiting) = next {
         let group_bytes = group_bytes(&server);
         let is_light = waiting.commit.is_light(group_bytes.is_some());
-        let pack = move || (waiting.commit.pack(group_bytes), waiting);
+        let keys = server.keys.clone();
+        let pack = move || (waiting.commit.pack(group_bytes, &keys), waiting);
         let (apart, packed) = if is_light {
             // Once the lane has sent the commit before, this one is sent right behind it.
             rt::yield_now().await;
@@ -114,18 +119,26 @@ impl Unpacked {
         own.iter_mut().chain(bundles.iter_mut().flat_map(|bundle| &mut bundle.appends))
     }
 
-    /// Whether packing it costs less than a hop.
-    fn is_light(&mut self, needs_checksums: bool) -> bool {
-        let (mut bytes, mut to_compress_bytes) = (0, 0);
-        for Append { data, .. } in self.appends() {
-            bytes += data.len();
-            to_compress_bytes += if data.may_compress() { data.len() } else { 0 };
+    fn writes(&mut self) -> Writes<'_> {
+        match self {
+            Self::Batch(batch) => Writes::of_batch(batch),
+            Self::Bundles(bundles) => Writes::of_bundles(bundles),
         }
-        (if needs_checksums { bytes } else { to_compress_bytes }) <= IN_PLACE_BYTES_MAX
     }
 
-    fn pack(&mut self, group_bytes: Option<usize>) -> Apart {
+    /// Whether packing it costs less than a hop.
+    fn is_light(&mut self, needs_checksums: bool) -> bool {
+        let (mut bytes, mut to_encode_bytes) = (0, 0);
+        for Append { data, .. } in self.appends() {
+            bytes += data.len();
+            to_encode_bytes += if data.wants_encryption() || data.may_compress() { data.len() } else { 0 };
+        }
+        (if needs_checksums { bytes } else { to_encode_bytes }) + self.writes().copies_bytes() <= IN_PLACE_BYTES_MAX
+    }
+
+    fn pack(&mut self, group_bytes: Option<usize>, keys: &KeyRing) -> Apart {
         PACKER.with_borrow_mut(|packer| self.appends().for_each(|append| packer.compress(&mut append.data)));
+        self.writes().seal(keys);
         let large = self.appends().filter(|append| Apart::takes(&append.data));
         let large_bytes: usize = large.map(|append| append.data.len()).sum();
         if group_bytes.is_some_and(|group_bytes| large_bytes >= group_bytes) {

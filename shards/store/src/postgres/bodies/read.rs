@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use queen_log::{id::PartitionId, row::SegmentRow, stored::decompressed_bytes};
+use queen_log::{encryption::KeyRing, id::PartitionId, row::SegmentRow, stored::decompressed_bytes};
 use queen_runtime as rt;
 use tokio_postgres::{
     Row,
@@ -16,7 +16,9 @@ use tokio_postgres::{
 use super::{PACKER, TABLES_MAX};
 use crate::{
     bodies::Reference,
+    encryption::payloads::{open_rows, sealed_bytes},
     postgres::{
+        encryption::refusal,
         session::{QueryError, Session, Sql},
         values::{self, Id, count, get},
     },
@@ -66,12 +68,12 @@ pub(in crate::postgres) async fn segments_with_rows(
     Err(QueryError::Conflict("the bodies of segments were moved again and again while they were read".into()))
 }
 
-/// Replaces references by their bodies. Returns the table and key of each that is missing or wrong.
+/// Replaces references by their bodies. Returns the table, key and sum of each that is missing or wrong.
 async fn resolve(
     session: &Session,
     segments: &mut [SegmentRow],
     rows: &[Row],
-) -> Result<Vec<(i32, PartitionId, u64)>, QueryError> {
+) -> Result<Vec<(i32, PartitionId, u64, u64)>, QueryError> {
     let mut by_table: BTreeMap<i32, Vec<_>> = BTreeMap::new();
     for (segment, row) in segments.iter_mut().zip(rows) {
         if let Some(holder) = get(row, values::SEGMENT_HOLDER)?
@@ -88,7 +90,7 @@ async fn resolve(
             if reference.matches(body) {
                 segment.data = body.to_vec();
             } else {
-                failed.push((holder, segment.partition, segment.base));
+                failed.push((holder, segment.partition, segment.base, reference.sum));
             }
         }
     }
@@ -121,14 +123,38 @@ impl Bodies {
     }
 }
 
-/// Decompresses the segments of a load, on the helper thread unless they are small.
-pub(in crate::postgres) async fn decompress(mut segments: Vec<SegmentRow>) -> Vec<SegmentRow> {
+/// Decrypts and decompresses the segments of a load.
+pub(in crate::postgres) async fn unpack(
+    keys: &KeyRing,
+    segments: Vec<SegmentRow>,
+) -> Result<Vec<SegmentRow>, QueryError> {
+    let bytes = sealed_bytes(&segments) + segments.iter().filter_map(decompressed_bytes).sum::<usize>();
+    open_then(keys, segments, bytes, |segments| PACKER.with_borrow_mut(|packer| packer.decompress_load(segments))).await
+}
+
+/// Only decrypts segments.
+pub(in crate::postgres) async fn open(
+    keys: &KeyRing,
+    segments: Vec<SegmentRow>,
+) -> Result<Vec<SegmentRow>, QueryError> {
+    let bytes = sealed_bytes(&segments);
+    open_then(keys, segments, bytes, |_| {}).await
+}
+
+/// Does its work on the helper thread, unless few `bytes` come out of it.
+async fn open_then(
+    keys: &KeyRing,
+    mut segments: Vec<SegmentRow>,
+    bytes: usize,
+    then: fn(&mut Vec<SegmentRow>),
+) -> Result<Vec<SegmentRow>, QueryError> {
     /// This much takes about as long as the hop to another thread.
     const IN_PLACE_BYTES_MAX: usize = 64 * 1024;
-    let bytes: usize = segments.iter().filter_map(decompressed_bytes).sum();
-    let decompress = move || {
-        PACKER.with_borrow_mut(|packer| packer.decompress_load(&mut segments));
-        segments
+    let keys = keys.clone();
+    let work = move || {
+        open_rows(&keys, &mut segments)?;
+        then(&mut segments);
+        Ok(segments)
     };
-    if bytes <= IN_PLACE_BYTES_MAX { decompress() } else { rt::offload(decompress).await }
+    (if bytes <= IN_PLACE_BYTES_MAX { work() } else { rt::offload(work).await }).map_err(refusal)
 }

@@ -15,6 +15,7 @@ use std::{
 };
 
 use queen_log::{
+    encryption::KeyRing,
     segment::Format,
     store::{Batch, Work},
     stored::{Packer, StoredBody},
@@ -62,14 +63,16 @@ impl Appender {
         status: &Arc<Status>,
         writer: &Sender<Order>,
         leftovers: Leftovers,
+        keys: &KeyRing,
     ) -> io::Result<Self> {
         let (options, has_spare) = (status.options, leftovers.spare.is_some());
         let spares = Spares::start(Arc::clone(status), writer.clone(), leftovers)?;
         let unfinished = Arc::new(AtomicUsize::new(0));
         let (supply, writer, shared) =
             (Supply::new(Arc::clone(status), spares, has_spare), writer.clone(), Arc::clone(&unfinished));
+        let keys = keys.clone();
         let worker = Worker::start("queen-files", move |requests| {
-            Stage { supply, options, packer: Packer::default(), writer, unfinished: shared }.serve(&requests);
+            Stage { supply, options, packer: Packer::default(), keys, writer, unfinished: shared }.serve(&requests);
         })?;
         Ok(Self { worker, options, sent: RefCell::default(), unfinished })
     }
@@ -122,6 +125,7 @@ struct Stage {
     supply: Supply,
     options: FileOptions,
     packer: Packer,
+    keys: KeyRing,
     writer: Sender<Order>,
     unfinished: Arc<AtomicUsize>,
 }
@@ -173,6 +177,7 @@ impl Stage {
             write.compress(&mut self.packer, is_records);
         }
         let written = if group.iter().any(|write| is_large(write, self.options)) {
+            group.iter_mut().for_each(|write| write.seal(&self.keys));
             self.supply.write_for_commits(&group.iter().flat_map(large_bodies).collect::<Vec<_>>())
         } else {
             Ok(None)

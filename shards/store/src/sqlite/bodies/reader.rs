@@ -102,7 +102,7 @@ impl BodyReader {
     }
 
     /// The row with its body as its `data`. If the body is damaged, the row keeps its reference, which the log reports.
-    /// `None` if retention or a deletion has taken the segment since the row was read.
+    /// `None` if retention, compaction or a deletion has taken the segment since the row was read.
     ///
     /// No statement may be running on the connection, or it would not see what has changed.
     pub(in crate::sqlite) fn resolve(
@@ -180,13 +180,13 @@ impl BodyReader {
     }
 }
 
-/// The same segment's row as it is now. `None` if it was removed or emptied.
+/// The same segment's row as it is now. `None` if it was removed, emptied or merged.
 fn reload(connection: &Connection, row: &SegmentRow) -> Result<Option<StoredRow>> {
     connection
         .prepare_cached(&format!(
-            "SELECT {SEGMENT} FROM segment WHERE partition_id = ?1 AND base = ?2 AND length(data) > 0"
+            "SELECT {SEGMENT} FROM segment WHERE partition_id = ?1 AND base = ?2 AND next = ?3 AND length(data) > 0"
         ))?
-        .query_row(params![row.partition.0, row.base.cast_signed()], StoredRow::of)
+        .query_row(params![row.partition.0, row.base.cast_signed(), row.next.cast_signed()], StoredRow::of)
         .optional()
 }
 

@@ -101,6 +101,16 @@ impl Writers {
         !self.status.has_room_for(self.file_bytes())
     }
 
+    /// Whether new bodies of this size belong into a file, as those of a commit would.
+    pub(super) fn takes_apart(&self, bytes: u64) -> bool {
+        bytes >= self.status.options.group_bytes.max(1) && self.status.are_wanted() && !self.is_disk_low()
+    }
+
+    /// Tells the housekeeper that bodies have died.
+    pub(super) fn note_replaced(&self) {
+        self.status.notify();
+    }
+
     /// The size at which files are sealed.
     pub(super) fn file_bytes(&self) -> u64 {
         self.status.options.file_bytes

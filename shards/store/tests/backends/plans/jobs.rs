@@ -63,6 +63,7 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.letters(&letters).await;
     subject.bundles(letters).await;
     subject.keys().await;
+    super::timers::run_all(meter, name, width).await;
     subject.loads().await;
     subject.reads().await;
     subject.one_of_many_partitions().await;
@@ -80,7 +81,7 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
     subject.removals().await;
 }
 
-async fn create(meter: &Meter<'_>, creates: Vec<Create>) -> Vec<Created> {
+pub async fn create(meter: &Meter<'_>, creates: Vec<Create>) -> Vec<Created> {
     let output = meter.work(creates.len() as u64, Work::Create(creates)).await;
     let JobOutput::Log(done) = output else { panic!("{output:?}") };
     let Done::Created(created) = *done else { panic!("{done:?}") };
@@ -106,6 +107,7 @@ fn letter(partition: &PartitionRow) -> DeadLetter {
         error: String::new(),
         retries: 0,
         record: Vec::new(),
+        encrypted_in: None,
     }
 }
 
@@ -191,6 +193,7 @@ impl Subject<'_> {
                 cursors: vec![CursorWrite { expect: Some(2), version: 3, ..cursor(row, "g", 2) }, cursor(row, "h", 2)],
                 dead: vec![(0, letter(row))],
                 keys: vec![KeyWrite { expect, ..put(&format!("m-{}", row.name)) }],
+                timers: Vec::new(),
                 letters: vec![*old],
                 receipts: vec![(TENANT, id())],
             };
@@ -206,6 +209,15 @@ impl Subject<'_> {
                 |names: &[String]| Bundle { keys: names.iter().map(|name| put(name)).collect(), ..Bundle::default() };
             self.meter.work(names.len() as u64, Work::Bundles(names.chunks(256).map(bundle).collect())).await;
         }
+        let prolonged = self.each(|partition| {
+            let name = key(&format!("permit-{}", partition.name));
+            let (value, expires_us) = (b"1"[..].into(), Some(1));
+            let row =
+                queen_log::key::KeyRow { key: Arc::clone(&name.key), value, version: 1, expires_us, updated_us: 1 };
+            let change = KeyChange::Prolong { row, for_us: 3_600_000_000 };
+            KeyWrite { tenant: TENANT, name, expect: KeyExpectation::Any, change }
+        });
+        self.meter.work(self.width, Work::Bundles(vec![Bundle { keys: prolonged, ..Bundle::default() }])).await;
         self.meter.load(self.width, Load::Keys(self.each(|row| (TENANT, key(&row.name))))).await;
         for (prefix, after) in [("k", None), ("a", Some("a9")), ("b", None), ("a1999", None), ("\u{10ffff}", None)] {
             let (prefix, after) = (prefix.into(), after.map(Arc::from));

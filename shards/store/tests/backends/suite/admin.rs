@@ -144,6 +144,7 @@ pub async fn no_rows_remain_of_a_deleted_queue(rig: &Rig) {
         error: "e".into(),
         retries: 0,
         record: Vec::new(),
+        encrypted_in: None,
     };
     let batch = Batch { cursors: vec![cursor(&partition, "g", 1)], dead: vec![(0, letter)], ..Batch::default() };
     assert_eq!(rig.commit(batch).await.cursors, [true]);

@@ -188,6 +188,7 @@ pub async fn a_dead_letter_is_removed_once(rig: &Rig) {
         error: "e".into(),
         retries: 3,
         record: vec![0; 3],
+        encrypted_in: None,
     };
     let (one, two) = (id(), id());
     let cursors = vec![cursor(&partition, "g", 0)];

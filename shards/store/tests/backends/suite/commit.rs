@@ -190,6 +190,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
         error: "why\0".repeat(3),
         retries: 3,
         record: vec![0, 1, 255],
+        encrypted_in: None,
     };
     let batch = Batch {
         behind: None,

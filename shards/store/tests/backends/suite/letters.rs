@@ -23,6 +23,7 @@ async fn bury(rig: &Rig, partition: &PartitionRow, group: &str, offsets: &[u64])
         error: "böse\0".into(),
         retries: 3,
         record: vec![offset as u8; 10],
+        encrypted_in: None,
     };
     let dead = offsets.iter().map(|offset| (0, letter(offset))).collect();
     let batch = Batch { cursors: vec![cursor(partition, group, 9)], dead, ..Batch::default() };
@@ -167,6 +168,7 @@ pub async fn the_letters_of_a_message_are_found_by_its_transaction_id(rig: &Rig)
             error: String::new(),
             retries: 0,
             record: Vec::new(),
+            encrypted_in: None,
         };
         let cursors = vec![cursor(partition, group, 5)];
         rig.commit(Batch { cursors, dead: vec![(0, letter)], ..Batch::default() }).await;

@@ -73,6 +73,7 @@ fn letter(partition: &PartitionRow, offset: u64, transaction_id: &str) -> DeadLe
         error: "no".into(),
         retries: 3,
         record,
+        encrypted_in: None,
     }
 }
 

@@ -112,6 +112,7 @@ pub async fn a_survey_finds_the_backlog_of_every_group(rig: &Rig) {
         error: "e".into(),
         retries: 0,
         record: vec![0],
+        encrypted_in: None,
     };
     let passed = CursorWrite { expect: Some(1), version: 2, ..cursor(&partition, "pinned", 4) };
     rig.commit(Batch { cursors: vec![passed], dead: vec![(0, letter)], ..Batch::default() }).await;

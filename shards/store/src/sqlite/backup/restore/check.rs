@@ -4,7 +4,7 @@
 
 use std::{fs::File, io, path::Path};
 
-use queen_log::stored::Packer;
+use queen_log::{encryption::key_of_body, stored::Packer};
 use rusqlite::Connection;
 
 use super::Backup;
@@ -104,7 +104,8 @@ pub(super) fn contents(
     Ok(contents)
 }
 
-/// Counts what the database has. The bodies in its rows have no checksum, so they are decoded.
+/// Counts what the database has. The bodies in its rows have no checksum, so they are decoded, unless that
+/// would take a key.
 fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
     let mut contents = Contents { schema: identity(connection)?.1, ..Contents::default() };
     contents.queues = connection.query_row("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
@@ -116,7 +117,8 @@ fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
         let segment = columns::segment(row)?;
         contents.messages += segment.next.saturating_sub(segment.base.max(columns::count(row, 6)?));
         contents.newest_us = contents.newest_us.max(Some(segment.stamp_us));
-        if Reference::decode(&segment.data).is_none() && packer.unpack(segment).is_err() {
+        let is_readable = Reference::decode(&segment.data).is_none() && key_of_body(&segment.data).is_none();
+        if is_readable && packer.unpack(segment).is_err() {
             contents.damaged_segments += 1;
         }
     }

@@ -1,0 +1,316 @@
+//! The part of the store role between the log and the database that keeps the list of keys true.
+//!
+//! A commit with payloads to encrypt waits here until the broker's key is listed for their queues, which takes one job for
+//! each queue's first commit. One for a queue that needs a key which the broker lacks is refused. All other work goes
+//! straight through.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use queen_contracts::{Control, Feature};
+use queen_log::{
+    encryption::{EncryptionStatus, KeyRing},
+    id::QueueId,
+    request::{PushPart, PushRequest, Request, Scope},
+    store::{JobId, StoreFailure, Work},
+};
+
+use super::{
+    INTERVAL, KeyJob, KeyOutcome, KeyTable, TERM,
+    ledger::Ledger,
+    payloads::{Writes, for_each_queue},
+};
+use crate::{
+    database::{Database, Job, JobOutput},
+    postgres::FAILED_OVER,
+};
+
+/// The number of the gate's job.
+pub(crate) const JOB: u64 = u64::MAX - 40;
+
+/// How often a broker reads the list while it has nothing to do with encryption.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A commit waits as long for the list as it would for the database.
+const HOLD_MAX: Duration = Duration::from_secs(5);
+
+/// The pause after a failed job, while commits wait.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The gate.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    keys: KeyRing,
+    ledger: Ledger,
+    /// Whether the store has the feature. `None` until the database was read.
+    is_on: Option<bool>,
+    /// In the order of their arrival. The log limits their number.
+    held: VecDeque<Held>,
+    /// Queues for which the broker's seal has to be listed.
+    unlisted: Vec<QueueId>,
+    /// The job that runs, and since when.
+    running: Option<(KeyJob, Instant)>,
+    /// When the whole list was last asked for with success.
+    read_at: Option<Instant>,
+    /// The same for the last time that the broker told its seal.
+    renewed_at: Option<Instant>,
+    /// When the last job has failed, and why.
+    failed: Option<(Instant, Box<str>)>,
+    failovers: u64,
+}
+
+#[derive(Debug)]
+struct Held {
+    job: JobId,
+    work: Work,
+    since: Instant,
+    /// The number of failovers when it was planned.
+    failovers: u64,
+}
+
+impl Held {
+    /// The batch in commit that it follows.
+    fn behind(&self) -> Option<JobId> {
+        if let Work::Commit(batch) = &self.work { batch.behind } else { None }
+    }
+}
+
+/// What becomes of a commit.
+enum Verdict {
+    Pass,
+    Hold,
+    Fail(StoreFailure),
+}
+
+impl Gate {
+    pub(crate) fn new(keys: KeyRing) -> Self {
+        Self {
+            ledger: Ledger::new(keys.clone()),
+            keys,
+            is_on: None,
+            held: VecDeque::new(),
+            unlisted: Vec::new(),
+            running: None,
+            read_at: None,
+            renewed_at: None,
+            failed: None,
+            failovers: 0,
+        }
+    }
+
+    /// Why a request is refused before the log sees it. What this lets through fails when it is loaded or committed.
+    pub(crate) fn refusal(&mut self, request: &Request) -> Option<Box<str>> {
+        if !self.ledger.has_locked() {
+            return None;
+        }
+        let missing = |tenant, name| self.ledger.missing_by_name(tenant, name);
+        let missing = match request {
+            Request::Push(push) => return self.refusal_of_push(push),
+            Request::Pop(pop) => match &pop.scope {
+                Scope::Queue(queue) | Scope::Partition(queue, _) => missing(pop.tenant, queue),
+                Scope::Discover { .. } => None,
+            },
+            // Batches for other topics are to be stored.
+            Request::Produce(produce) => {
+                let each = produce.parts.iter().map(|part| missing(produce.tenant, &part.to.name));
+                each.reduce(Option::and).flatten()
+            }
+            Request::Delete { tenant, queue } => {
+                self.ledger.forget_name(*tenant, queue);
+                None
+            }
+            _ => None,
+        };
+        missing.map(|missing| missing.to_string().into())
+    }
+
+    /// The same for a push.
+    pub(crate) fn refusal_of_push(&self, push: &PushRequest) -> Option<Box<str>> {
+        let missing = |part: &PushPart| self.ledger.missing_by_name(push.tenant, &part.queue);
+        let missing = if self.ledger.has_locked() { push.parts.iter().find_map(missing) } else { None };
+        missing.map(|missing| missing.to_string().into())
+    }
+
+    /// Starts work of the log, now or later, or has it fail.
+    pub(crate) fn start(&mut self, job: JobId, work: Work, database: &Database) {
+        let mut has_marks = false;
+        for_each_queue(&work, |_, is_marked| has_marks |= is_marked);
+        if !has_marks && self.held.is_empty() && !self.ledger.has_locked() {
+            return database.start(job, Job::Log(work));
+        }
+        self.decide(Held { job, work, since: Instant::now(), failovers: database.failovers() }, &[], database);
+    }
+
+    /// `just_listed` are the queues of a job that has just ended. Deleted ones among them have no rows.
+    fn decide(&mut self, mut commit: Held, just_listed: &[QueueId], database: &Database) {
+        if self.is_on == Some(false) {
+            Writes::of(&mut commit.work).leave_plain();
+        }
+        let failure = match self.verdict(&commit, just_listed, database) {
+            Verdict::Pass => {
+                for_each_queue(&commit.work, |queue, is_marked| {
+                    if is_marked {
+                        self.ledger.note_use(queue);
+                    }
+                });
+                return database.start(commit.job, Job::Log(commit.work));
+            }
+            Verdict::Hold if commit.since.elapsed() < HOLD_MAX => None,
+            Verdict::Hold => {
+                let reason =
+                    self.failed.as_ref().map_or("the database did not answer in time", |(_, reason)| &**reason);
+                Some(StoreFailure::Unavailable(reason.into()))
+            }
+            Verdict::Fail(failure) => Some(failure),
+        };
+        // A batch's outcome has to come after that of the batch that it follows.
+        match failure.filter(|_| commit.behind().is_none()) {
+            Some(failure) => database.fail(commit.job, failure),
+            None => self.held.push_back(commit),
+        }
+    }
+
+    /// Notes that a job of the log has ended.
+    pub(crate) fn job_ended(&mut self, job: JobId, database: &Database) {
+        let follower = self.held.iter_mut().find(|held| held.behind() == Some(job));
+        if let Some(Held { work: Work::Commit(batch), .. }) = follower {
+            batch.behind = None;
+            self.decide_held(&[], database);
+        }
+    }
+
+    fn verdict(&mut self, commit: &Held, just_listed: &[QueueId], database: &Database) -> Verdict {
+        if commit.failovers != database.failovers() {
+            return Verdict::Fail(StoreFailure::Unavailable(FAILED_OVER.into()));
+        }
+        if self.held.iter().any(|held| Some(held.job) == commit.behind()) {
+            return Verdict::Hold;
+        }
+        let (mut missing, mut has_marks, mut unlisted) = (None, false, Vec::new());
+        for_each_queue(&commit.work, |queue, is_marked| {
+            missing = missing.or_else(|| self.ledger.missing(queue));
+            has_marks |= is_marked;
+            if is_marked && !self.ledger.is_listed(queue) && !just_listed.contains(&queue) {
+                unlisted.push(queue);
+            }
+        });
+        if let Some(missing) = missing {
+            return Verdict::Fail(StoreFailure::Refused(missing.to_string().into()));
+        }
+        if has_marks && !self.is_current(Instant::now(), database) {
+            return Verdict::Hold;
+        }
+        let verdict = if unlisted.is_empty() { Verdict::Pass } else { Verdict::Hold };
+        self.unlisted.extend(unlisted);
+        verdict
+    }
+
+    /// Whether the copy of the list is good for writing.
+    fn is_current(&self, now: Instant, database: &Database) -> bool {
+        self.is_on == Some(true) && self.renewed_at.is_some_and(|at| !database.is_shared() || now - at < TERM)
+    }
+
+    fn decide_held(&mut self, just_listed: &[QueueId], database: &Database) {
+        for commit in std::mem::take(&mut self.held) {
+            self.decide(commit, just_listed, database);
+        }
+    }
+
+    /// Follows the store's feature, and starts the next job if one is due. Returns when to call this again.
+    pub(crate) fn turn(&mut self, control: Option<&Control>, database: &Database) -> Option<Instant> {
+        let now = Instant::now();
+        let is_on = control.map(|control| control.features.contains(Feature::Encryption));
+        let has_changed = std::mem::replace(&mut self.is_on, is_on) != is_on;
+        if std::mem::replace(&mut self.failovers, database.failovers()) != self.failovers {
+            // The new server may lack rows of the list.
+            self.renewed_at = None;
+        }
+        if has_changed || self.timeout().is_some_and(|timeout| timeout <= now) {
+            self.decide_held(&[], database);
+        }
+        let mut next_job = self.next_job_at(now, database);
+        if next_job.take_if(|due| *due <= now).is_some() {
+            self.start_job(now, database);
+        }
+        next_job.into_iter().chain(self.timeout()).min()
+    }
+
+    /// When the next commit has waited too long.
+    fn timeout(&self) -> Option<Instant> {
+        self.held.iter().find(|held| held.behind().is_none()).map(|held| held.since + HOLD_MAX)
+    }
+
+    fn is_writer(&self) -> bool {
+        self.is_on == Some(true) && (self.keys.present().is_some() || self.ledger.is_used() || !self.held.is_empty())
+    }
+
+    fn next_job_at(&self, now: Instant, database: &Database) -> Option<Instant> {
+        if self.running.is_some() || !self.is_on? && self.keys.present().is_none() {
+            return None;
+        }
+        if let Some((failed_at, _)) = self.failed {
+            return Some(failed_at + if self.held.is_empty() { INTERVAL } else { RETRY_AFTER });
+        }
+        let is_urgent = !self.unlisted.is_empty() || self.is_writer() && !self.is_current(now, database);
+        let interval = if self.is_writer() || self.ledger.has_locked() { INTERVAL } else { IDLE_INTERVAL };
+        Some(self.read_at.filter(|_| !is_urgent).map_or(now, |read_at| read_at + interval))
+    }
+
+    fn start_job(&mut self, now: Instant, database: &Database) {
+        let job = if self.is_current(now, database) && !self.unlisted.is_empty() {
+            self.unlisted.sort_unstable();
+            self.unlisted.dedup();
+            let queues = std::mem::take(&mut self.unlisted);
+            KeyJob::Register { seal: self.keys.present(), known: self.keys.ids().collect(), queues }
+        } else if self.is_writer() || !self.unlisted.is_empty() {
+            KeyJob::Renew(self.keys.present())
+        } else {
+            KeyJob::List { except: None }
+        };
+        database.start(JOB, Job::Encryption(job.clone()));
+        self.running = Some((job, now));
+    }
+
+    /// Takes the outcome of the gate's job. Returns whether the log has to read its queues again, because one may have
+    /// begun to ask for encryption at another broker.
+    pub(crate) fn done(&mut self, outcome: Result<JobOutput, StoreFailure>, database: &Database) -> bool {
+        let (job, started) = self.running.take().expect("an outcome has a job");
+        let mut has_switched_queues = false;
+        self.failed = None;
+        match (job, outcome) {
+            (KeyJob::Register { queues, .. }, Ok(JobOutput::Encryption(KeyOutcome::Table(table)))) => {
+                self.ledger.update(&queues, table.rows);
+                self.unlisted.retain(|queue| !queues.contains(queue));
+                self.decide_held(&queues, database);
+            }
+            (job, Ok(JobOutput::Encryption(KeyOutcome::Table(table)))) => {
+                self.renewed_at = matches!(job, KeyJob::Renew(_)).then_some(started);
+                has_switched_queues = self.take_list(table, started);
+                self.decide_held(&[], database);
+            }
+            (_, Ok(other)) => panic!("a job about keys was answered with {other:?}"),
+            (job, Err(failure)) => {
+                if let KeyJob::Register { queues, .. } = job {
+                    self.unlisted.extend(queues);
+                }
+                self.failed = Some((Instant::now(), failure.into_reason()));
+            }
+        }
+        has_switched_queues
+    }
+
+    fn take_list(&mut self, table: KeyTable, started: Instant) -> bool {
+        // In a long gap, a queue may have been switched and its plaintext encrypted.
+        let has_gap = self.read_at.replace(started).is_some_and(|before| started - before > TERM);
+        let news = self.ledger.replace(table);
+        self.unlisted.extend(news.unlisted);
+        news.has_switched_queues || has_gap && self.is_writer()
+    }
+
+    /// The keys, for operators.
+    pub(crate) fn status(&self) -> EncryptionStatus {
+        self.ledger.status()
+    }
+}

@@ -1,0 +1,284 @@
+//! Moves old payloads to the present key: those under previous keys, and those from before a queue asked for encryption.
+//!
+//! It makes one pass over each queue that lists something else than the present key, through its segments, dead letters
+//! and timers, and then removes those rows from the list. A pass begins only when nobody writes such payloads any more, so
+//! none can appear behind it. One that is interrupted begins again, and finds less to write. Of several brokers with the
+//! same present key, one has the lead.
+
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use queen_contracts::Feature;
+use queen_log::{
+    encryption::{self, KeyId, KeyRing, Purpose},
+    id::{PartitionId, Uuid},
+    row::SegmentRow,
+    store::StoreFailure,
+    stored::StoredBody,
+};
+
+use super::{Copies, INTERVAL, KeyJob, KeyOutcome, KeyTable, QueueKeyRow, SILENCE_MAX_US};
+use crate::bodies::{replace::Replacement, site::Site};
+
+/// A broker that has its database alone only waits for its own commits that are under way.
+const SETTLE_ALONE_US: i64 = 2_000_000;
+
+/// The pause of a broker without a key, which has nothing to do.
+const IDLE_PAUSE: Duration = Duration::from_secs(3600);
+
+/// The state of the work.
+#[derive(Debug)]
+pub(crate) struct Rotation {
+    keys: KeyRing,
+    /// For how long a row of the list has to be there, and the feature on, before no commit can be missed.
+    settle_us: i64,
+    /// When the feature was first seen on.
+    on_since: Option<Instant>,
+    /// This broker's number for [`KeyJob::Lead`].
+    broker: i64,
+    led_at: Option<Instant>,
+    /// The queues that are due. The first is being worked on.
+    passes: VecDeque<Pass>,
+}
+
+/// A pass over a queue.
+#[derive(Debug)]
+struct Pass {
+    /// The rows of the list that it will remove. There is at least one.
+    rows: Vec<QueueKeyRow>,
+    started_us: i64,
+    server: i64,
+    /// Whether the present key is known to be listed.
+    is_listed: bool,
+    /// What is left of the partitions that were read.
+    steps: VecDeque<Step>,
+    /// The payloads that it has written, and those that it could not read.
+    moved: u64,
+    damaged: u64,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Read the partitions with a higher number.
+    Partitions(u64),
+    Segments(PartitionId, Range<u64>),
+    Letters(PartitionId, (i64, Uuid)),
+    Timers(Arc<str>),
+}
+
+impl Rotation {
+    pub(crate) fn new(keys: KeyRing, is_shared: bool) -> Self {
+        let settle_us = if is_shared { SILENCE_MAX_US } else { SETTLE_ALONE_US };
+        Self { keys, settle_us, on_since: None, broker: crate::random::number(), led_at: None, passes: VecDeque::new() }
+    }
+
+    /// Does a few megabytes of the work. Returns the pause before the next step.
+    pub(crate) fn step(&mut self, site: &mut dyn Site) -> Result<Option<Duration>, StoreFailure> {
+        let Some(key) = self.keys.present() else { return Ok(Some(IDLE_PAUSE)) };
+        if self.passes.is_empty() {
+            self.plan(key, site)?;
+        }
+        if self.passes.is_empty() || !self.leads(key, site)? {
+            self.passes.clear();
+            return Ok(Some(INTERVAL));
+        }
+        let (started, pass) = (Instant::now(), &mut self.passes[0]);
+        match pass.step(&self.keys, key, site) {
+            Ok(true) => {}
+            Ok(false) => drop(self.passes.pop_front()),
+            Err(failure) => {
+                self.passes.clear();
+                return Err(failure);
+            }
+        }
+        // Half of the time is left to the clients. The pause at the end keeps a pass that has not helped from spinning.
+        Ok(Some(if self.passes.is_empty() { INTERVAL } else { started.elapsed() }))
+    }
+
+    /// Finds the queues that are due.
+    fn plan(&mut self, key: KeyId, site: &mut dyn Site) -> Result<(), StoreFailure> {
+        if self.on_since.is_none() && site.features()?.contains(Feature::Encryption) {
+            self.on_since = Some(Instant::now());
+        }
+        if self.on_since.is_none_or(|since| since.elapsed().as_micros() < self.settle_us as u128) {
+            return Ok(());
+        }
+        let KeyTable { rows, written, now_us, server } = table(site, KeyJob::List { except: Some(key) })?;
+        // A time in the future is from before the clock was set back.
+        let is_settled = |row: &QueueKeyRow| !(0..self.settle_us).contains(&(now_us - row.since_us));
+        let is_due = |row: &QueueKeyRow| {
+            is_settled(row) && !written.contains(&row.seal) && row.seal.is_none_or(|old| self.keys.has(old))
+        };
+        let queues = rows.chunk_by(|one, other| one.queue == other.queue).filter(|rows| rows.iter().all(is_due));
+        self.passes = queues.map(|rows| Pass::new(rows.to_vec(), now_us, server)).collect();
+        Ok(())
+    }
+
+    fn leads(&mut self, key: KeyId, site: &mut dyn Site) -> Result<bool, StoreFailure> {
+        if self.led_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
+            let leads = site.encryption(KeyJob::Lead { key, broker: self.broker })? == KeyOutcome::Leads(true);
+            self.led_at = leads.then(Instant::now);
+        }
+        Ok(self.led_at.is_some())
+    }
+}
+
+impl Pass {
+    fn new(rows: Vec<QueueKeyRow>, started_us: i64, server: i64) -> Self {
+        let steps = [Step::Partitions(0), Step::Timers("".into())].into();
+        Self { rows, started_us, server, is_listed: false, steps, moved: 0, damaged: 0 }
+    }
+
+    /// Returns whether there is more to do.
+    fn step(&mut self, keys: &KeyRing, key: KeyId, site: &mut dyn Site) -> Result<bool, StoreFailure> {
+        let QueueKeyRow { queue, tenant, name, .. } = self.rows[0].clone();
+        let next = match self.steps.pop_front() {
+            None => return self.finish(key, site).map(|()| false),
+            Some(Step::Partitions(after)) => {
+                let partitions = site.partitions(queue, after)?;
+                for partition in &partitions {
+                    self.steps.push_back(Step::Segments(partition.id, partition.head.log_start..partition.head.next));
+                    self.steps.push_back(Step::Letters(partition.id, (i64::MIN, Uuid::default())));
+                }
+                self.steps.extend(partitions.last().map(|last| Step::Partitions(last.number)));
+                None
+            }
+            Some(Step::Segments(partition, offsets)) => {
+                let next = self.move_segments(keys, key, site, partition, offsets.clone())?;
+                (next < offsets.end).then_some(Step::Segments(partition, next..offsets.end))
+            }
+            Some(Step::Letters(partition, after)) => {
+                self.move_copies(keys, site, KeyJob::Letters { partition, after })?
+            }
+            Some(Step::Timers(after)) => self.move_copies(keys, site, KeyJob::Timers { tenant, queue: name, after })?,
+        };
+        next.into_iter().for_each(|next| self.steps.push_front(next));
+        Ok(true)
+    }
+
+    /// Moves the first segments with these offsets. Returns the offset at which to go on.
+    fn move_segments(
+        &mut self,
+        keys: &KeyRing,
+        key: KeyId,
+        site: &mut dyn Site,
+        partition: PartitionId,
+        offsets: Range<u64>,
+    ) -> Result<u64, StoreFailure> {
+        let segments = if offsets.is_empty() { Vec::new() } else { site.segments(partition, offsets.clone())? };
+        let (mut replacements, mut damaged) = (Vec::new(), 0);
+        for segment in &segments {
+            if self.is_to_move(encryption::key_of_body(&segment.row.data), key) {
+                let row = SegmentRow { data: segment.row.data.clone(), hashes: Vec::new(), ..segment.row };
+                match sealed_anew(keys, key, row) {
+                    Some(body) => replacements.push(Replacement::of_body(segment, body)),
+                    None => damaged += 1,
+                }
+            }
+        }
+        let count = replacements.len() as u64;
+        if count > 0 {
+            self.list(keys, site)?;
+            if !site.replace(partition, replacements)? {
+                // Retention, compaction or the clearing of a holder has changed one of the rows.
+                return Ok(offsets.start);
+            }
+        }
+        (self.moved, self.damaged) = (self.moved + count, self.damaged + damaged);
+        Ok(segments.last().map_or(offsets.end, |last| last.row.next))
+    }
+
+    /// Moves a page of dead letters or timers. Returns the step for the next page.
+    fn move_copies(&mut self, keys: &KeyRing, site: &mut dyn Site, read: KeyJob) -> Result<Option<Step>, StoreFailure> {
+        let KeyOutcome::Copies(mut page) = site.encryption(read.clone())? else {
+            unreachable!("{read:?} reads a page")
+        };
+        let moved_before = self.moved;
+        let next = match (&mut page, read) {
+            (Copies::Letters(letters), KeyJob::Letters { partition, .. }) => {
+                let next = letters.last().map(|last| Step::Letters(partition, (last.offset, last.id)));
+                letters.retain_mut(|letter| self.move_copy(keys, Purpose::Letter(letter.id), &mut letter.record));
+                next
+            }
+            (Copies::Timers(tenant, queue, timers), _) => {
+                let (tenant, queue) = (*tenant, &**queue);
+                let next = timers.last().map(|last| Step::Timers(Arc::clone(&last.key)));
+                timers.retain_mut(|it| {
+                    self.move_copy(keys, Purpose::Timer { tenant, queue, key: &it.key }, &mut it.payload)
+                });
+                next
+            }
+            (Copies::Letters(_), read) => unreachable!("{read:?} reads no letters"),
+        };
+        if self.moved > moved_before {
+            self.list(keys, site)?;
+            site.encryption(KeyJob::Replace(page))?;
+        }
+        Ok(next)
+    }
+
+    /// Seals bytes with the present key if they are to be moved, and returns whether it has.
+    fn move_copy(&mut self, keys: &KeyRing, purpose: Purpose<'_>, bytes: &mut Vec<u8>) -> bool {
+        if bytes.is_empty() || !keys.present().is_some_and(|key| self.is_to_move(encryption::key_of(bytes), key)) {
+            return false;
+        }
+        if keys.open(purpose, bytes).is_err() {
+            self.damaged += 1;
+            return false;
+        }
+        keys.seal(purpose, bytes);
+        self.moved += 1;
+        true
+    }
+
+    /// Plaintext stays as it is unless the queue asks for encryption, which is what its row in the list says.
+    fn is_to_move(&self, seal: Option<KeyId>, key: KeyId) -> bool {
+        seal.map_or_else(|| self.rows.iter().any(|row| row.seal.is_none()), |old| old != key)
+    }
+
+    /// Lists the present key, before the first payload is written with it.
+    fn list(&mut self, keys: &KeyRing, site: &mut dyn Site) -> Result<(), StoreFailure> {
+        if !self.is_listed {
+            let (seal, queues) = (keys.present(), vec![self.rows[0].queue]);
+            let listed = table(site, KeyJob::Register { seal, known: keys.ids().collect(), queues })?;
+            if !listed.rows.iter().any(|row| row.seal == seal) {
+                return Err(StoreFailure::Unavailable("a queue was deleted, or needs another key".into()));
+            }
+            self.is_listed = true;
+        }
+        Ok(())
+    }
+
+    fn finish(&self, key: KeyId, site: &mut dyn Site) -> Result<(), StoreFailure> {
+        for row in &self.rows {
+            site.encryption(KeyJob::Retire { row: row.clone(), started_us: self.started_us, server: self.server })?;
+        }
+        let (QueueKeyRow { tenant, name, .. }, moved, damaged) = (&self.rows[0], self.moved, self.damaged);
+        if damaged > 0 {
+            tracing::error!(%tenant, queue = &**name, %key, moved, damaged, "damaged payloads were not moved to the present key");
+        } else if moved > 0 {
+            tracing::info!(%tenant, queue = &**name, %key, moved, "old payloads were moved to the present key");
+        }
+        Ok(())
+    }
+}
+
+/// The body of a row, sealed with `key`. `None` if it cannot be read.
+fn sealed_anew(keys: &KeyRing, key: KeyId, mut row: SegmentRow) -> Option<Vec<u8>> {
+    keys.open_row(&mut row).ok()?;
+    let mut body = StoredBody::from(row.data);
+    keys.seal_body(key, row.partition, row.base, &mut body);
+    let sealed = body.contiguous().into_owned();
+    (encryption::key_of_body(&sealed) == Some(key)).then_some(sealed)
+}
+
+fn table(site: &mut dyn Site, job: KeyJob) -> Result<KeyTable, StoreFailure> {
+    match site.encryption(job)? {
+        KeyOutcome::Table(table) => Ok(table),
+        other => unreachable!("asked for the list of keys, got {other:?}"),
+    }
+}
