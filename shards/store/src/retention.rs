@@ -11,6 +11,8 @@
 //! - PostgreSQL removes them only [`REMOVAL_DELAY_US`] after the log's start has moved past them. No statement runs that
 //!   long. So a statement whose snapshot lacks the newer segments has ended before the older ones are removed. It only
 //!   needs their keys, so large ones are emptied at once.
+//! - Compaction merges a segment into the one before only if it is older than the newest snapshot, and on PostgreSQL only
+//!   [`REMOVAL_DELAY_US`] after it was stored.
 //!
 //! An aborted transaction's range goes when the segment with its marker may, or would if it were not the newest.
 //!

@@ -5,6 +5,7 @@
 use std::{borrow::Cow, collections::BTreeMap, convert::Infallible};
 
 use queen_log::{
+    compaction,
     kafka::time::AHEAD_MAX_MS,
     options::{self, Change, OptionsPatch, QueueOptions, TopicPatch},
 };
@@ -136,8 +137,36 @@ const CLEANUP_POLICY: Definition = Definition::enforced(
     options::CLEANUP_POLICY,
     Kind::List(&["compact", "delete"]),
     "delete",
-    "With delete, retention.ms and retention.bytes apply. With compact, records need a key; older records of a key are still kept.",
+    "With delete, retention.ms and retention.bytes apply. With compact, records need a key, and the older ones of each key are removed once the store has the feature compaction.",
 );
+const DELETE_RETENTION_MS: Definition = Definition::enforced(
+    compaction::DELETE_RETENTION_MS,
+    Kind::Long(0),
+    "86400000",
+    "How long a tombstone stays after compaction has removed the older records of its key.",
+);
+const DIRTY_RATIO: Definition = Definition::enforced(
+    compaction::DIRTY_RATIO,
+    Kind::Ratio,
+    "0.5",
+    "A partition is compacted when more than this share of its bytes is new. Unless it is set, a quiet partition is compacted sooner.",
+);
+const MAX_COMPACTION_LAG_MS: Definition = Definition::enforced(
+    compaction::MAX_LAG_MS,
+    Kind::Long(1),
+    "9223372036854775807",
+    "A partition is compacted this long after a record was stored, however few are new.",
+);
+const MIN_COMPACTION_LAG_MS: Definition = Definition::enforced(
+    compaction::MIN_LAG_MS,
+    Kind::Long(0),
+    "0",
+    "Compaction leaves a record alone for this long after it was stored.",
+);
+const SEGMENT_MS: Definition = Definition {
+    documentation: "Compaction leaves a record alone for this long after it was stored. More than ten seconds count as ten.",
+    ..Definition::kept(compaction::SEGMENT_MS, Kind::Long(1))
+};
 const MAX_MESSAGE_BYTES: Definition = Definition::enforced(
     "max.message.bytes",
     Kind::Int(0, 64 * 1024 * 1024),
@@ -190,7 +219,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("compression.lz4.level", Kind::Int(1, 17)),
     Definition::kept("compression.type", Kind::Word(CODECS)).or("producer"),
     Definition::kept("compression.zstd.level", Kind::Int(-131_072, 22)),
-    Definition::kept("delete.retention.ms", Kind::Long(0)),
+    DELETE_RETENTION_MS.on_broker("log.cleaner.delete.retention.ms"),
     Definition::kept("file.delete.delay.ms", Kind::Long(0)),
     Definition::kept("flush.messages", Kind::Long(1)),
     Definition::kept("flush.ms", Kind::Long(0)),
@@ -199,13 +228,13 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("leader.replication.throttled.replicas", Kind::List(&[])),
     Definition::kept("local.retention.bytes", Kind::Long(-2)),
     Definition::kept("local.retention.ms", Kind::Long(-2)),
-    Definition::kept("max.compaction.lag.ms", Kind::Long(1)),
+    MAX_COMPACTION_LAG_MS.on_broker("log.cleaner.max.compaction.lag.ms"),
     MAX_MESSAGE_BYTES.on_broker("message.max.bytes"),
     TIMESTAMP_AFTER_MAX.on_broker("log.message.timestamp.after.max.ms"),
     Definition::kept("message.timestamp.before.max.ms", Kind::Long(0)),
     TIMESTAMP_TYPE.on_broker("log.message.timestamp.type"),
-    Definition::kept("min.cleanable.dirty.ratio", Kind::Ratio),
-    Definition::kept("min.compaction.lag.ms", Kind::Long(0)),
+    DIRTY_RATIO.on_broker("log.cleaner.min.cleanable.ratio"),
+    MIN_COMPACTION_LAG_MS.on_broker("log.cleaner.min.compaction.lag.ms"),
     Definition::kept("min.insync.replicas", Kind::Int(1, i32::MAX)).or("1"),
     Definition::kept("preallocate", Kind::Boolean),
     Definition::kept("remote.log.copy.disable", Kind::Boolean),
@@ -216,7 +245,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("segment.bytes", Kind::Int(14, i32::MAX)),
     Definition::kept("segment.index.bytes", Kind::Int(4, i32::MAX)),
     Definition::kept("segment.jitter.ms", Kind::Long(0)),
-    Definition::kept("segment.ms", Kind::Long(1)),
+    SEGMENT_MS,
     Definition::kept("unclean.leader.election.enable", Kind::Boolean).or("false"),
     WRITE_CACHING,
 ];
@@ -271,6 +300,27 @@ pub fn alter(configs: &mut Configs, name: &str, operation: i8, value: Option<&st
         (APPEND | SUBTRACT, ..) => Err(invalid(format_args!("{name} is not a list: set it instead"))),
         _ => Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "The operation must be 0 (set) to 3 (subtract)")),
     }
+}
+
+/// Applies a change, and checks that the two lags of compaction fit each other. Lags that it leaves as they were pass,
+/// because earlier releases have stored any.
+///
+/// # Errors
+/// The error of `change`, or `INVALID_CONFIG`.
+pub fn check_lags(
+    configs: &mut Configs,
+    change: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
+) -> Result<(), KafkaError> {
+    let lags_ms = |configs: &Configs| (MIN_COMPACTION_LAG_MS.number(configs), MAX_COMPACTION_LAG_MS.number(configs));
+    let before = lags_ms(configs);
+    change(configs)?;
+    let (min_ms, max_ms) = lags_ms(configs);
+    if min_ms > max_ms && (min_ms, max_ms) != before {
+        return Err(invalid(format_args!(
+            "min.compaction.lag.ms ({min_ms}) is above max.compaction.lag.ms ({max_ms})"
+        )));
+    }
+    Ok(())
 }
 
 /// The age in seconds at which these configs remove records, or 0 if they keep them.
@@ -511,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_topic_keeps_everything_unless_its_policy_also_deletes() {
+    fn a_compacted_topic_has_no_retention_unless_its_policy_also_deletes() {
         assert_eq!(options_with(&[("retention.ms", "0"), ("cleanup.policy", "compact")]).retention_s, 0);
         assert_eq!(options_with(&[("retention.ms", "0"), ("cleanup.policy", "compact, delete")]).retention_s, 1);
     }

@@ -6,9 +6,15 @@
 //!
 //! A holder's live bytes are the sum of `bytes` over the rows that name it. Its space comes back when no row does.
 //! [`rewrite`] says when the survivors of a thin holder are written again.
+//!
+//! Compaction and a change of key give rows other bodies: see [`replace`]. They run on the thread of the [`rewriter`], and
+//! reach either database as a [`site`].
 
 mod reference;
+pub(crate) mod replace;
 pub(crate) mod rewrite;
+pub(crate) mod rewriter;
+pub(crate) mod site;
 
 pub use reference::Reference;
 pub(crate) use reference::{BODY_APART_FROM_BYTES, checksum};

@@ -41,7 +41,7 @@ impl Reference {
         let mut reader = Reader(body);
         let (format, form) = (format_of(reader.byte()?)?, reader.byte()?);
         let raw_bytes = reader.varint()?;
-        (form < FORM).then(|| Self { format, raw_bytes, at, sum: xxh3_64(body) })
+        (form != FORM).then(|| Self { format, raw_bytes, at, sum: xxh3_64(body) })
     }
 
     /// The `data` of the row.

@@ -5,6 +5,7 @@
 //! large writes ──► queen-files ─────►      ▲
 //!                       └──► queen-spare ──┘ (makes and seals files)
 //! loads, lists and counts ──► the reading threads
+//! queen-space, queen-rewrite ──► queen-files, queen-write
 //! ```
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use super::{
         housekeeper::{Housekeeper, Signal},
         open_files::OpenFiles,
         options::FileOptions,
+        site::SqliteSite,
         start,
         status::Status,
         writers::Writers,
@@ -35,6 +37,7 @@ use super::{
 };
 use crate::{
     StoreError,
+    bodies::rewriter::Rewriter,
     database::{Health, Job},
     outcomes::Outcomes,
 };
@@ -43,6 +46,7 @@ use crate::{
 /// those that it sends to, and the writer closes the file last.
 #[derive(Debug)]
 pub(crate) struct Threads {
+    rewriter: Rewriter,
     _housekeeper: Housekeeper,
     readers: Readers,
     appender: Appender,
@@ -57,7 +61,7 @@ impl Threads {
     /// # Errors
     /// If they do not, if the database cannot be opened again, or if a thread cannot be started.
     pub(crate) fn start(file: Sqlite, options: FileOptions) -> Result<Self, StoreError> {
-        let path = file.path.clone();
+        let (path, keys) = (file.path.clone(), file.keys.clone());
         let directory = Directory::of(path.parent().expect("the file is in the data directory"));
         let leftovers = start::check(&file, &directory, options.accepts_loss)?;
         let (outcomes, clock) = (Arc::new(Outcomes::new(Health::Connected)), Arc::new(Clock::new()));
@@ -66,15 +70,18 @@ impl Threads {
         let writer = Writer::new(file, Arc::clone(&clock), Arc::clone(&outcomes), Arc::clone(&status))?;
         let last_restart = writer.last_restart();
         let writer = Worker::start("queen-write", move |orders| writer.serve(&orders))?;
-        let readers = Readers::start(&path, &open_files, &outcomes, &clock)?;
-        let appender = Appender::start(&status, writer.sender(), leftovers)?;
+        let readers = Readers::start(&path, &open_files, &outcomes, &clock, &keys)?;
+        let appender = Appender::start(&status, writer.sender(), leftovers, &keys)?;
         let writers = Writers::new(&status, &appender, writer.sender());
+        let site = SqliteSite::open(&path, Arc::clone(&open_files), writers.clone(), clock)?;
         let housekeeper = Housekeeper::start(&path, writers, signal, open_files, Arc::clone(&outcomes))?;
-        Ok(Self { _housekeeper: housekeeper, readers, appender, writer, outcomes, last_restart })
+        let rewriter = Rewriter::start(site, keys, false, Arc::clone(&outcomes))?;
+        Ok(Self { rewriter, _housekeeper: housekeeper, readers, appender, writer, outcomes, last_restart })
     }
 
     /// Sends a job to the thread for its kind.
     pub(crate) fn start_job(&self, number: u64, job: Job) {
+        self.rewriter.note(&job);
         match &job {
             Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
             Job::Log(Work::Load(_)) | Job::Declarations | Job::Control(ControlAsk::Load) => {
@@ -91,10 +98,12 @@ impl Threads {
             Job::Log(Work::Admin(Admin::KafkaGroups(asked))) if matches!(**asked, GroupJob::Committed(..)) => {
                 self.readers.read(number, job);
             }
+            Job::Encryption(asked) if asked.is_read() => self.readers.load(number, job),
             Job::Log(Work::Commit(_) | Work::Bundles(_) | Work::Create(_) | Work::Admin(_))
             | Job::Declare(_)
             | Job::Remove(_)
             | Job::Control(_)
+            | Job::Encryption(_)
             | Job::AddUsage(_) => self.write(number, job),
         }
     }

@@ -15,13 +15,18 @@
 //! read      resolves references                    rewrite   moves bodies out of a table
 //! upkeep    the task that looks after the tables   plan      what is to be done
 //! tables    the statements for that                index     the index on holders
+//! replace   gives rows other bodies                site      runs the statements of the rewriter's thread
+//! claims    which broker compacts a partition
 //! ```
 
+mod claims;
 mod index;
 pub(super) mod pack;
 mod plan;
 pub(super) mod read;
+mod replace;
 mod rewrite;
+pub(super) mod site;
 mod tables;
 mod upkeep;
 pub(super) mod write;

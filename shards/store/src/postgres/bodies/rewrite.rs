@@ -25,24 +25,26 @@ use crate::{
 /// At most `$2` segments of the table `$1`, and whether each has messages that are kept.
 const FIND: Sql = Sql {
     text: "SELECT s.partition_id, s.base, s.mark, s.data, coalesce(s.bytes, 0)::int8,
-            (s.next > (SELECT log_start FROM queen.partition WHERE id = s.partition_id)) IS TRUE
+            (s.next > (SELECT log_start FROM queen.partition WHERE id = s.partition_id)) IS TRUE,
+            coalesce(s.body_revision, 0)
         FROM queen.segment s WHERE s.holder = $1 ORDER BY s.bytes LIMIT $2",
     types: &[Type::INT4, Type::INT8],
 };
 
-/// Changes the segments that still have their mark and the table `$1`, and returns their number. It waits for no row, so it
-/// is in no deadlock with retention.
+/// Changes the segments that still have their mark, their revision and the table `$1`, and returns their number. It waits
+/// for no row, so it is in no deadlock with retention.
 const MOVE: Sql = Sql {
     text: concat!(
         "WITH ",
         open_table!(),
         ", held AS MATERIALIZED (
             SELECT w.*, s.at, CASE WHEN w.length > 0 THEN (SELECT holder FROM open) END AS holder
-            FROM unnest($2, $3, $4, $5, $6, $7, $8) AS w(partition_id, base, mark, is_kept, is_sound, start, length)
+            FROM unnest($2, $3, $4, $5, $6, $7, $8, $10)
+                AS w(partition_id, base, mark, is_kept, is_sound, start, length, revision)
             CROSS JOIN LATERAL (
-                SELECT ctid AS at, mark, holder FROM queen.segment WHERE partition_id = w.partition_id AND base = w.base
-                LIMIT 1 FOR UPDATE SKIP LOCKED) s
-            WHERE s.mark = w.mark AND s.holder = $1),
+                SELECT ctid AS at, mark, body_revision, holder FROM queen.segment
+                WHERE partition_id = w.partition_id AND base = w.base LIMIT 1 FOR UPDATE SKIP LOCKED) s
+            WHERE s.mark = w.mark AND coalesce(s.body_revision, 0) = w.revision AND s.holder = $1),
         moved AS (
             UPDATE queen.segment s SET holder = h.holder, bytes = CASE WHEN h.is_kept THEN s.bytes ELSE 0 END,
                 data = CASE WHEN NOT h.is_kept THEN ''
@@ -63,6 +65,7 @@ const MOVE: Sql = Sql {
         Type::INT4_ARRAY,
         Type::INT4_ARRAY,
         Type::BYTEA,
+        Type::INT8_ARRAY,
     ],
 };
 
@@ -80,6 +83,7 @@ pub(super) enum Progress {
 struct Segment {
     key: (PartitionId, u64),
     mark: i64,
+    revision: i64,
     /// Whether it has messages above the start of its log. If not, it is emptied.
     is_kept: bool,
     /// `None` if no body has to be moved.
@@ -92,7 +96,8 @@ impl Segment {
         let is_kept = get(row, 5)?;
         let reference = Reference::decode(get(row, 3)?).filter(|_| is_kept);
         let bytes = if reference.is_some() { count(row, 4)? } else { 0 };
-        Ok(Self { key: (id(row, 0)?, count(row, 1)?), mark: get(row, 2)?, is_kept, reference, bytes })
+        let key = (id(row, 0)?, count(row, 1)?);
+        Ok(Self { key, mark: get(row, 2)?, revision: get(row, 6)?, is_kept, reference, bytes })
     }
 }
 
@@ -132,6 +137,7 @@ pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, Que
     columns.add(&segments, |segment| segment.is_kept);
     columns.add_one(is_sound);
     add_bodies(&mut columns, bodies.iter().map(|body| body.len()), bodies.iter().copied());
+    columns.add(&segments, |segment| segment.revision);
     let moved = count(&session.query(&MOVE, &columns.after(&[&holder])).await?[0], 0)?;
     Ok(if moved == segments.len() as u64 { Progress::Moved } else { Progress::Contended })
 }

@@ -3,6 +3,8 @@
 //! A step reads some bodies and checks their sums, has them written by the normal path, and then changes each row that
 //! still has the same `mark` and `holder`. After a crash in between, the rows name the old copies, and the new ones are
 //! dead space. A damaged body stays where it is: a copy would get a new sum, and look good.
+//!
+//! A body that was [replaced](super::replace) meanwhile lies in its row or in the open file, so its row no longer fits.
 
 use std::collections::VecDeque;
 

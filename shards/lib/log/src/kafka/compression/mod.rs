@@ -1,8 +1,10 @@
-//! The codecs of record batches. The broker only decompresses, piece by piece, and stops at a limit.
+//! The codecs of record batches. The broker decompresses piece by piece, and stops at a limit. Only
+//! compaction [compresses](encode).
 //!
 //! A decoder takes memory by what it puts out, never by the window or the block size that its input declares. Each
 //! thread keeps a small [`Workspace`] from one batch to the next.
 
+mod encode;
 mod lz4;
 mod workspace;
 mod zstandard;
@@ -84,7 +86,7 @@ pub fn fit_memory_limit(limit_bytes: u64) {
 }
 
 /// The most that the records of a batch may decompress to.
-pub(super) fn plain_bytes_max() -> usize {
+pub(crate) fn plain_bytes_max() -> usize {
     LOWER_PLAIN_BYTES_MAX.get().copied().unwrap_or(PLAIN_BYTES_MAX)
 }
 
@@ -160,7 +162,7 @@ impl Codec {
     }
 
     /// Decompresses the records of a stored batch as a whole.
-    pub(super) fn decompress(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
+    pub(crate) fn decompress(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
         let (mut plain, bytes_max) = (Vec::new(), limit_for(bytes));
         let each = &mut |piece: &[u8]| {
             if plain.len() + piece.len() > PLAIN_BYTES_MIN {
