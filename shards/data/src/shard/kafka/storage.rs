@@ -442,6 +442,9 @@ fn refusal(failure: Failure) -> Refusal {
         Failure::Overloaded => {
             Refusal { cause: Cause::Unavailable, message: "The broker's database is overloaded; try again".into() }
         }
+        Failure::Unavailable(reason) if reason.starts_with(queen_log::encryption::MissingKey::TEXT_START) => {
+            Refusal::new(Cause::Unavailable, String::from(reason))
+        }
         _ => UNAVAILABLE,
     }
 }
