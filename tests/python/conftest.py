@@ -22,7 +22,7 @@ import pytest
 from queen import Queen
 
 pytest_plugins = ["kafka_wire", "kafka_facade", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
-pytest_plugins += ["kafka_group_servers", "kafka_applications", "kafka_modes"]
+pytest_plugins += ["kafka_group_servers", "kafka_applications", "kafka_members", "kafka_modes"]
 
 TIMEOUT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")

@@ -15,12 +15,15 @@ DEFAULT = (
     "produce::*", "fetch::*", "topics::*", "admin::*", "groups::*", "mapping::*",
     "clients::test_a_client_creates_a_topic_produces_and_reads*confluent-kafka*",
     "clients::test_c35_a_client_with_the_right_token_works*confluent-kafka*",
+    "consumer_protocol::test_a_group_is_listed_*",
     "consumers::test_c5_a_group_commits_stops_and_goes_on*confluent-kafka*",
 )
 # These run in all modes in `./test --full kafka`.
 FULL = (
     "access::*", "checks::*", "extremes::*", "fairness::*", "group_access::*", "group_inputs::*", "http::*",
     "many_topics::*", "races::*", "retention::*", "tools::*", "transaction_clients::*",
+    "consumer_protocol::*queen*", "consumer_protocol::test_http_*", "consumer_protocol::test_a_role_*",
+    "consumer_clients::test_members_*", "consumer_clients::*confluent-kafka*",
     "frames::test_answers_leave_*", "frames::test_c38_a_client_that_never_reads_*", "frames::test_c38_compression_*",
     "frames::test_c38_fuzzed_frames_*5000*", "frames::test_c38_fuzzed_records_*",
     # Every client produces, reads, resumes and logs in. The other cases take librdkafka.

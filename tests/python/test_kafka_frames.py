@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import GZIP, LZ4, SNAPPY, ZSTD, Record, batch, encode_record
+from kafka_consumer_protocol import SAMPLES
 from kafka_groups import SAMPLE_FIELDS
 from kafka_node import MEMORY_MAX_MIB
 from kafka_wire import (
@@ -211,7 +212,7 @@ def valid_requests(topic_id, producer_id):
     return [
         encode(builders[api](n) if api in builders else request(api, n, **samples.get(api, {})))
         for api in VERSIONS for n in VERSIONS[api]
-    ]
+    ] + SAMPLES
 
 
 def send_fuzzed_frames(node, corpus, count, seed):

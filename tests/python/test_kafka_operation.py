@@ -21,6 +21,8 @@ BAD_VALUES = {
     "SASL": ["gssapi", "plain,gssapi"],
     "FORWARD_SNI_HOST": ["true", "perhaps"],
     "GROUP_JOIN_DELAY_MS": ["-1", "3600001"],
+    "GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS": ["9", "45000"],
+    "GROUP_CONSUMER_SESSION_TIMEOUT_MS": ["5000", "3600001"],
     "GROUP_MIN_SESSION_TIMEOUT_MS": ["0", "300001"],
     "GROUP_MAX_SESSION_TIMEOUT_MS": ["5999", "3600001"],
     "OFFSETS_RETENTION_MINUTES": ["-1", "a week"],

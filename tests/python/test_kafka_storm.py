@@ -1,4 +1,4 @@
-"""Thirty consumers in three groups read 2,000 records a second, while nodes are stopped, killed and paused."""
+"""Three groups, with either protocol, read 2,000 records a second, while nodes are stopped, killed and paused."""
 
 import collections
 import contextlib
@@ -13,6 +13,7 @@ from conftest import TIMEOUT_S, eventually
 from kafka_cluster import CLUSTER_WIDTH, TTL_S, wait_for_coordinator, without
 from kafka_consumers import QUICK_RECONNECT, addresses, wait_for_shares
 from kafka_groups import Group, committed
+from kafka_members import MEMBER_PROGRAMS, check_one_owner_at_a_time, partitions_of, wait_for_balance
 from kafka_wire import TOPIC
 
 # Each node owns one of these.
@@ -73,12 +74,13 @@ class OffsetMonitor:
             time.sleep(0.05)
 
 
-def disturb(cluster, monitor, deadline):
+def disturb(cluster, monitor, deadline, meanwhile=lambda: None):
     """Causes faults until the deadline. Some end before the TTL, and some after it."""
     faults = itertools.cycle([stopped, killed, paused])
     while time.monotonic() < deadline:
         fault, node_id, seconds = next(faults), random.choice(list(cluster)), random.uniform(0, 2 * TTL_S)
         print(f"{time.strftime('%X')} node {node_id} is {fault.__name__} for {seconds:.1f} s")
+        meanwhile()
         with fault(cluster[node_id]):
             monitor.watch(without(cluster, node_id), seconds)
         monitor.watch(cluster, random.uniform(0, 2 * TTL_S))
@@ -114,3 +116,37 @@ def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(cluster, s
     for consumers in groups:
         assert not set(numbers).difference(*(consumer.history.numbers for consumer in consumers))
         check_one_owner_per_generation(consumers)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seconds", [pytest.param(600, id="ten_minutes"), pytest.param(60, id="one_minute")])
+def test_in_a_storm_with_the_consumer_protocol_no_partition_has_two_owners(cluster, start_member, seconds):
+    """Each group has one of the clients. Just before each fault, one member of each leaves and a new one starts."""
+    nodes, monitor, numbers = cluster.values(), OffsetMonitor(), range(seconds * RECORDS_PER_S)
+    clients = dict(zip(GROUPS, random.sample(list(MEMBER_PROGRAMS), len(GROUPS)), strict=True))
+    print(clients)
+    groups = {name: [start_member(client, *nodes, group=name) for _ in range(4)] for name, client in clients.items()}
+    for members in groups.values():
+        wait_for_balance(members, partitions_of(CLUSTER_WIDTH))
+
+    def replace_members():
+        for name, members in groups.items():
+            members[-4].begin_to_stop()
+            members.append(start_member(clients[name], *nodes, group=name))
+
+    with ThreadPoolExecutor() as pool:
+        producers = [pool.submit(produce, nodes, numbers[first::PRODUCERS]) for first in range(PRODUCERS)]
+        disturb(cluster, monitor, time.monotonic() + seconds, replace_members)
+    for producer in producers:
+        producer.result()
+    wire = wait_for_coordinator(cluster).wire
+    ends = dict.fromkeys(range(CLUSTER_WIDTH), len(numbers) // CLUSTER_WIDTH)
+    # A member whose leave was lost in a fault keeps its partitions for its session.
+    deadline = time.monotonic() + 45 + 2 * TIMEOUT_S
+    while monitor.check(wire) != dict.fromkeys(GROUPS, ends):
+        assert time.monotonic() < deadline, monitor.offsets
+        time.sleep(0.1)
+    assert wire.ends() == ends
+    for members in groups.values():
+        assert not set(map(str, numbers)).difference(*(member.values for member in members))
+        check_one_owner_at_a_time(members)

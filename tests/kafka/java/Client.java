@@ -39,6 +39,9 @@ public class Client {
         var config = new Properties();
         config.put("bootstrap.servers", getenv("KAFKA_BOOTSTRAP"));
         config.put("compression.type", getenv().getOrDefault("KAFKA_CODEC", "none"));
+        if (getenv("KAFKA_GROUP_PROTOCOL") != null) {
+            config.put("group.protocol", getenv("KAFKA_GROUP_PROTOCOL"));
+        }
         if (getenv("KAFKA_CA") != null) {
             config.put("security.protocol", "SASL_SSL");
             config.put("sasl.mechanism", "PLAIN");

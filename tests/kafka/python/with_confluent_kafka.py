@@ -1,5 +1,7 @@
 """confluent-kafka, with the librdkafka that it brings."""
 
+import os
+
 from command_line import BOOTSTRAP, CA, CODEC, HEADERS, PASSWORD, USERNAME, input_records, print_record, run
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -11,6 +13,8 @@ def check(error, _message=None):
 
 
 CONFIG = {"bootstrap.servers": BOOTSTRAP, "error_cb": check}
+if protocol := os.environ.get("KAFKA_GROUP_PROTOCOL"):
+    CONFIG["group.protocol"] = protocol
 if CA:
     CONFIG.update({
         "security.protocol": "SASL_SSL",

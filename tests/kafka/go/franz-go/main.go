@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"os"
 
 	. "clients/cli"
 
@@ -21,6 +22,9 @@ func main() {
 
 func withConnection(options ...kgo.Opt) []kgo.Opt {
 	options = append(options, kgo.SeedBrokers(Bootstrap))
+	if os.Getenv("KAFKA_GROUP_PROTOCOL") == "consumer" {
+		options = append(options, kgo.ServerSideBalancer())
+	}
 	if tls := TLS(); tls != nil {
 		login := plain.Auth{User: Username, Pass: Password}
 		options = append(options, kgo.DialTLSConfig(tls), kgo.SASL(login.AsMechanism()))
