@@ -2,6 +2,7 @@
 
 import os
 import struct
+import time
 
 import pytest
 from conftest import eventually
@@ -265,6 +266,22 @@ def test_consumers_and_other_members_do_not_share_a_group(either):
     assert Member(either, connector.name).join().error_code == Code.GROUP_ID_NOT_FOUND
     [member] = new_members(either, 1)
     assert Group(either, member.name).join(protocol_type="connect").error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+
+
+@pytest.mark.parametrize("starts_to_read", [True, False])
+def test_partitions_that_a_member_has_not_listed_yet_are_not_handed_over_at_once(shared_node, starts_to_read):
+    wire, topic = shared_node.connect(), new_name()
+    ok(wire.create(topic, 2))
+    first = Member(wire, topic).enter(subscribed_topic_names=[topic])
+    everything, second = first.owned(), Member(wire, topic).enter(subscribed_topic_names=[topic])
+    ok(first.beat(topic_partitions=[]))
+    assert (len(first.assigned), ok(second.beat()).assignment) == (1, None)
+    if starts_to_read:
+        ok(first.beat(topic_partitions=everything))
+        time.sleep(0.2)
+        assert (ok(first.beat()).assignment, ok(second.beat()).assignment) == (None, None)
+        ok(first.confirm())
+    eventually("the handover", lambda: ok(first.beat()) and ok(second.beat()).assignment)
 
 
 def test_a_member_is_told_the_interval_and_a_silent_one_loses_its_partitions(start_node):

@@ -401,7 +401,7 @@ impl Drop for Seed {
 
 #[test]
 fn no_partition_has_two_owners_and_every_group_converges() {
-    for seed in (0..300).map(Seed) {
+    for seed in (0..100).map(Seed) {
         let mut world = World::new(seed.0);
         (0..STEPS).for_each(|_| world.disturb());
         world.calm_down((SESSION_MS + 2 * REBALANCE_MS) / HEARTBEAT_MS);

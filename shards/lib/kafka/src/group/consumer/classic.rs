@@ -16,6 +16,7 @@ use super::{
     ConsumerGroup, Found, Subscription,
     members::{Declaration, Member},
     partitions::{Partition, Partitions},
+    reconcile::Reads,
 };
 use crate::group::{
     GroupConfig, Join, MemberRef, Reply, SyncRequest,
@@ -73,7 +74,7 @@ impl ConsumerGroup {
         self.compute_targets(&id, now_ms);
         let (member, owned) = (&self.members[&id], self.owned(&id, &metadata));
         let (epoch, deadline_ms) = (member.progress.epoch, member.deadline_from(now_ms));
-        self.reconcile(&id, epoch, |partitions| partitions.overlaps(&owned), now_ms);
+        self.reconcile(&id, epoch, Reads::Exactly(&owned), now_ms);
         self.members.update(&id, |progress, _| progress.deadline_ms = Some(deadline_ms));
         Ok(Reply::Join(join_group::Response {
             generation_id: self.members[&id].progress.epoch,

@@ -10,8 +10,7 @@ use queen_wire::kafka::{
 use super::{
     AWAY, ConsumerGroup, Found, Heartbeat, JOINING, LEAVING,
     members::{Declaration, Member},
-    partitions::Partitions,
-    reconcile::release,
+    reconcile::{Reads, release},
     unknown_member,
 };
 use crate::{
@@ -41,9 +40,12 @@ impl ConsumerGroup {
             (MemberId::from(&*heartbeat.member.member_id), previous.map(|member| member.id.clone()));
         self.enroll(&id, declared, previous_id.as_deref(), found, now_ms)?;
         self.compute_targets(&id, now_ms);
-        let still_reads =
-            |partitions: &Partitions| heartbeat.owned.as_ref().is_none_or(|owned| partitions.overlaps(owned));
-        let has_changed = self.reconcile(&id, heartbeat.epoch, still_reads, now_ms);
+        let reads = match &heartbeat.owned {
+            Some(owned) if heartbeat.is_join() => Reads::Exactly(owned),
+            Some(owned) => Reads::SoFar(owned),
+            None => Reads::Unchanged,
+        };
+        let has_changed = self.reconcile(&id, heartbeat.epoch, reads, now_ms);
 
         let progress = &self.members[&id].progress;
         let topics =

@@ -86,6 +86,9 @@ pub struct Progress {
     pub target: Partitions,
     pub assigned: Partitions,
     pub revoking: Partitions,
+    /// If it had not listed those yet: from when on it is taken not to read them, unless it says so. One that has missed
+    /// the response with them has nothing to confirm.
+    pub unlisted_from_ms: Option<u64>,
     pub heard_ms: u64,
     /// By when it has to give up partitions. For a classic member: by when it has to join or sync.
     pub deadline_ms: Option<u64>,

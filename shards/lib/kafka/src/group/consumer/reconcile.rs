@@ -9,6 +9,17 @@ use super::{
     partitions::Partitions,
 };
 
+/// What a request says of the partitions that its sender reads.
+#[derive(Clone, Copy)]
+pub enum Reads<'a> {
+    /// The same as it has said last.
+    Unchanged,
+    /// These. It may be about to start on others that an earlier response has given it.
+    SoFar(&'a Partitions),
+    /// These, until it gets the response: it joins.
+    Exactly(&'a Partitions),
+}
+
 pub fn release(held: &mut Held, partitions: &Partitions) {
     for partition in partitions.iter() {
         held.remove(partition);
@@ -21,6 +32,17 @@ impl Progress {
         let (kept, surplus) = self.assigned.split(&self.target);
         self.assigned = kept;
         release(held, &surplus);
+    }
+
+    /// Whether the member has stopped reading what it was told to give up.
+    fn has_revoked(&mut self, reads: Reads<'_>, now_ms: u64) -> bool {
+        match reads {
+            Reads::Unchanged => self.unlisted_from_ms.is_some_and(|from_ms| from_ms <= now_ms),
+            Reads::SoFar(owned) | Reads::Exactly(owned) => {
+                self.unlisted_from_ms = None;
+                !self.revoking.overlaps(owned)
+            }
+        }
     }
 
     /// Takes the partitions of the target that nobody holds. Returns whether there were any.
@@ -75,20 +97,15 @@ impl ConsumerGroup {
         self.topic_names = names;
     }
 
-    /// Renews a member's session, and takes it as far towards its target as it can go. `still_reads` tells whether it may be
-    /// reading any of some partitions. Returns whether those that it is assigned have changed.
-    pub(super) fn reconcile(
-        &mut self,
-        id: &str,
-        sent_epoch: i32,
-        still_reads: impl Fn(&Partitions) -> bool,
-        now_ms: u64,
-    ) -> bool {
+    /// Renews a member's session, and takes it as far towards its target as it can go. Returns whether the partitions that it
+    /// is assigned have changed.
+    pub(super) fn reconcile(&mut self, id: &str, sent_epoch: i32, reads: Reads<'_>, now_ms: u64) -> bool {
         let (epoch, deadline_ms) = (self.assignment_epoch, self.members[id].deadline_from(now_ms));
+        let next_heartbeat_ms = now_ms + self.config.heartbeat_interval_ms * 3 / 4;
         let (is_revised, has_changed) = self.members.update(id, |progress, held| {
             progress.heard_ms = now_ms;
             let was_revoking = !progress.revoking.is_empty();
-            if was_revoking && still_reads(&progress.revoking)
+            if was_revoking && !progress.has_revoked(reads, now_ms)
                 || progress.epoch == epoch && progress.has_reached_target()
             {
                 return (false, false);
@@ -96,7 +113,10 @@ impl ConsumerGroup {
             release(held, &mem::take(&mut progress.revoking));
             let (kept, surplus) = progress.assigned.split(&progress.target);
             (progress.assigned, progress.deadline_ms) = (kept, None);
-            if !surplus.is_empty() && still_reads(&surplus) {
+            let is_unread = matches!(reads, Reads::Exactly(owned) if !surplus.overlaps(owned));
+            if !surplus.is_empty() && !is_unread {
+                let is_unlisted = matches!(reads, Reads::SoFar(owned) if !surplus.overlaps(owned));
+                progress.unlisted_from_ms = is_unlisted.then_some(next_heartbeat_ms);
                 (progress.revoking, progress.deadline_ms) = (surplus, Some(deadline_ms));
                 return (true, true);
             }
