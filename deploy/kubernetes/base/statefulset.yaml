@@ -66,6 +66,9 @@ spec:
                 queen-2.queen-kafka.$(POD_NAMESPACE).svc.cluster.local"
             - name: QUEEN_DRAIN_MS
               value: "5000"
+            # A spool would go with its pod. The overlay spool has volumes for it.
+            - name: QUEEN_SPOOL_ON_MAINTENANCE
+              value: "false"
             - name: QUEEN_KAFKA
               value: "true"
             - name: QUEEN_KAFKA_ADVERTISED_ADDR

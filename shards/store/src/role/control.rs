@@ -34,6 +34,9 @@ pub(super) struct ControlState {
     confirmed: Option<(bool, bool)>,
     /// The same switches as other brokers know them: what this broker last sent to them, or they to it.
     known_to_peers: Option<(bool, bool)>,
+    /// Whether this broker has set a switch of keys or timers since then. The mesh has no message for those, so the pop
+    /// switch is sent again, at which peers read all switches.
+    has_other_news: bool,
     /// Requests of shards that have this version and wait for the next.
     watchers: Vec<Ticket>,
     /// Requests of data shards that have applied this version and wait until all have.
@@ -64,6 +67,7 @@ impl ControlState {
             version,
             confirmed,
             known_to_peers: None,
+            has_other_news: false,
             watchers: Vec::new(),
             applied: Vec::new(),
             jobs: VecDeque::new(),
@@ -144,8 +148,9 @@ impl ControlState {
             }
             let mut control = Control::clone(&self.control);
             control.set(switch, on);
-            if control != *self.control {
-                self.update(control, port);
+            let is_news = control != *self.control;
+            self.update(control, port);
+            if is_news || switch == Switch::PopMaintenance {
                 self.reload(database);
             }
         }
@@ -156,7 +161,8 @@ impl ControlState {
         let (push, pop) = self.confirmed.take()?;
         let before = self.known_to_peers.replace((push, pop));
         let is_news = |was: fn((bool, bool)) -> bool, now| before.map(was) != Some(now);
-        Some(MeshAsk::Switches { push, pop, tell_push: is_news(|it| it.0, push), tell_pop: is_news(|it| it.1, pop) })
+        let tell_pop = std::mem::take(&mut self.has_other_news) || is_news(|it| it.1, pop);
+        Some(MeshAsk::Switches { push, pop, tell_push: is_news(|it| it.0, push), tell_pop })
     }
 
     /// When [`reload`](Self::reload) is due.
@@ -192,6 +198,8 @@ impl ControlState {
         let answer = match outcome {
             Ok(JobOutput::Control { control, changed }) => {
                 self.confirmed = Some(switches(&control));
+                self.has_other_news |=
+                    matches!(ask, ControlAsk::Set(Switch::Keys | Switch::TimersSchedule | Switch::TimersFire, _));
                 self.update(control, port);
                 self.answer(changed)
             }
