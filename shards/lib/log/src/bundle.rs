@@ -4,10 +4,10 @@
 //! a whole then, and the outcome names the first part that did not fit. Transactions are bundles, and so is a single
 //! write of a key. Several bundles share a commit, and each has an outcome of its own.
 //!
-//! The bundles of one commit have no partition, cursor, key, dead letter or receipt in common, and no bundle names one
+//! The bundles of one commit have no partition, cursor, key, timer, dead letter or receipt in common, and no bundle names one
 //! twice. The log ensures that.
 //!
-//! A store that several brokers share takes its locks in one order: keys, partitions, cursors, each sorted. Then two
+//! A store that several brokers share takes its locks in one order: keys and timers, partitions, cursors, each sorted. Then two
 //! bundles never wait for each other.
 
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::{
     key::KeyName,
     row::DeadLetter,
     store::{Append, CursorWrite},
+    timer::TimerWrite,
     transaction::Receipt,
 };
 
@@ -29,10 +30,12 @@ pub struct Bundle {
     pub appends: Vec<Append>,
     /// Cursors. Each has to have the expected version. None of them names an append that it needs.
     pub cursors: Vec<CursorWrite>,
-    /// Dead letters to add, each with the index in `cursors` of the write that it belongs to.
+    /// Dead letters to add, each with the index in `cursors` of the write that it belongs to, unless it is a timer's.
     pub dead: Vec<(usize, DeadLetter)>,
     /// Keys.
     pub keys: Vec<KeyWrite>,
+    /// Timers.
+    pub timers: Vec<TimerWrite>,
     /// Dead letters to remove. Each has to exist.
     pub letters: Vec<Uuid>,
     /// Receipts to keep for [`RECEIPT_US`](crate::transaction::RECEIPT_US). None of them may exist.
@@ -74,6 +77,13 @@ pub enum KeyChange {
         value: Arc<[u8]>,
         /// When it expires.
         expiry: KeyExpiry,
+    },
+    /// It keeps its value and its version, and lives for at least `for_us` microseconds after the commit.
+    Prolong {
+        /// The key as it was read. It has an expiry, and its version is the expected one.
+        row: crate::key::KeyRow,
+        /// Its least lifetime.
+        for_us: i64,
     },
     /// It is deleted.
     Delete,
@@ -118,6 +128,8 @@ pub struct BundleWritten {
     pub stamps: Vec<i64>,
     /// The new version of each key that was put, 0 for the others. Higher than all versions that the key has had.
     pub versions: Vec<u64>,
+    /// The number of each timer that was scheduled. Higher than the numbers of all earlier timers of its queue.
+    pub numbers: Vec<u64>,
 }
 
 /// A part of a bundle, by its index among the parts of its kind.
@@ -133,4 +145,6 @@ pub enum BundlePart {
     Letter(usize),
     /// A receipt that exists: the request was committed before.
     Receipt(usize),
+    /// A timer that is not as expected, or not the next of its partition.
+    Timer(usize),
 }

@@ -10,6 +10,8 @@
 
 pub mod browse;
 pub mod bundle;
+pub mod compaction;
+pub mod encryption;
 pub mod engine;
 pub mod expiries;
 pub mod groups;
@@ -21,6 +23,7 @@ pub mod latencies;
 pub mod letter;
 mod number;
 pub mod options;
+pub mod permit;
 pub mod placement;
 pub mod read;
 pub mod record;
@@ -31,5 +34,6 @@ pub mod segment;
 pub mod store;
 pub mod stored;
 pub mod summary;
+pub mod timer;
 pub mod trace;
 pub mod transaction;

@@ -6,7 +6,7 @@ use queen_ids::TenantId;
 
 use crate::{
     groups::{GroupChange, GroupChanged, GroupsFound, GroupsRequest},
-    id::{LeaseId, PartitionId, QueueId, Uuid},
+    id::{LeaseId, PartitionId, QueueId, Uuid, message_id},
     kafka::{
         groups::{GroupJob, GroupOutcome},
         request::{
@@ -23,6 +23,7 @@ use crate::{
     retention::{RecordDeletion, StartChange},
     row::{Failures, QueueRow},
     segment::Segment,
+    timer::{TimerLoad, TimersFound},
     trace::Trace,
     transaction::{TransactionOutcome, TransactionRequest},
 };
@@ -36,8 +37,10 @@ pub enum Request {
     Pop(PopRequest),
     /// Acknowledge messages.
     Ack(AckRequest),
-    /// Push, acknowledge and write keys, all or nothing.
+    /// Push, acknowledge and write keys and timers, all or nothing.
     Transaction(Box<TransactionRequest>),
+    /// Read timers.
+    Timers(TimerLoad),
     /// Extend leases.
     Extend(ExtendRequest),
     /// Read messages at given offsets.
@@ -299,7 +302,7 @@ pub struct Run {
     pub failures: Failures,
     /// The queue's [option](crate::options::TopicOptions::plain_payloads) for Kafka's records.
     pub plain_payloads: bool,
-    /// The messages, as one slice per segment.
+    /// The messages, as one slice per segment, or more where it was compacted.
     pub slices: Vec<Slice>,
 }
 
@@ -312,7 +315,7 @@ impl Run {
     }
 }
 
-/// Consecutive messages of one segment.
+/// Consecutive messages of one segment, which have one [timestamp](Segment::stamp_at).
 #[derive(Clone, Debug)]
 pub struct Slice {
     /// The segment.
@@ -534,12 +537,25 @@ pub enum Pushed {
 }
 
 /// The result for one part of a push.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct PushPartResult {
     /// The partition's number, which is part of its message ids.
     pub number: u64,
     /// The results for its messages, in order. There are none if the queue that it [demands](PushPart::queue_id) is gone.
     pub messages: Vec<Pushed>,
+    /// The originals of its duplicates that timers have appended: their offsets in order, each with its message id.
+    pub own_ids: Vec<(u64, Uuid)>,
+}
+
+impl PushPartResult {
+    /// The id of the message that one of its results names.
+    #[must_use]
+    pub fn message_id(&self, offset: u64, stamp_us: i64) -> Uuid {
+        match self.own_ids.binary_search_by_key(&offset, |(offset, _)| *offset) {
+            Ok(at) => self.own_ids[at].1,
+            Err(_) => message_id(self.number, offset, stamp_us),
+        }
+    }
 }
 
 /// The answer to a [`Request`].
@@ -553,6 +569,8 @@ pub enum Answer {
     Acked(Vec<Acked>),
     /// To a transaction.
     Transaction(TransactionOutcome),
+    /// To a read of timers.
+    Timers(Box<TimersFound>),
     /// To an extension.
     Extended(Extended),
     /// To a fetch: the results for its entries, in order.

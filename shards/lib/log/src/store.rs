@@ -33,6 +33,7 @@ use crate::{
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
     stored::StoredBody,
+    timer::{TimerLoad, TimersFound},
     trace::NewTrace,
     transaction::Receipt,
 };
@@ -164,6 +165,8 @@ pub enum Load {
         /// The lease.
         lease: LeaseId,
     },
+    /// Timers: [`Loaded::Timers`].
+    Timers(TimerLoad),
     /// Whether a receipt is kept: [`Loaded::Receipt`].
     Receipt(TenantId, Receipt),
     /// Whether a group has live Kafka members: [`Loaded::KafkaMembers`].
@@ -241,6 +244,8 @@ pub enum Loaded {
         /// Whether there are more.
         truncated: bool,
     },
+    /// Timers.
+    Timers(TimersFound),
     /// Whether the receipt is kept.
     Receipt(bool),
     /// Whether the group has any.
@@ -483,7 +488,8 @@ pub enum Admin {
         /// The changes. A new queue starts from the defaults.
         patch: Box<OptionsPatch>,
     },
-    /// Deletes a queue with its messages, partitions, cursors, groups and dead letters: [`AdminOutcome::Deleted`].
+    /// Deletes a queue with its messages, partitions, cursors, groups, dead letters and timers: [`AdminOutcome::Deleted`],
+    /// or [`AdminOutcome::TimersRemoved`] while it has many timers. They are removed even if there is no such queue.
     Delete {
         /// The tenant.
         tenant: TenantId,
@@ -540,6 +546,8 @@ pub enum AdminOutcome {
     Outdated,
     /// The id of the deleted queue, or `None` if it did not exist.
     Deleted(Option<QueueId>),
+    /// The queue to delete is still there, and has lost [some](crate::timer::DELETION_STEP) of its timers.
+    TimersRemoved,
     /// The cursors with extended leases, as they are now.
     Extended {
         /// The store's time.

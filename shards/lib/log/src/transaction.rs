@@ -1,4 +1,4 @@
-//! Transactions: pushes, acks and key operations that are committed together or not at all.
+//! Transactions: pushes, acks and operations on keys and timers that are committed together or not at all.
 
 use std::sync::Arc;
 
@@ -8,9 +8,10 @@ use crate::{
     id::{LeaseId, Uuid},
     key::{KeyOp, KeyResult, Written},
     request::{AckRefusal, AckRequest, Acked, PushPart, PushPartResult},
+    timer::{PendingTimers, TimerOps, TimerResult},
 };
 
-/// A transaction. A call that only reads or writes keys is one, too.
+/// A transaction. A call that only reads or writes keys or timers is one, too.
 #[derive(Debug, Default)]
 pub struct TransactionRequest {
     /// The tenant.
@@ -23,6 +24,10 @@ pub struct TransactionRequest {
     pub leases: Vec<Option<LeaseId>>,
     /// The key operations. Each key is written at most once.
     pub keys: Vec<KeyOp>,
+    /// The operations on timers.
+    pub timers: TimerOps,
+    /// Whether duplicates are left out, as in a push. Otherwise one rolls the transaction back.
+    pub skips_duplicates: bool,
     /// Dead letters that the transaction removes, each named once.
     pub letters: Vec<Uuid>,
     /// Identifies the request, so that a client may send it again if the answer was lost. `None` if two equal requests
@@ -55,6 +60,8 @@ pub struct Committed {
     pub acks: Vec<Vec<Acked>>,
     /// For each key operation.
     pub keys: Vec<KeyResult>,
+    /// For each operation on a timer.
+    pub timers: Vec<TimerResult>,
     /// Whether it asked for writes and needed none. Its results then rest on what others have written.
     pub wrote_nothing: bool,
 }
@@ -94,6 +101,19 @@ pub enum Rollback {
         op: usize,
         /// What it met.
         written: Written,
+    },
+    /// The tenant would have too many timers, or too many bytes in them.
+    TimerLimit {
+        /// What they would amount to.
+        wanted: PendingTimers,
+        /// The limit.
+        limit: PendingTimers,
+    },
+    /// The store refuses it, and would do so again. Only if it [skips duplicates](TransactionRequest::skips_duplicates):
+    /// other transactions fail then.
+    Refused {
+        /// Why.
+        reason: Box<str>,
     },
     /// A dead letter is gone.
     Letter {

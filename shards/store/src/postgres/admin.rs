@@ -17,7 +17,7 @@ use super::{
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     queue_mode, reclaim, retain,
     session::{QueryError, Session, Sql},
-    staged_offsets, traces,
+    staged_offsets, timers, traces,
     values::{self, Id, cursor_columns, get, id, queue_columns},
 };
 use crate::{facade, options_text, random};
@@ -93,7 +93,12 @@ pub(super) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
         Admin::Configure { id, must_exist, tenant, name, patch } => {
             configure(session, *id, *must_exist, *tenant, name, patch).await
         }
-        Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(session, *tenant, name).await?)),
+        Admin::Delete { tenant, name } => {
+            if timers::remove_of_queue(session, *tenant, name).await? {
+                return Ok(AdminOutcome::TimersRemoved);
+            }
+            Ok(AdminOutcome::Deleted(delete(session, *tenant, name).await?))
+        }
         Admin::Extend { tenant, lease, for_us } => extend(session, *tenant, *lease, *for_us).await,
         Admin::Retain(step) => retain::retain(session, step).await,
         Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(session, step).await?)),

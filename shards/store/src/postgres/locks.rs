@@ -1,4 +1,4 @@
-//! The locks of a commit for its keys and receipts. There may be no row to lock, so these are advisory locks.
+//! The locks of a commit for its keys, timers and receipts. There may be no row to lock, so these are advisory locks.
 //!
 //! All sessions of a server share one table of locks, which by default has room for 64 of each. So only a commit with few
 //! names takes a lock for each of them, and then the lock for all keys in shared mode. A commit with more takes nothing but
@@ -8,10 +8,13 @@
 //! Older brokers lock each name, however many there are. A trigger on `queen.lane` takes the shared lock for them, at the
 //! same point. `LOCK TABLE` would exclude them too, but also autovacuum.
 
+use std::collections::BTreeSet;
+
 use queen_ids::TenantId;
 use queen_log::{
     bundle::{Bundle, KeyWrite},
     id::hash_of_id,
+    timer::counter_of,
     transaction::Receipt,
 };
 use tokio_postgres::types::{ToSql, Type};
@@ -38,9 +41,16 @@ impl Locks {
     pub(super) fn of(bundles: &[Bundle]) -> Self {
         let keys = bundles.iter().flat_map(|bundle| &bundle.keys).map(lock_of_key);
         let receipts = bundles.iter().flat_map(|bundle| &bundle.receipts).map(lock_of_receipt);
-        let mut numbers: Vec<_> = keys.chain(receipts).take(NAMES_MAX + 1).collect();
+        let timers = bundles.iter().flat_map(|bundle| &bundle.timers);
+        let timers: BTreeSet<_> = timers.map(|timer| lock_of_timers(timer.tenant, &timer.name.queue)).collect();
+        let mut numbers: Vec<_> = keys.chain(receipts).chain(timers).take(NAMES_MAX + 1).collect();
         numbers.sort_unstable();
         Self(numbers)
+    }
+
+    /// The lock for all timers of a queue.
+    pub(super) fn of_timers(tenant: TenantId, queue: &str) -> Self {
+        Self(vec![lock_of_timers(tenant, queue)])
     }
 
     /// The statement that takes the locks, with its parameters. `None` if there is nothing to lock.
@@ -56,6 +66,11 @@ impl Locks {
 fn lock_of_key(key: &KeyWrite) -> i64 {
     let name = [&key.tenant.0[..], key.name.namespace.as_bytes(), &[0], key.name.key.as_bytes()];
     hash_of_id(&name.concat()).cast_signed()
+}
+
+/// Queues that share a counter share the lock.
+fn lock_of_timers(tenant: TenantId, queue: &str) -> i64 {
+    hash_of_id(&[&tenant.0[..], &counter_of(queue).to_le_bytes()].concat()).cast_signed()
 }
 
 fn lock_of_receipt((tenant, receipt): &(TenantId, Receipt)) -> i64 {

@@ -14,7 +14,7 @@ use super::{
     create::{self, NewQueue},
     epochs,
     facade::with_tables,
-    kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, traces,
+    kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, timers, traces,
 };
 use crate::{facade, options_text, random};
 
@@ -27,6 +27,9 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
                 return Ok(AdminOutcome::Outdated);
             }
             configure(connection, *id, *tenant, name, patch, now_us)
+        }
+        Admin::Delete { tenant, name } if timers::remove_of_queue(connection, *tenant, name)? => {
+            Ok(AdminOutcome::TimersRemoved)
         }
         Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
         Admin::Extend { tenant, lease, for_us } => extend(connection, *tenant, *lease, *for_us, now_us),

@@ -2,11 +2,12 @@
 
 use queen_log::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyWrite},
+    timer::TimerChange,
     transaction::RECEIPT_US,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Transaction, params};
 
-use super::{bodies::file::Place, commit};
+use super::{bodies::file::Place, commit, timers};
 
 /// How long the version of a deleted key is kept, in microseconds.
 pub(super) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
@@ -76,7 +77,10 @@ fn write(
             return Ok(Err(BundlePart::Receipt(at)));
         }
     }
-    Ok(Ok(written))
+    match timers::write(connection, &bundle.timers, now_us)? {
+        Ok(numbers) => Ok(Ok(BundleWritten { numbers, ..written })),
+        Err(at) => Ok(Err(BundlePart::Timer(at))),
+    }
 }
 
 /// Writes or checks a key. Returns its new version, 0 if it has none, or `None` if the key is not as expected.
@@ -100,6 +104,9 @@ fn write_key(connection: &Connection, write: &KeyWrite, now_us: i64) -> Result<O
     }
     let (value, expires_us) = match &write.change {
         KeyChange::Keep => return Ok(Some(0)),
+        KeyChange::Prolong { for_us, .. } => {
+            return super::keys::prolong(connection, write, now_us + for_us).map(|()| Some(0));
+        }
         KeyChange::Put { value, expiry } => (Some(&**value), expiry.at_us(now_us)),
         KeyChange::Delete => (None, Some(now_us + DELETED_US)),
     };
@@ -113,11 +120,15 @@ fn write_key(connection: &Connection, write: &KeyWrite, now_us: i64) -> Result<O
     Ok(Some(if value.is_some() { version.cast_unsigned() } else { 0 }))
 }
 
-/// Size in bytes of the values in bundles.
+/// Size in bytes of the values and timers in bundles.
 pub(super) fn value_bytes(bundles: &[Bundle]) -> u64 {
     let values = bundles.iter().flat_map(|bundle| &bundle.keys).map(|key| match &key.change {
         KeyChange::Put { value, .. } => value.len() as u64,
-        KeyChange::Keep | KeyChange::Delete => 0,
+        KeyChange::Keep | KeyChange::Prolong { .. } | KeyChange::Delete => 0,
     });
-    values.sum()
+    let timers = bundles.iter().flat_map(|bundle| &bundle.timers).map(|timer| match timer.change {
+        TimerChange::Schedule { bytes, .. } => bytes,
+        TimerChange::Postpone { .. } | TimerChange::Remove | TimerChange::RemoveInOrder => 0,
+    });
+    values.chain(timers).sum()
 }

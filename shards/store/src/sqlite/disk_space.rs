@@ -340,13 +340,17 @@ fn spare_pages(job: &Job) -> u64 {
     if adds_data { 0 } else { SPARE_PAGES }
 }
 
-/// Whether a bundle has messages or values. The keys of a facade's commit record what was consumed, as cursors do.
+/// Whether a bundle has messages, values or new timers. The keys of a facade's commit record what was consumed, as cursors do.
 fn adds_data_for_clients(bundle: &Bundle) -> bool {
     let is_data = |KeyWrite { name, change, .. }: &KeyWrite| match change {
+        // Consumers need their locks to make room.
+        KeyChange::Put { value, .. } if queen_log::permit::is_of_lock(name, value) => false,
         KeyChange::Put { value, .. } => !facade_keys::is_of_group(name) || value.len() > OFFSET_BYTES_MAX,
-        KeyChange::Keep | KeyChange::Delete => false,
+        KeyChange::Keep | KeyChange::Prolong { .. } | KeyChange::Delete => false,
     };
-    !bundle.appends.is_empty() || bundle.keys.iter().any(is_data)
+    !bundle.appends.is_empty()
+        || bundle.keys.iter().any(is_data)
+        || bundle.timers.iter().any(|timer| timer.is_schedule())
 }
 
 /// The same as [`spare_pages`] for a transaction's row. A transaction that has only offsets records what was consumed.

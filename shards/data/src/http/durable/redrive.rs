@@ -18,6 +18,7 @@ use queen_log::{
     read::{Read, ReadAnswer},
     record::{Record, Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed, Request},
+    timer::DEAD_OFFSET,
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
 use queen_wire::{durable, json::write::member};
@@ -211,7 +212,7 @@ fn pushes(queue: &Arc<str>, letters: &[LetterRow]) -> (Vec<PushPart>, Vec<Uuid>)
         for of_message in of_partition.chunk_by(is_same_message) {
             if let Some((record, _)) = decode(&of_message[0].letter.record) {
                 // With its old id, it would be a duplicate of itself.
-                records.push(&Record { id: None, producer: None, ..record });
+                records.push(&Record { id: None, message_id: None, producer: None, ..record });
                 ids.extend(of_message.iter().map(|row| row.letter.id));
             }
         }
@@ -223,9 +224,9 @@ fn pushes(queue: &Arc<str>, letters: &[LetterRow]) -> (Vec<PushPart>, Vec<Uuid>)
     (parts, ids)
 }
 
-/// Whether two letters are of the same message, which two groups gave up.
+/// Whether two letters are of the same message, which two groups gave up. Those of timers all have the same offset.
 fn is_same_message(one: &LetterRow, other: &LetterRow) -> bool {
-    (one.number, one.letter.offset) == (other.number, other.letter.offset)
+    (one.number, one.letter.offset) == (other.number, other.letter.offset) && one.letter.offset != DEAD_OFFSET
 }
 
 /// Dead letters that are put back or deleted page by page.

@@ -33,6 +33,16 @@ impl<T: Copy> Log<T> {
         self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, for_us })
     }
 
+    /// Has a deletion take its next step. Each step has a timeout of its own.
+    fn go_on_deleting(&mut self, key: OpKey) {
+        self.timers.changed(self.mono_us);
+        let Some(op) = self.ops.get_mut(key) else { return };
+        self.deadlines.clear(op.due_us, key);
+        op.due_us = self.mono_us + self.config.timeout_us;
+        self.deadlines.set(op.due_us, key);
+        self.ops.make_ready(key);
+    }
+
     pub(super) fn admin_done(&mut self, key: OpKey, done: AdminOutcome) {
         match done {
             AdminOutcome::Configured(row, groups) => {
@@ -49,7 +59,9 @@ impl<T: Copy> Log<T> {
                 self.finish(key, Answer::Configured(row));
             }
             AdminOutcome::Outdated => self.finish(key, Answer::Topic(None)),
+            AdminOutcome::TimersRemoved => self.go_on_deleting(key),
             AdminOutcome::Deleted(id) => {
+                self.timers.changed(self.mono_us);
                 if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {
                     let news = News::Deleted { tenant: *tenant, queue: Arc::clone(name) };
                     self.tell(news);

@@ -46,6 +46,9 @@ pub(super) struct AppendPlan {
     pub(super) planned_us: i64,
     pub(super) mark: i64,
     pub(super) follows: Option<i64>,
+    /// Whether its timestamp has to be in a later millisecond than that of the segment before. Clients sort the messages
+    /// of a millisecond by their ids, and those of timers are low.
+    pub(super) begins_millisecond: bool,
     pub(super) format: Format,
     pub(super) bytes: AppendBody,
     /// The number of records in its batches, and their latest timestamp.
@@ -113,7 +116,7 @@ pub(super) enum WritePurpose {
     /// For a pop that creates the cursor it needs. The group skips this many messages, unless the pop said where to
     /// start.
     Start { op: OpKey, skipped: u64 },
-    /// For a request that returns messages, or a pop that passes a hole. It has no result.
+    /// For a request that returns messages, or a pop that passes offsets. It has no result.
     Internal { op: OpKey },
     /// For a transaction. Its bundle has the result.
     Bundle,
@@ -273,7 +276,8 @@ impl<T: Copy> Log<T> {
     /// A finished segment, as the store takes it.
     pub(super) fn segment_to_append(&mut self, append: &mut AppendPlan) -> Append {
         let now_s = self.now_s();
-        let queue = self.cache.queue_of(append.partition).row.id;
+        let row = &self.cache.queue_of(append.partition).row;
+        let (queue, is_encrypted) = (row.id, row.options.encryption_enabled);
         let partition = &mut self.cache[append.partition];
         append.seal_visibility(partition.producers.known().and_then(Producers::first_open), partition.log_start);
         Append {
@@ -281,12 +285,16 @@ impl<T: Copy> Log<T> {
             queue,
             base: append.base,
             next: append.next(),
-            floor_us: partition.stamp_us,
+            floor_us: if append.begins_millisecond {
+                (partition.stamp_us / 1000 + 1) * 1000
+            } else {
+                partition.stamp_us
+            },
             ahead_us: append.ahead_us,
             mark: append.mark,
             follows: append.follows,
             hashes: dedup::pack(&append.hashes),
-            data: append.bytes.seal(append.base, &append.ends),
+            data: append.bytes.seal(append.base, &append.ends).encrypted_if(is_encrypted),
             tail: partition.producers.seal(now_s),
             time_max_ms: append.time_max_ms,
             visibility: append.visibility(),

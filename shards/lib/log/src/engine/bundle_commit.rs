@@ -29,6 +29,8 @@ impl<T: Copy> Log<T> {
                 bundle.cursors.push(cursor.write(None));
             }
             bundle.keys.extend_from_slice(&member.keys);
+            bundle.timers.extend_from_slice(&member.timers);
+            bundle.dead.extend(member.dead.as_deref().map(|letter| (0, letter.clone())));
             bundle.letters.extend_from_slice(&member.letters);
             bundle.receipts.extend(member.receipt.map(|receipt| (member.tenant, receipt)));
         }
@@ -62,6 +64,9 @@ impl<T: Copy> Log<T> {
                 for plan in plans {
                     let is_alone = plan.members.len() == 1;
                     let members: Vec<_> = plan.members.iter().map(|member| member.op).collect();
+                    if matches!(failure, StoreFailure::InDoubt(_)) {
+                        self.timers.changed(self.mono_us);
+                    }
                     self.bundle_rejected(plan, None);
                     for op in members {
                         if is_alone || !matches!(failure, StoreFailure::Refused(_)) {
@@ -79,7 +84,7 @@ impl<T: Copy> Log<T> {
         for (append, &stamp_us) in plan.appends.into_iter().zip(&written.stamps) {
             self.appended(job, append, stamp_us);
         }
-        let mut versions = &written.versions[..];
+        let (mut versions, mut numbers) = (&written.versions[..], &written.numbers[..]);
         for member in plan.members {
             self.counters.dead += member.cursors.iter().filter(|cursor| cursor.dead.is_some()).count() as u64;
             for cursor in member.cursors {
@@ -87,11 +92,18 @@ impl<T: Copy> Log<T> {
             }
             let (own, rest) = versions.split_at(member.keys.len());
             versions = rest;
+            let (own_numbers, rest) = numbers.split_at(member.timers.iter().filter(|it| it.is_schedule()).count());
+            numbers = rest;
+            self.counters.dead += u64::from(member.dead.is_some());
+            self.timers_written(&member.timers, now_us);
             self.keys_written(&member.keys);
             self.letters_removed(&member.letters);
             self.unlock(member.locks);
             if let Some(Kind::Transaction(tx)) = self.ops.get_mut(member.op).map(|op| &mut op.kind) {
-                tx.committed(now_us, own);
+                tx.committed(now_us, own, own_numbers);
+                if tx.firing.is_none() {
+                    self.count_timer_ops(&member.timers);
+                }
                 self.ops.make_ready(member.op);
             }
         }
@@ -116,6 +128,7 @@ impl<T: Copy> Log<T> {
             };
             tx.stage = Stage::Preparing;
             tx.rows = None;
+            tx.timers = None;
             // Another broker may have committed the same request since its receipt was read.
             tx.repeats = None;
             tx.was_rejected = true;
@@ -123,6 +136,11 @@ impl<T: Copy> Log<T> {
             match culprit.filter(|(owner, _)| *owner == index) {
                 Some((_, BundlePart::Receipt(_))) => tx.repeats = Some(true),
                 Some((_, BundlePart::Letter(letter))) => tx.missing_letter = Some(letter),
+                // The next round reads what is due now.
+                Some((_, BundlePart::Timer(_))) if tx.firing.is_some() => {
+                    let answer = tx.lost();
+                    self.finish(member.op, answer);
+                }
                 _ => {}
             }
             self.ops.make_ready(member.op);

@@ -19,14 +19,16 @@ use super::{
 use crate::{
     bundle::{BundlePart, Bundled, KeyWrite},
     id::Uuid,
+    row::DeadLetter,
     store::StoreFailure,
+    timer::{TimerChange, TimerWrite},
     transaction::Receipt,
 };
 
 /// Number of commits of bundles that run at the same time. Transactions that arrive meanwhile share the next one.
 const COMMITS_MAX: usize = 2;
 
-/// Maximum number of bundles in one commit, and of bytes in their segments and dead letters.
+/// Maximum number of bundles in one commit, and of bytes in their segments, dead letters and timers.
 const BUNDLES_MAX: usize = 256;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -53,6 +55,9 @@ pub(super) struct Member {
     pub(super) tenant: TenantId,
     pub(super) cursors: Vec<CursorPlan>,
     pub(super) keys: Vec<KeyWrite>,
+    pub(super) timers: Vec<TimerWrite>,
+    /// The dead letter that a timer becomes.
+    pub(super) dead: Option<Box<DeadLetter>>,
     pub(super) locks: Vec<Lock>,
     pub(super) letters: Vec<Uuid>,
     pub(super) receipt: Option<Receipt>,
@@ -61,7 +66,13 @@ pub(super) struct Member {
 impl BundlePlan {
     fn bytes(&self) -> usize {
         let letters = self.members.iter().flat_map(|member| &member.cursors).filter_map(|cursor| cursor.dead.as_ref());
-        self.appends.iter().map(|append| append.bytes.len()).chain(letters.map(|letter| letter.record.len())).sum()
+        let letters = letters.chain(self.members.iter().filter_map(|member| member.dead.as_deref()));
+        let timers = self.members.iter().flat_map(|member| &member.timers).map(|write| match write.change {
+            TimerChange::Schedule { bytes, .. } => bytes as usize,
+            _ => 0,
+        });
+        let appends = self.appends.iter().map(|append| append.bytes.len());
+        appends.chain(letters.map(|letter| letter.record.len())).chain(timers).sum()
     }
 
     /// Which transaction a part belongs to, and the part's index there. `None` for segments, which they share.
@@ -86,6 +97,10 @@ impl BundlePlan {
                 let (member, index) = find(index, |member| member.keys.len())?;
                 (member, BundlePart::Key(index))
             }
+            BundlePart::Timer(index) => {
+                let (member, index) = find(index, |member| member.timers.len())?;
+                (member, BundlePart::Timer(index))
+            }
             BundlePart::Letter(index) => {
                 let (member, index) = find(index, |member| member.letters.len())?;
                 (member, BundlePart::Letter(index))
@@ -109,12 +124,17 @@ impl Bundles {
     }
 
     /// Takes the open bundles that append to one of these partitions, merged into one.
-    pub(super) fn take_merged(&mut self, partitions: &[PartitionSlot]) -> BundlePlan {
+    pub(super) fn take_merged(
+        &mut self,
+        partitions: impl ExactSizeIterator<Item = PartitionSlot> + Clone,
+    ) -> BundlePlan {
         let mut merged = BundlePlan::default();
-        if partitions.is_empty() {
+        if partitions.len() == 0 {
             return merged;
         }
-        let shares = |plan: &mut BundlePlan| plan.appends.iter().any(|append| partitions.contains(&append.partition));
+        let shares = |plan: &mut BundlePlan| {
+            plan.appends.iter().any(|append| partitions.clone().any(|it| it == append.partition))
+        };
         for plan in self.next.extract_if(.., shares) {
             merged.appends.extend(plan.appends);
             merged.members.extend(plan.members);

@@ -75,8 +75,11 @@ impl<T: Copy> Log<T> {
         self.losses.check(count(|job| matches!(job, Job::Epochs(..))));
         self.refresh.check(count(|job| matches!(job, Job::Refresh)));
         self.retention.check(jobs);
+        let firings =
+            self.ops.iter().filter(|(_, op)| matches!(&op.kind, Kind::Transaction(tx) if tx.firing.is_some()));
+        self.timers.check(count(|job| matches!(job, Job::Timers)), firings.count());
         self.read_ahead.check(self.config.cache_bytes, |load| self.will_end(&Wait::Load(load.clone()), jobs));
-        self.large_reads.check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
+        self.jobs.large_reads().check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
     }
 
     /// Each partition counts the appends to it, and stays in the cache while there are any.
@@ -109,7 +112,7 @@ impl<T: Copy> Log<T> {
             }
         }
         assert_eq!(locked, writes.cursors.len(), "each write of a cursor has locked it");
-        self.timers.check_groups(self.groups.iter().filter_map(|(slot, group)| Some((group.timer_us?, slot))));
+        self.deadlines.check_groups(self.groups.iter().filter_map(|(slot, group)| Some((group.timer_us?, slot))));
     }
 
     /// A lock is held by a transaction or by its part of a bundle.
@@ -169,7 +172,7 @@ impl<T: Copy> Log<T> {
         assert!(!self.ops.has_ready() || !self.clock.is_known(), "a turn runs everything that can run");
         let (mut deadlines, mut in_line) = (0, 0);
         for (key, op) in self.ops.iter() {
-            let has_deadline = self.timers.has_deadline(op.due_us, key);
+            let has_deadline = self.deadlines.has_deadline(op.due_us, key);
             assert!(has_deadline || op.due_us <= self.mono_us, "an operation has a deadline");
             deadlines += usize::from(has_deadline);
             if let Kind::Produce(produce) = &op.kind {
@@ -179,7 +182,7 @@ impl<T: Copy> Log<T> {
             let will_run = self.ops.will_run(key) || is_writing || self.will_be_woken(key, op, jobs);
             assert!(will_run, "nothing but its deadline will end {:?}", op.kind);
         }
-        assert_eq!(deadlines, self.timers.deadlines(), "each deadline belongs to an operation");
+        assert_eq!(deadlines, self.deadlines.deadlines(), "each deadline belongs to an operation");
         assert!(
             self.waitlists.fetches().all(|key| self.ops.get(key).is_some()),
             "a fetch that ends leaves the waitlists"
@@ -199,8 +202,8 @@ impl<T: Copy> Log<T> {
             _ => false,
         };
         is_listed
-            || self.timers.has_wakeup(key)
-            || self.large_reads.is_waiting(key)
+            || self.deadlines.has_wakeup(key)
+            || self.jobs.large_reads().is_waiting(key)
             || jobs.iter().any(|job| matches!(job, Job::Admin(op) | Job::Read(op) if *op == key))
     }
 }

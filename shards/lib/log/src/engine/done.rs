@@ -69,6 +69,9 @@ impl<T: Copy> Log<T> {
             (Job::Admin(op) | Job::Read(op), Err(failure)) => self.fail(op, &failure),
             (Job::Read(op), Ok(Done::Read(ReadAnswer::Positions(page)))) => self.positions_read(op, page),
             (Job::Read(op), Ok(Done::Read(answer))) => self.finish(op, Answer::Read(answer)),
+            (Job::Read(op), Ok(Done::Loaded(Loaded::Timers(found)))) => self.finish(op, Answer::Timers(found.into())),
+            (Job::Timers, Ok(Done::Loaded(Loaded::Timers(found)))) => self.timers_read(found),
+            (Job::Timers, Err(_)) => self.timers_not_read(),
             (Job::Epochs(queue, _), Ok(Done::Admin(AdminOutcome::EpochsBegun(rows)))) => {
                 self.epochs_begun(queue, &rows)
             }
@@ -94,9 +97,10 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Tells the log that the store is available again. It then retries the pops that wait for that.
+    /// Tells the log that the store is available again. It then retries the pops that wait for that, and timers.
     pub fn store_is_back(&mut self, mono_us: u64) {
         self.mono_us = mono_us;
+        self.timers.look_by(mono_us);
         for key in self.waitlists.take_awaiting_store() {
             self.ops.make_ready(key);
         }
@@ -113,6 +117,7 @@ impl<T: Copy> Log<T> {
             self.end_retention_round();
         }
         self.kafka_transactions.clock_failed(self.mono_us);
+        self.timers.clock_failed(self.mono_us);
         while let Some(key) = self.ops.pop_ready() {
             self.fail(key, failure);
         }
@@ -145,6 +150,7 @@ impl<T: Copy> Log<T> {
                 }
                 Answer::Popped(pop.empty())
             }
+            (Kind::Transaction(tx), StoreFailure::Refused(reason)) => tx.refused(reason),
             (Kind::Ack(ack), _) => Answer::Acked(ack.unavailable()),
             (Kind::Produce(produce), StoreFailure::InDoubt(_)) => produce.answer_in_doubt(),
             (Kind::Produce(produce), _) => produce.answer(),

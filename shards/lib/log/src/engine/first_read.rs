@@ -47,7 +47,7 @@ impl<T: Copy> Log<T> {
         if op.parked {
             self.ops.make_ready(key);
         }
-        self.timers.set(due_us, key);
+        self.deadlines.set(due_us, key);
         true
     }
 }

@@ -13,7 +13,7 @@ use super::{
     table::{PartitionSlot, QueueSlot},
     waitlists::Awaited,
 };
-use crate::{id::PartitionId, row::IndexRow};
+use crate::{id::PartitionId, row::IndexRow, segment::compacted::is_compacted};
 
 impl<T: Copy> Log<T> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
@@ -37,7 +37,7 @@ impl<T: Copy> Log<T> {
             for group in groups {
                 self.ops.wake(&Wait::Scan(group));
                 if let Some(timer_us) = self.groups[group].timer_us {
-                    self.timers.clear_group(timer_us, group);
+                    self.deadlines.clear_group(timer_us, group);
                 }
                 self.groups.remove(group);
             }
@@ -135,6 +135,8 @@ impl<T: Copy> Log<T> {
             cached
                 .is_none_or(|cached| cached.segment.base == newest.base && dedup::pack(&cached.hashes) == newest.hashes)
         };
+        // One that was compacted cannot be compared. The cached ones expire instead.
+        let newest = newest.filter(|newest| !is_compacted(&newest.hashes));
         if newest.is_some_and(|newest| (newest.next, newest.stamp_us) != known || !is_cached(newest)) {
             let (next, stamp_us, mark) = (partition.next, partition.stamp_us, partition.mark);
             self.suspect_loss(key);

@@ -11,6 +11,7 @@ use super::{Log, operations::OpKey, table::PartitionSlot};
 use crate::{
     id::{PartitionId, Uuid, hash_of_id, offset_of_message_id},
     row::IndexRow,
+    segment::{compacted, layout},
     store::Load,
 };
 
@@ -60,7 +61,7 @@ impl<T: Copy> Log<T> {
             // It may be a message id. Messages that are identified by it are in no index.
             match partition.segment(offset) {
                 Some(cached) if cached.segment.has_id(offset, id, partition.number) => {
-                    return at_if_within(offset, cached.segment.stamp_us, since_us);
+                    return at_if_within(offset, cached.segment.stamp_at(offset), since_us);
                 }
                 Some(_) => {}
                 None if self.is_absent(op, &segment_at(offset)) || partition.is_withheld(offset) => {}
@@ -80,7 +81,7 @@ impl<T: Copy> Log<T> {
             }
             match partition.segment(offset) {
                 Some(cached) if cached.segment.has_id(offset, id, partition.number) => {
-                    if let found @ Lookup::At { .. } = at_if_within(offset, cached.segment.stamp_us, since_us) {
+                    if let found @ Lookup::At { .. } = at_if_within(offset, cached.segment.stamp_at(offset), since_us) {
                         return found;
                     }
                 }
@@ -133,7 +134,8 @@ impl<T: Copy> Log<T> {
         if self.cache[key].forgotten_by >= self.jobs.current() {
             return;
         }
-        let unpacked: Vec<Vec<u64>> = rows.iter().map(|row| super::dedup::unpack(&row.hashes)).collect();
+        let unpacked: Vec<Vec<u64>> =
+            rows.iter().map(|row| super::dedup::unpack(layout::hashes_in(&row.hashes))).collect();
         let complete = rows.last().is_none_or(|oldest| oldest.stamp_us >= since_us && rows.len() < INDEX_ROWS_MAX);
         // The oldest row only tells how old the segments before the others are, unless it is the first of the log.
         let searched = if complete { rows.len() } else { rows.len().saturating_sub(1) };
@@ -148,6 +150,11 @@ impl<T: Copy> Log<T> {
                 continue;
             };
             for (row, hashes) in rows.iter().zip(&unpacked).take(searched) {
+                if compacted::is_compacted(&row.hashes) {
+                    let ids = compacted::ids_in(&row.hashes, row.base..row.next).into_iter();
+                    probe.hits.extend(ids.filter(|(hash, _)| probe.hashes.contains(hash)));
+                    continue;
+                }
                 let found = (row.base..).zip(hashes).filter(|(_, hash)| probe.hashes.contains(*hash));
                 probe.hits.extend(found.map(|(offset, hash)| (*hash, offset)));
             }
@@ -156,6 +163,10 @@ impl<T: Copy> Log<T> {
         let ids: usize = unpacked.iter().map(Vec::len).sum();
         if self.cache[key].index.from() == below && self.cache.has_room_for_ids(ids, self.config.cache_bytes) {
             for (at, (row, hashes)) in rows.iter().zip(&unpacked).take(searched).enumerate() {
+                if compacted::is_compacted(&row.hashes) && !hashes.is_empty() {
+                    // The index has no room for holes. These ids are out of the deduplication window anyway.
+                    return;
+                }
                 let before_us = rows.get(at + 1).map_or(i64::MIN, |older| older.stamp_us);
                 self.cache.index_loaded(key, row.base, row.stamp_us, hashes, before_us);
             }

@@ -11,6 +11,7 @@ use super::{
     bundles::BundlePlan,
     kafka_transactions::TransactionsJob,
     operations::{OpKey, Wait},
+    read::LargeReads,
     retention::RetentionJob,
 };
 use crate::{
@@ -43,6 +44,8 @@ pub(super) enum Job {
     Horizon,
     Clock,
     Refresh,
+    /// Looks for timers that are due.
+    Timers,
     Retention(RetentionJob),
     KafkaTransactions(TransactionsJob),
 }
@@ -64,6 +67,7 @@ pub(super) struct Jobs {
     work: Vec<(JobId, Work)>,
     /// Rows to create at the end of the turn, each with the wait that this ends.
     creates: Vec<(Wait, Create)>,
+    large_reads: LargeReads,
 }
 
 impl Jobs {
@@ -105,6 +109,11 @@ impl Jobs {
         self.current_started_us
     }
 
+    /// The reads that run one at a time.
+    pub(super) fn large_reads_mut(&mut self) -> &mut LargeReads {
+        &mut self.large_reads
+    }
+
     /// What a commit in flight writes.
     pub(super) fn plan_of(&self, commit: JobId) -> &Plan {
         let Job::Commit(plan) = &self.running[&commit].job else { unreachable!("the job is a commit") };
@@ -135,6 +144,10 @@ impl Jobs {
 
 #[cfg(feature = "invariants")]
 impl Jobs {
+    pub(super) fn large_reads(&self) -> &LargeReads {
+        &self.large_reads
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Job> {
         self.running.values().map(|running| &running.job)
     }

@@ -17,11 +17,12 @@ use super::{
     waitlists::Awaited,
 };
 use crate::{
-    id::{LeaseId, PartitionId, QueueId},
+    id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
     read::Read,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
     store::Admin,
+    timer::TimerLoad,
 };
 
 /// The kind of an operation, with its state.
@@ -44,6 +45,7 @@ pub(super) enum Kind {
     Admin(Admin),
     Extend(ExtendRequest),
     Read(Option<Read>),
+    Timers(Box<TimerLoad>),
     Groups(Box<GroupsOp>),
     ChangeGroup(Box<ChangeOp>),
 }
@@ -54,6 +56,8 @@ pub(super) struct PushOp {
     pub(super) request: PushRequest,
     pub(super) parts: Vec<PartState>,
     pub(super) left: usize,
+    /// The [ids](crate::request::PushPartResult::own_ids) for the results of the parts that have any.
+    pub(super) own_ids: Vec<(usize, Vec<(u64, Uuid)>)>,
 }
 
 /// The state of one part of a push.

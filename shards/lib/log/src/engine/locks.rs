@@ -1,4 +1,4 @@
-//! Locks for the rows that only transactions write: keys, dead letters and receipts.
+//! Locks for the rows that only transactions write: keys, timers, dead letters and receipts.
 //!
 //! A store checks each bundle of a commit against the rows as they were before that commit. So two bundles with a row in
 //! common would both fit. Partitions and cursors are locked by their planned writes; all other rows are locked here.
@@ -15,10 +15,12 @@ use super::{
     Log, keys,
     operations::{OpKey, Wait},
     shrink,
+    timers::Firing,
 };
 use crate::{
     id::Uuid,
     key::KeyName,
+    timer::TimerName,
     transaction::{Receipt, TransactionRequest},
 };
 
@@ -26,6 +28,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Lock {
     Key(TenantId, KeyName),
+    Timer(TenantId, TimerName),
     Letter(Uuid),
     Receipt(TenantId, Receipt),
 }
@@ -35,6 +38,12 @@ pub(super) enum Lock {
 pub(super) struct Locks(HashSet<Lock>);
 
 impl Locks {
+    /// Takes one more lock, which is free.
+    pub(super) fn take(&mut self, lock: Lock) {
+        let was_free = self.0.insert(lock);
+        debug_assert!(was_free, "a lock has one holder");
+    }
+
     pub(super) fn is_held(&self, lock: &Lock) -> bool {
         self.0.contains(lock)
     }
@@ -42,11 +51,18 @@ impl Locks {
 
 impl<T: Copy> Log<T> {
     /// Takes all locks that a transaction needs. Returns `None` if it has to wait for one.
-    pub(super) fn lock(&mut self, key: OpKey, request: &TransactionRequest) -> Option<Vec<Lock>> {
+    pub(super) fn lock(
+        &mut self,
+        key: OpKey,
+        request: &TransactionRequest,
+        firing: Option<&Firing>,
+    ) -> Option<Vec<Lock>> {
         let keys = keys::names_to_lock(&request.keys).into_iter().map(|name| Lock::Key(request.tenant, name));
         let letters = request.letters.iter().copied().map(Lock::Letter);
         let receipt = request.receipt.map(|receipt| Lock::Receipt(request.tenant, receipt));
-        let locks: Vec<_> = keys.chain(letters).chain(receipt).collect();
+        let mut locks: Vec<_> = keys.chain(letters).chain(receipt).collect();
+        let timers = request.timers.ops.iter().map(|op| op.name()).chain(firing.into_iter().flat_map(Firing::names));
+        locks.extend(timers.map(|name| Lock::Timer(request.tenant, name.clone())));
         if let Some(taken) = locks.iter().find(|lock| self.locks.is_held(lock)) {
             self.ops.wait(key, Wait::Lock(taken.clone()));
             return None;

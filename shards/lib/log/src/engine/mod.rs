@@ -40,6 +40,7 @@ mod committed;
 mod consume;
 mod contention;
 mod damage;
+mod deadlines;
 mod dedup;
 mod deliveries;
 mod done;
@@ -64,6 +65,7 @@ mod losses;
 mod members;
 mod operations;
 mod park;
+mod permits;
 mod pinned;
 mod pop;
 mod positions;
@@ -98,6 +100,7 @@ use self::{
     changes::ChangeOp,
     clock::StoreClock,
     commits::Commits,
+    deadlines::Deadlines,
     group::Group,
     jobs::{Job, Jobs},
     kafka_transactions::{KafkaTransactions, Task},
@@ -109,7 +112,6 @@ use self::{
     operations::Operations,
     positions::GroupsOp,
     produce::{Lines, ProduceOp},
-    read::LargeReads,
     read_ahead::ReadAhead,
     refresh::Refresh,
     reports::Reports,
@@ -183,7 +185,7 @@ pub struct Log<T> {
 
     // The operations, and what they wait for.
     ops: Operations<T>,
-    timers: Timers,
+    deadlines: Deadlines,
     waitlists: Waitlists,
     lines: Lines,
     locks: Locks,
@@ -194,10 +196,10 @@ pub struct Log<T> {
     bundles: Bundles,
     read_ahead: ReadAhead,
     key_reads: KeyReads,
-    large_reads: LargeReads,
     refresh: Refresh,
     retention: Retention,
     losses: Losses,
+    timers: Timers,
 
     reports: Reports,
     counters: Counters,
@@ -281,7 +283,7 @@ impl<T: Copy> Log<T> {
             kafka_members: KafkaMembers::default(),
             kafka_transactions: KafkaTransactions::default(),
             ops: Operations::new(),
-            timers: Timers::default(),
+            deadlines: Deadlines::default(),
             waitlists: Waitlists::default(),
             lines: Lines::default(),
             locks: Locks::default(),
@@ -290,10 +292,10 @@ impl<T: Copy> Log<T> {
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
             read_ahead: ReadAhead::default(),
             key_reads: KeyReads::default(),
-            large_reads: LargeReads::default(),
             refresh: Refresh::default(),
             retention: Retention::default(),
             losses: Losses::default(),
+            timers: Timers::new((config.seed | 1).cast_signed()),
             reports: Reports::default(),
             counters: Counters::default(),
         }
@@ -311,7 +313,7 @@ impl<T: Copy> Log<T> {
         let (kind, due_us) = match request {
             Request::Push(request) => {
                 let parts: Vec<_> = request.parts.iter().map(|_| PartState::Todo).collect();
-                (Kind::Push(PushOp { left: parts.len(), parts, request }), due_us)
+                (Kind::Push(PushOp { left: parts.len(), parts, request, own_ids: Vec::new() }), due_us)
             }
             Request::Pop(request) => {
                 let due_us = if request.wait_ms > 0 { mono_us + request.wait_ms * 1000 } else { due_us };
@@ -351,6 +353,7 @@ impl<T: Copy> Log<T> {
             }
             Request::Delete { tenant, queue } => (Kind::Admin(Admin::Delete { tenant, name: queue }), due_us),
             Request::DeleteRecords(deletion) => (Kind::Admin(Admin::DeleteRecords(Arc::new(deletion))), due_us),
+            Request::Timers(load) => (Kind::Timers(Box::new(load)), due_us),
             Request::Read(read) => (Kind::Read(Some(read)), due_us),
             Request::Groups(request) => (Kind::Groups(Box::new(GroupsOp::new(request))), due_us),
             Request::ChangeGroup(change) => (Kind::ChangeGroup(Box::new(ChangeOp::new(change))), due_us),
@@ -380,7 +383,7 @@ impl<T: Copy> Log<T> {
         if let Kind::Produce(produce) = &mut op.kind {
             (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
         }
-        self.timers.set(op.due_us, key);
+        self.deadlines.set(op.due_us, key);
         self.ops.make_ready(key);
     }
 
@@ -403,7 +406,7 @@ impl<T: Copy> Log<T> {
     /// in [`take_answers`](Self::take_answers).
     pub fn turn(&mut self, mono_us: u64) {
         self.mono_us = mono_us;
-        self.fire_timers();
+        self.pass_deadlines();
         if self.waitlists.store_retry_due_us().is_some_and(|due_us| due_us <= mono_us) {
             self.store_is_back(mono_us);
         }
@@ -442,6 +445,7 @@ impl<T: Copy> Log<T> {
         self.emit_read_ahead();
         self.start_refresh();
         self.start_retention();
+        self.look_for_timers();
         self.cache.shrink(self.config.cache_bytes);
     }
 
@@ -459,17 +463,21 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn next_time_us(&self) -> Option<u64> {
         if !self.clock.is_known() {
-            // Until the store's time is known, only timers fire, and only one request for the time is in flight.
+            // Until the store's time is known, only deadlines pass, and only one request for the time is in flight.
             let own_work = self.own_work_due_us().filter(|_| !self.clock.is_requested());
-            return [self.timers.next_us(), own_work, self.waitlists.store_retry_due_us()].into_iter().flatten().min();
+            return [self.deadlines.next_us(), own_work, self.waitlists.store_retry_due_us()]
+                .into_iter()
+                .flatten()
+                .min();
         }
-        let group = self.timers.next_group_us().map(|at_us| self.clock.mono_of(at_us, self.mono_us));
+        let group = self.deadlines.next_group_us().map(|at_us| self.clock.mono_of(at_us, self.mono_us));
         let due = [
-            self.timers.next_us(),
+            self.deadlines.next_us(),
             group,
             self.refresh.due_us(),
             self.retention.due_us(),
             self.losses.due_us(),
+            self.timers.due_us(),
             self.kafka_transactions.due_us(),
             self.commits.next_due_us(self.mono_us),
             self.waitlists.store_retry_due_us(),
@@ -479,7 +487,8 @@ impl<T: Copy> Log<T> {
 
     /// When the log first needs the store's time, if no request comes.
     fn own_work_due_us(&self) -> Option<u64> {
-        self.retention.round_due_us().into_iter().chain(self.kafka_transactions.census_due_us()).min()
+        let due = [self.retention.round_due_us(), self.kafka_transactions.census_due_us(), self.timers.due_us()];
+        due.into_iter().flatten().min()
     }
 
     /// Returns the counters.
@@ -527,6 +536,10 @@ impl<T: Copy> Log<T> {
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
             Kind::Extend(extend) => self.step_extend(key, *extend),
             Kind::Read(read) => self.start_read(key, read.take()),
+            Kind::Timers(load) => {
+                self.start(Job::Read(key), Work::Load(Load::Timers((**load).clone())));
+                StepResult::Pending
+            }
             Kind::Groups(groups) => match groups.take_kafka_job() {
                 Some(job) => self.start_admin(key, job),
                 None => self.start_read(key, Some(Read::Positions(groups.page()))),
@@ -540,13 +553,19 @@ impl<T: Copy> Log<T> {
     /// Answers an operation and removes it.
     fn finish(&mut self, key: OpKey, answer: Answer) {
         let Some((kind, due_us)) = self.ops.answer(key, answer) else { return };
-        self.timers.clear(due_us, key);
+        self.deadlines.clear(due_us, key);
         match kind {
             Kind::Pop(pop) => self.wake_next(&pop.groups),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
             Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),
             Kind::Topic(topic) => self.end_watch(key, &topic),
-            Kind::Transaction(tx) => self.unlock(tx.locks),
+            Kind::Transaction(tx) => {
+                let TransactionOp { locks, firing, .. } = *tx;
+                self.unlock(locks);
+                if let Some(firing) = firing {
+                    self.firing_ended(*firing);
+                }
+            }
             _ => {}
         }
     }

@@ -27,7 +27,7 @@ impl<T: Copy> Log<T> {
         if self.mono_us >= until_us {
             return false;
         }
-        self.timers.wake_at(until_us, key);
+        self.deadlines.wake_at(until_us, key);
         pop.first_read = FirstRead::Pending;
         true
     }

@@ -17,6 +17,7 @@ use super::{
     table::PartitionSlot,
 };
 use crate::{
+    id::Uuid,
     record::{Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed},
     segment::{BatchesBuilder, Format},
@@ -54,6 +55,10 @@ impl<T: Copy> Log<T> {
                         // The store is asked first. It may have lost the originals, or another broker may have deleted
                         // the queue.
                         continue;
+                    }
+                    if repeats {
+                        let own_ids = self.own_ids(partition, &known);
+                        push.own_ids.extend((!own_ids.is_empty()).then_some((index, own_ids)));
                     }
                     if known.iter().all(Option::is_some) {
                         let messages = known.into_iter().flatten();
@@ -175,6 +180,19 @@ impl<T: Copy> Log<T> {
         (!waits).then_some(known)
     }
 
+    /// The ids of those originals of duplicates that timers have appended, by their offsets. The originals were just found,
+    /// so they are cached.
+    pub(super) fn own_ids(&self, partition: PartitionSlot, known: &[Option<(u64, i64)>]) -> Vec<(u64, Uuid)> {
+        let own_id = |&(offset, _): &(u64, i64)| {
+            let segment = &self.cache[partition].segment(offset)?.segment;
+            let record = (segment.format() == Format::Records).then(|| segment.record(offset))?;
+            Some((offset, record.message_id?))
+        };
+        let mut own_ids: Vec<_> = known.iter().flatten().filter_map(own_id).collect();
+        own_ids.sort_unstable();
+        own_ids
+    }
+
     /// Adds the new messages of a part to the segment that is being built for its partition.
     fn plan_part(
         &mut self,
@@ -234,6 +252,7 @@ impl AppendPlan {
             planned_us: 0,
             mark,
             follows: follows.map_or(partition.mark, |sent| Some(sent.mark)),
+            begins_millisecond: false,
             format: Format::Records,
             bytes: AppendBody::Records(Vec::new()),
             batched: 0,
@@ -306,10 +325,14 @@ impl AppendPlan {
 impl PushOp {
     fn answer(&mut self) -> Answer {
         let parts = self.parts.drain(..).map(|part| match part {
-            PartState::Done { number, messages } => PushPartResult { number, messages },
+            PartState::Done { number, messages } => PushPartResult { number, messages, own_ids: Vec::new() },
             PartState::Todo | PartState::Committing => unreachable!("nothing is left to do"),
         });
-        Answer::Pushed(parts.collect())
+        let mut parts: Vec<_> = parts.collect();
+        for (part, own_ids) in self.own_ids.drain(..) {
+            parts[part].own_ids = own_ids;
+        }
+        Answer::Pushed(parts)
     }
 }
 

@@ -38,7 +38,8 @@ impl LargeReads {
 
 impl<T: Copy> Log<T> {
     pub(super) fn start_read(&mut self, key: OpKey, read: Option<Read>) -> StepResult {
-        if let Some(read) = read.and_then(|read| self.large_reads.admit(key, read, |key| self.ops.get(key).is_some())) {
+        let is_wanted = |key| self.ops.get(key).is_some();
+        if let Some(read) = read.and_then(|read| self.jobs.large_reads_mut().admit(key, read, is_wanted)) {
             self.start(Job::Read(key), Work::Read(read));
         }
         StepResult::Pending
@@ -46,10 +47,10 @@ impl<T: Copy> Log<T> {
 
     /// Starts the next large read whose operation still waits, if this operation's read was the one that ran.
     pub(super) fn read_ended(&mut self, key: OpKey) {
-        if !self.large_reads.end(key) {
+        if !self.jobs.large_reads_mut().end(key) {
             return;
         }
-        while let Some((key, read)) = self.large_reads.waiting.pop_front() {
+        while let Some((key, read)) = self.jobs.large_reads_mut().waiting.pop_front() {
             if self.ops.get(key).is_some() {
                 self.start_read(key, Some(read));
                 return;

@@ -1,26 +1,26 @@
-//! Timers: deadlines of operations, and times at which candidates of groups become ready.
+//! The deadlines of operations, and times at which candidates of groups become ready.
 
 use std::collections::BTreeSet;
 
 use super::{Log, operations::OpKey, table::GroupSlot};
 
-/// The timers. Those of operations are on the monotonic clock.
+/// The times at which the log has to act. Those of operations are on the monotonic clock.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
-    deadlines: BTreeSet<(u64, OpKey)>,
+pub(super) struct Deadlines {
+    ops: BTreeSet<(u64, OpKey)>,
     /// Times at which waiting operations run again.
     wakeups: BTreeSet<(u64, OpKey)>,
     /// When the next candidate of each group becomes ready, on the store's clock.
     groups: BTreeSet<(i64, GroupSlot)>,
 }
 
-impl Timers {
+impl Deadlines {
     pub(super) fn set(&mut self, due_us: u64, key: OpKey) {
-        self.deadlines.insert((due_us, key));
+        self.ops.insert((due_us, key));
     }
 
     pub(super) fn clear(&mut self, due_us: u64, key: OpKey) {
-        self.deadlines.remove(&(due_us, key));
+        self.ops.remove(&(due_us, key));
     }
 
     /// Runs an operation again at this time.
@@ -33,7 +33,7 @@ impl Timers {
     }
 
     pub(super) fn next_us(&self) -> Option<u64> {
-        [self.deadlines.first(), self.wakeups.first()].into_iter().flatten().map(|&(at_us, _)| at_us).min()
+        [self.ops.first(), self.wakeups.first()].into_iter().flatten().map(|&(at_us, _)| at_us).min()
     }
 
     /// When the first timer of a group fires, on the store's clock.
@@ -46,9 +46,9 @@ impl Timers {
     }
 
     fn pop_deadline(&mut self, now_us: u64) -> Option<OpKey> {
-        let &(at_us, key) = self.deadlines.first()?;
+        let &(at_us, key) = self.ops.first()?;
         (at_us <= now_us).then(|| {
-            self.deadlines.pop_first();
+            self.ops.pop_first();
             key
         })
     }
@@ -63,20 +63,20 @@ impl Timers {
 }
 
 impl<T: Copy> Log<T> {
-    pub(super) fn fire_timers(&mut self) {
-        while let Some(key) = self.timers.pop_deadline(self.mono_us) {
+    pub(super) fn pass_deadlines(&mut self) {
+        while let Some(key) = self.deadlines.pop_deadline(self.mono_us) {
             if !self.extend_for_first_read(key) {
                 self.finish_early(key);
             }
         }
-        while let Some(key) = self.timers.pop_wakeup(self.mono_us) {
+        while let Some(key) = self.deadlines.pop_wakeup(self.mono_us) {
             self.ops.make_ready(key);
         }
         let now_us = self.now_us();
-        while let Some(&(at_us, group)) = self.timers.groups.first()
+        while let Some(&(at_us, group)) = self.deadlines.groups.first()
             && at_us <= now_us
         {
-            self.timers.groups.pop_first();
+            self.deadlines.groups.pop_first();
             self.evaluate_timed(group, now_us);
         }
     }
@@ -101,21 +101,21 @@ impl<T: Copy> Log<T> {
             return;
         }
         if let Some(timer_us) = timer_us {
-            self.timers.clear_group(timer_us, group);
+            self.deadlines.clear_group(timer_us, group);
         }
         self.groups[group].timer_us = Some(at_us);
-        self.timers.groups.insert((at_us, group));
+        self.deadlines.groups.insert((at_us, group));
     }
 }
 
 #[cfg(feature = "invariants")]
-impl Timers {
+impl Deadlines {
     pub(super) fn has_deadline(&self, due_us: u64, key: OpKey) -> bool {
-        self.deadlines.contains(&(due_us, key))
+        self.ops.contains(&(due_us, key))
     }
 
     pub(super) fn deadlines(&self) -> usize {
-        self.deadlines.len()
+        self.ops.len()
     }
 
     /// Checks that exactly these timers of groups are set.

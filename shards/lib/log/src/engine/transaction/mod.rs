@@ -1,10 +1,12 @@
-//! Transactions: pushes, acks and key operations that are committed together or not at all.
+//! Transactions: pushes, acks and operations on keys and timers that are committed together or not at all.
 //!
-//! A transaction first [locks](super::locks) its keys, dead letters and receipt. Then it reads the rows that it needs,
+//! A transaction first [locks](super::locks) its keys, timers, dead letters and receipt. Then it reads the rows that it needs,
 //! decides what every part does, and adds all writes to one [bundle](super::bundles). Another broker may have changed
 //! something in the meantime. The store rejects the bundle then, and the transaction starts again.
 //!
 //! Reads of several keys come last. They see what the transaction has written.
+
+mod results;
 
 use std::{mem, sync::Arc};
 
@@ -25,25 +27,21 @@ use super::{
     push::PartCheck,
     resolve::Resolution,
     table::PartitionSlot,
+    timers::{Firing, TimerPlan},
 };
 use crate::{
     id::{LeaseId, Uuid},
-    key::{KeyName, KeyOp, KeyResult, Written},
-    request::{AckRequest, AckSuccess, Acked, Answer, PushPart, PushPartResult, Pushed},
+    key::{KeyName, KeyOp, KeyResult},
+    request::{AckRequest, Acked, Answer, Failure, PushPart, PushPartResult, Pushed},
     row::CursorRow,
     store::{LeaseWrite, Load, Loaded, StoreFailure, Work},
+    timer::TimersFound,
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
-
-/// Maximum size in bytes of the values that reads of several keys return in one transaction.
-const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The dead letters that a transaction makes are copies, and may have a quarter of the cache's size, or this much. A single
 /// one may have any size.
 const LETTER_BYTES_MIN: usize = 1024 * 1024;
-
-/// Number of keys that one read of several keys asks for at a time. Their values fit into [`READ_BYTES_MAX`].
-const KEYS_AT_ONCE: usize = 64;
 
 /// The state of a transaction.
 #[derive(Debug)]
@@ -55,6 +53,10 @@ pub(super) struct TransactionOp {
     pub(super) locks: Vec<Lock>,
     /// The rows of its keys, once they are read.
     pub(super) rows: Option<KeyRows>,
+    /// Its timers, once they are read.
+    pub(super) timers: Option<Box<TimersFound>>,
+    /// The timers that it fires, if it is the log's own.
+    pub(super) firing: Option<Box<Firing>>,
     /// The cursors that have its required leases, as far as they are read.
     leases: HashMap<LeaseId, Vec<CursorRow>>,
     /// Whether the same request was committed before, if that is known.
@@ -95,12 +97,23 @@ struct Partial {
 /// What a transaction writes, once all its parts are decided.
 #[derive(Default)]
 struct Writes {
-    partitions: Vec<PartitionSlot>,
+    /// The parts of the pushes that have new messages.
+    parts: Vec<PartWrite>,
+    /// The results of the others, with their places.
+    duplicates: Vec<(usize, PushPartResult)>,
     acks: Vec<AckWrite>,
     /// Cursors with required leases, which have to stay as they are.
     guards: Vec<CursorRef>,
     keys: KeyPlan,
+    timers: TimerPlan,
     results: Vec<Vec<Acked>>,
+}
+
+/// A part of the pushes, with the originals of its duplicates.
+struct PartWrite {
+    index: usize,
+    partition: PartitionSlot,
+    known: Vec<Option<(u64, i64)>>,
 }
 
 impl TransactionOp {
@@ -112,6 +125,8 @@ impl TransactionOp {
             stage: Stage::Preparing,
             locks: Vec::new(),
             rows: None,
+            timers: None,
+            firing: None,
             leases: HashMap::new(),
             repeats: None,
             missing_letter: None,
@@ -121,6 +136,27 @@ impl TransactionOp {
             results: Committed::default(),
             partial: Partial::default(),
             read_bytes: 0,
+        }
+    }
+
+    /// A transaction that fires timers. Their messages begin a segment, so it joins no other bundle.
+    pub(super) fn of_firing(request: TransactionRequest, firing: Firing) -> Self {
+        Self { firing: Some(Box::new(firing)), alone: true, ..Self::new(request) }
+    }
+
+    /// Notes that the timers that it fires have changed, and returns its answer.
+    pub(super) fn lost(&mut self) -> Answer {
+        self.firing.iter_mut().for_each(|firing| firing.lost());
+        Answer::Failed(Failure::Unavailable("the timers have changed".into()))
+    }
+
+    /// Notes that the store has refused it, and returns its answer.
+    pub(super) fn refused(&mut self, reason: &str) -> Answer {
+        self.firing.iter_mut().for_each(|firing| firing.refused(reason));
+        if self.request.skips_duplicates {
+            Answer::Transaction(TransactionOutcome::RolledBack(Rollback::Refused { reason: reason.into() }))
+        } else {
+            Answer::Failed(Failure::Unavailable(reason.into()))
         }
     }
 
@@ -139,8 +175,12 @@ impl TransactionOp {
     }
 
     /// Notes that its bundle was written.
-    pub(super) fn committed(&mut self, now_us: i64, versions: &[u64]) {
+    pub(super) fn committed(&mut self, now_us: i64, versions: &[u64], numbers: &[u64]) {
         self.keys.complete(now_us, versions);
+        TimerPlan::complete(&mut self.results.timers, &self.request.timers.ops, now_us, numbers);
+        if let Some(firing) = &mut self.firing {
+            firing.committed(&self.results.pushes);
+        }
         self.stage = Stage::Reading;
     }
 
@@ -150,7 +190,13 @@ impl TransactionOp {
             (Load::Lease { lease, .. }, Loaded::Cursors(rows)) => {
                 self.leases.insert(*lease, rows.into_iter().map(|(_, row)| row).collect());
             }
-            (Load::Receipt(..), Loaded::Receipt(is_kept)) => self.repeats = Some(is_kept),
+            (Load::Timers(_), Loaded::Timers(found)) => self.timers = Some(Box::new(found)),
+            (Load::Receipt(..), Loaded::Receipt(is_kept)) => {
+                self.repeats = Some(is_kept);
+                // Its keys and timers may have been read before the first attempt was committed.
+                self.rows.take_if(|_| is_kept);
+                self.timers.take_if(|_| is_kept);
+            }
             (Load::KeyPage { range, .. }, Loaded::KeyPage { rows, truncated }) => {
                 self.read_bytes += rows.iter().map(|row| row.value.len()).sum::<usize>();
                 // Without any row, the next page starts where this one did.
@@ -196,7 +242,7 @@ impl<T: Copy> Log<T> {
             && tx.locks.is_empty()
             && let Some(until_us) = self.bundles.pause_until_us(self.mono_us)
         {
-            self.timers.wake_at(until_us, key);
+            self.deadlines.wake_at(until_us, key);
             return StepResult::Pending;
         }
         let prepared = match tx.repeats {
@@ -227,7 +273,7 @@ impl<T: Copy> Log<T> {
             return Err(Rollback::Letter { letter });
         }
         if tx.locks.is_empty() {
-            let Some(locks) = self.lock(key, &tx.request) else { return Ok(None) };
+            let Some(locks) = self.lock(key, &tx.request, tx.firing.as_deref()) else { return Ok(None) };
             tx.locks = locks;
         }
         let mut writes = Writes::default();
@@ -240,7 +286,18 @@ impl<T: Copy> Log<T> {
             let none = KeyRows::new();
             let planned = keys::plan(tx.tenant(), &tx.request.keys, tx.rows.as_ref().unwrap_or(&none));
             writes.keys = planned.map_err(|(op, written)| Rollback::Key { op, written })?;
+            if !self.lock_chosen_slots(key, tx, &writes.keys) {
+                return Ok(None);
+            }
         }
+        let (tenant, held) = (tx.request.tenant, tx.timers.as_deref());
+        let timers = match &mut tx.firing {
+            Some(firing) => self.decide_firing(key, firing, held)?,
+            None if tx.request.timers.ops.is_empty() => Some(TimerPlan::default()),
+            None => self.decide_timer_ops(key, tenant, &tx.request.timers, held)?,
+        };
+        let Some(timers) = timers else { return Ok(None) };
+        writes.timers = timers;
         is_ready &= self.decide_all_acks(key, tx, &mut writes)?;
         is_ready &= self.check_leases(key, tx, &mut writes)?;
         for (index, part) in tx.request.pushes.iter().enumerate() {
@@ -248,10 +305,17 @@ impl<T: Copy> Log<T> {
                 PartCheck::Pending => is_ready = false,
                 PartCheck::QueueGone => return Err(Rollback::QueueGone { part: index }),
                 PartCheck::Ready(partition, known) => match known.iter().position(Option::is_some) {
-                    None => writes.partitions.push(partition),
+                    None => writes.parts.push(PartWrite { index, partition, known }),
                     // The store may have lost the original.
                     Some(_) if !self.is_confirmed(key, partition) => is_ready = false,
-                    Some(message) => return Err(Rollback::Duplicate { part: index, message }),
+                    Some(message) if !tx.request.skips_duplicates => {
+                        return Err(Rollback::Duplicate { part: index, message });
+                    }
+                    Some(_) if known.iter().all(Option::is_some) => {
+                        let (number, messages) = (self.cache[partition].number, duplicates(&known));
+                        writes.duplicates.push((index, PushPartResult { number, messages, own_ids: Vec::new() }));
+                    }
+                    Some(_) => writes.parts.push(PartWrite { index, partition, known }),
                 },
             }
         }
@@ -262,13 +326,14 @@ impl<T: Copy> Log<T> {
         use crate::placement::Subject;
         let tenant = tx.tenant();
         let queues = tx.request.pushes.iter().map(|part| (Subject::Queue(&part.queue), &part.queue));
+        let timers = tx.request.timers.ops.iter().map(|op| (Subject::Queue(&op.name().queue), &op.name().queue));
         let keys = tx.request.keys.iter().filter_map(|op| match op {
             KeyOp::Get(name) | KeyOp::Write { name, .. } => Some(name),
             KeyOp::GetMany { .. } | KeyOp::GetPrefix(_) => None,
         });
         let keys = keys.map(|name| (Subject::Key { namespace: &name.namespace, key: &name.key }, &name.key));
         let mut first = None;
-        for (subject, name) in queues.chain(keys) {
+        for (subject, name) in queues.chain(keys).chain(timers) {
             let placement = (self.config.placement)(tenant, &subject);
             if *first.get_or_insert(placement) != placement {
                 return Err(Rollback::Placement { name: Arc::clone(name) });
@@ -372,25 +437,30 @@ impl<T: Copy> Log<T> {
 
     /// Adds a transaction's writes to a bundle. Without any, it is committed already.
     fn plan_transaction(&mut self, key: OpKey, tx: &mut TransactionOp, writes: Writes) {
-        let Writes { partitions, acks, guards, keys, results } = writes;
+        let Writes { parts, duplicates, acks, guards, keys, timers, results } = writes;
         let is_repeated = tx.repeats == Some(true);
         tx.keys = keys;
         tx.results.acks = results;
+        tx.results.timers = timers.results;
+        if !is_repeated {
+            tx.results.pushes = vec![PushPartResult::default(); tx.request.pushes.len()];
+            duplicates.into_iter().for_each(|(index, result)| tx.results.pushes[index] = result);
+        }
         let letters = if is_repeated { Vec::new() } else { tx.request.letters.clone() };
-        let writes_nothing =
-            partitions.is_empty() && acks.is_empty() && tx.keys.writes.is_empty() && letters.is_empty();
-        if writes_nothing {
+        if [parts.len(), acks.len(), tx.keys.writes.len(), timers.writes.len(), letters.len()] == [0; 5] {
             let asks_to_write = tx.request.keys.iter().any(|op| matches!(op, KeyOp::Write { .. }));
-            tx.results.wrote_nothing = is_repeated || asks_to_write || !tx.acks.is_empty();
+            tx.results.wrote_nothing = is_repeated
+                || asks_to_write
+                || [tx.acks.len(), tx.request.pushes.len(), tx.request.timers.ops.len()] != [0; 3];
             tx.stage = Stage::Reading;
             self.unlock(mem::take(&mut tx.locks));
             return;
         }
         let now_us = self.now_us();
-        let mut plan = self.bundles.take_merged(&partitions);
-        tx.results.pushes = vec![PushPartResult { number: 0, messages: Vec::new() }; partitions.len()];
+        let mut plan = self.bundles.take_merged(parts.iter().map(|part| part.partition));
         let mut places: HashMap<_, _> = plan.appends.iter().map(|append| append.partition).zip(0..).collect();
-        for (index, (&partition, part)) in partitions.iter().zip(&tx.request.pushes).enumerate() {
+        for PartWrite { index, partition, known } in parts {
+            let part = &tx.request.pushes[index];
             let at = *places.entry(partition).or_insert_with(|| {
                 plan.appends.push(self.begin_bundled_append(partition));
                 plan.appends.len() - 1
@@ -398,10 +468,16 @@ impl<T: Copy> Log<T> {
             let row = &self.cache[partition];
             let across_pushes = self.cache[row.queue].row.options.dedup_window_s > 0;
             let append = &mut plan.appends[at];
-            let first = if across_pushes { 0 } else { append.ends.len() as u32 };
+            let first = match (across_pushes, &tx.firing) {
+                (true, _) => 0,
+                (false, None) => append.ends.len() as u32,
+                // Each timer is a push of its own.
+                (false, Some(_)) => u32::MAX,
+            };
+            append.begins_millisecond |= tx.firing.is_some();
             append.add_time(part.time_max_ms, now_us);
-            let records = 0..part.records.len();
-            let messages = records.map(|record| append.take_record(&part.records, record, None, first, now_us));
+            let records = known.into_iter().enumerate();
+            let messages = records.map(|(at, known)| append.take_record(&part.records, at, known, first, now_us));
             let messages = messages.collect();
             append.planned_us = now_us;
             append.parts.push(PartPlan { op: key, part: index, messages });
@@ -420,6 +496,8 @@ impl<T: Copy> Log<T> {
             tenant: tx.tenant(),
             cursors,
             keys: tx.keys.writes.clone(),
+            timers: timers.writes,
+            dead: timers.letter.map(Box::new),
             locks: mem::take(&mut tx.locks),
             letters,
             receipt: tx.request.receipt,
@@ -444,85 +522,8 @@ impl<T: Copy> Log<T> {
         self.cursor_plan(group, partition, Some(position.version), after, lease, WritePurpose::Bundle)
     }
 
-    /// The results of a request that was committed before: its pushes are duplicates, its acks change nothing, and its
-    /// keys show what they hold now. Returns `None` while rows are being read.
-    fn prepare_repeated(&mut self, key: OpKey, tx: &mut TransactionOp) -> Result<Option<Writes>, Rollback> {
-        let names = keys::names_to_read(&tx.request.keys, true);
-        if tx.rows.is_none() && !names.is_empty() {
-            self.read_keys(key, names);
-            return Ok(None);
-        }
-        let mut pushes = Vec::with_capacity(tx.request.pushes.len());
-        for part in &tx.request.pushes {
-            let partition = match self.resolve_queue(key, tx.tenant(), &part.queue, false) {
-                Resolution::Found(queue) => self.resolve_partition(key, queue, &part.partition, false),
-                Resolution::Pending => Resolution::Pending,
-                Resolution::Absent => Resolution::Absent,
-            };
-            let (number, known) = match partition {
-                Resolution::Pending => return Ok(None),
-                Resolution::Absent => (0, vec![None; part.records.len()]),
-                Resolution::Found(partition) => {
-                    let Some(known) = self.known_ids(key, partition, &part.records) else { return Ok(None) };
-                    (self.cache[partition].number, known)
-                }
-            };
-            let number = if known.iter().all(Option::is_some) { number } else { 0 };
-            pushes.push(PushPartResult { number, messages: duplicates(&known) });
-        }
-        tx.results.pushes = pushes;
-        let rows = tx.rows.take().unwrap_or_default();
-        let held = |name: &KeyName| rows.get(name).cloned().flatten();
-        let results = tx.request.keys.iter().map(|op| match op {
-            KeyOp::Get(name) => Some(KeyResult::Found(held(name))),
-            KeyOp::Write { name, .. } => Some(KeyResult::Written(match held(name) {
-                Some(row) => Written { refusal: None, value: Some(row.value), version: row.version },
-                None => Written::default(),
-            })),
-            KeyOp::GetMany { .. } | KeyOp::GetPrefix(_) => None,
-        });
-        let keys = KeyPlan { results: results.collect(), ..KeyPlan::default() };
-        let noop = Acked { result: Ok(AckSuccess { noop: true, ..AckSuccess::default() }), lease_released: false };
-        let results = tx.acks.iter().map(|acks| vec![noop.clone(); acks.results.len()]).collect();
-        Ok(Some(Writes { keys, results, ..Writes::default() }))
-    }
-
-    /// Reads several keys, one operation after the other, and answers when all are read.
-    fn read_for_answer(&mut self, key: OpKey, tx: &mut TransactionOp) -> StepResult {
-        let tenant = tx.tenant();
-        while let Some(index) = tx.keys.results.iter().position(Option::is_none) {
-            let left = READ_BYTES_MAX.saturating_sub(tx.read_bytes);
-            let result = match &tx.request.keys[index] {
-                KeyOp::GetPrefix(range) if left == 0 => {
-                    KeyResult::Page { rows: Vec::new(), truncated: true, next_after: range.after.clone() }
-                }
-                KeyOp::GetPrefix(range) => {
-                    self.read_own(key, Load::KeyPage { tenant, range: range.clone(), max_bytes: left as u32 });
-                    return StepResult::Pending;
-                }
-                KeyOp::GetMany { namespace, keys } => {
-                    let asked = tx.partial.asked;
-                    if asked < keys.len() && left > 0 {
-                        let next = &keys[asked..keys.len().min(asked + KEYS_AT_ONCE)];
-                        let name = |key: &Arc<str>| KeyName { namespace: Arc::clone(namespace), key: Arc::clone(key) };
-                        self.read_keys(key, next.iter().map(name).collect());
-                        tx.partial.asked += next.len();
-                        return StepResult::Pending;
-                    }
-                    many(&keys[..asked], asked < keys.len(), &tx.partial.found)
-                }
-                KeyOp::Get(_) | KeyOp::Write { .. } => unreachable!("it has a result since the commit"),
-            };
-            tx.keys.results[index] = Some(result);
-            tx.partial = Partial::default();
-        }
-        let keys = mem::take(&mut tx.keys.results).into_iter().flatten().collect();
-        let committed = Committed { keys, ..mem::take(&mut tx.results) };
-        StepResult::Answer(Answer::Transaction(TransactionOutcome::Committed(committed)))
-    }
-
     /// Reads something for one operation alone, which waits for it.
-    fn read_own(&mut self, key: OpKey, load: Load) {
+    pub(super) fn read_own(&mut self, key: OpKey, load: Load) {
         if self.ops.wait(key, Wait::Own(key)) {
             self.start(Job::Own(key, load.clone()), Work::Load(load));
         }
@@ -556,12 +557,4 @@ impl<T: Copy> Log<T> {
 fn duplicates(known: &[Option<(u64, i64)>]) -> Vec<Pushed> {
     let known = known.iter().map(|known| known.unwrap_or_default());
     known.map(|(offset, stamp_us)| Pushed::Duplicate { offset, stamp_us }).collect()
-}
-
-/// The result of a read of several keys, of which `keys` were asked for.
-fn many(keys: &[Arc<str>], truncated: bool, found: &HashMap<Arc<str>, Option<crate::key::KeyRow>>) -> KeyResult {
-    let mut rows: Vec<_> = keys.iter().filter_map(|key| found.get(key).cloned().flatten()).collect();
-    rows.sort_by(|a, b| a.key.cmp(&b.key));
-    let missing = keys.iter().filter(|key| matches!(found.get(*key), Some(None))).cloned().collect();
-    KeyResult::Many { rows, missing, truncated }
 }
