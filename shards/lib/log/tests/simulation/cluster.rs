@@ -12,6 +12,7 @@ use queen_log::{
     request::{Answer, Request, Start},
     row::PartitionRow,
     store::{Admin, Create, Done, JobId, StoreFailure, Work},
+    timer::TimerMode,
 };
 use queen_testing::Random;
 
@@ -51,12 +52,13 @@ pub struct Setup {
     pub brokers: usize,
     pub cache_bytes_min: usize,
     pub has_retention: bool,
+    pub has_timers: bool,
     pub transactions_open_max: usize,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { brokers: 2, cache_bytes_min: 500, has_retention: false, transactions_open_max: 100 }
+        Self { brokers: 2, cache_bytes_min: 500, has_retention: false, has_timers: false, transactions_open_max: 100 }
     }
 }
 
@@ -65,6 +67,8 @@ pub struct Cluster {
     pub now_us: u64,
     pub store: Store,
     pub has_faults: bool,
+    /// What the store always refuses.
+    pub refuses: fn(&Store, &Work) -> bool,
     pub brokers: Vec<Broker>,
     setup: Setup,
     tokens: Token,
@@ -88,6 +92,7 @@ impl Cluster {
             now_us,
             store,
             has_faults: true,
+            refuses: |_, _| false,
             brokers: Vec::new(),
             setup,
             tokens: 0,
@@ -124,6 +129,9 @@ impl Cluster {
         log.set_large_commit_bytes(self.random.chance(50).then_some(100));
         if self.setup.has_retention {
             log.set_retention_interval(5 * SECOND_US, self.now_us);
+        }
+        if self.setup.has_timers {
+            log.set_timer_mode(TimerMode::Firing, self.now_us);
         }
         Broker { log, jobs: Vec::new(), has_input: true }
     }
@@ -237,6 +245,7 @@ impl Cluster {
 
     fn work(&mut self, work: &Work) -> Result<Done, StoreFailure> {
         let failure = match self.random.below(200) {
+            _ if (self.refuses)(&self.store, work) => Some(StoreFailure::Refused("always".into())),
             _ if !self.has_faults => None,
             0..3 => Some(StoreFailure::Unavailable("test".into())),
             3 => Some(StoreFailure::Refused("test".into())),
@@ -252,12 +261,12 @@ impl Cluster {
     }
 }
 
-/// Whether it writes messages, cursors or transactions.
+/// Whether it writes messages, cursors, timers or transactions.
 fn is_write(work: &Work) -> bool {
     match work {
         Work::Admin(Admin::KafkaTransactions(job)) => {
             matches!(**job, TransactionJob::Write(_) | TransactionJob::EndOffsets(_))
         }
-        work => matches!(work, Work::Commit(_) | Work::Admin(Admin::KafkaGroups(_))),
+        work => matches!(work, Work::Commit(_) | Work::Bundles(_) | Work::Admin(Admin::KafkaGroups(_))),
     }
 }

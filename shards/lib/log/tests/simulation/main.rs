@@ -10,6 +10,7 @@ mod caching;
 mod changes;
 mod clients;
 mod cluster;
+mod compaction;
 mod damage;
 mod directed;
 mod epochs;
@@ -25,6 +26,7 @@ mod retries;
 mod short_waits;
 mod starts;
 mod store;
+mod timers;
 mod transactions;
 
 use std::{iter::Sum, panic::RefUnwindSafe};

@@ -1,8 +1,11 @@
 //! Tests that no plan of PostgreSQL depends on the statistics. Every kind of job runs beside thousands of other rows, and
 //! the server logs how many rows each step of each statement has handled.
 
+mod compaction;
+mod encryption;
 mod jobs;
 mod meter;
+mod timers;
 
 use queen_contracts::Features;
 
@@ -41,6 +44,10 @@ fn check_jobs_after(history: &str) {
         for (rig, name) in [(&early, "early"), (&late, "late")] {
             let meter = Meter::new(rig, &database);
             jobs::run_all(&meter, name, 100).await;
+            encryption::run_all(&meter).await;
+            if name == "late" {
+                compaction::run_all(&meter, name).await;
+            }
             meter.assert_no_excess();
         }
     });

@@ -18,6 +18,7 @@ INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, retr
 INSERT INTO queen.queue_group (queue_id, group_name, mode, from_us, created_us, conflation)
     SELECT queue, 'g', 'all', 0, us, false FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.group_change SELECT queue, 'g', us FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.queue_key SELECT queue, 7, us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.dead_letter (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
     SELECT queue, md5('partition2')::uuid, n, 'g', n::text::bytea, '', 0, '', us FROM other ON CONFLICT DO NOTHING;
 INSERT INTO queen.key_value (tenant, namespace, key, version, value, expires_us, updated_us)
@@ -39,3 +40,6 @@ INSERT INTO queen.kafka_transaction (tenant, name, version, producer_id, epoch, 
 INSERT INTO queen.kafka_staged_offset (tenant, group_name, queue_id, partition_index, transactional_id, serial, next,
         leader_epoch, metadata)
     SELECT tenant, 'staged-' || n, queue, 0, ('other-' || n)::bytea, 1, 0, -1, '' FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.timer (target, due_us, broker, written_us, deliver_us, created_us, attempts, bytes, tenant, queue, key,
+        partition_name, transaction_id, payload)
+    SELECT n % 2, us * 2, 1, us, us * 2, us, 0, 2, tenant, 'wide', n::text, 'p', 't', '1' FROM other;

@@ -16,6 +16,7 @@ pub mod quota;
 pub mod read;
 pub mod retain;
 pub mod starts;
+pub mod timers;
 pub mod traces;
 pub mod transactions;
 pub mod visibility;

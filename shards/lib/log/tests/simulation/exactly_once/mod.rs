@@ -69,6 +69,7 @@ impl World {
             // An ack needs all of its run in the cache, with the gaps between its messages.
             cache_bytes_min: 8000,
             has_retention: seed.is_multiple_of(3),
+            has_timers: false,
             transactions_open_max: if seed.is_multiple_of(7) { 2 } else { 100 },
         };
         let mut cluster = Cluster::new(seed, setup);

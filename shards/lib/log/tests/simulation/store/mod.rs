@@ -2,6 +2,8 @@
 
 mod bodies;
 mod caching;
+pub mod compaction;
+mod timers;
 mod transactions;
 
 use std::{
@@ -31,7 +33,7 @@ use queen_log::{
     transaction::{RECEIPT_US, Receipt},
 };
 
-use self::{bodies::Bodies, caching::WriteCache, transactions::TransactionTables};
+use self::{bodies::Bodies, caching::WriteCache, timers::TimerTable, transactions::TransactionTables};
 
 type Key = (PartitionId, Arc<str>);
 
@@ -63,6 +65,7 @@ pub struct Store {
     /// Each key with its newest version. A deleted key has no row.
     pub keys: BTreeMap<(TenantId, KeyName), (u64, Option<KeyRow>)>,
     receipts: BTreeMap<(TenantId, Receipt), i64>,
+    pub timers: TimerTable,
     pub transactions: TransactionTables,
     bodies: Bodies,
     pub cache: WriteCache,
@@ -241,6 +244,7 @@ impl Store {
                 let limit = range.limit as usize;
                 Loaded::KeyPage { truncated: rows.len() > limit, rows: rows.into_iter().take(limit).collect() }
             }
+            Load::Timers(load) => Loaded::Timers(self.timers.load(load, now_us)),
             Load::Receipt(tenant, receipt) => {
                 Loaded::Receipt(self.receipts.get(&(*tenant, *receipt)).is_some_and(|&until_us| until_us > now_us))
             }
@@ -402,9 +406,10 @@ impl Store {
                 if let (Some(live), Some(new)) = (live, lease) {
                     assert_eq!(live.id, new.id, "a live lease is not replaced");
                 }
-                // An ack may pass the markers and aborted records behind a run. The readers check that it passes no more.
+                // An ack may pass the gaps and holes behind a run. The readers check that it passes no more.
+                let has_holes = || self.segments_of(key.0).any(|row| row.hashes.len() % 8 == 1);
                 let has_transactions = self.stables.range((key.0, 0)..=(key.0, u64::MAX)).next().is_some();
-                if live.is_some() && lease.is_none() && write.next > before.next && !has_transactions {
+                if live.is_some() && lease.is_none() && write.next > before.next && !has_transactions && !has_holes() {
                     assert!(
                         write.run_end <= before.run_end,
                         "autoAck does not pass a live lease's run: {before:?} {write:?}"
@@ -453,6 +458,8 @@ impl Store {
             bundles.iter().flat_map(|bundle| &bundle.keys).map(|key| (key.tenant, key.name.clone())),
         );
         assert_distinct("dead letter", bundles.iter().flat_map(|bundle| &bundle.letters));
+        let timers = bundles.iter().flat_map(|bundle| &bundle.timers);
+        assert_distinct("timer", timers.map(|timer| (timer.tenant, &timer.name)));
         assert_distinct("receipt", bundles.iter().flat_map(|bundle| &bundle.receipts));
         // As in PostgreSQL, no bundle sees what another one of the same commit writes.
         let misfits: Vec<_> = bundles.iter().map(|bundle| self.misfit(bundle, now_us)).collect();
@@ -496,6 +503,7 @@ impl Store {
             key.map(BundlePart::Key),
             letter.map(BundlePart::Letter),
             receipt.map(BundlePart::Receipt),
+            self.timers.misfit(&bundle.timers).map(BundlePart::Timer),
         ];
         parts.into_iter().flatten().next()
     }
@@ -510,6 +518,9 @@ impl Store {
             let batch = Batch { cursors: vec![cursor.clone()], dead: dead.collect(), ..Batch::default() };
             assert_eq!(self.commit(&batch, now_us).cursors, [true]);
         }
+        if bundle.cursors.is_empty() {
+            self.dead.extend(bundle.dead.iter().map(|(_, letter)| letter.clone()));
+        }
         self.dead.retain(|letter| !bundle.letters.contains(&letter.id));
         self.removed_letters.extend(&bundle.letters);
         self.receipts.extend(bundle.receipts.iter().map(|receipt| (*receipt, now_us + RECEIPT_US)));
@@ -517,6 +528,11 @@ impl Store {
             let held = self.keys.entry((write.tenant, write.name.clone())).or_default();
             match &write.change {
                 KeyChange::Keep => return 0,
+                KeyChange::Prolong { for_us, .. } => {
+                    let row = held.1.as_mut().expect("it has the expected version");
+                    row.expires_us = row.expires_us.max(Some(now_us + for_us));
+                    return 0;
+                }
                 KeyChange::Delete => held.1 = None,
                 KeyChange::Put { value, expiry } => {
                     held.0 = (held.0 + 1).max(now_us.unsigned_abs());
@@ -534,7 +550,7 @@ impl Store {
         let versions = versions.collect();
         // In the order of the bundle.
         let stamps = bundle.appends.iter().map(|append| self.segments[&(append.partition, append.base)].stamp_us);
-        BundleWritten { stamps: stamps.collect(), versions }
+        BundleWritten { stamps: stamps.collect(), versions, numbers: self.timers.write(&bundle.timers, now_us) }
     }
 
     fn create(&mut self, create: &Create, now_us: i64) -> Created {
@@ -622,6 +638,9 @@ impl Store {
                 AdminOutcome::Configured(row, self.groups_of(id))
             }
             Admin::Delete { tenant, name } => {
+                if self.timers.remove_of_queue(*tenant, name) {
+                    return AdminOutcome::TimersRemoved;
+                }
                 let id = self.queue(*tenant, name).map(|row| row.id);
                 if let Some(id) = id {
                     self.queues.remove(&id);
