@@ -364,8 +364,10 @@ def test_files_are_freed_and_a_size_limit_counts_what_is_left(start_node):
 @pytest.mark.full
 def test_retention_takes_old_records_of_a_topic_that_is_compacted_too(start_node, store):
     node = start_node(RETENTION_INTERVAL_MS="100", **store)
-    wire = create(node, {**EAGER, "cleanup.policy": "compact,delete", "retention.ms": "4000"})
-    write(wire, put("old", "1"))
+    wire = create(node, {**EAGER, "cleanup.policy": "compact,delete", "retention.ms": HOUR_MS})
+    write(wire, put("old", "1"), put("busy", "0"), put("busy", "1"))
+    wait_for_removal(node, 1)
+    alter(wire, TOPIC, "retention.ms", "4000")
 
     def has_passed_the_old_record():
         write(wire, put("busy", "1"))
@@ -373,7 +375,7 @@ def test_retention_takes_old_records_of_a_topic_that_is_compacted_too(start_node
         return ok(wire.offset(EARLIEST)).offset > 0
 
     eventually("retention", has_passed_the_old_record)
-    assert node.metric(REMOVED) > 0 and table(read(wire)) == {b"busy": b"1"}
+    assert table(read(wire)) == {b"busy": b"1"}
 
 
 @pytest.mark.full

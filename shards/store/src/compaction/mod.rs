@@ -88,6 +88,8 @@ pub(crate) struct Compactor {
     busy_until: Instant,
     /// What the runs of this round have taken.
     run_time: Duration,
+    /// What the last round has taken besides its runs.
+    look_time: Duration,
 }
 
 impl Compactor {
@@ -100,6 +102,7 @@ impl Compactor {
             notes: HashMap::new(),
             busy_until: Instant::now(),
             run_time: Duration::ZERO,
+            look_time: Duration::ZERO,
         }
     }
 
@@ -125,6 +128,8 @@ impl Compactor {
             }
         };
         let look_time = began.elapsed().saturating_sub(mem::take(&mut self.run_time));
+        // One slow round may only have waited for the database.
+        let look_time = mem::replace(&mut self.look_time, look_time).min(look_time);
         let pause = if Instant::now() < self.busy_until { BUSY_PAUSE } else { pause };
         pause.max((look_time * LOOK_SHARE).min(IDLE_PAUSE))
     }

@@ -20,6 +20,9 @@ use crate::{cluster::TestDatabase, rig::Rig};
 const ROWS_PER_ITEM: f64 = 5.0;
 const ROWS_EXTRA: f64 = 40.0;
 
+/// The search for compacted topics, which reads all queues, and may come during any job.
+const SEARCH: &str = "q.options LIKE $2 ORDER BY q.id LIMIT $3";
+
 /// Runs jobs, and notes those that do more work than their size explains.
 pub struct Meter<'a> {
     pub rig: &'a Rig,
@@ -135,7 +138,7 @@ fn statements(mut log: &File, database: &str) -> Vec<Value> {
     let statements = text.split(" plan:\n").skip(1).filter_map(parse);
     let is_ours = |statement: &Value| {
         statement["Settings"]["jit"] == "off"
-            && statement["Query Text"].as_str().is_some_and(|text| text.contains("queen."))
+            && statement["Query Text"].as_str().is_some_and(|text| text.contains("queen.") && !text.contains(SEARCH))
     };
     statements.filter(|statement| statement["Settings"]["search_path"] == database && is_ours(statement)).collect()
 }
