@@ -5,6 +5,7 @@ import json
 import re
 import signal
 import subprocess
+import time
 import unicodedata
 import uuid
 
@@ -322,7 +323,8 @@ def test_maintenance_holds_for_all_brokers_and_is_a_warning(clis, queue):
     assert "sees 3 of 4 members" in a.run("check", "health", "--members", 4, code=1)[0]
     try:
         assert a.json("maintenance", "on") == {"push": True, "pop": False}
-        assert a.json("push", queue, 1)["buffered"] == a.json("status")["spool"]["buffered"] == 1
+        assert a.json("push", queue, 1)["buffered"] == 1
+        eventually("the message in the status", lambda: a.json("status")["spool"]["pendingMessages"] == 1)
         assert "keeps 1 in its spool" in a.run("push", queue, 2, "-o", "table")[0]
         assert a.json("check", "health", "-o", "json", code=1)["state"] == "warning"
         eventually("the switch at another broker", lambda: b.json("maintenance")["push"])
@@ -358,7 +360,9 @@ def test_paused_timers_are_a_warning(clis):
     a, b, _ = clis
     try:
         assert a.json("timer", "pause") == {"firing": False}
+        started = time.monotonic()
         eventually("the switch at another broker", lambda: not b.json("status")["timers"]["firing"])
+        assert time.monotonic() - started < 20, "it has waited for its next reload"
         assert "timers are paused" in b.run("check", "health", code=1)[0]
     finally:
         assert a.json("timer", "resume") == {"firing": True}

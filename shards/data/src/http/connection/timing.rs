@@ -187,7 +187,7 @@ impl Timing {
         let Some(watch) = self.watch.take().filter(|watch| is_large || edge.slow.would_keep(watch)) else { return };
         let Handled { request, route, .. } = *handled;
         // Whoever opens the page to look at the list would find the page in it.
-        if matches!(route, Route::Page | Route::PageFile | Route::Live | Route::Slow) {
+        if matches!(route, Route::Page | Route::PageFile | Route::Live | Route::Slow | Route::ListLocks) {
             return;
         }
         let mut excerpt = Excerpt::default();

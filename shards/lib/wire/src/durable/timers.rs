@@ -238,7 +238,10 @@ impl<'a> Members<'a> {
             Some("schedule" | "reschedule") => false,
             Some("cancel") => true,
             _ => {
-                return Err(TimerFault::new(TimerReason::UnknownOp, "`op` must be one of schedule, reschedule, cancel"));
+                return Err(TimerFault::new(
+                    TimerReason::UnknownOp,
+                    "`op` must be one of schedule, reschedule, cancel",
+                ));
             }
         };
         let queue = required("queue", self.queue, name::check_queue)?;

@@ -84,7 +84,7 @@ impl Edge {
         self.metrics.for_each_route(|route, latencies: &Latencies| {
             let route = Route::ALL[route];
             // Those who watch the broker are not its load.
-            if route.surface() != Surface::Node {
+            if route.surface() != Surface::Node && route != Route::ListLocks {
                 activity.by_protocol[Protocol::Http as usize] += latencies.count();
                 if !waits_by_wish(route) {
                     activity.requests.add(latencies);
