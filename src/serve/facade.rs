@@ -129,6 +129,7 @@ fn config(settings: &Settings, listen: SocketAddr, queen: QueenConfig, tls: Opti
     FacadeConfig {
         kafka: Arc::new(kafka::listener(settings, listen, tls, "queen")),
         queen: Arc::new(queen),
+        deduplicates: settings.facade.deduplicates,
         staging: StagingLimits {
             transaction_bytes: settings.facade.transaction_bytes,
             transaction_records: settings.facade.transaction_records,

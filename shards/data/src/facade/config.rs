@@ -12,6 +12,8 @@ pub struct FacadeConfig {
     pub kafka: Arc<KafkaConfig>,
     /// Where Queen is, and the token of the process.
     pub queen: Arc<QueenConfig>,
+    /// Whether Queen is told how to know a repeated batch (`QUEEN_KAFKA_DEDUPLICATE`).
+    pub deduplicates: bool,
     /// What open transactions may hold.
     pub staging: StagingLimits,
     /// Memory for requests, and for what is made from them. The listener's own budget is a part of it.

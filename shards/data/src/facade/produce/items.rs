@@ -9,6 +9,7 @@ use queen_log::kafka::{
     envelope,
     request::PartitionError,
 };
+use queen_log::record::Producer;
 use queen_runtime as rt;
 use queen_wire::json::write::{append_string, member};
 
@@ -19,12 +20,17 @@ const QUICK_COMPRESSED_BYTES: usize = 512;
 /// The size of an item without the names and the envelope's key, value and headers.
 const ITEM_BYTES: usize = 96;
 
+/// The largest size of an item's transaction id, with its name.
+const ID_BYTES: usize = 80;
+
 /// A batch that has passed its checks, with the names of its queue and its partition.
 #[derive(Clone)]
 pub(super) struct NamedBatch {
     pub(super) queue: Arc<str>,
     pub(super) partition: Arc<str>,
     pub(super) bytes: Bytes,
+    /// Whether the records of an idempotent producer get transaction ids, by which Queen knows a repeated batch.
+    pub(super) gives_ids: bool,
 }
 
 impl NamedBatch {
@@ -34,7 +40,8 @@ impl NamedBatch {
 
     /// The size of its items, if it is not compressed and has no headers.
     pub(super) fn estimated_bytes(&self) -> usize {
-        let item_bytes = ITEM_BYTES + self.queue.len() + self.partition.len();
+        let item_bytes =
+            ITEM_BYTES + self.queue.len() + self.partition.len() + if self.gives_ids { ID_BYTES } else { 0 };
         self.bytes.len() / 3 * 4 + self.batch().count() as usize * item_bytes
     }
 
@@ -49,8 +56,10 @@ impl NamedBatch {
         append_string(&mut head, &self.partition);
         head.extend_from_slice(br#","payload":"#);
         let (batch, start, mut record_bytes, mut fits) = (self.batch(), out.len(), 0, true);
+        let producer = batch.producer().filter(|_| self.gives_ids);
+        let beside_bytes = head.len() + producer.map_or(0, |_| ID_BYTES);
         let decoded = batch.for_each_record(|index, record| {
-            fits = fits && out.len() + head.len() + envelope::bytes_max(&record) <= bytes_max;
+            fits = fits && out.len() + beside_bytes + envelope::bytes_max(&record) <= bytes_max;
             if !fits {
                 return;
             }
@@ -62,6 +71,11 @@ impl NamedBatch {
             // For searches by time, Queen only needs the latest of a partition's items.
             if index == 0 {
                 member(out, "kafkaTimestamp").signed(batch.time_max_ms());
+            }
+            if let Some(Producer { id, epoch, sequence }) = producer {
+                // The time tells batches apart once the sequence numbers have wrapped around.
+                let time_ms = batch.time_max_ms();
+                member(out, "transactionId").plain(format!("{id:x}-{epoch:x}-{sequence:x}-{time_ms:x}-{index:x}"));
             }
             out.push(b'}');
             record_bytes += record.content_bytes();

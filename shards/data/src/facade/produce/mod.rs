@@ -101,8 +101,10 @@ pub(super) fn append(
             Some((view.partition_name(key.index)?, view.head(key.index).map_or(0, |head| head.watermarks.log_start)))
         });
         let Some((partition, log_start)) = found.flatten() else { continue };
-        let (named, (reply, outcome)) =
-            (NamedBatch { queue: to.name, partition, bytes: bytes.into() }, oneshot::channel());
+        let (named, (reply, outcome)) = (
+            NamedBatch { queue: to.name, partition, bytes: bytes.into(), gives_ids: backend.config.deduplicates },
+            oneshot::channel(),
+        );
         let share = shares.entry(owner_of(backend, key.topic)).or_default();
         let (pause_ms, goes_alone) = (0, false);
         share.batches.push(Batch {
@@ -176,7 +178,8 @@ pub(super) async fn items_of(
     let Some(partition) = topics::partition_name(backend, credential, &part.to).await? else {
         return Ok(Err(PartitionError::UnknownTopic));
     };
-    let named = NamedBatch { queue: Arc::clone(&part.to.name), partition, bytes: part.bytes.to_vec().into() };
+    let named =
+        NamedBatch { queue: Arc::clone(&part.to.name), partition, bytes: part.bytes.to_vec().into(), gives_ids: false };
     let items = convert(vec![named], move |batches| {
         let mut json = Vec::with_capacity(batches[0].estimated_bytes().min(bytes_max));
         let record_bytes = batches[0].append_items(&mut json, bytes_max)?;
