@@ -1,11 +1,11 @@
 //! Records: the encoded messages in a segment.
 //!
 //! ```text
-//! record  := flags:u8 [more:u8] [id] [key] [headers] [time] [producer] [trace] [sub] payload
+//! record  := flags:u8 [more:u8] [id] [key] [headers] [time] [producer] [trace] [sub] [own] payload
 //! id, key, headers, sub, payload := length:varint bytes
 //! time    := zigzag varint, milliseconds since 1970 by the producer's clock
 //! producer:= id:varint epoch:varint sequence:varint
-//! trace   := 16 bytes
+//! trace, own := 16 bytes
 //! ```
 //!
 //! The format has a field for everything in a Kafka record. The HTTP routes use the id and the payload, and sometimes
@@ -25,6 +25,7 @@ const MORE: u8 = 1 << 7;
 const TRACE: u8 = 1;
 const SUB: u8 = 1 << 1;
 const NULL: u8 = 1 << 2;
+const OWN_ID: u8 = 1 << 3;
 
 /// The kind of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -66,6 +67,8 @@ pub struct Record<'a> {
     pub trace: Option<Uuid>,
     /// The verified subject of the token that authorized the push.
     pub sub: Option<&'a [u8]>,
+    /// The id that a timer has promised for its message. Other messages' ids follow from where they lie.
+    pub message_id: Option<Uuid>,
     /// Whether this is a control record: a marker, not a message.
     pub control: bool,
     /// The kind of the payload.
@@ -131,6 +134,7 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>) {
     more |= if record.trace.is_some() { TRACE } else { 0 };
     more |= if record.sub.is_some() { SUB } else { 0 };
     more |= if record.content == Content::Null { NULL } else { 0 };
+    more |= if record.message_id.is_some() { OWN_ID } else { 0 };
     let mut flags = 0;
     flags |= if record.content == Content::Bytes { BYTES } else { 0 };
     flags |= if record.id.is_some() { ID } else { 0 };
@@ -161,6 +165,9 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>) {
     if let Some(sub) = record.sub {
         put_bytes(out, sub);
     }
+    if let Some(message_id) = record.message_id {
+        out.extend_from_slice(&message_id.0);
+    }
     put_bytes(out, record.payload);
 }
 
@@ -178,6 +185,7 @@ pub fn decode(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     let producer = if flags & PRODUCER != 0 { Some(reader.producer()?) } else { None };
     let trace = if more & TRACE != 0 { Some(Uuid(reader.take(16)?.try_into().ok()?)) } else { None };
     let sub = reader.field(more & SUB)?;
+    let message_id = if more & OWN_ID != 0 { Some(Uuid(reader.take(16)?.try_into().ok()?)) } else { None };
     let payload = reader.bytes()?;
     let content = match (flags & BYTES != 0, more & NULL != 0) {
         (_, true) => Content::Null,
@@ -185,8 +193,18 @@ pub fn decode(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
         (false, false) => Content::Json,
     };
     let control = flags & CONTROL != 0;
-    let record = Record { id, key, headers, time_ms, producer, trace, sub, control, content, payload };
+    let record = Record { id, key, headers, time_ms, producer, trace, sub, message_id, control, content, payload };
     Some((record, bytes.len() - reader.0.len()))
+}
+
+/// Where each record ends, of which there should be `count`. `None` if the last is truncated.
+pub(crate) fn ends_of(records: &[u8], count: u64) -> Option<Vec<u32>> {
+    let (mut ends, mut at) = (Vec::with_capacity(count.min(records.len() as u64) as usize), 0);
+    while at < records.len() {
+        at += decode(&records[at..])?.1;
+        ends.push(at as u32);
+    }
+    Some(ends)
 }
 
 /// Appends a length prefix and the bytes.
@@ -277,6 +295,7 @@ mod tests {
             producer: Some(Producer { id: u64::MAX, epoch: 3, sequence: 1 << 30 }),
             trace: Some(Uuid([9; 16])),
             sub: Some(b"me"),
+            message_id: Some(Uuid([8; 16])),
             control: true,
             content: Content::Bytes,
             payload: b"\0\xff",

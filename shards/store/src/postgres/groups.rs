@@ -10,7 +10,9 @@ use queen_log::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
         PositionsPage, SeekTarget,
     },
+    id::PartitionId,
     row::{GroupRow, QUEUE_MODE},
+    segment::compacted,
 };
 use tokio_postgres::{
     Row,
@@ -143,11 +145,40 @@ macro_rules! noted {
 
 pub(super) use noted;
 
-/// Parameters: 1 queue, 2 group, 3 partition, 4 time, 5 offset, 6 version.
+/// For some partitions: the offset that the timestamps of the rows give for the time `$2`, and the row there if it is
+/// compacted. That may have been merged from older ones. If even the oldest row is not too early, no other is looked at.
+macro_rules! offsets_at {
+    ($partitions:expr) => {
+        concat!(
+            "SELECT p.id, p.at, s.base, s.next, s.hashes FROM (SELECT p.id, greatest(p.log_start, ",
+            offset_at_time!(
+                "p.id",
+                "$2",
+                if "$2 > (SELECT o.stamp_us FROM queen.segment o WHERE o.partition_id = p.id ORDER BY o.base LIMIT 1)"
+            ),
+            ") AS at FROM ",
+            $partitions,
+            " p OFFSET 0) p LEFT JOIN LATERAL (
+                SELECT s.base, s.next, s.stamp_us, s.hashes FROM queen.segment s
+                WHERE s.partition_id = p.id AND s.base <= p.at ORDER BY s.base DESC LIMIT 1) s
+            ON s.stamp_us >= $2 AND octet_length(s.hashes) % 8 = 1"
+        )
+    };
+}
+
+/// Parameters: 1 partition, 2 time.
+const OFFSET_AT: Sql =
+    Sql { text: offsets_at!("(SELECT * FROM queen.partition WHERE id = $1)"), types: &[Type::UUID, Type::INT8] };
+/// Parameters: 1 queue, 2 time, 3 partition.
+const OFFSETS_IN_COMPACTED: Sql = Sql {
+    text: concat!(offsets_at!(partitions_of!("$1", "$3")), " WHERE s.base IS NOT NULL"),
+    types: &[Type::UUID, Type::INT8, Type::TEXT],
+};
+/// Parameters: 1 queue, 2 group, 3 partition, 4 time, 5 offset, 6 version, 7 and 8 partitions with their least offsets.
 const SEEK: Sql = Sql {
     text: concat!(
         "WITH wanted AS MATERIALIZED (
-            SELECT p.id, greatest(p.log_start, least(coalesce(n.next, 0), CASE
+            SELECT p.id, greatest(p.log_start, ($8)[array_position($7, p.id)], least(coalesce(n.next, 0), CASE
                 WHEN $5 IS NOT NULL THEN $5
                 WHEN $4 IS NULL THEN coalesce(n.stable, n.next, 0)
                 ELSE coalesce((SELECT coalesce(s.stable, s.next) FROM queen.segment s
@@ -177,7 +208,16 @@ const SEEK: Sql = Sql {
         ), ",
         noted!(concat!(group_by_name!("q.id", "$2"), " g ON true"))
     ),
-    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8, Type::INT8],
+    types: &[
+        Type::UUID,
+        Type::TEXT,
+        Type::TEXT,
+        Type::INT8,
+        Type::INT8,
+        Type::INT8,
+        Type::UUID_ARRAY,
+        Type::INT8_ARRAY,
+    ],
 };
 /// Parameters: 1 queues, 2 group, 3 whether to delete the registrations too.
 const DELETE: Sql = Sql {
@@ -348,5 +388,25 @@ async fn seek(
         SeekTarget::Time(time_us) => (Some(time_us), None),
         SeekTarget::Offset(offset) => (None, Some(i64::try_from(offset).unwrap_or(i64::MAX))),
     };
-    session.query(&SEEK, &[&queue, &group, &partition, &time_us, &offset, &random::number()]).await
+    let (mut ids, mut offsets) = (Vec::new(), Vec::new());
+    if let Some(time_us) = time_us {
+        for row in &session.query(&OFFSETS_IN_COMPACTED, &[&queue, &time_us, &partition]).await? {
+            ids.push(get::<Id>(row, 0)?);
+            offsets.push(exact_offset(row, time_us)?.cast_signed());
+        }
+    }
+    session.query(&SEEK, &[&queue, &group, &partition, &time_us, &offset, &random::number(), &ids, &offsets]).await
+}
+
+/// The answer to a [`Load::OffsetAt`](queen_log::store::Load::OffsetAt).
+pub(super) async fn offset_at(session: &Session, partition: PartitionId, time_us: i64) -> Result<u64, QueryError> {
+    let rows = session.query(&OFFSET_AT, &[&Id(partition), &time_us]).await?;
+    rows.first().map_or(Ok(0), |row| exact_offset(row, time_us))
+}
+
+/// From a row of [`offsets_at`].
+fn exact_offset(row: &Row, time_us: i64) -> Result<u64, QueryError> {
+    let offset = count(row, 1)?;
+    let Some(index) = get::<Option<&[u8]>>(row, 4)? else { return Ok(offset) };
+    Ok(compacted::offset_at(index, count(row, 2)?..count(row, 3)?, time_us).map_or(offset, |exact| exact.max(offset)))
 }

@@ -7,8 +7,9 @@ use queen_log::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
         PositionsPage, SeekTarget,
     },
-    id::{QueueId, Uuid},
+    id::{PartitionId, QueueId, Uuid},
     row::{GroupRow, QUEUE_MODE},
+    segment::compacted,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params};
 
@@ -80,6 +81,51 @@ fn seek(has_partition: bool) -> String {
         expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL,
         moved_us = excluded.moved_us",
  equals_if("p.name", ":partition", has_partition))
+}
+
+/// Moves on those cursors that a seek to a time has left before older messages.
+fn seek_in_compacted(
+    connection: &Connection,
+    queue: QueueId,
+    group: &str,
+    partition: Option<&str>,
+    time_us: i64,
+) -> Result<()> {
+    let cursors: Vec<(PartitionId, u64)> = connection
+        .prepare_cached(&format!(
+            "SELECT p.id, c.next FROM partition p CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
+             WHERE p.queue_id = ?1 AND {}",
+            equals_if("p.name", "?3", partition.is_some())
+        ))?
+        .query_map(params![queue.0, group, partition], |row| Ok((columns::id(row, 0)?, columns::count(row, 1)?)))?
+        .collect::<Result<_>>()?;
+    for (id, offset) in cursors {
+        let exact = past_older_messages(connection, id, offset, time_us)?;
+        if exact > offset {
+            connection
+                .prepare_cached(
+                    "UPDATE cursor SET next = ?3, run_end = ?3 WHERE partition_id = ?1 AND group_name = ?2",
+                )?
+                .execute(params![id.0, group, exact.cast_signed()])?;
+        }
+    }
+    Ok(())
+}
+
+/// Where the messages from a time on begin, given the offset that the timestamps of the rows lead to. The row there may
+/// have been merged from older ones.
+pub(super) fn past_older_messages(connection: &Connection, id: PartitionId, offset: u64, time_us: i64) -> Result<u64> {
+    let exact = connection
+        .prepare_cached(
+            "SELECT base, next, hashes FROM segment WHERE partition_id = ?1 AND stamp_us >= ?3 AND length(hashes) % 8 = 1
+             AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)",
+        )?
+        .query_row(params![id.0, offset.cast_signed(), time_us], |row| {
+            let offsets = columns::count(row, 0)?..columns::count(row, 1)?;
+            Ok(compacted::offset_at(row.get_ref(2)?.as_blob()?, offsets, time_us))
+        })
+        .optional()?;
+    Ok(exact.flatten().map_or(offset, |exact| exact.max(offset)))
 }
 
 /// Reads a page of positions.
@@ -178,6 +224,9 @@ fn change_on(
                 ":queue": queue.0, ":group": group, ":partition": partition, ":time_us": time_us, ":offset": offset,
                 ":version": random::number(), ":now_us": now_us
             })?;
+            if let Some(time_us) = time_us {
+                seek_in_compacted(connection, queue, group, partition.as_deref(), time_us)?;
+            }
             (moved, 0)
         }
         GroupAction::Delete { registration } => {

@@ -132,8 +132,10 @@ pub(super) fn render(
             break;
         }
     }
-    // Queen has passed markers or aborted records at the end. Only a batch moves a consumer past them.
-    if let Some(end) = entry.next_offset.filter(|&end| is_whole && end > next) {
+    // Queen has passed markers, aborted records or a hole at the end. Only a batch moves a consumer past them. Some clients
+    // hand a marker to the application, so there is none if the next fetch will bring records.
+    let is_needed = |end: u64| out.is_empty() || end >= entry.high_watermark;
+    if let Some(end) = entry.next_offset.filter(|&end| is_whole && end > next && is_needed(end)) {
         let start = out.len();
         out.extend(marker(ProducerEpoch { id: 0, epoch: 0 }, Decision::Commit, NO_TIME));
         set_base(&mut out[start..], end - 1, wanted.epochs.at(end - 1));
@@ -170,6 +172,7 @@ mod tests {
     #[test]
     fn a_gap_begins_a_batch_and_one_at_the_end_becomes_a_marker() {
         assert_eq!(batches(&[1, 2, 5], 9, 1000), (vec![(1, 2, false), (5, 1, false), (8, 1, true)], true));
+        assert_eq!(batches(&[1], 4, 1000), (vec![(1, 1, false)], false));
         assert_eq!(batches(&[], 4, 1000), (vec![(3, 1, true)], false));
     }
 

@@ -115,6 +115,9 @@ fn append_sum(sum: &GroupSum, kafka: Option<&Presence>, value: Value<'_>) {
         member(body, "totalLag").number(sum.pending);
         member(body, "maxTimeLag").number(seconds(sum.age_us));
         member(body, "state").text(kafka.map_or(state, |kafka| &kafka.state));
+        if let Some(kafka) = kafka {
+            member(body, "groupType").plain(kafka.group_type.name());
+        }
         member(body, "storage").plain("segments");
         member(body, "conflation").boolean(sum.row.as_ref().is_some_and(|row| row.conflation));
         member(body, "subscriptionMode").or_null(sum.row.as_ref(), |value, row| value.text(&row.mode));

@@ -3,6 +3,8 @@
 //! The acks of one request for the same partition and lease are decided together, in this order: does the cursor exist,
 //! is the lease valid, where is each message. Then [`apply_acks`] computes the result, and a single cursor write stores
 //! it.
+//!
+//! Compaction may remove a message while it is leased. Its ack succeeds, and it is neither retried nor dead-lettered.
 
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use queen_ids::TenantId;
 use super::{
     Log, StepResult,
     batch::WritePurpose,
+    cache::Partition,
     group::{CursorState, Position},
     ids::Lookup,
     kind::{AckGroup, AckOp, AckState, RequeueOp},
@@ -20,7 +23,7 @@ use super::{
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
-    id::{PartitionId, hash_of_id},
+    id::{PartitionId, hash_of_id, message_id, offset_of_message_id},
     record::encode,
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
@@ -37,6 +40,8 @@ pub(super) enum AckTarget {
     InRun(u64),
     /// Below the cursor.
     Passed,
+    /// Presumably in one of the run's holes. Its id went with it.
+    Removed,
     NotFound,
 }
 
@@ -166,19 +171,20 @@ impl<T: Copy> Log<T> {
         }
         let known = ack.groups[index].targets.take().filter(|(version, _)| *version == position.version);
         let found = known.map(|(_, found)| found).or_else(|| self.find_targets(key, ack, index, partition, &position));
-        let Some(found) = found else { return AckDecision::Pending };
+        let Some(mut found) = found else { return AckDecision::Pending };
         if found.iter().any(|(_, found)| *found == AckTarget::NotFound) {
             // Another broker may have stored the messages, or delivered them, since the rows were read.
             let is_cursor_confirmed = self.is_cursor_confirmed(key, group, partition);
             if !self.is_confirmed(key, partition) || !is_cursor_confirmed {
                 return AckDecision::Pending;
             }
+            find_removed(&self.cache[partition], &position, &mut found);
         }
         let acks: Vec<(u64, AckStatus)> = found
             .iter()
             .filter_map(|(item, found)| match found {
                 AckTarget::InRun(offset) => Some((*offset, ack.request.acks[*item].status)),
-                AckTarget::Passed | AckTarget::NotFound => None,
+                AckTarget::Passed | AckTarget::Removed | AckTarget::NotFound => None,
             })
             .collect();
         if acks.is_empty() {
@@ -191,16 +197,19 @@ impl<T: Copy> Log<T> {
         let row = &self.cache[partition];
         // Markers and aborted records behind the last message that is done must not count as pending.
         let (next, passed) = (row.past_gaps(update.next), row.count_messages(position.next..update.next));
+        // The acks of removed messages may still come, and the last one has to find its place in the run.
+        let next = if !update.released && row.has_hole_in(update.next..next) { update.next } else { next };
         // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
         let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
         let keeps_dead = queue.keeps_dead_letters();
-        let dead = match update.dead.filter(|offset| keeps_dead || is_asked_for(offset)) {
-            None => None,
-            Some(offset) => match self.dead_letter(key, ack, &found, cursor, offset) {
-                Some(letter) => Some(letter),
-                None => return AckDecision::Pending,
-            },
-        };
+        let dead =
+            match update.dead.filter(|offset| (keeps_dead || is_asked_for(offset)) && row.hole(*offset).is_none()) {
+                None => None,
+                Some(offset) => match self.dead_letter(key, ack, &found, cursor, offset) {
+                    Some(letter) => Some(letter),
+                    None => return AckDecision::Pending,
+                },
+            };
         let results = self.ack_results(ack, &found, cursor, &update, live.is_some(), dead.is_some());
         let after = Position {
             version: self.new_version(),
@@ -288,6 +297,9 @@ impl<T: Copy> Log<T> {
             match self.find_id(key, partition, id.as_bytes(), since_us) {
                 Lookup::At { offset, .. } if offset < position.next => found.push((item, AckTarget::Passed)),
                 Lookup::At { offset, .. } if offset < position.run_end => found.push((item, AckTarget::InRun(offset))),
+                Lookup::NotFound if hole_of(&self.cache[partition], id).is_some_and(|at| at < position.next) => {
+                    found.push((item, AckTarget::Passed));
+                }
                 Lookup::At { .. } | Lookup::NotFound => found.push((item, AckTarget::NotFound)),
                 Lookup::Need(load) => {
                     if matches!(load, Load::Indexes { .. }) {
@@ -320,11 +332,9 @@ impl<T: Copy> Log<T> {
             };
             let end = cached.segment.next().min(to);
             if !cached.hashes.is_empty() {
-                for offset in offset..end {
-                    let hash = cached.hashes[(offset - cached.segment.base) as usize];
-                    if hash != 0 {
-                        ids.insert(hash, offset);
-                    }
+                for run in cached.segment.runs_in(offset..end) {
+                    let hashes = cached.hashes[cached.segment.index_of(run.from)..].iter().copied();
+                    ids.extend(hashes.zip(run.from..run.to).filter(|&(hash, _)| hash != 0));
                 }
             }
             offset = end;
@@ -363,10 +373,12 @@ impl<T: Copy> Log<T> {
         encode(&mut record, &stored);
         let transaction_id = match stored.id {
             Some(own) => String::from_utf8_lossy(own).into_owned(),
-            None => crate::id::message_id(row.number, offset, segment.stamp_us).to_string(),
+            None => message_id(row.number, offset, segment.stamp_at(offset)).to_string(),
         };
         let (group, retries) = (Arc::clone(&self.groups[cursor.group].name), cursor.position.failures.of(offset));
-        DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record }
+        let queue = &self.cache.queue_of(cursor.partition).row;
+        let encrypted_in = queue.options.encryption_enabled.then_some(queue.id);
+        DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record, encrypted_in }
     }
 
     fn ack_results(
@@ -391,7 +403,7 @@ impl<T: Copy> Log<T> {
                     }),
                     lease_released: was_live && update.released,
                 },
-                AckTarget::Passed | AckTarget::NotFound => without_change(status, found),
+                AckTarget::Passed | AckTarget::Removed | AckTarget::NotFound => without_change(status, found),
             };
             (item, result)
         });
@@ -444,12 +456,32 @@ struct RunIds {
 impl RunIds {
     fn find<T: Copy>(&self, log: &Log<T>, partition: PartitionSlot, id: &[u8]) -> Option<u64> {
         let row = &log.cache[partition];
-        let by_message_id = std::str::from_utf8(id).ok().and_then(|id| crate::id::offset_of_message_id(id, row.number));
+        let by_message_id = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, row.number));
         let by_message_id = by_message_id.filter(|offset| (self.from..self.to).contains(offset));
         let own = self.ids.get(&hash_of_id(id)).copied();
         let is =
             |offset: &u64| row.segment(*offset).is_some_and(|cached| cached.segment.has_id(*offset, id, row.number));
-        own.filter(is).or_else(|| by_message_id.filter(is))
+        own.filter(is).or_else(|| by_message_id.filter(|offset| is(offset) || row.hole(*offset).is_some()))
+    }
+}
+
+/// The offset in a message id, if there is a cached hole.
+fn hole_of(partition: &Partition, id: &str) -> Option<u64> {
+    offset_of_message_id(id, partition.number).filter(|&offset| partition.hole(offset).is_some())
+}
+
+/// Takes ids that were not found for those of removed messages, if the run has holes. If nothing but holes is left of it
+/// behind the other acks, they stand for its end, so that the lease ends with them.
+fn find_removed(partition: &Partition, position: &Position, found: &mut [(usize, AckTarget)]) {
+    let start = position.next.max(partition.log_start);
+    if !partition.has_hole_in(start..position.run_end) {
+        return;
+    }
+    let in_run = |(_, target): &(usize, AckTarget)| if let AckTarget::InRun(at) = target { Some(at + 1) } else { None };
+    let acked = found.iter().filter_map(in_run).max().unwrap_or(start);
+    let is_rest_removed = acked < position.run_end && partition.past_gaps(acked) >= position.run_end;
+    for (_, target) in found.iter_mut().filter(|(_, target)| *target == AckTarget::NotFound) {
+        *target = if is_rest_removed { AckTarget::InRun(position.run_end - 1) } else { AckTarget::Removed };
     }
 }
 
@@ -468,7 +500,7 @@ pub(super) fn kept(lease: Lease) -> LeaseWrite {
 /// The result of an ack that does not change the cursor.
 fn without_change(status: AckStatus, found: AckTarget) -> Acked {
     match (found, status) {
-        (AckTarget::Passed, AckStatus::Completed) => {
+        (AckTarget::Passed, AckStatus::Completed) | (AckTarget::Removed, _) => {
             Acked { result: Ok(AckSuccess { noop: true, ..AckSuccess::default() }), lease_released: false }
         }
         (AckTarget::Passed, _) => refused(AckRefusal::Committed),

@@ -22,8 +22,8 @@ use crate::{
 /// What the delivery limit allows a pop to do with the next messages of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Allowance {
-    /// It may deliver this many.
-    Messages(u64),
+    /// It may deliver those at this many offsets.
+    Offsets(u64),
     /// It has to give up the first one.
     UsedUp,
 }
@@ -42,15 +42,15 @@ impl Position {
     pub(super) fn allowance(&self, options: &QueueOptions, from: u64) -> Allowance {
         let (limit, failures) = (options.delivery_limit, &self.failures);
         if limit <= 0 {
-            Allowance::Messages(u64::MAX)
+            Allowance::Offsets(u64::MAX)
         } else if failures.attempts(from) >= limit {
             Allowance::UsedUp
         } else if failures.attempts(from) == limit - 1 && failures.expiries.of(from) > 0 {
-            Allowance::Messages(1)
+            Allowance::Offsets(1)
         } else if failures.offset > from && failures.attempts(failures.offset) >= limit {
-            Allowance::Messages(failures.offset - from)
+            Allowance::Offsets(failures.offset - from)
         } else {
-            Allowance::Messages(u64::MAX)
+            Allowance::Offsets(u64::MAX)
         }
     }
 

@@ -70,7 +70,7 @@ impl<T: Copy> Log<T> {
         }
         let segment = append.bytes.into_segment(stamp_us);
         let arrivals = append.parts.iter().filter_map(|part| self.arrival(part)).collect();
-        self.cache.put_appended(key, segment, append.hashes.into(), arrivals);
+        self.cache.put_appended(key, segment, append.hashes.into(), arrivals, self.jobs.current_started_us());
         for PartPlan { op, part, messages } in append.parts {
             let messages: Vec<_> = messages
                 .into_iter()
@@ -82,7 +82,7 @@ impl<T: Copy> Log<T> {
                 .collect();
             let new = messages.iter().filter(|message| matches!(message, Pushed::Queued { .. })).count();
             self.counters.duplicates += (messages.len() - new) as u64;
-            self.part_done(op, part, PushPartResult { number, messages }, log_start);
+            self.part_done(op, part, PushPartResult { number, messages, own_ids: Vec::new() }, log_start);
         }
         self.ops.wake(&Wait::Append(key));
         self.tell_available(key);
@@ -312,8 +312,9 @@ impl<T: Copy> Log<T> {
             run.slices.push(Slice { segment: Arc::clone(&cached.segment), from, to });
         }
         for Slice { segment, from, to } in &run.slices {
-            if segment.stamp_us >= group_since_us {
-                self.measure_delivery(partition, segment.stamp_us, run.redelivered_below.max(*from)..*to, |_| 0);
+            let stamp_us = segment.stamp_at(*from);
+            if stamp_us >= group_since_us {
+                self.measure_delivery(partition, stamp_us, run.redelivered_below.max(*from)..*to, |_| 0);
             }
         }
         run

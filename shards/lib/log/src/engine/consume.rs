@@ -2,6 +2,8 @@
 //!
 //! A reader of committed records gets neither aborted batches nor the markers between its batches: some clients hand
 //! both to the application. Only an entry's last batch may be a [marker](closing_marker).
+//!
+//! A consumer passes a hole by getting the batch behind it. If there is none to give, a marker takes it through the hole.
 
 use std::{ops::Range, sync::Arc};
 
@@ -40,6 +42,8 @@ struct Budget {
     has_first: bool,
     wait_for_more: bool,
     taken: Vec<(PartitionSlot, Range<u64>, ConsumerState)>,
+    /// How many of the offsets that were taken are holes.
+    holes: u64,
     /// The offsets that each entry has got through, with those that were left out.
     passed: Vec<(PartitionSlot, Range<u64>)>,
 }
@@ -72,6 +76,7 @@ impl<T: Copy> Log<T> {
             has_first: false,
             wait_for_more,
             taken: Vec::new(),
+            holes: 0,
             passed: Vec::new(),
         };
         let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
@@ -83,6 +88,7 @@ impl<T: Copy> Log<T> {
             self.counters.records_fetched += offsets.end - offsets.start;
             self.measure_fetch(partition, offsets, &consumer);
         }
+        self.counters.records_fetched -= budget.holes;
         for (partition, offsets) in budget.passed {
             self.reader_advances(partition, &offsets);
             self.cache.pass(partition, &offsets);
@@ -137,8 +143,9 @@ impl<T: Copy> Log<T> {
         let reads_committed = entry.consumer.reads_committed;
         let end = if reads_committed { found.watermarks.stable } else { found.watermarks.high };
         let (mut offset, mut room) = (entry.offset, entry.max_bytes.min(budget.bytes));
-        // The segment with the batch before `offset`, if that was left out.
+        // The segment with the batch before `offset` if that was left out, or with the hole before it.
         let mut skipped_in = None;
+        self.cache.expire(partition, self.mono_us);
         while offset < end && (room > 0 || !budget.has_first) {
             self.cache.set_leader_epoch(partition, offset);
             let row = &self.cache[partition];
@@ -161,6 +168,10 @@ impl<T: Copy> Log<T> {
                 break;
             };
             let (segment, used) = (&cached.segment, cached.key());
+            if segment.hole_at(offset).is_some_and(|hole| hole.end == segment.next()) {
+                (offset, skipped_in) = (segment.next(), Some(Arc::clone(segment)));
+                continue;
+            }
             let filter = filter.filter(|_| segment.has_transactions());
             let max_bytes = match filter.map(|filter| filter.stretch_at(segment, offset, budget.skips.max(1))) {
                 None => room,
@@ -176,11 +187,15 @@ impl<T: Copy> Log<T> {
             };
             let Some((range, next)) = segment.fitting(offset, max_bytes, !budget.has_first) else { break };
             budget.note_delivery(partition, offset..next, entry.consumer);
+            budget.holes += next - offset - segment.count_in(offset..next);
             (offset, room, skipped_in) = (next, room.saturating_sub(range.len()), None);
             budget.add(found, segment.share(range), next);
             self.cache.touch(partition, used);
         }
-        if let Some(marker) = skipped_in.map(|segment| closing_marker(&segment, offset - 1))
+        // Some clients hand a marker to the application. The next fetch may pass a hole without one.
+        let skipped_in = skipped_in.filter(|segment| !segment.is_compacted() || offset >= end || !budget.has_first);
+        let epochs = &self.cache[partition].epochs;
+        if let Some(marker) = skipped_in.map(|segment| closing_marker(&segment, offset - 1, epochs))
             && (marker.len() <= room || !budget.has_first)
         {
             budget.add(found, [marker], offset);
@@ -195,9 +210,13 @@ impl<T: Copy> Log<T> {
 
 /// The marker that ends an answer whose last batch was left out, so that the consumer's position moves past that batch.
 /// An aborted one gets a marker in the place of its last record, because its real marker may be far away, or not stable.
-/// An empty batch would not do: KafkaJS does not move past one.
-fn closing_marker(segment: &Segment, offset: u64) -> Bytes {
-    let skipped = segment.batches_from(offset).next().expect("the segment has the offset");
+/// So does a hole. An empty batch would not do: KafkaJS does not move past one.
+fn closing_marker(segment: &Segment, offset: u64, epochs: &LeaderEpochs) -> Bytes {
+    let Some(skipped) = segment.batches_from(offset).next() else {
+        let mut marker = batch::marker(ProducerEpoch { id: 0, epoch: 0 }, Decision::Commit, segment.stamp_us / 1000);
+        batch::set_base(&mut marker, offset, epochs.at(offset));
+        return marker.into();
+    };
     if skipped.is_control() {
         return Bytes::copy_from_slice(skipped.bytes());
     }

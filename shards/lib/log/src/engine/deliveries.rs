@@ -44,7 +44,10 @@ impl<T: Copy> Log<T> {
             && let Some(cached) = self.cache[partition].segment_in(Format::Batches, from)
         {
             let (stamp_us, to) = (cached.segment.stamp_us, cached.segment.next().min(offsets.end));
-            self.measure_delivery(partition, stamp_us, from..to, first_counted);
+            // Whoever reads what was compacted is catching up.
+            if !cached.segment.is_compacted() {
+                self.measure_delivery(partition, stamp_us, from..to, first_counted);
+            }
             from = to;
         }
     }

@@ -119,7 +119,7 @@ impl<T: Copy> Log<T> {
             fetched.error = Some(FetchError::OutOfRange);
             return Some((fetched, more, 0));
         }
-        // The next step goes on behind the gaps, even if they are evicted by then.
+        // The next step goes on behind the gaps and holes, even if they are evicted by then.
         entry.offset = row.past_gaps(entry.offset);
         if bytes_left == 0 {
             fetched.next = next_readable(row, entry.offset);
@@ -128,6 +128,7 @@ impl<T: Copy> Log<T> {
         let bytes = usize::try_from(entry.max_bytes.min(bytes_left)).unwrap_or(usize::MAX);
         let range = ReadRange {
             from: entry.offset,
+            until: u64::MAX,
             messages: u64::MAX,
             bytes: bytes.min(self.config.answer_bytes_max),
             stamped_until_us: i64::MAX,
@@ -150,13 +151,14 @@ impl<T: Copy> Log<T> {
     }
 }
 
-/// Where a reader at this offset goes on: behind the markers, aborted records and holes that are known to follow.
+/// Where a reader at this offset goes on: behind the gaps, holes and unreadable batches that are known to follow.
 fn next_readable(partition: &Partition, mut offset: u64) -> u64 {
-    while offset < partition.readable_end()
-        && let Some(cached) = partition.segment(offset)
-        && (cached.segment.is_gap() || cached.segment.hole().is_some())
-    {
-        offset = cached.segment.next();
+    while offset < partition.readable_end() {
+        let unreadable = partition.segment(offset).filter(|cached| cached.segment.unreadable().is_some());
+        match unreadable.map_or_else(|| partition.past_gaps(offset), |cached| cached.segment.next()) {
+            next if next > offset => offset = next,
+            _ => return offset,
+        }
     }
-    if offset < partition.readable_end() { offset } else { offset.max(partition.watermarks().stable) }
+    offset.max(partition.watermarks().stable)
 }

@@ -69,22 +69,23 @@ impl<T: Copy> Log<T> {
     pub(super) fn converted(&mut self, id: PartitionId, wait: &Wait, segments: Vec<Segment>) {
         if let Some(key) = self.cache.partition_by_id(id)
             && self.cache[key].forgotten_by < self.jobs.current()
+            && self.cache.admits(key, self.jobs.current_started_us(), self.mono_us)
         {
-            self.cache.put_converted(key, segments);
+            self.cache.put_converted(key, segments, self.jobs.current_started_us());
         }
         self.ops.wake(wait);
     }
 
-    /// Moves a group's cursor past a hole, and leaves one dead letter that says why. The pop waits for that.
-    pub(super) fn pass_hole(
+    /// Moves a group's cursor past a batch that cannot be read, and leaves one dead letter that says why. The pop waits for that.
+    pub(super) fn pass_unreadable(
         &mut self,
         key: OpKey,
         group: GroupSlot,
         partition: PartitionSlot,
         before: Option<Position>,
-        hole: &Segment,
+        batch: &Segment,
     ) {
-        let (base, next, reason) = (hole.base, hole.next(), hole.hole().expect("the caller has checked"));
+        let (base, next, reason) = (batch.base, batch.next(), batch.unreadable().expect("the caller has checked"));
         let id = self.new_id();
         let row = &self.cache[partition];
         let letter = DeadLetter {
@@ -92,10 +93,11 @@ impl<T: Copy> Log<T> {
             partition: row.id,
             offset: base,
             group: Arc::clone(&self.groups[group].name),
-            transaction_id: message_id(row.number, base, hole.stamp_us).to_string(),
+            transaction_id: message_id(row.number, base, batch.stamp_us).to_string(),
             error: format!("Cannot read the Kafka batch at offsets {base} to {}: {reason}", next - 1),
             retries: 0,
             record: Vec::new(),
+            encrypted_in: None,
         };
         let tag = self.pass_offsets(key, group, partition, before, next, next - base);
         self.commits.add_letter(tag, Some(letter));

@@ -252,7 +252,7 @@ impl Group {
             // A segment that is not cached has to be checked. Old messages are not delayed for long anyway.
             let next = partition.past_gaps(next);
             if let Some(cached) = partition.segment(next) {
-                let stamp_us = cached.segment.stamp_us;
+                let stamp_us = cached.segment.stamp_at(next);
                 from_us = from_us.max(stamp_us + options.delayed_s * 1_000_000);
                 if end.saturating_sub(next) < WINDOW_MESSAGES {
                     from_us = from_us.max(stamp_us + options.window_buffer_s * 1_000_000);

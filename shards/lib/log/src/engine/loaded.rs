@@ -16,7 +16,7 @@ use super::{
 use crate::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
-    segment::{Segment, SegmentError},
+    segment::{Segment, SegmentError, layout},
     store::{Created, Load, Loaded},
     stored::Packer,
 };
@@ -119,7 +119,8 @@ impl<T: Copy> Log<T> {
             // A log that was empty when it was read may have grown since. The next read tells where it starts.
             self.cache[key].forgotten_by < job && (!rows.is_empty() || self.cache[key].known_by < job)
         };
-        let Some(key) = self.cache.partition_by_id(id).filter(is_current) else {
+        let (key, as_of_us) = (self.cache.partition_by_id(id).filter(is_current), self.jobs.current_started_us());
+        let Some(key) = key.filter(|&key| self.cache.admits(key, as_of_us, self.mono_us)) else {
             self.note_load_end(load, None);
             return true;
         };
@@ -129,14 +130,21 @@ impl<T: Copy> Log<T> {
             self.cache.set_log_start(key, log_start.min(self.cache[key].next));
             self.publish_head(key);
         }
-        let (read, is_readable) = self.unpack_rows(key, from, rows);
+        let (mut read, is_readable) = self.unpack_rows(key, from, rows);
+        let stable = self.cache[key].stable();
+        if let Some(beyond) = read.iter().position(|(segment, _)| segment.is_compacted() && segment.next() > stable) {
+            // Another broker has written and compacted since. The known end may lie inside this segment.
+            read.truncate(beyond);
+            self.cache[key].stale = true;
+            self.read(Load::PartitionById(id));
+        }
         let bytes = read.iter().map(|(segment, _)| segment.memory_bytes()).sum();
         let chunk = read.last().filter(|_| is_readable).map(|(last, _)| Chunk { end: last.next(), bytes, is_ahead });
         if chunk.is_some() {
             self.cache[key].load_limit = limit_for(read.len(), bytes);
         }
         if self.note_load_end(load, chunk) {
-            self.cache.put_read(key, read);
+            self.cache.put_read(key, read, as_of_us);
         }
         is_readable
     }
@@ -313,6 +321,9 @@ impl<T: Copy> Log<T> {
 
 /// The hashes of a segment's transaction ids: one for each message, or none.
 fn hashes_of(row: &SegmentRow) -> Result<Arc<[u64]>, SegmentError> {
+    if layout::is_compacted(&row.hashes) {
+        return Ok(dedup::unpack(layout::hashes_in(&row.hashes)).into());
+    }
     if !row.hashes.is_empty() && row.hashes.len() as u64 != 8 * (row.next - row.base) {
         return Err(SegmentError::Damaged { base: row.base, what: "its index differs from its record count" });
     }

@@ -239,7 +239,7 @@ impl<T: Copy> Log<T> {
         let row = &mut self.cache[partition];
         let first = row.past_gaps(next);
         let from = if conflates { row.find_newest().filter(|&newest| newest >= first).unwrap_or(end) } else { first };
-        // A long way through aborted records is stored step by step, so that it outlasts this pop and the cache.
+        // A long way through aborted records or holes is stored step by step, so that it outlasts this pop and the cache.
         if from >= end || first > next && !budget.wait_for_more && row.segment(first).is_none() {
             self.pass_offsets(key, group, partition, position, if from >= end { from } else { first }, 0);
             return CandidateCheck::Pending;
@@ -248,8 +248,8 @@ impl<T: Copy> Log<T> {
         // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.
         let delayed_s = queue.row.options.delayed_s;
         let stamped_until_us = if delayed_s == 0 { i64::MAX } else { now_us - delayed_s * 1_000_000 };
-        if let Some(hole) = row.segment(from).filter(|cached| cached.segment.hole().is_some()) {
-            self.pass_hole(key, group, partition, position, &Arc::clone(&hole.segment));
+        if let Some(cached) = row.segment(from).filter(|cached| cached.segment.unreadable().is_some()) {
+            self.pass_unreadable(key, group, partition, position, &Arc::clone(&cached.segment));
             return CandidateCheck::Pending;
         }
         let allowance = position.map(|position| position.allowance(&queue.row.options, from));
@@ -257,11 +257,12 @@ impl<T: Copy> Log<T> {
             budget.messages.min(budget.metadata_bytes.div_ceil(self.metadata_bytes(group, partition)) as u64);
         let range = ReadRange {
             from,
-            messages: match allowance {
-                None => messages,
-                Some(Allowance::Messages(allowed)) => messages.min(allowed),
-                Some(Allowance::UsedUp) => 1,
+            until: match allowance {
+                None => u64::MAX,
+                Some(Allowance::Offsets(allowed)) => from.saturating_add(allowed),
+                Some(Allowance::UsedUp) => from + 1,
             },
+            messages,
             bytes: budget.bytes,
             stamped_until_us,
             wait_for_more: budget.wait_for_more,

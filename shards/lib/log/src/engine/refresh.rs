@@ -186,7 +186,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn row_reported(&mut self, key: QueueSlot, row: &QueueRow) {
-        let before = std::mem::replace(&mut self.cache[key].row, row.clone()).options;
+        let before = self.cache[key].replace_row(row).options;
         self.publish_row(key);
         if (before.delayed_s, before.window_buffer_s) != (row.options.delayed_s, row.options.window_buffer_s) {
             for partition in self.cache.partitions_of(key) {

@@ -1,4 +1,4 @@
-//! Takes the next messages of a partition from the cache, for a pop or a fetch. Only gaps lie between them.
+//! Takes the next messages of a partition from the cache, for a pop or a fetch. Only gaps and holes lie between them.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ pub(super) const LOAD_BYTES: u32 = 1024 * 1024;
 /// The messages to take from a partition, and the limits.
 pub(super) struct ReadRange {
     pub(super) from: u64,
+    /// No message from this offset on is taken.
+    pub(super) until: u64,
     pub(super) messages: u64,
     pub(super) bytes: usize,
     /// Messages with a later timestamp are not visible yet.
@@ -29,9 +31,10 @@ impl<T: Copy> Log<T> {
         partition: PartitionSlot,
         range: &ReadRange,
     ) -> Option<(Vec<Slice>, usize)> {
+        self.cache.expire(partition, self.mono_us);
         let row = &self.cache[partition];
         let (mut offset, mut left, mut bytes) = (range.from, range.messages, 0);
-        let (end, mut hidden_bytes, mut slices) = (row.readable_end(), 0, Vec::new());
+        let (end, mut hidden_bytes, mut slices) = (row.readable_end().min(range.until), 0, Vec::new());
         while offset < end && left > 0 && (bytes < range.bytes || slices.is_empty()) {
             let Some(cached) = row.segment(offset) else {
                 let load = segments_from(row.id, offset);
@@ -51,18 +54,22 @@ impl<T: Copy> Log<T> {
                 offset = segment.next();
                 continue;
             }
-            if segment.stamp_us > range.stamped_until_us {
+            let Some(run) = segment.run_from(offset).filter(|run| run.from == offset) else {
+                offset = segment.hole_at(offset).map_or(segment.next(), |hole| hole.end);
+                continue;
+            };
+            if run.stamp_us > range.stamped_until_us {
                 break;
             }
-            if segment.hole().is_some() {
-                // A hole gets a dead letter, so the slices end at it or begin behind it.
+            if segment.unreadable().is_some() {
+                // It gets a dead letter, so the slices end at it or begin behind it.
                 if !slices.is_empty() {
                     break;
                 }
                 offset = segment.next();
                 continue;
             }
-            let mut to = segment.next().min(offset.saturating_add(left));
+            let mut to = run.to.min(range.until).min(offset.saturating_add(left));
             while to > offset + 1 && bytes + segment.bytes_between(offset, to) > range.bytes {
                 to = offset + (to - offset).div_ceil(2);
             }
@@ -75,8 +82,8 @@ impl<T: Copy> Log<T> {
             slices.push(Slice { segment: Arc::clone(segment), from: offset, to });
             offset = to;
         }
-        for slice in &slices {
-            self.cache.touch(partition, (Format::Records, slice.segment.base));
+        for of_segment in slices.chunk_by(|one, next| one.segment.base == next.segment.base) {
+            self.cache.touch(partition, (Format::Records, of_segment[0].segment.base));
         }
         self.reader_advances(partition, &(range.from..offset));
         Some((slices, bytes))

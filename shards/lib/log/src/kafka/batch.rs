@@ -8,6 +8,10 @@
 //!
 //! The integers of a batch are big endian, those of a record are zigzag varints. The records are compressed as one. The
 //! CRC-32C covers everything from the attributes on, so the base offset can be set without computing it again.
+//!
+//! A producer's batch has a record for each of its offsets. One that compaction has written [may have fewer](super::sparse).
+
+use std::{borrow::Cow, ops::RangeInclusive};
 
 use super::{
     compression::{Codec, DecodeError},
@@ -135,7 +139,7 @@ impl<'a> RecordBatch<'a> {
     /// How its transaction has ended, if it is a marker.
     #[must_use]
     pub fn decision(self) -> Option<Decision> {
-        let record = self.is_control().then(|| Reader(&self.0[HEADER_BYTES..]).batch_record(0, 0))??;
+        let (_, record) = self.is_control().then(|| Reader(&self.0[HEADER_BYTES..]).batch_record(0..=0, 0))??;
         [Decision::Commit, Decision::Abort].into_iter().find(|&decision| record.key == Some(&marker_key(decision)))
     }
 
@@ -159,7 +163,7 @@ impl<'a> RecordBatch<'a> {
     }
 
     /// The timestamp of all its records, if it has one that replaces their own.
-    fn append_time_ms(self) -> Option<i64> {
+    pub(super) fn append_time_ms(self) -> Option<i64> {
         (self.attributes() & APPEND_TIME != 0).then(|| self.time_max_ms())
     }
 
@@ -211,16 +215,27 @@ impl<'a> RecordBatch<'a> {
     ///
     /// # Errors
     /// [`DecodeError`]. `each` may have been called for some records by then.
-    pub fn for_each_record(self, mut each: impl FnMut(u32, BatchRecord<'_>)) -> Result<(), DecodeError> {
-        let plain = self.codec().ok_or(DecodeError::Codec)?.decompress(&self.0[HEADER_BYTES..])?;
+    pub fn for_each_record(self, each: impl FnMut(u32, BatchRecord<'_>)) -> Result<(), DecodeError> {
+        self.walk(&self.decompress()?, each)
+    }
+
+    pub(super) fn decompress(self) -> Result<Cow<'a, [u8]>, DecodeError> {
+        self.codec().ok_or(DecodeError::Codec)?.decompress(&self.0[HEADER_BYTES..])
+    }
+
+    /// Reads its decompressed records. Their offset deltas have to rise, and the last has to be that of the header.
+    pub(super) fn walk(self, plain: &[u8], mut each: impl FnMut(u32, BatchRecord<'_>)) -> Result<(), DecodeError> {
         let (base_time_ms, append_time_ms) = (self.base_time_ms(), self.append_time_ms());
-        let (mut reader, mut count) = (Reader(&plain), 0);
+        let holes = u32::try_from(self.offsets().saturating_sub(self.count().into())).unwrap_or(u32::MAX);
+        let (mut reader, mut count, mut next) = (Reader(plain), 0, 0);
         while !reader.0.is_empty() && count < self.count() {
-            let record = reader.batch_record(count, base_time_ms).ok_or(DecodeError::Record(count))?;
-            each(count, BatchRecord { time_ms: append_time_ms.unwrap_or(record.time_ms), ..record });
-            count += 1;
+            let deltas = next..=count.saturating_add(holes);
+            let (delta, record) = reader.batch_record(deltas, base_time_ms).ok_or(DecodeError::Record(count))?;
+            each(delta, BatchRecord { time_ms: append_time_ms.unwrap_or(record.time_ms), ..record });
+            (count, next) = (count + 1, delta.saturating_add(1));
         }
-        if reader.0.is_empty() && u64::from(count) == self.offsets() { Ok(()) } else { Err(DecodeError::Count) }
+        let is_whole = reader.0.is_empty() && count == self.count() && u64::from(next) == self.offsets();
+        if is_whole { Ok(()) } else { Err(DecodeError::Count) }
     }
 }
 
@@ -245,6 +260,20 @@ fn marker_key(decision: Decision) -> [u8; 4] {
 pub fn set_base(batch: &mut [u8], base: u64, leader_epoch: i32) {
     set(batch, 0, &base.to_be_bytes());
     set(batch, LEADER_EPOCH_AT, &leader_epoch.to_be_bytes());
+}
+
+/// Makes a whole batch one of no producer and no transaction.
+pub(super) fn remove_producer(batch: &mut [u8]) {
+    let attributes = RecordBatch(batch).attributes() & !TRANSACTIONAL;
+    set(batch, ATTRIBUTES_AT, &attributes.to_be_bytes());
+    set_producer(batch, NO_PRODUCER);
+    set_checksum(batch);
+}
+
+fn set_producer(batch: &mut [u8], producer: Producer) {
+    set(batch, PRODUCER_AT, &producer.id.to_be_bytes());
+    set(batch, EPOCH_AT, &producer.epoch.to_be_bytes());
+    set(batch, SEQUENCE_AT, &producer.sequence.to_be_bytes());
 }
 
 fn set(batch: &mut [u8], at: usize, field: &[u8]) {
@@ -301,16 +330,16 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a record, which must have this offset delta.
-    fn batch_record(&mut self, delta: u32, base_time_ms: i64) -> Option<BatchRecord<'a>> {
+    /// Reads a record and its offset delta, which must be one of these.
+    fn batch_record(&mut self, deltas: RangeInclusive<u32>, base_time_ms: i64) -> Option<(u32, BatchRecord<'a>)> {
         let mut fields = Reader(self.nullable()??);
         let _attributes = fields.byte()?;
         let time_ms = base_time_ms.wrapping_add(fields.zigzag()?);
-        let has_delta = fields.zigzag()? == i64::from(delta);
+        let delta = u32::try_from(fields.zigzag()?).ok().filter(|delta| deltas.contains(delta))?;
         let (key, value, header_count) = (fields.nullable()?, fields.nullable()?, fields.zigzag()?);
         let (headers, mut rest) = (Headers(fields.0), Headers(fields.0));
         let is_whole = rest.by_ref().count() as i64 == header_count && rest.0.is_empty();
-        (has_delta && is_whole).then_some(BatchRecord { time_ms, key, value, headers })
+        is_whole.then_some((delta, BatchRecord { time_ms, key, value, headers }))
     }
 }
 
@@ -324,20 +353,13 @@ pub(super) fn put_nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
 #[derive(Debug)]
 pub struct BatchWriter<'a> {
     out: &'a mut Vec<u8>,
-    start: usize,
-    count: u32,
-    base_time_ms: i64,
-    time_max_ms: i64,
-    /// The record that is being encoded. Its length has to be written first.
-    record: Vec<u8>,
+    open: OpenBatch,
 }
 
 impl<'a> BatchWriter<'a> {
     /// Starts a batch with the base offset 0.
     pub fn new(out: &'a mut Vec<u8>) -> Self {
-        let start = out.len();
-        out.resize(start + HEADER_BYTES, 0);
-        Self { out, start, count: 0, base_time_ms: NO_TIME, time_max_ms: NO_TIME, record: Vec::new() }
+        Self { open: OpenBatch::begin(out), out }
     }
 
     /// Adds a record.
@@ -347,29 +369,7 @@ impl<'a> BatchWriter<'a> {
 
     /// Adds a record and returns `true`, unless the whole buffer would then have more than `bytes_max`.
     pub fn push_within(&mut self, record: &BatchRecord<'_>, bytes_max: usize) -> bool {
-        if self.count == 0 {
-            self.base_time_ms = record.time_ms;
-        }
-        let fields = &mut self.record;
-        fields.clear();
-        // With room for its numbers. A buffer that grows for the last of them would take twice the record's size.
-        fields.reserve(record.content_bytes() + 64);
-        fields.push(0);
-        put_zigzag(fields, record.time_ms.wrapping_sub(self.base_time_ms));
-        put_zigzag(fields, i64::from(self.count));
-        put_nullable(fields, record.key);
-        put_nullable(fields, record.value);
-        put_zigzag(fields, record.headers.count() as i64);
-        fields.extend_from_slice(record.headers.0);
-        let before = self.out.len();
-        put_nullable(self.out, Some(fields));
-        if self.out.len() > bytes_max {
-            self.out.truncate(before);
-            return false;
-        }
-        self.time_max_ms = self.time_max_ms.max(record.time_ms);
-        self.count += 1;
-        true
+        self.open.push(self.out, self.open.count, record, bytes_max)
     }
 
     /// Writes the header. The batch must have a record.
@@ -383,17 +383,76 @@ impl<'a> BatchWriter<'a> {
     }
 
     fn finish_as(self, attributes: u16, producer: Producer) {
-        let batch = &mut self.out[self.start..];
+        self.open.finish(self.out, attributes, producer);
+    }
+}
+
+/// A batch at the end of a buffer whose header is yet to be written.
+#[derive(Debug)]
+pub(super) struct OpenBatch {
+    start: usize,
+    count: u32,
+    last_delta: u32,
+    base_time_ms: i64,
+    time_max_ms: i64,
+    /// The record that is being encoded. Its length has to be written first.
+    record: Vec<u8>,
+}
+
+impl OpenBatch {
+    pub(super) fn begin(out: &mut Vec<u8>) -> Self {
+        let start = out.len();
+        out.resize(start + HEADER_BYTES, 0);
+        Self { start, count: 0, last_delta: 0, base_time_ms: NO_TIME, time_max_ms: NO_TIME, record: Vec::new() }
+    }
+
+    /// Where it begins in the buffer.
+    pub(super) fn start(&self) -> usize {
+        self.start
+    }
+
+    /// Adds a record with this offset delta and returns `true`, unless the buffer would then have more than `bytes_max`.
+    pub(super) fn push(&mut self, out: &mut Vec<u8>, delta: u32, record: &BatchRecord<'_>, bytes_max: usize) -> bool {
+        if self.count == 0 {
+            self.base_time_ms = record.time_ms;
+        }
+        let fields = &mut self.record;
+        fields.clear();
+        // With room for its numbers. A buffer that grows for the last of them would take twice the record's size.
+        fields.reserve(record.content_bytes() + 64);
+        fields.push(0);
+        put_zigzag(fields, record.time_ms.wrapping_sub(self.base_time_ms));
+        put_zigzag(fields, i64::from(delta));
+        put_nullable(fields, record.key);
+        put_nullable(fields, record.value);
+        put_zigzag(fields, record.headers.count() as i64);
+        fields.extend_from_slice(record.headers.0);
+        let before = out.len();
+        put_nullable(out, Some(fields));
+        if out.len() > bytes_max {
+            out.truncate(before);
+            return false;
+        }
+        self.time_max_ms = self.time_max_ms.max(record.time_ms);
+        (self.count, self.last_delta) = (self.count + 1, delta);
+        true
+    }
+
+    /// Writes the header of a batch without a producer, whose records the caller has compressed.
+    pub(super) fn finish_packed(self, out: &mut [u8], codec: Codec, has_append_time: bool) {
+        self.finish(out, codec as u16 | if has_append_time { APPEND_TIME } else { 0 }, NO_PRODUCER);
+    }
+
+    fn finish(self, out: &mut [u8], attributes: u16, producer: Producer) {
+        let batch = &mut out[self.start..];
         let length = (batch.len() - LEADER_EPOCH_AT) as u32;
         set(batch, LENGTH_AT, &length.to_be_bytes());
         set(batch, MAGIC_AT, &[MAGIC]);
         set(batch, ATTRIBUTES_AT, &attributes.to_be_bytes());
-        set(batch, LAST_DELTA_AT, &(self.count - 1).to_be_bytes());
+        set(batch, LAST_DELTA_AT, &self.last_delta.to_be_bytes());
         set(batch, BASE_TIME_AT, &self.base_time_ms.to_be_bytes());
         set(batch, TIME_MAX_AT, &self.time_max_ms.to_be_bytes());
-        set(batch, PRODUCER_AT, &producer.id.to_be_bytes());
-        set(batch, EPOCH_AT, &producer.epoch.to_be_bytes());
-        set(batch, SEQUENCE_AT, &producer.sequence.to_be_bytes());
+        set_producer(batch, producer);
         set(batch, COUNT_AT, &self.count.to_be_bytes());
         set_checksum(batch);
     }

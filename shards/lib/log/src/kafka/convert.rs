@@ -7,10 +7,11 @@ use super::{
     batch::{BatchRecord, BatchWriter, RecordBatch},
     compression::{Codec, DecodeError},
     envelope::{self, EnvelopeReader},
+    sparse::{Packing, SparseWriter},
 };
 use crate::{
     record::{Content, Record, Records},
-    segment::{Format, Segment},
+    segment::{Format, Segment, layout::Layout},
 };
 
 /// A conversion ends with the batch or segment that brings its output to this size. A segment of compressed batches may
@@ -53,11 +54,7 @@ impl Conversion {
     pub fn run(&self) -> Vec<Segment> {
         let converted = self.sources.iter().flat_map(|source| {
             let rendered = (source.format() == Format::Records).then(|| render(source));
-            let batches = source.batches_from(self.from).take_while(|batch| batch.base() < self.until);
-            rendered.into_iter().chain(batches.map(|batch| match range_with(&self.hidden, batch.base()) {
-                Some(_) => Segment::of_gap(batch, source.stamp_us),
-                None => decode(batch, source.stamp_us),
-            }))
+            rendered.into_iter().chain(self.decode_batches(source))
         });
         let (mut segments, mut bytes) = (Vec::<Segment>::new(), 0);
         for segment in converted {
@@ -68,8 +65,8 @@ impl Conversion {
                 continue;
             }
             bytes += segment.memory_bytes();
-            // A hole takes no memory, but finding it may have taken long.
-            let is_last = bytes >= OUTPUT_BYTES || segment.hole().is_some();
+            // An unreadable batch takes no memory, but finding that out may have taken long.
+            let is_last = bytes >= OUTPUT_BYTES || segment.unreadable().is_some();
             segments.push(segment);
             if is_last {
                 break;
@@ -77,10 +74,29 @@ impl Conversion {
         }
         segments
     }
+
+    /// The segments for the batches of a source, and for the holes around them.
+    fn decode_batches(&self, source: &Segment) -> impl Iterator<Item = Segment> {
+        // A compacted segment is stable, and has nothing to hide.
+        let (until, hidden) = if source.is_compacted() { (u64::MAX, &[][..]) } else { (self.until, &self.hidden[..]) };
+        let hole_below = |offset: u64| {
+            let hole = source.hole_at(offset.checked_sub(1).filter(|&last| last >= source.base.max(self.from))?)?;
+            Some(Segment::of_sparse_records(hole, source.stamp_us, Records::default(), Layout::default()))
+        };
+        let batches = source.batches_from(self.from).take_while(move |batch| batch.base() < until);
+        let decoded = batches.flat_map(move |batch| {
+            let own = match range_with(hidden, batch.base()) {
+                Some(_) => Segment::of_gap(batch, source.stamp_us),
+                None => decode(batch, source),
+            };
+            hole_below(batch.base()).into_iter().chain([own])
+        });
+        decoded.chain((source.format() == Format::Batches).then(|| hole_below(source.next())).flatten())
+    }
 }
 
-/// The records of a batch as messages in envelopes, or a hole if they cannot be read.
-pub(crate) fn decode(batch: RecordBatch<'_>, stamp_us: i64) -> Segment {
+/// The records of one of a segment's batches as messages in envelopes, or the reason why they cannot be read.
+pub(crate) fn decode(batch: RecordBatch<'_>, source: &Segment) -> Segment {
     let (mut records, mut payload) = (Records::default(), Vec::new());
     let (mut bytes, bytes_max) = (0, envelopes_bytes_max());
     let decoded = batch.for_each_record(|_, record| {
@@ -92,25 +108,45 @@ pub(crate) fn decode(batch: RecordBatch<'_>, stamp_us: i64) -> Segment {
         envelope::write(&mut payload, &record);
         records.push(&Record { payload: &payload, ..Record::default() });
     });
-    let hole = |reason| Segment::of_hole(batch.base()..batch.base() + batch.offsets(), stamp_us, reason);
+    let (offsets, stamp_us) = (batch.base()..batch.base() + batch.offsets(), source.stamp_at(batch.base()));
     match decoded {
-        Ok(()) if bytes > bytes_max => hole(DecodeError::TooLarge(bytes_max)),
+        Err(error) => Segment::of_unreadable(offsets, stamp_us, error),
+        Ok(()) if bytes > bytes_max => Segment::of_unreadable(offsets, stamp_us, DecodeError::TooLarge(bytes_max)),
+        Ok(()) if records.len() as u64 != source.count_in(offsets.clone()) => {
+            Segment::of_unreadable(offsets, stamp_us, DecodeError::Count)
+        }
+        Ok(()) if source.is_compacted() => {
+            let mut layout = Layout::default();
+            source.runs_in(offsets.clone()).for_each(|run| layout.push(run));
+            Segment::of_sparse_records(offsets, source.stamp_us, records, layout)
+        }
         Ok(()) => Segment::of_records(batch.base(), stamp_us, records.bytes, records.ends),
-        Err(error) => hole(error),
     }
 }
 
-/// The messages of a segment as one uncompressed batch. A payload that is not an envelope becomes the record's value.
+/// The messages of a segment as one uncompressed batch, or as several if it was compacted.
 fn render(segment: &Segment) -> Segment {
-    let (mut bytes, mut envelopes) = (Vec::with_capacity(segment.memory_bytes()), EnvelopeReader::default());
+    let mut envelopes = EnvelopeReader::default();
+    if segment.is_compacted() {
+        let mut writer = SparseWriter::default();
+        for (offset, stamp_us) in segment.messages_in(segment.base..segment.next()) {
+            writer.push(offset, &as_kafka(segment.record(offset), stamp_us, &mut envelopes), Packing::PLAIN);
+        }
+        return segment.with_compacted_batches(writer.finish(), 0);
+    }
+    let mut bytes = Vec::with_capacity(segment.memory_bytes());
     let mut writer = BatchWriter::new(&mut bytes);
     for offset in segment.base..segment.next() {
-        let Record { content, payload, .. } = segment.record(offset);
-        let value = (content != Content::Null).then_some(payload);
-        let bare = BatchRecord { time_ms: segment.stamp_us / 1000, value, ..BatchRecord::default() };
-        let unwrapped = if content == Content::Json { envelopes.read(payload) } else { None };
-        writer.push(&unwrapped.unwrap_or(bare));
+        writer.push(&as_kafka(segment.record(offset), segment.stamp_us, &mut envelopes));
     }
     writer.finish(None);
     Segment::of_batches(segment.base, segment.stamp_us, bytes)
+}
+
+/// The Kafka record for a message. A payload that is not an envelope becomes its value.
+fn as_kafka<'a>(record: Record<'a>, stamp_us: i64, envelopes: &'a mut EnvelopeReader) -> BatchRecord<'a> {
+    let Record { content, payload, .. } = record;
+    let value = (content != Content::Null).then_some(payload);
+    let unwrapped = if content == Content::Json { envelopes.read(payload) } else { None };
+    unwrapped.unwrap_or(BatchRecord { time_ms: stamp_us / 1000, value, ..BatchRecord::default() })
 }

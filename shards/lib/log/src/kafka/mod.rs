@@ -17,6 +17,7 @@ pub(crate) mod participation;
 pub mod producers;
 pub mod request;
 pub mod scan;
+pub(crate) mod sparse;
 pub mod time;
 pub mod topic_json;
 pub mod topic_tag;

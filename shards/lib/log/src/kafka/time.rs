@@ -2,11 +2,16 @@
 //!
 //! A Kafka record has its producer's time. So has an envelope whose push has
 //! [said so](crate::request::PushPart::time_max_ms). Any other message has the time at which it was stored. The markers of
-//! transactions are never found. Aborted records are, as in Apache Kafka: a consumer that starts there passes them.
+//! transactions are never found. Aborted records are, as in Apache Kafka: a consumer that starts there passes them. What
+//! compaction has removed is not found, and in a compacted segment every envelope has its own time.
 
 use std::cmp::Reverse;
 
-use super::{batch::RecordBatch, envelope::EnvelopeReader};
+use super::{
+    batch::{NO_TIME, RecordBatch},
+    envelope::EnvelopeReader,
+    scan::RecordOutline,
+};
 use crate::{
     row::SegmentRow,
     segment::{Format, Segment, SegmentError},
@@ -74,7 +79,7 @@ impl TimedSegment {
         let segment = Packer::default().unpack(self.row.clone())?;
         if segment.format() == Format::Records {
             // The pusher may have named a time that no envelope has. A consumer that starts here then misses nothing.
-            let stand_in = (!self.is_partial()).then_some((start, time_max_ms));
+            let stand_in = (!self.is_partial() && !segment.is_compacted()).then_some((start, time_max_ms));
             return Ok(find_envelope(&segment, start, target).or(stand_in));
         }
         let batches = || segment.batches_from(start).filter(|batch| !batch.is_control());
@@ -96,14 +101,21 @@ impl TimedSegment {
 /// Finds the record among a segment's messages from the offset `start` on.
 fn find_envelope(segment: &Segment, start: u64, target: TimeTarget) -> Option<(u64, i64)> {
     let mut envelopes = EnvelopeReader::default();
-    let mut timed = (start..segment.next()).map(|offset| {
-        let envelope = envelopes.read(segment.record(offset).payload);
-        (offset, envelope.map_or(segment.stamp_us / 1000, |record| record.time_ms))
+    let mut timed = segment.messages_in(start..segment.next()).map(|(offset, stamp_us)| {
+        let own_ms = envelopes.read(segment.record(offset).payload).map(|record| record.time_ms);
+        // A compacted row may have been found by the time of its commit before.
+        (offset, own_ms.filter(|&own_ms| own_ms != NO_TIME || !segment.is_compacted()).unwrap_or(stamp_us / 1000))
     });
     match target {
         TimeTarget::From(from_ms) => timed.find(|&(_, time_ms)| time_ms >= from_ms),
         TimeTarget::Latest => timed.min_by_key(|&(_, time_ms)| Reverse(time_ms)),
     }
+}
+
+/// The offset of a record. Only in a batch with holes does it count what the record claims.
+fn offset_of(batch: RecordBatch<'_>, record: RecordOutline) -> u64 {
+    let has_holes = u64::from(batch.count()) < batch.offsets();
+    batch.base() + if has_holes { record.offset_delta.unsigned_abs() } else { record.index.into() }
 }
 
 /// The latest timestamp among a batch's records from the offset `start` on.
@@ -113,7 +125,7 @@ fn latest_ms(batch: RecordBatch<'_>, start: u64) -> i64 {
     }
     let mut latest_ms = None;
     let decoded = batch.scan(usize::MAX, |record| {
-        if batch.base() + u64::from(record.index) >= start {
+        if offset_of(batch, record) >= start {
             latest_ms = latest_ms.max(Some(record.time_ms));
         }
     });
@@ -124,7 +136,7 @@ fn latest_ms(batch: RecordBatch<'_>, start: u64) -> i64 {
 fn first_from(batch: RecordBatch<'_>, start: u64, from_ms: i64) -> (u64, i64) {
     let mut found = None;
     let decoded = batch.scan(usize::MAX, |record| {
-        let offset = batch.base() + u64::from(record.index);
+        let offset = offset_of(batch, record);
         if offset >= start && record.time_ms >= from_ms {
             found.get_or_insert((offset, record.time_ms));
         }

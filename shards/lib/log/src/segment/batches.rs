@@ -11,7 +11,7 @@ use crate::kafka::{
     buffer::{BatchBytes, RequestBuffer},
 };
 
-/// Consecutive batches that have their offsets.
+/// Batches that have their offsets. They follow each other, unless they were compacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Batches {
     pieces: Box<[Piece]>,
@@ -52,12 +52,28 @@ impl BatchEnd {
 
 impl Batches {
     /// The batches in a buffer from `start` on. They get the offsets from `base` on, in place.
-    pub(super) fn of(mut buffer: Vec<u8>, start: usize, base: u64, leader_epoch: i32) -> Self {
-        let (mut ends, mut end) = (Vec::new(), BatchEnd { at: 0, next: base });
+    pub(super) fn of(buffer: Vec<u8>, start: usize, base: u64, leader_epoch: i32) -> Self {
+        Self::place(buffer, start, leader_epoch, |_, next| next.unwrap_or(base))
+    }
+
+    /// The same for the batches of a compacted segment, which keep the offsets that they have. Holes may lie between them.
+    pub(super) fn of_compacted(buffer: Vec<u8>, start: usize, leader_epoch: i32) -> Self {
+        // A damaged base must not overflow.
+        Self::place(buffer, start, leader_epoch, |batch, _| batch.base().min(u64::MAX / 2))
+    }
+
+    /// `base_of` is given each batch, and the offset behind the one before.
+    fn place(
+        mut buffer: Vec<u8>,
+        start: usize,
+        leader_epoch: i32,
+        base_of: impl Fn(RecordBatch<'_>, Option<u64>) -> u64,
+    ) -> Self {
+        let (mut ends, mut end) = (Vec::new(), BatchEnd { at: 0, next: 0 });
         let (bytes, mut has_transactions) = (&mut buffer[start..], false);
         while let Some(batch) = RecordBatch::first(&bytes[end.at..]) {
             has_transactions |= batch.is_transactional();
-            let before = end;
+            let before = BatchEnd { next: base_of(batch, (end.at > 0).then_some(end.next)), ..end };
             end = before.plus(batch);
             batch::set_base(&mut bytes[before.at..], before.next, leader_epoch);
             ends.push(end);
@@ -94,7 +110,7 @@ impl Batches {
         })
     }
 
-    /// The batches from the one that contains `offset` on.
+    /// The batches from the one that contains `offset`, or follows it, on.
     pub(super) fn starting_at(&self, offset: u64) -> impl Iterator<Item = RecordBatch<'_>> {
         let pieces = self.pieces_in(self.skip_to(offset).0..self.len_bytes());
         pieces.flat_map(|(bytes, range)| RecordBatch::all(&bytes[range]))

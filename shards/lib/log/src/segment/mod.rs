@@ -1,13 +1,19 @@
 //! Segments: consecutive messages of one partition, in memory. [`stored`](crate::stored) has their stored form.
+//!
+//! Not every offset has a message. A *hole* is what [compaction](compacted) has left in a segment. A *gap* is a segment that
+//! stands for markers and aborted batches. Readers pass both without a trace. An *unreadable* batch is a fault.
 
 mod batches;
+pub mod compacted;
+mod holes;
+pub(crate) mod layout;
 
 use std::{ops::Range, sync::Arc};
 
 use bytes::{Buf, Bytes};
 
-use self::batches::Batches;
 pub(crate) use self::batches::BatchesBuilder;
+use self::{batches::Batches, layout::Layout};
 use crate::{
     id::message_id,
     kafka::{batch::RecordBatch, buffer::RequestBuffer, compression::DecodeError, convert},
@@ -44,15 +50,18 @@ impl Format {
     pub(crate) const ALL: [Self; 2] = [Self::Records, Self::Batches];
 }
 
-/// A segment in memory. All its messages have the same timestamp.
+/// A segment in memory. All its messages have the same timestamp, unless it was compacted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
-    /// The offset of its first message.
+    /// Its first offset.
     pub base: u64,
     next: u64,
-    /// When it was stored: microseconds since 1970 by the store's clock.
+    /// When it was stored: microseconds since 1970 by the store's clock. Messages that were merged into it are
+    /// [older](Self::stamp_at).
     pub stamp_us: i64,
     body: Body,
+    /// Where its messages are, if it was compacted.
+    layout: Option<Arc<Layout>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +73,7 @@ enum Body {
     },
     Batches(Batches),
     /// Offsets without records: those of a batch that cannot be decoded.
-    Hole(DecodeError),
+    Unreadable(DecodeError),
     /// Offsets without messages: those of markers and aborted batches, which have this size.
     Gap {
         hidden_bytes: usize,
@@ -101,7 +110,7 @@ impl Segment {
     /// The same for records that begin at `start` in a buffer.
     pub(crate) fn of_records_at(start: usize, base: u64, stamp_us: i64, buffer: Vec<u8>, ends: Arc<[u32]>) -> Self {
         let next = base + ends.len() as u64;
-        Self { base, next, stamp_us, body: Body::Records { buffer: Buffer::of(buffer, start), ends } }
+        Self { base, next, stamp_us, body: Body::Records { buffer: Buffer::of(buffer, start), ends }, layout: None }
     }
 
     /// A segment of batches, which get the offsets from `base` on.
@@ -120,7 +129,7 @@ impl Segment {
     }
 
     fn with_batches(base: u64, stamp_us: i64, batches: Batches) -> Self {
-        Self { base, next: batches.next().unwrap_or(base), stamp_us, body: Body::Batches(batches) }
+        Self { base, next: batches.next().unwrap_or(base), stamp_us, body: Body::Batches(batches), layout: None }
     }
 
     /// A copy whose batches have this leader epoch, unless its own have it.
@@ -128,47 +137,56 @@ impl Segment {
         let differs = self.batches_from(self.base).next()?.leader_epoch() != epoch;
         differs.then(|| {
             let bytes = self.share(0..self.len_bytes()).collect::<Vec<_>>().concat();
-            Self::of_batches_at(0, self.base, self.stamp_us, bytes, epoch)
+            match self.layout {
+                None => Self::of_batches_at(0, self.base, self.stamp_us, bytes, epoch),
+                Some(_) => self.with_compacted_batches(bytes, epoch),
+            }
         })
     }
 
-    pub(crate) fn of_hole(offsets: Range<u64>, stamp_us: i64, reason: DecodeError) -> Self {
-        Self { base: offsets.start, next: offsets.end, stamp_us, body: Body::Hole(reason) }
+    pub(crate) fn of_unreadable(offsets: Range<u64>, stamp_us: i64, reason: DecodeError) -> Self {
+        Self { base: offsets.start, next: offsets.end, stamp_us, body: Body::Unreadable(reason), layout: None }
     }
 
     /// The gap that a batch leaves which readers of records do not get.
     pub(crate) fn of_gap(batch: RecordBatch<'_>, stamp_us: i64) -> Self {
         let (base, body) = (batch.base(), Body::Gap { hidden_bytes: batch.bytes().len() });
-        Self { base, next: base + batch.offsets(), stamp_us, body }
+        Self { base, next: base + batch.offsets(), stamp_us, body, layout: None }
     }
 
     /// One gap for both, if they are gaps and the other one follows this one.
     pub(crate) fn joined_with(&self, other: &Self) -> Option<Self> {
         let body = Body::Gap { hidden_bytes: self.hidden_bytes()?.saturating_add(other.hidden_bytes()?) };
-        (self.next == other.base).then_some(Self { base: self.base, next: other.next, stamp_us: self.stamp_us, body })
+        (self.next == other.base).then_some(Self {
+            base: self.base,
+            next: other.next,
+            stamp_us: self.stamp_us,
+            body,
+            layout: None,
+        })
     }
 
-    /// The offset after its last message.
+    /// The offset after its last one.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Its format. Only readers of records see holes and gaps.
+    /// Its format. Only readers of records see gaps and unreadable batches.
     #[must_use]
     pub fn format(&self) -> Format {
         match self.body {
-            Body::Records { .. } | Body::Hole(_) | Body::Gap { .. } => Format::Records,
+            Body::Records { .. } | Body::Unreadable(_) | Body::Gap { .. } => Format::Records,
             Body::Batches(_) => Format::Batches,
         }
     }
 
-    /// Why it has no messages, if it is a hole.
-    pub(crate) fn hole(&self) -> Option<DecodeError> {
-        if let Body::Hole(reason) = self.body { Some(reason) } else { None }
+    /// Why it has no messages, if it stands for a batch that cannot be decoded.
+    pub(crate) fn unreadable(&self) -> Option<DecodeError> {
+        if let Body::Unreadable(reason) = self.body { Some(reason) } else { None }
     }
 
-    /// Whether it stands for markers and aborted records. Unlike a hole, a gap is no fault: nothing is missing there.
+    /// Whether it stands for markers and aborted records.
     pub(crate) fn is_gap(&self) -> bool {
         self.hidden_bytes().is_some()
     }
@@ -192,7 +210,7 @@ impl Segment {
         decode(self.encoded(offset)).expect("a segment holds whole records").0
     }
 
-    /// The encoded record at `offset`. Empty if the segment has no records.
+    /// The encoded record at `offset`. Empty if there is none.
     ///
     /// # Panics
     /// If the segment does not contain `offset`.
@@ -209,21 +227,21 @@ impl Segment {
 
     pub(crate) fn records_between(&self, from: u64, to: u64) -> &[u8] {
         let Body::Records { buffer, ends } = &self.body else { return &[] };
-        let start =
-            |offset: u64| if offset == self.base { 0 } else { ends[(offset - self.base) as usize - 1] as usize };
+        let start = |offset: u64| self.index_of(offset).checked_sub(1).map_or(0, |before| ends[before] as usize);
         &buffer.bytes[start(from)..start(to)]
     }
 
     /// The segment that has the message at `offset` as a record: this one, or one of its batches, decoded.
     pub(crate) fn records_at(&self, offset: u64) -> Self {
-        self.batches_from(offset).next().map_or_else(|| self.clone(), |batch| convert::decode(batch, self.stamp_us))
+        let batch = self.batches_from(offset).next().filter(|batch| batch.base() <= offset);
+        batch.map_or_else(|| self.clone(), |batch| convert::decode(batch, self))
     }
 
     fn batches(&self) -> Option<&Batches> {
         if let Body::Batches(batches) = &self.body { Some(batches) } else { None }
     }
 
-    /// Its batches, from the one that contains `offset` on. A segment of records has none.
+    /// Its batches, from the one that contains `offset`, or follows it, on. A segment of records has none.
     pub fn batches_from(&self, offset: u64) -> impl Iterator<Item = RecordBatch<'_>> {
         self.batches().into_iter().flat_map(move |batches| batches.starting_at(offset))
     }
@@ -254,7 +272,7 @@ impl Segment {
         match &self.body {
             Body::Records { buffer, .. } => buffer.bytes.len(),
             Body::Batches(batches) => batches.len_bytes(),
-            Body::Hole(_) | Body::Gap { .. } => 0,
+            Body::Unreadable(_) | Body::Gap { .. } => 0,
         }
     }
 
@@ -264,9 +282,9 @@ impl Segment {
         let overhead_bytes = match &self.body {
             Body::Records { buffer, ends } => buffer.spare_bytes + size_of_val(&**ends),
             Body::Batches(batches) => batches.overhead_bytes(),
-            Body::Hole(_) | Body::Gap { .. } => 0,
+            Body::Unreadable(_) | Body::Gap { .. } => 0,
         };
-        self.len_bytes() + overhead_bytes + 160
+        self.len_bytes() + overhead_bytes + self.layout.as_ref().map_or(0, |layout| layout.memory_bytes()) + 160
     }
 
     /// Those requests, each with the size of its batch in there.
@@ -278,10 +296,11 @@ impl Segment {
     #[must_use]
     pub fn has_id(&self, offset: u64, id: &[u8], number: u64) -> bool {
         let own = match self.body {
+            _ if self.hole_at(offset).is_some() => return false,
             Body::Records { .. } => self.record(offset).id,
             Body::Batches(_) => None,
-            Body::Hole(_) | Body::Gap { .. } => return false,
+            Body::Unreadable(_) | Body::Gap { .. } => return false,
         };
-        own.map_or_else(|| message_id(number, offset, self.stamp_us).text() == id, |own| own == id)
+        own.map_or_else(|| message_id(number, offset, self.stamp_at(offset)).text() == id, |own| own == id)
     }
 }

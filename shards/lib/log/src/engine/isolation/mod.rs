@@ -81,13 +81,13 @@ impl Partition {
         self.visibility().readable_end()
     }
 
-    /// The offsets of the cached gap that holds an offset.
+    /// The offsets of the cached gap or hole that an offset is in.
     fn gap(&self, offset: u64) -> Option<Range<u64>> {
-        let segment = &self.isolation.has_gaps.then(|| self.segment(offset))??.segment;
-        segment.is_gap().then(|| segment.base..segment.next())
+        let gap = self.isolation.has_gaps.then(|| self.segment(offset)).flatten().filter(|it| it.segment.is_gap());
+        gap.map(|gap| gap.segment.base..gap.segment.next()).or_else(|| self.hole(offset))
     }
 
-    /// The first offset from this one on that is not in a cached gap.
+    /// The first offset from this one on that is not in a cached gap or hole.
     pub(super) fn past_gaps(&self, mut offset: u64) -> u64 {
         while let Some(gap) = self.gap(offset) {
             offset = gap.end;
@@ -98,7 +98,7 @@ impl Partition {
     /// How many of these offsets have messages. Those that are not cached are taken to.
     pub(super) fn count_messages(&self, offsets: Range<u64>) -> u64 {
         let all = offsets.end - offsets.start;
-        if !self.isolation.has_gaps {
+        if !self.isolation.has_gaps && !self.has_holes() {
             return all;
         }
         let (mut offset, mut hidden) = (offsets.start, 0);
@@ -106,7 +106,7 @@ impl Partition {
             && let Some(cached) = self.segment(offset)
         {
             let end = cached.segment.next().min(offsets.end);
-            hidden += if cached.segment.is_gap() { end - offset } else { 0 };
+            hidden += end - offset - if cached.segment.is_gap() { 0 } else { cached.segment.count_in(offset..end) };
             offset = end;
         }
         all - hidden

@@ -1,6 +1,8 @@
 //! The cache of the store's rows: queues, partitions and their newest segments. The store is the source of truth. A
 //! write names the cached row that it is based on, and the store skips it if that is out of date.
 
+mod compacted;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
@@ -10,6 +12,7 @@ use std::{
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 
+use self::compacted::{Compacted, is_compacting};
 use super::{
     dedup::{ID_BYTES, Index},
     inflight::InflightAppends,
@@ -41,6 +44,16 @@ pub(super) struct Queue {
     /// Whether `partitions` has every partition that existed when they were read.
     pub(super) complete: bool,
     pub(super) groups: HashMap<Arc<str>, GroupSlot>,
+    /// Whether it has had compaction at any time since it was cached.
+    may_be_compacted: bool,
+}
+
+impl Queue {
+    /// Takes a newer row, and returns the one before.
+    pub(super) fn replace_row(&mut self, row: &QueueRow) -> QueueRow {
+        self.may_be_compacted |= is_compacting(row);
+        std::mem::replace(&mut self.row, row.clone())
+    }
 }
 
 /// A cached partition.
@@ -77,13 +90,14 @@ pub(super) struct Partition {
     pub(super) index: Index,
     pub(super) producers: ProducerState,
     pub(super) isolation: Isolation,
+    compacted: Compacted,
     segments: BTreeMap<SegmentKey, CachedSegment>,
 }
 
 /// The format and the first offset of a cached segment. Messages may be cached in both formats.
 pub(super) type SegmentKey = (Format, u64);
 
-/// A cached segment with the hashes of its transaction ids.
+/// A cached segment with the hashes of its transaction ids: one for each message, or none.
 #[derive(Debug, Clone)]
 pub(super) struct CachedSegment {
     pub(super) segment: Arc<Segment>,
@@ -94,6 +108,8 @@ pub(super) struct CachedSegment {
     used: Option<Use>,
     /// Whether the store has its messages in the other format.
     is_converted: bool,
+    /// When the job started that has brought it, on the monotonic clock.
+    as_of_us: u64,
 }
 
 impl CachedSegment {
@@ -135,6 +151,7 @@ impl Partition {
             index: Index::starting_at(row.next, row.stamp_us),
             producers: ProducerState::of(row),
             isolation: Isolation::of(row.visibility),
+            compacted: Compacted::default(),
             segments: BTreeMap::new(),
         }
     }
@@ -166,7 +183,10 @@ impl Partition {
         while let Some(cached) = offset.checked_sub(1).and_then(|last| self.stored_segment(last))
             && cached.segment.stamp_us >= stamp_us
         {
-            offset = cached.segment.base;
+            match cached.segment.runs_in(cached.segment.base..offset).take_while(|run| run.stamp_us < stamp_us).last() {
+                Some(earlier) => return earlier.to,
+                None => offset = cached.segment.base,
+            }
         }
         offset
     }
@@ -261,7 +281,7 @@ impl Cache {
     /// Caches a queue's row. If another queue had this name, returns its key too, so that the caller can drop it.
     pub(super) fn put_queue(&mut self, row: &QueueRow) -> (QueueSlot, Option<QueueSlot>) {
         if let Some(key) = self.queue_by_id(row.id) {
-            self.queues[key].row = row.clone();
+            self.queues[key].replace_row(row);
             return (key, None);
         }
         let name = (row.tenant, Arc::clone(&row.name));
@@ -271,6 +291,7 @@ impl Cache {
             partitions: HashMap::new(),
             complete: false,
             groups: HashMap::new(),
+            may_be_compacted: is_compacting(row),
         });
         self.queue_ids.insert(row.id, key);
         self.names.insert(name, key);
@@ -390,32 +411,34 @@ impl Cache {
         std::mem::take(&mut self.zombies)
     }
 
-    /// Caches a segment that was appended here.
+    /// Caches a segment that was appended here, by a commit that started at `as_of_us`.
     pub(super) fn put_appended(
         &mut self,
         key: PartitionSlot,
         segment: Segment,
         hashes: Arc<[u64]>,
         arrivals: Box<[Arrival]>,
+        as_of_us: u64,
     ) {
-        let cached = CachedSegment { segment: Arc::new(segment), hashes, arrivals, used: None, is_converted: false };
+        let cached =
+            CachedSegment { segment: Arc::new(segment), hashes, arrivals, used: None, is_converted: false, as_of_us };
         self.segments.push_back((self.partitions[key].id, cached.key()));
         self.put_segment(key, cached);
     }
 
     /// Caches segments that were read from the store. The first one will be used first, so it goes to the end of the
     /// order.
-    pub(super) fn put_read(&mut self, key: PartitionSlot, read: Vec<(Segment, Arc<[u64]>)>) {
+    pub(super) fn put_read(&mut self, key: PartitionSlot, read: Vec<(Segment, Arc<[u64]>)>, as_of_us: u64) {
         for (segment, hashes) in read.into_iter().rev() {
-            self.put_used(key, segment, hashes, false);
+            self.put_used(key, segment, hashes, false, as_of_us);
         }
     }
 
     /// The same for segments that were converted.
-    pub(super) fn put_converted(&mut self, key: PartitionSlot, converted: Vec<Segment>) {
+    pub(super) fn put_converted(&mut self, key: PartitionSlot, converted: Vec<Segment>, as_of_us: u64) {
         for segment in converted.into_iter().rev() {
             let segment = if segment.is_gap() { self.join_gap(key, segment) } else { segment };
-            self.put_used(key, segment, Arc::default(), true);
+            self.put_used(key, segment, Arc::default(), true, as_of_us);
         }
     }
 
@@ -442,9 +465,17 @@ impl Cache {
         self.aborted.filter(partition.id, partition.visibility(), offset)
     }
 
-    fn put_used(&mut self, key: PartitionSlot, segment: Segment, hashes: Arc<[u64]>, is_converted: bool) {
+    fn put_used(
+        &mut self,
+        key: PartitionSlot,
+        segment: Segment,
+        hashes: Arc<[u64]>,
+        is_converted: bool,
+        as_of_us: u64,
+    ) {
         let (segment, arrivals, used) = (Arc::new(segment), Box::default(), Some(self.read.next(Use::Wanted)));
-        let cached = CachedSegment { segment, hashes, arrivals, used, is_converted };
+        let cached = CachedSegment { segment, hashes, arrivals, used, is_converted, as_of_us };
+        self.drop_overlapped(key, &cached);
         if !self.partitions[key].segments.contains_key(&cached.key()) {
             self.put_segment(key, cached);
         }
@@ -757,7 +788,7 @@ mod tests {
         let key = cache.put_partition(&row, queue);
         for offset in 0..100_000 {
             let segment = Segment::of_records(offset, 0, [0; 10], vec![10]);
-            cache.put_appended(key, segment, Arc::new([7]), Box::default());
+            cache.put_appended(key, segment, Arc::new([7]), Box::default(), 0);
             cache.index_appended(key, offset, offset as i64, &[7]);
             cache.set_log_start(key, offset.saturating_sub(10));
             cache.forget_ids_before(key, offset as i64 - 10);
