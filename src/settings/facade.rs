@@ -21,6 +21,8 @@ pub struct Facade {
     pub url: Option<String>,
     /// `QUEEN_TOKEN`
     pub token: Option<Secret>,
+    /// `QUEEN_KAFKA_DEDUPLICATE`
+    pub deduplicates: bool,
     /// `QUEEN_KAFKA_TXN_MAX_BYTES`
     pub transaction_bytes: u64,
     /// `QUEEN_KAFKA_TXN_MAX_RECORDS`

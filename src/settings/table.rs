@@ -1088,6 +1088,15 @@ pub(super) const TABLE: &[Setting] = &[
         meaning: "The token of the facade's calls, unless a connection has shown its own by SASL; never shown. A cluster of facades needs it for its registry.",
         kind: Kind::Token(field!(facade.token)),
     },
+    Setting {
+        name: "QUEEN_KAFKA_DEDUPLICATE",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether the facade gives each record of an idempotent producer a `transactionId`, so that a batch which is \
+                  repeated after a failure is stored once. Queen then keeps an index of these ids.",
+        kind: Kind::Boolean(field!(facade.deduplicates)),
+    },
     integer!(
         "QUEEN_KAFKA_TXN_MAX_BYTES",
         "8388608",

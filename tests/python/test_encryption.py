@@ -19,6 +19,7 @@ from kafka_batches import TIME_MS, batch
 from kafka_cluster import query
 from kafka_wire import TOPIC, ok
 from rembus_link import ACK, ACKED, PUBLICATION, Link, new_id
+from test_spool import Postgres, SpoolNode
 
 OLD_KEY, NEW_KEY = "01" * 32, "02" * 32
 OLD_ID = "992a1954"
@@ -215,7 +216,8 @@ def test_a_broker_without_the_key_refuses_and_loses_nothing(start_node, store):
         ):
             assert OLD_ID in refusal(call)
         wire = node.connect()
-        assert wire.produce(batch(b"refused")).error_code and wire.fetch().error_code
+        produced = wire.produce(batch(b"refused"))
+        assert produced.error_code and OLD_ID in produced.error_message and wire.fetch().error_code
         node.push("served", queue="other")
     restart(node, NEW_KEY, OLD_KEY)
     assert [message["data"] for message in node.call("GET", f"pop/queue/{TOPIC}?batch=9")["messages"]] == ["alive"]
@@ -329,6 +331,46 @@ def test_a_store_that_a_release_could_open_starts_with_any_key_as_it_did(start_n
     node.push("plain")
     log = "".join(node.log)
     assert messages(node) == [("plain", False)] and "has 8 characters" in log and "changeme" not in log
+
+
+@pytest.mark.full
+def test_the_queues_that_had_the_option_in_a_release_are_encrypted_when_the_feature_is_turned_on(start_node, store):
+    node = start_node(program=os.environ["QUEEN_BEFORE_FACADE_BIN"], **store, **{KEY: OLD_KEY})
+    configure(node, retryLimit=0)
+    payloads = ["dead", noise(LARGE_BYTES)]
+    for payload in payloads:
+        node.push(payload)
+    bury(node, TOPIC)
+    node.push("plain", queue="other")
+    restart(node, OLD_KEY)
+    assert messages(node) == [(payload, False) for payload in payloads] and keys(node)["queuesWithPlaintext"] == 1
+
+    def turn_on():
+        with contextlib.suppress(urllib.error.HTTPError):
+            return node.call("PUT", "system/features", {"enable": ["encryption"]})
+
+    eventually("the older broker to be gone", turn_on)
+    eventually("no plaintext", lambda: keys(node)["queuesWithPlaintext"] == 0)
+    restart(node, OLD_KEY)
+    assert (messages(node), messages(node, "other")) == ([(payload, True) for payload in payloads], [("plain", False)])
+    assert [letter["data"] for letter in letters(node, TOPIC)] == ["dead"]
+
+
+@pytest.mark.full
+def test_nothing_is_written_in_plain_around_an_outage_of_the_database(database, tmp_path):
+    node, server = SpoolNode(tmp_path, DATABASE_URL=database, **{KEY: OLD_KEY}), Postgres(database)
+    try:
+        configure(node)
+        node.push("before")
+        with server.away(node):
+            refusal(node.push, "refused")
+        node.push("after")
+        with server.away(node):
+            node.restart()
+        node.push("after a start without the database")
+        assert messages(node) == [("before", True), ("after", True), ("after a start without the database", True)]
+    finally:
+        node.kill()
 
 
 class Client(threading.Thread):

@@ -85,10 +85,15 @@ fn context_of_body(partition: PartitionId, base: u64, header: &[u8]) -> Vec<u8> 
 /// Something is encrypted with a key that this broker does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "messages are encrypted with the key {0}, which this broker does not have: add it to QUEEN_ENCRYPTION_KEY or \
-     QUEEN_ENCRYPTION_KEY_PREVIOUS"
+    "{start} {0}, which this broker does not have: add it to QUEEN_ENCRYPTION_KEY or QUEEN_ENCRYPTION_KEY_PREVIOUS",
+    start = MissingKey::TEXT_START
 )]
 pub struct MissingKey(pub KeyId);
+
+impl MissingKey {
+    /// How its text begins, which a store gives as the reason of a failure.
+    pub const TEXT_START: &str = "messages are encrypted with the key";
+}
 
 /// Why sealed bytes were not opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
