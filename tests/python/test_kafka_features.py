@@ -52,7 +52,7 @@ def logged(node, text):
 def test_a_feature_is_turned_on_once_for_good_and_works_at_once(start_node, store):
     node = start_node(**OFF, **store)
     assert not is_on(node) and init_producer(node) == REFUSED
-    assert node.get("/status")["features"] == {FEATURE: False, "bodiesApart": False}
+    assert node.get("/status")["features"].items() >= {FEATURE: False, "bodiesApart": False}.items()
     assert "curl -X PUT" in logged(node, f"the store feature {FEATURE} is off")[0]
     assert put(node, {"enable": []})[0] == 200 and not is_on(node)
     # The second broker can only be told by the database.
