@@ -213,11 +213,13 @@ impl Actor {
     }
 
     fn step(&mut self) {
+        if self.transcript.len().is_multiple_of(16) {
+            self.use_locks_and_timers(self.transcript.len() / 16);
+        }
         match self.random.below(20) {
             0..=1 => return self.use_keys(),
             2 => return self.use_groups(),
             3 => return self.use_letters(),
-            4 => return self.use_locks_and_timers(),
             _ => {}
         }
         let queue = self.random.pick(&["orders", "a/b c:é", "x.y"]);
@@ -386,10 +388,10 @@ impl Actor {
         }
     }
 
-    fn use_locks_and_timers(&mut self) {
-        let (name, owner) = (self.random.pick(&["a/b", "c"]), self.random.pick(&["ann", "bob", "eve"]));
+    fn use_locks_and_timers(&mut self, turn: usize) {
+        let (name, owner) = (["a/b", "c"][turn % 2], ["ann", "bob", "eve", "ann", "ida"][turn % 5]);
         let (route, target) = ("/api/v1/timers/:queue/*timerKey", format!("/api/v1/timers/orders/{name}"));
-        match self.random.below(4) {
+        match turn % 3 {
             0 => {
                 let ops = json!([{ "op": "acquire", "name": name, "owner": owner, "limit": 2, "ttlSeconds": 3600 }]);
                 self.send("POST", "/api/v1/locks", "/api/v1/locks", &ops);
