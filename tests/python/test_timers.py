@@ -4,7 +4,9 @@ import base64
 import concurrent.futures
 import contextlib
 import json
+import os
 import random
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -273,3 +275,22 @@ def test_timers_that_the_database_refuses_are_tried_again_and_then_become_dead_l
     node.start()
     node.call("POST", "/api/v1/dlq/redrive", {"queue": QUEUE})
     assert sorted(message["data"]["key"] for message in node.messages()) == ["a", "b"]
+
+
+def test_on_a_disk_that_timers_have_filled_they_can_be_cancelled_and_deleted(sqlite, tmp_path):
+    unshare = [shutil.which("unshare"), "--user", "--map-root-user", "--mount"]
+    if subprocess.run([*unshare, "true"], check=False).returncode != 0:
+        pytest.skip("this system does not let the test mount a disk")
+    program, queen = tmp_path / "queen-on-a-small-disk", os.path.abspath(os.environ["QUEEN_BIN"])
+    mount = 'mkdir "$QUEEN_DATA_DIR" && mount -t tmpfs -o size=40m tmpfs "$QUEEN_DATA_DIR"'
+    program.write_text(f"#!/bin/sh\nexec {' '.join(unshare)} sh -c '{mount} && exec \"{queen}\"'\n")
+    program.chmod(0o755)
+    node = sqlite.start(program=program, QUEEN_STORE_FEATURES="timers")
+    payload, keys = base64.b64encode(json.dumps("x" * 400_000).encode()).decode(), []
+    while (status := node.send("POST", "/api/v1/timers", [schedule(f"t{len(keys)}", HOUR_MS, payload=payload)])[0]) == 200:
+        keys.append(f"t{len(keys)}")
+    assert (status, node.pending()) == (503, sorted(keys))
+    assert node.timers([cancel("t0")])[0]["status"] == "cancelled"
+    node.call("DELETE", f"/api/v1/resources/queues/{QUEUE}")
+    eventually("room", lambda: node.send("POST", "/api/v1/timers", [schedule("a", 0)])[0] == 200)
+    assert [message["transactionId"] for message in node.delivered()] == ["a"]

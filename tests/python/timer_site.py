@@ -44,14 +44,14 @@ def now():
 class Node:
     """A broker that keeps its port and its directory when it is started again."""
 
-    def __init__(self, directory, settings):
+    def __init__(self, directory, settings, program):
         [self.port] = free_ports(1)
-        self.directory, self.log = directory, []
+        self.directory, self.log, self._program = directory, [], program
         self._settings = {"PORT": str(self.port)} | settings
         self.start()
 
     def start(self):
-        self.broker = Broker(self.directory, settings=self._settings, log=self.log)
+        self.broker = Broker(self.directory, settings=self._settings, program=self._program, log=self.log)
 
     def kill(self):
         self.broker.kill()
@@ -108,15 +108,15 @@ class Site:
     def __init__(self, directory, url=None):
         self.directory, self.url, self.nodes = directory, url, []
 
-    def start(self, **settings):
+    def start(self, program=None, **settings):
         database = {"DATABASE_URL": self.url} if self.url else {}
-        self.nodes.append(Node(self.directory / f"node-{len(self.nodes)}", database | settings))
+        self.nodes.append(Node(self.directory / f"node-{len(self.nodes)}", database | settings, program))
         return self.nodes[-1]
 
     def sql(self, statements):
         """Runs statements, in which `@` stands for the schema. On SQLite, the broker has to be stopped."""
         if self.url:
-            command = ["psql", "-qXAt", "-v", "ON_ERROR_STOP=1", self.url, "-c", statements.replace("@", "queen.")]
+            command = ["psql", "-qXAt", self.url, "-c", "SET client_min_messages = error", "-c", statements.replace("@", "queen.")]
             return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
         with contextlib.closing(sqlite3.connect(self.nodes[0].directory / "queen.db")) as connection:
             connection.executescript(statements.replace("@", ""))

@@ -25,14 +25,16 @@ macro_rules! find_timers {
     };
 }
 
-/// The writes that do not fit.
+/// The writes that do not fit. The search for earlier timers goes backwards, so that only one index serves it and both of its
+/// ends are bounded.
 macro_rules! timer_misfits {
     () => {
         "
     UNION ALL
     SELECT w.bundle, 5, w.place FROM timers w WHERE w.held IS DISTINCT FROM w.expect OR w.change = 'removeInOrder'
-        AND EXISTS (SELECT FROM (SELECT * FROM queen.timer e WHERE e.target = w.held_target AND e.attempts = 0
-                AND (e.due_us, e.number) < (w.due_us, w.held) ORDER BY e.due_us, e.number OFFSET 0) e
+        AND EXISTS (SELECT FROM (SELECT * FROM queen.timer e WHERE e.target >= w.held_target AND e.attempts = 0
+                AND (e.target, e.due_us, e.number) < (w.held_target, w.due_us, w.held)
+                ORDER BY e.target DESC, e.due_us DESC, e.number DESC OFFSET 0) e
             WHERE e.tenant = w.tenant AND e.queue = w.queue AND e.partition_name = w.held_partition
                 AND (w.bundle, e.number) NOT IN (SELECT bundle, held FROM timers WHERE held IS NOT NULL)
             OFFSET 0)"
