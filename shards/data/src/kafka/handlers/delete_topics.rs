@@ -6,7 +6,7 @@ use queen_kafka::{
 };
 use queen_log::row::QueueRow;
 use queen_wire::kafka::{
-    Uuid,
+    ErrorCode, Uuid,
     delete_topics::{Request, RequestTopic, Response, ResponseTopic},
 };
 
@@ -20,6 +20,10 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let responses = for_each(topics.into_iter().enumerate(), async |(place, RequestTopic { name, topic_id: id })| {
         let deleted = async {
             check_change(call, place, repeated.contains(&(name, id)))?;
+            if name.is_some_and(|name| !name.is_empty()) && id != Uuid::ZERO {
+                // They may belong to different topics.
+                return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Give a topic's name or its id, not both"));
+            }
             delete(call, &TopicRef::new(name.unwrap_or_default(), id)).await
         };
         let (name, topic_id, error) = match deleted.await {
