@@ -10,7 +10,7 @@ use queen_log::{
     read::ReadAnswer,
     row::{DeadLetter, SegmentRow},
     store::{Append, Batch, Work},
-    stored::sealed_raw_bytes,
+    stored::is_encrypted,
     timer::{TimerChange, TimerRow, TimerWrite},
 };
 
@@ -52,15 +52,11 @@ impl<'a> Writes<'a> {
         self.bundles.iter_mut().flat_map(|bundle| &mut bundle.timers)
     }
 
-    /// The size of the dead letters and timers that [`seal`](Self::seal) would encrypt.
-    pub(crate) fn copies_bytes(&mut self) -> usize {
-        let of_timer = |timer: &mut TimerWrite| match &timer.change {
-            TimerChange::Schedule { message, encrypted_in: Some(_), .. } => message.payload.len(),
-            _ => 0,
-        };
-        let timers_bytes: usize = self.timers().map(of_timer).sum();
-        let letters = self.letters().filter(|letter| letter.encrypted_in.is_some());
-        timers_bytes + letters.map(|letter| letter.record.len()).sum::<usize>()
+    /// Whether any payload is marked.
+    pub(crate) fn has_marks(&mut self) -> bool {
+        self.appends().any(|append| append.data.wants_encryption())
+            || self.letters().any(|letter| letter.encrypted_in.is_some())
+            || self.timers().any(|timer| matches!(timer.change, TimerChange::Schedule { encrypted_in: Some(_), .. }))
     }
 
     /// Seals what is marked and not sealed yet. Without a key, everything stays as it is.
@@ -120,9 +116,18 @@ pub(super) fn for_each_queue(work: &Work, mut each: impl FnMut(QueueId, bool)) {
     }
 }
 
-/// How many bytes come out of the sealed ones among these rows.
-pub(crate) fn sealed_bytes(rows: &[SegmentRow]) -> usize {
-    rows.iter().filter_map(sealed_raw_bytes).sum()
+/// Whether [`open_answer`] has anything to do.
+pub(crate) fn has_sealed(answer: &ReadAnswer) -> bool {
+    match answer {
+        ReadAnswer::SegmentAt(found) => found.iter().any(|found| is_encrypted(&found.row)),
+        ReadAnswer::Letters(page) => has_sealed_letters(&page.rows),
+        _ => false,
+    }
+}
+
+/// Whether [`open_letters`] has.
+pub(crate) fn has_sealed_letters(rows: &[LetterRow]) -> bool {
+    rows.iter().any(|row| is_sealed(&row.letter.record))
 }
 
 /// Opens the bodies of segments. A damaged one stays sealed, which the log reports.

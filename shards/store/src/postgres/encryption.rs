@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use queen_log::encryption::{KeyId, MissingKey};
+use queen_log::encryption::{KeyId, KeyRing, MissingKey};
+use queen_runtime as rt;
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
@@ -11,7 +12,7 @@ use tokio_postgres::{
 use super::{
     columns::Columns,
     locks::Locks,
-    lookup::queue_by_id,
+    lookup::{letter_place, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{self, Id, get},
 };
@@ -125,8 +126,10 @@ const TIMERS: Sql = Sql {
 };
 
 /// One letter at a time: others remove letters in any order, and a statement that holds one row is in no deadlock.
-const REPLACE_LETTER: Sql =
-    Sql { text: "UPDATE queen.dead_letter SET record = $2 WHERE id = $1", types: &[Type::UUID, Type::BYTEA] };
+const REPLACE_LETTER: Sql = Sql {
+    text: concat!("UPDATE queen.dead_letter SET record = $2 WHERE ctid = ", letter_place!("$1")),
+    types: &[Type::UUID, Type::BYTEA],
+};
 
 const REPLACE_TIMERS: Sql = Sql {
     text: "WITH found AS MATERIALIZED (
@@ -138,9 +141,19 @@ const REPLACE_TIMERS: Sql = Sql {
     types: &[Type::UUID, Type::TEXT, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY],
 };
 
-/// The error that has a job refused for a missing key.
-pub(super) fn refusal(missing: MissingKey) -> QueryError {
-    QueryError::Rejected(missing.to_string().into())
+/// Opens what was read on the helper thread, if anything of it `is_sealed`. A missing key has the job refused.
+pub(super) async fn open<T: Send + 'static>(
+    keys: &KeyRing,
+    is_sealed: bool,
+    mut read: T,
+    open: impl FnOnce(&KeyRing, &mut T) -> Result<(), MissingKey> + Send + 'static,
+) -> Result<T, QueryError> {
+    if !is_sealed {
+        return Ok(read);
+    }
+    let keys = keys.clone();
+    let opened = rt::offload(move || open(&keys, &mut read).map(|()| read)).await;
+    opened.map_err(|missing| QueryError::Rejected(missing.to_string().into()))
 }
 
 /// Runs a job.

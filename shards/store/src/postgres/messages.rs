@@ -19,13 +19,12 @@ use tokio_postgres::{
 
 use super::{
     bodies::read::{open, segments},
-    encryption::refusal,
-    letters, load,
+    encryption, letters, load,
     lookup::{groups_of, has_no_cursor, offset_at_time, partitions_of, queues_of, segment_at},
     session::{QueryError, Session, Sql},
     values::{self, Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
 };
-use crate::encryption::payloads::open_letters;
+use crate::encryption::payloads::{has_sealed_letters, open_letters};
 
 /// The partitions that match, those with the newest messages first.
 const PARTITIONS: Sql = Sql {
@@ -175,8 +174,9 @@ pub(super) async fn find(
     let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
     find_aborted(session, &mut aborted).await?;
     let found = open(keys, found).await?;
-    let mut letters = letters::of_message(session, address).await?.rows;
-    open_letters(keys, &mut letters, Some(queue.id)).map_err(refusal)?;
+    let (letters, queue_id) = (letters::of_message(session, address).await?.rows, Some(queue.id));
+    let open = move |keys: &KeyRing, letters: &mut Vec<_>| open_letters(keys, letters, queue_id);
+    let letters = encryption::open(keys, has_sealed_letters(&letters), letters, open).await?;
     let now_us = now_us(session).await?;
     let progress = with_groups(session, vec![(partition, queue)], now_us).await?.pop();
     Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters)))

@@ -104,7 +104,7 @@ use std::{
 
 use queen_contracts::{Control, Features, store::Declaration};
 use queen_log::{
-    encryption::KeyRing,
+    encryption::{KeyRing, is_sealed},
     kafka::{epochs::Restart, groups::GroupJob},
     store::{Admin, Done, Loaded, StoreFailure, Work},
 };
@@ -652,9 +652,8 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOut
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),
         Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, upkeep, admin).await?),
         Job::Log(Work::Read(read)) => {
-            let mut answer = read::read(session, keys, read).await?;
-            payloads::open_answer(keys, &mut answer).map_err(encryption::refusal)?;
-            Done::Read(answer)
+            let answer = read::read(session, keys, read).await?;
+            Done::Read(encryption::open(keys, payloads::has_sealed(&answer), answer, payloads::open_answer).await?)
         }
         Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Commit(_) | Work::Bundles(_)) => unreachable!("lanes commit these"),
@@ -675,9 +674,13 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOut
 async fn opened(keys: &KeyRing, loaded: Loaded) -> Result<Loaded, QueryError> {
     Ok(match loaded {
         Loaded::Segments(rows) => Loaded::Segments(bodies::read::unpack(keys, rows).await?),
-        Loaded::Timers(mut found) => {
-            payloads::open_timers(keys, &mut found.rows);
-            Loaded::Timers(found)
+        Loaded::Timers(found) => {
+            let has_sealed = found.rows.iter().any(|row| is_sealed(&row.message.payload));
+            let opened = encryption::open(keys, has_sealed, found, |keys, found| {
+                payloads::open_timers(keys, &mut found.rows);
+                Ok(())
+            });
+            Loaded::Timers(opened.await?)
         }
         other => other,
     })

@@ -1,6 +1,6 @@
 //! Gets the bodies of a commit ready for its lane: compresses and encrypts them, and makes references to the large ones.
 //!
-//! A small commit goes to its lane at once. Others are packed on the helper thread, one after the other. A batch that has
+//! A small commit without encryption goes to its lane at once. Others are packed on the helper thread, one after the other. A batch that has
 //! to follow one of those queues behind it, however small it is.
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
@@ -54,7 +54,7 @@ pub(in crate::postgres) fn start(server: &Rc<Server>, job: JobId, mut commit: Un
     let (failovers, group_bytes) = (server.access.primary.failovers(), group_bytes(server));
     let mut queue = server.packing.0.borrow_mut();
     let is_queued = |job| queue.current == Some(job) || queue.waiting.iter().any(|waiting| waiting.job == job);
-    if commit.is_light(group_bytes.is_some()) && !commit.behind().is_some_and(is_queued) {
+    if commit.is_light(group_bytes.is_some(), &server.keys) && !commit.behind().is_some_and(is_queued) {
         let apart = commit.pack(group_bytes, &server.keys);
         return to_lane(server, Waiting { job, commit, failovers }, apart);
     }
@@ -77,7 +77,7 @@ async fn pack_in_order(server: Rc<Server>, first: Waiting) {
     let mut next = Some(first);
     while let Some(mut waiting) = next {
         let group_bytes = group_bytes(&server);
-        let is_light = waiting.commit.is_light(group_bytes.is_some());
+        let is_light = waiting.commit.is_light(group_bytes.is_some(), &server.keys);
         let keys = server.keys.clone();
         let pack = move || (waiting.commit.pack(group_bytes, &keys), waiting);
         let (apart, packed) = if is_light {
@@ -126,14 +126,17 @@ impl Unpacked {
         }
     }
 
-    /// Whether packing it costs less than a hop.
-    fn is_light(&mut self, needs_checksums: bool) -> bool {
-        let (mut bytes, mut to_encode_bytes) = (0, 0);
+    /// Whether packing it costs less than a hop. The store role's thread never encrypts.
+    fn is_light(&mut self, needs_checksums: bool, keys: &KeyRing) -> bool {
+        if keys.present().is_some() && self.writes().has_marks() {
+            return false;
+        }
+        let (mut bytes, mut to_compress_bytes) = (0, 0);
         for Append { data, .. } in self.appends() {
             bytes += data.len();
-            to_encode_bytes += if data.wants_encryption() || data.may_compress() { data.len() } else { 0 };
+            to_compress_bytes += if data.may_compress() { data.len() } else { 0 };
         }
-        (if needs_checksums { bytes } else { to_encode_bytes }) + self.writes().copies_bytes() <= IN_PLACE_BYTES_MAX
+        (if needs_checksums { bytes } else { to_compress_bytes }) <= IN_PLACE_BYTES_MAX
     }
 
     fn pack(&mut self, group_bytes: Option<usize>, keys: &KeyRing) -> Apart {

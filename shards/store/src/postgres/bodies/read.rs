@@ -6,8 +6,12 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use queen_log::{encryption::KeyRing, id::PartitionId, row::SegmentRow, stored::decompressed_bytes};
-use queen_runtime as rt;
+use queen_log::{
+    encryption::KeyRing,
+    id::PartitionId,
+    row::SegmentRow,
+    stored::{decompressed_bytes, is_encrypted},
+};
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
@@ -16,9 +20,9 @@ use tokio_postgres::{
 use super::{PACKER, TABLES_MAX};
 use crate::{
     bodies::Reference,
-    encryption::payloads::{open_rows, sealed_bytes},
+    encryption::payloads::open_rows,
     postgres::{
-        encryption::refusal,
+        encryption,
         session::{QueryError, Session, Sql},
         values::{self, Id, count, get},
     },
@@ -123,13 +127,20 @@ impl Bodies {
     }
 }
 
-/// Decrypts and decompresses the segments of a load.
+/// Decrypts and decompresses the segments of a load, on the helper thread unless they are plain and small.
 pub(in crate::postgres) async fn unpack(
     keys: &KeyRing,
-    segments: Vec<SegmentRow>,
+    mut segments: Vec<SegmentRow>,
 ) -> Result<Vec<SegmentRow>, QueryError> {
-    let bytes = sealed_bytes(&segments) + segments.iter().filter_map(decompressed_bytes).sum::<usize>();
-    open_then(keys, segments, bytes, |segments| PACKER.with_borrow_mut(|packer| packer.decompress_load(segments))).await
+    /// This much takes about as long as the hop to another thread.
+    const IN_PLACE_BYTES_MAX: usize = 64 * 1024;
+    let decompress = |segments: &mut Vec<SegmentRow>| PACKER.with_borrow_mut(|packer| packer.decompress_load(segments));
+    let bytes: usize = segments.iter().filter_map(decompressed_bytes).sum();
+    if bytes <= IN_PLACE_BYTES_MAX && !segments.iter().any(is_encrypted) {
+        decompress(&mut segments);
+        return Ok(segments);
+    }
+    encryption::open(keys, true, segments, move |keys, rows| open_rows(keys, rows).map(|()| decompress(rows))).await
 }
 
 /// Only decrypts segments.
@@ -137,24 +148,5 @@ pub(in crate::postgres) async fn open(
     keys: &KeyRing,
     segments: Vec<SegmentRow>,
 ) -> Result<Vec<SegmentRow>, QueryError> {
-    let bytes = sealed_bytes(&segments);
-    open_then(keys, segments, bytes, |_| {}).await
-}
-
-/// Does its work on the helper thread, unless few `bytes` come out of it.
-async fn open_then(
-    keys: &KeyRing,
-    mut segments: Vec<SegmentRow>,
-    bytes: usize,
-    then: fn(&mut Vec<SegmentRow>),
-) -> Result<Vec<SegmentRow>, QueryError> {
-    /// This much takes about as long as the hop to another thread.
-    const IN_PLACE_BYTES_MAX: usize = 64 * 1024;
-    let keys = keys.clone();
-    let work = move || {
-        open_rows(&keys, &mut segments)?;
-        then(&mut segments);
-        Ok(segments)
-    };
-    (if bytes <= IN_PLACE_BYTES_MAX { work() } else { rt::offload(work).await }).map_err(refusal)
+    encryption::open(keys, segments.iter().any(is_encrypted), segments, |keys, rows| open_rows(keys, rows)).await
 }
