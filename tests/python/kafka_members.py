@@ -14,7 +14,7 @@ from kafka_wire import GROUP, TOPIC
 MEMBER_PROGRAMS = {
     "confluent-kafka": [sys.executable, SOURCE / "python/member.py"],
     "kafka-clients": [
-        "java", QUICK_START, "-Xmx128m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+        "java", QUICK_START, "-Xmx128m", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
         "-cp", f"{JARS}/*:{BUILT}/java", "Member",
     ],
     "franz-go": [BUILT / "franz-go-member"],

@@ -6,7 +6,7 @@ import select
 import sys
 import time
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition  # type: ignore[import-not-found]
 
 PROTOCOLS = {
     "consumer": {"group.protocol": "consumer"},
