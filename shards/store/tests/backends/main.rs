@@ -159,6 +159,14 @@ on_both! {
         };
     }
     without_bodies {
+        timers::{
+            a_timer_is_replaced_and_removed_only_at_its_number,
+            timers_are_written_with_their_bundle_or_not_at_all,
+            no_timer_passes_an_earlier_one_of_its_partition_unless_that_is_postponed,
+            due_timers_come_in_order_up_to_a_number_and_a_size,
+            timers_are_listed_in_byte_order_by_page,
+            deleting_a_queue_removes_its_timers_in_steps,
+        };
         create::{
             existing_rows_stay_unchanged_and_are_returned,
             one_call_creates_all_kinds_and_reports_missing_queues,

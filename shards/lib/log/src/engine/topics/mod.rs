@@ -190,7 +190,7 @@ impl<T: Copy> Log<T> {
             return StepResult::Answer(answer);
         }
         view.watches.push((key, wait));
-        self.timers.wake_at(op.until_us, key);
+        self.deadlines.wake_at(op.until_us, key);
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
         StepResult::Pending
     }
@@ -242,7 +242,7 @@ impl<T: Copy> Log<T> {
 
     /// Removes the traces of a watch that has been answered.
     pub(super) fn end_watch(&mut self, key: OpKey, op: &TopicOp) {
-        self.timers.clear_wakeup(op.until_us, key);
+        self.deadlines.clear_wakeup(op.until_us, key);
         let queue = self.cache.queue(op.request.tenant, &op.request.name);
         if let Some(view) = queue.and_then(|queue| self.topics.views.get_mut(&queue)) {
             view.watches.retain(|(watch, _)| *watch != key);
