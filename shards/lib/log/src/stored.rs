@@ -264,13 +264,6 @@ pub fn decompressed_bytes(row: &SegmentRow) -> Option<usize> {
     (header.form == ZSTD).then_some(header.raw_bytes)
 }
 
-/// The size of a row's records or batches, if its body is sealed.
-#[must_use]
-pub fn sealed_raw_bytes(row: &SegmentRow) -> Option<usize> {
-    let (header, _) = Header::read(&row.data, row.base).ok()?;
-    (header.form >= SEALED).then_some(header.raw_bytes)
-}
-
 /// Compresses, decompresses and decodes stored bodies. It makes zstd's contexts on first use and keeps them, because
 /// making one costs more than compressing a small body.
 #[derive(Default)]
