@@ -1,5 +1,3 @@
--- How often a segment's body was replaced; NULL is never.
-ALTER TABLE queen.segment ADD COLUMN body_revision int8;
--- What the last compaction has left in a partition, as JSON. `compactor` is the random number of the run that has claimed
--- the partition. Another may take over after claimed_until_us.
-ALTER TABLE queen.partition ADD COLUMN compaction text, ADD COLUMN compactor int8, ADD COLUMN claimed_until_us int8;
+-- The generation at which a Kafka group last had the type `consumer`. It has that type while this is its generation.
+-- An older broker does not know the column, and raises the generation when classic members join.
+ALTER TABLE queen.kafka_group ADD COLUMN consumer_generation int4;

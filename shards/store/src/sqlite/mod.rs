@@ -137,14 +137,12 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_17.sql")),
     // 5.18: timers.
     Migration::Additive(include_str!("schema_5_18.sql")),
-    // 5.19: the positions of spools.
+    // 5.19: encryption.
     Migration::Additive(include_str!("schema_5_19.sql")),
-    // 5.20: encryption.
+    // 5.20: compaction.
     Migration::Additive(include_str!("schema_5_20.sql")),
-    // 5.21: compaction.
+    // 5.21: the consumer protocol of Kafka's groups.
     Migration::Additive(include_str!("schema_5_21.sql")),
-    // 5.22: the consumer protocol of Kafka's groups.
-    Migration::Additive(include_str!("schema_5_22.sql")),
 ];
 
 /// The version that this broker writes.

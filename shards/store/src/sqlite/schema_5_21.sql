@@ -1,6 +1,3 @@
--- How often a segment's body was replaced; NULL is never. See schema_5_16.sql for why this is no ALTER TABLE.
-PRAGMA writable_schema = ON;
-UPDATE sqlite_schema SET sql = replace(sql, ') STRICT', ', body_revision INTEGER) STRICT') WHERE name = 'segment';
-PRAGMA writable_schema = RESET;
--- What the last compaction has left in a partition, as JSON.
-ALTER TABLE partition ADD COLUMN compaction TEXT;
+-- The generation at which a Kafka group last had the type `consumer`. It has that type while this is its generation.
+-- An older broker does not know the column, and raises the generation when classic members join.
+ALTER TABLE kafka_group ADD COLUMN consumer_generation INTEGER;
