@@ -41,7 +41,7 @@ def test_postgresql_has_no_other_differences(reference, tmp_path, database):
 @pytest.mark.full
 def test_the_run_reports_a_difference_that_is_not_listed_and_an_entry_that_is_not_met(reference, tmp_path):
     with start_ours(reference, tmp_path) as brokers:
-        run = Run(brokers, known=[entry for entry in KNOWN if "retention" not in entry.place])
+        run = Run(brokers, known=[entry for entry in KNOWN if "kept for ever" not in entry.reason])
         run.episode("Offsets-1-0")
     [difference] = run.unknown_differences()
     assert "configs[retention.ms].value: Kafka '604800000', ours '-1'" in difference

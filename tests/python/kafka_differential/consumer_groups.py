@@ -51,6 +51,7 @@ class ConsumerGroup(Offsets):
         # `range` goes by the members' ids, which a broker may draw.
         self.assignor = self.pick(None, "uniform", "range" if len(self.members) == 1 else None)
         self.joins = 0
+        self.note("consumer protocol")
 
     def view(self, exchange, answer):
         answer = copy.deepcopy(super().view(exchange, answer))
@@ -115,6 +116,10 @@ class ConsumerGroup(Offsets):
         )
         if answer["error_code"] == 0 and self.last.ours["error_code"] == 0:
             member.id, member.generation = answer["member_id"] or member.id, answer["member_epoch"]
+            if epoch < 0:
+                member.id, member.generation = "", -1
+            if epoch == LEAVE_FOR_NOW:
+                self.note("static member away")
             if epoch <= 0:
                 member.assigned = NOTHING
             if answer["assignment"] and self.last.ours["assignment"]:

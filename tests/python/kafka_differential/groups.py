@@ -76,7 +76,11 @@ class Offsets(Episode):
                 ),
             }
 
-        return self.topics(lambda name: {"name": name, "partitions": [partition(one) for one in self.partitions(name)]})
+        topics = self.topics(lambda name: {"name": name, "partitions": [partition(n) for n in self.partitions(name)]})
+        named = [(topic["name"], one["partition_index"]) for topic in topics for one in topic["partitions"]]
+        if len(set(named)) < len(named):
+            self.note("two offsets for a partition")
+        return topics
 
     def commit(self):
         version = self.version("OffsetCommit")

@@ -10,6 +10,7 @@ from kafka_wire import BROKER_RESOURCE, LARGEST_TIME, Code
 
 from .codec import NO_ID
 from .compare import HEADER, MISSING, NOW, PRESENT, STARTED_MS
+from .consumer_groups import FENCED_MEMBER_EPOCH
 from .entry import ANY, Known, OneOf, among, code
 
 UNKNOWN_SERVER_ERROR, INVALID_REPLICATION_FACTOR, FENCED_LEADER_EPOCH, STALE_MEMBER_EPOCH = -1, 38, 74, 113
@@ -107,6 +108,7 @@ SPOILED_BATCH = "A batch is stored as it came, so it has to be exactly right. Ap
 AS_IT_CAME = "A producer's batch may say that it has a broker's time. No client's does."
 OTHER_MISTAKE = "Of two mistakes, the other is reported."
 WHOLE_BATCHES = "An answer has whole batches. Apache Kafka spends a part of its limit on cut ones."
+GETS_BACK = "A member gets back at once what it has given up for one that has left."
 MARKERS = "A search by time finds records. Apache Kafka also finds markers, which no consumer sees."
 STRICTER = "Every request of a transaction is checked. Apache Kafka only checks the first one for a partition."
 REJOINS = "A commit of a generation that is gone is told that its member is unknown, so that it joins again."
@@ -291,6 +293,11 @@ RECORDS = (
 )
 
 GROUPS = (
+    Known(
+        "Of two offsets that one commit has for an empty partition, either may win.", "OffsetFetch",
+        "committed_offset|committed_leader_epoch|metadata", ANY, ANY, after="two offsets for a partition", parts=True,
+        when=lambda _, difference: difference.in_kafka["committed_offset"] == 0,
+    ),
     code("A group id has 1 to 255 characters.", GROUP_APIS, "(long|empty) group", ANY, Code.INVALID_GROUP_ID),
     code(
         "A group id has 1 to 255 characters.", "AddOffsetsToTxn|TxnOffsetCommit|OffsetCommit", "(long|empty) group",
@@ -358,13 +365,22 @@ GROUPS = (
 )
 
 CONSUMER_GROUPS = (
+    code(OTHER_MISTAKE, "ConsumerGroupHeartbeat", "empty member", Code.FENCED_INSTANCE_ID, Code.INVALID_REQUEST),
+    Known(
+        "A static member that is away has nothing to give up, so a newcomer gets its share at once.",
+        "ConsumerGroupHeartbeat", r"topic_partitions\[[^]]*\]", MISSING, PRESENT, after="static member away", parts=True,
+    ),
+    code(
+        "The previous epoch stands for a lost answer, also while the member gives up partitions.",
+        "ConsumerGroupHeartbeat", "older epoch", FENCED_MEMBER_EPOCH, 0, parts=True,
+    ),
     code(
         "A commit has to name the member's own instance id, if any.", "OffsetCommit", "unknown instance",
         OneOf(0, STALE_MEMBER_EPOCH), Code.UNKNOWN_MEMBER_ID, when=lambda exchange, _: exchange.version == 9, parts=True,
     ),
     Known(
         "A member that has missed an answer is told its assignment again.", "ConsumerGroupHeartbeat", "assignment",
-        None, ANY, "older epoch",
+        None, ANY, "older epoch", parts=True,
     ),
     code(
         "A member of a group that is gone is told to join again. Java's consumer would stop.", "ConsumerGroupHeartbeat",
@@ -375,8 +391,8 @@ CONSUMER_GROUPS = (
         OneOf(0, STALE_MEMBER_EPOCH), parts=True,
     ),
     code(
-        OTHER_MISTAKE, "OffsetCommit", "(unknown|empty) member", Code.UNKNOWN_MEMBER_ID, Code.FENCED_INSTANCE_ID,
-        when=lambda exchange, _: exchange.version == 9 and exchange.request["group_instance_id"],
+        OTHER_MISTAKE, "OffsetCommit", ".*", Code.UNKNOWN_MEMBER_ID, Code.FENCED_INSTANCE_ID,
+        after="consumer protocol", when=lambda exchange, _: exchange.request["member_id"] in ("", "nobody"),
     ),
     Known(
         "The target assignment follows a leave at once, and not with the next heartbeat.", "ConsumerGroupDescribe",
@@ -384,9 +400,9 @@ CONSUMER_GROUPS = (
         when=lambda _, difference: difference.kafka < difference.ours == difference.in_kafka["group_epoch"], parts=True,
     ),
     Known(
-        "A member gets back at once what it has given up for one that has left.", "ConsumerGroupHeartbeat",
-        "assignment", None, ANY, after="one of two has left", parts=True,
+        GETS_BACK, "ConsumerGroupHeartbeat", "assignment", None, ANY, after="one of two has left", parts=True,
     ),
+    Known(GETS_BACK, "ConsumerGroupHeartbeat", "count", 2, 4, after="one of two has left", parts=True),
 )
 
 TRANSACTIONS = (

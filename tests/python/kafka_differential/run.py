@@ -25,6 +25,21 @@ EPISODES = {
 }
 SEED = 1
 SEARCH_EPISODES_MAX = 200
+# Episodes in which the search has found a rare difference. They only save its time.
+RARE_EPISODES = (
+    "ClassicGroup-1-1007:other subscription",
+    "ClassicGroup-1-1016:leave before joining",
+    "Cluster-1-1005:illegal software name",
+    "ConsumerGroup-1-1025:one of two has left",
+    "ConsumerGroup-1-1034:older epoch",
+    "ConsumerGroup-1-1073:older epoch",
+    "ConsumerGroup-1-1085:one of two has left",
+    "ConsumerGroup-1-1096:static member away",
+    "ConsumerGroup-1-1111:one of two has left",
+    "ConsumerGroup-1-1148:one of two has left",
+    "Records-1-1032:deleted records",
+    "Transactions-1-1070:empty transactional id",
+)
 
 
 class Brokers(NamedTuple):
@@ -65,7 +80,9 @@ class Run:
                 self.episode(f"{kind.__name__}-{seed}-{number}")
 
     def look_for_unmet_entries(self, seed=SEED):
-        """Some differences are rare. Runs more episodes for each that has not occurred, with its mistakes made likely."""
+        """Runs more episodes for each difference that has not occurred, with its mistakes made likely."""
+        for name in RARE_EPISODES:
+            self.episode(name)
         for entry in self._known:
             kinds = [kind for kind in EPISODES if any(re.fullmatch(entry.apis, api) for api in self._apis[kind])]
             favoured = "|".join(pattern for pattern in (entry.mistake, entry.after) if pattern != ".*")
@@ -73,6 +90,8 @@ class Run:
                 if self.met[entry]:
                     break
                 self.episode(f"{kind.__name__}-{seed}-{1000 + number}:{favoured}")
+                if self.met[entry]:
+                    print(f"add to RARE_EPISODES: {self._episode}")
 
     def episode(self, name):
         """The name is the episode's seed. Names at the brokers are new each time, so that it can be repeated."""
