@@ -93,7 +93,7 @@ impl Rewriter {
     /// Has the thread look for work soon, if this job may bring some.
     pub(crate) fn note(&self, job: &Job) {
         let is_compacted =
-            |create| matches!(create, &Create::Queue { ref options, .. } if Policy::of(options).is_some());
+            |create: &Create| matches!(create, Create::Queue { options, .. } if Policy::of(options).is_some());
         let may_bring_work = match job {
             Job::Log(Work::Admin(Admin::Configure { patch, .. })) => !patch.topic.configs.is_empty(),
             Job::Log(Work::Create(creates)) => creates.iter().any(is_compacted),

@@ -9,6 +9,7 @@ use std::sync::{
 use queen_ids::TenantId;
 use queen_log::{
     browse::MessageList,
+    encryption::KeyRing,
     groups::{GroupAction, GroupChange, GroupStep, SeekTarget},
     id::Uuid,
     kafka::{
@@ -114,7 +115,9 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
         Read::Messages(messages),
         Read::LetterCount { selection, limit: 10 },
     ] {
-        meter.assert_cheap(&job, |connection| read::read(connection, &mut meter.bodies(), &job, 0, 0));
+        meter.assert_cheap(&job, |connection| {
+            read::read(connection, &mut meter.bodies(), &KeyRing::default(), &job, 0, 0)
+        });
     }
 }
 
@@ -175,6 +178,8 @@ fn a_job_reads_no_other_transactions_and_no_older_segments() {
         meter.assert_cheap(&job, |connection| load::load(connection, &job, 0, 0));
     }
     let depth = Read::Depth { tenant, queue, group: Some("g".into()) };
-    meter.assert_cheap(&depth, |connection| read::read(connection, &mut meter.bodies(), &depth, 0, 0));
+    meter.assert_cheap(&depth, |connection| {
+        read::read(connection, &mut meter.bodies(), &KeyRing::default(), &depth, 0, 0)
+    });
     meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
 }

@@ -212,6 +212,7 @@ impl Drop for Stored {
 pub(crate) struct Answered(Served);
 
 /// Who has served a request.
+#[expect(clippy::large_enum_variant, reason = "the large one is the usual one, and is not to allocate")]
 enum Served {
     Log(Plan, Answer),
     Spool(PushPlan, SpoolOutcome),
