@@ -407,6 +407,10 @@ CONSUMER_GROUPS = (
 
 TRANSACTIONS = (
     code(
+        OTHER_MISTAKE, "Produce", "batch outside the transaction", Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
+        Code.INVALID_TXN_STATE,
+    ),
+    code(
         "InitProducerId waits for the abort of an open transaction.", "InitProducerId", ".*",
         Code.CONCURRENT_TRANSACTIONS, 0,
     ),

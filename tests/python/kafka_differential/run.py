@@ -38,7 +38,9 @@ RARE_EPISODES = (
     "ConsumerGroup-1-1111:one of two has left",
     "ConsumerGroup-1-1148:one of two has left",
     "Records-1-1032:deleted records",
+    "Transactions-1-1019:offsets overtaken",
     "Transactions-1-1070:empty transactional id",
+    "Transactions-1-1163:offsets overtaken",
 )
 
 
