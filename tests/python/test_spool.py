@@ -416,9 +416,24 @@ def test_a_broker_with_a_key_encrypts_its_spool_and_one_without_it_waits(start):
     assert "QUEEN_ENCRYPTION_KEY" in node.logged("cannot drain")[0]
     eventually("the report", lambda: not node.state()["bufferHealthy"])
     assert node.offer(item(2)) == "store_unavailable"
+    health = node.get("/health")
+    assert health["status"] == "degraded" and "spool" in health["degraded"][0]
     node.restart_with(QUEEN_ENCRYPTION_KEY_PREVIOUS=old)
     node.wait_until_drained()
     assert (node.payloads(), node.files("failed")) == ([marker], [])
+
+
+def test_a_spool_whose_key_is_lost_is_given_up_by_moving_its_file_away(start, tmp_path):
+    node = start(QUEEN_ENCRYPTION_KEY=os.urandom(32).hex())
+    node.maintenance(True)
+    node.buffer("lost")
+    node.restart_with(QUEEN_ENCRYPTION_KEY=os.urandom(32).hex())
+    node.maintenance(False)
+    [file] = node.files()
+    assert file.name in node.logged("cannot drain")[0]
+    file.rename(tmp_path / file.name)
+    node.restart()
+    assert (node.offer(item(1)), node.payloads(), node.get("/health")["status"]) == ("queued", [1], "healthy")
 
 
 def test_a_push_that_the_database_refuses_is_set_aside_and_can_be_put_back(start, postgres):

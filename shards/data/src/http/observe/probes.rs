@@ -50,23 +50,25 @@ impl Edge {
             Phase::Serving if store.serves_pops() => (200, "ready"),
             Phase::Serving => (503, "degraded"),
         };
-        Ok(answer(call, out, status, state, |body| append_list(body, "degraded", degraded(store))))
+        let degraded = degraded(store, needs_store && self.node.spool_status().is_stalled);
+        Ok(answer(call, out, status, state, |body| append_list(body, "degraded", degraded)))
     }
 
     /// `/health`: the node's state for people and dashboards. A node without its database is degraded, but serves.
     /// With `QUEEN_HEALTH_NEEDS_STORE` it is unhealthy.
     pub(crate) fn health(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
         let store = self.node.store_health.state();
+        let degraded = degraded(store, self.node.spool_status().is_stalled);
         let (status, state) = match self.node.phase() {
             Phase::Stopping => (503, "stopping"),
-            Phase::Starting | Phase::Serving if store == StoreState::Connected => (200, "healthy"),
+            Phase::Starting | Phase::Serving if degraded.is_empty() => (200, "healthy"),
             Phase::Starting | Phase::Serving if self.node.config.health_needs_store && !store.serves_pops() => {
                 (503, "unhealthy")
             }
             Phase::Starting | Phase::Serving => (200, "degraded"),
         };
         answer(call, out, status, state, |body| {
-            append_list(body, "degraded", degraded(store));
+            append_list(body, "degraded", degraded);
             member(body, "database").plain(store.word());
             member(body, "engine").plain(ENGINE);
             member(body, "version").text(self.node.version);
@@ -75,8 +77,11 @@ impl Edge {
 }
 
 /// What does not work at the moment, and why.
-fn degraded(store: StoreState) -> &'static [&'static str] {
+fn degraded(store: StoreState, is_spool_stalled: bool) -> &'static [&'static str] {
     match store {
+        StoreState::Connected if is_spool_stalled => {
+            &["durable queues: the spool cannot be drained, so new pushes are not stored; the log has the cause"]
+        }
         StoreState::Connected => &[],
         StoreState::Full => &["durable queues: the disk is full, so pushes fail; delete queues, or free space on it"],
         StoreState::Exhausted => {

@@ -292,6 +292,8 @@ impl<T: Copy> Log<T> {
                 self.put_queue(&row, groups);
                 self.wake_awaiting_creation();
             }
+            // It was deleted right after its creation, so those that wait create it again.
+            (Wait::CreateQueue(..), Created::Gone) => {}
             (Wait::CreatePartition(queue, _), Created::Partition(row)) => self.put_partition_of(*queue, &row),
             (Wait::CreateGroup(queue, _), Created::Group { row, is_new }) => {
                 self.reports.add_changed(*queue);
