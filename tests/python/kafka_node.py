@@ -45,11 +45,11 @@ class Node(Broker):
         self._settings = {**listener, "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "0", **settings}
         super().__init__(data_dir, settings=self._settings, program=program, arguments=self._arguments)
 
-    def restart(self):
-        """Kills the broker if it still runs, and starts this build in its place."""
+    def restart(self, program=None):
+        """Kills the broker if it still runs, and starts this build or `program` in its place."""
         self.kill()
         print("".join(self.log))
-        super().__init__(self._data_dir, settings=self._settings, arguments=self._arguments)
+        super().__init__(self._data_dir, settings=self._settings, program=program, arguments=self._arguments)
 
     @contextlib.contextmanager
     def frozen(self):

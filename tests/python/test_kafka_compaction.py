@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka import Producer as ConfluentProducer
 from conftest import eventually
 from kafka.record import MemoryRecords
-from kafka_batches import TIME_MS, Record, batch
+from kafka_batches import GZIP, TIME_MS, Record, batch
 from kafka_transactions import COMMITTED, UNCOMMITTED, Brokers, Producer
 from kafka_wire import EARLIEST, LARGEST_TIME, LATEST, TOPIC, ok
 from test_kafka_retention import alter, delete_below, run_sql
@@ -280,6 +280,41 @@ def test_a_topic_behind_the_facade_is_compacted(start_node):
     wait_for_removal(node, 2)
     node.restart()
     assert read(node.connect()) == {2: put("a", "2"), 3: put("b", None)}
+
+
+def test_no_batch_grows_beyond_the_largest_that_was_written(node):
+    wire, rng = create(node, HELD), random.Random(1)
+    write(wire, *(Record(rng.randbytes(3000), b"%d" % key) for key in range(20)))
+    large = batch(Record(rng.randbytes(1_040_000), b"large"), put("gone", "1"))
+    wire.append(large)
+    wire.append(batch(Record(rng.randbytes(20_000), b"gone"), Record(bytes(8 << 20), b"zeros"), attributes=GZIP))
+    write(wire, put("gone", "2"))
+    release(wire)
+    wait_for_removal(node, 2)
+    node.restart()
+    wire = node.connect()
+    for offset, key in (0, b"0"), (20, b"large"), (23, b"zeros"):
+        first = MemoryRecords(wire.fetch(offset).records).next_batch()
+        assert first.size_in_bytes <= len(large) and first.base_offset == offset
+        assert next(iter(first)).key == key
+
+
+@pytest.mark.full
+def test_a_batch_that_was_too_large_for_the_memory_limit_is_compacted_once_that_is_lifted(start_node, tmp_path):
+    limited = tmp_path / "limited"
+    limited.write_text(f'#!/bin/sh\nexec prlimit --data={192 << 20} {os.environ["QUEEN_BIN"]} "$@"\n')
+    limited.chmod(0o755)
+    node = start_node()
+    wire = create(node, {**HELD, "delete.retention.ms": "0"})
+    write(wire, put("deleted", "old"))
+    wire.append(batch(Record(os.urandom(50_000) + bytes(7 << 20), b"large"), put("deleted", None), attributes=GZIP))
+    node.restart(limited)
+    release(node.connect())
+    eventually("the warning", lambda: any("cannot be decompressed" in line for line in node.log))
+    node.restart()
+    wait_for_removal(node, 2)
+    node.restart()
+    assert [record.key for record in read(node.connect()).values()] == [b"large"]
 
 
 def test_batches_of_every_codec_are_thinned_and_stay_compressed(node):

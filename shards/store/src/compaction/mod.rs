@@ -8,6 +8,7 @@ mod rows;
 use std::{
     collections::HashMap,
     mem,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -60,6 +61,9 @@ const KEPT_BACKLOG_ROWS_MIN: u64 = 16;
 
 /// The maximum number of partitions of which anything is remembered.
 const NOTES_MAX: usize = 100_000;
+
+const UNDECODABLE: &str =
+    "a batch cannot be decompressed, or not within the memory limit, so compaction keeps it and all later tombstones";
 
 /// Why a partition was not compacted.
 #[derive(Debug, thiserror::Error)]
@@ -185,7 +189,12 @@ impl Compactor {
                 let began = Instant::now();
                 let outcome = self.claim_and_compact(site, pace, partition, reason);
                 self.run_time += began.elapsed();
-                outcome
+                outcome.map(|undecodable| {
+                    if let Some(offsets) = undecodable.filter(|_| progress.undecodable.is_none()) {
+                        let (tenant, queue, partition) = (queue.tenant, &queue.name, &partition.name);
+                        tracing::warn!(%tenant, ?queue, ?partition, ?offsets, "{UNDECODABLE}");
+                    }
+                })
             }
             Err(failure) => Err(failure.into()),
         };
@@ -200,23 +209,26 @@ impl Compactor {
         Some(Note::Failed { at: Instant::now(), retry_time })
     }
 
+    /// Returns the [offsets that it could not decode](Progress::undecodable).
     fn claim_and_compact(
         &mut self,
         site: &mut dyn Site,
         pace: &Pace,
         surveyed: &PartitionState,
         reason: Reason,
-    ) -> Result<(), CompactionError> {
-        let Some((claim, partition)) = site.claim(surveyed.id, random::number())? else { return Ok(()) };
+    ) -> Result<Option<Range<u64>>, CompactionError> {
+        let Some((claim, partition)) = site.claim(surveyed.id, random::number())? else { return Ok(None) };
         // Since the survey, another broker may have done the work, or the topic may have got another policy.
         let policy =
             Policy::of(&options_text::read(&claim.options)).filter(|_| partition.progress == surveyed.progress);
         let outcome = policy.map_or(Ok(None), |policy| self.compact(site, pace, &claim, partition, policy, reason));
         let progress = outcome.as_ref().ok().and_then(Option::as_ref).map(Progress::to_text);
         let released = site.release(surveyed.id, &claim, progress);
-        self.figures.runs += u64::from(outcome?.is_some());
+        let progress = outcome?;
+        self.figures.runs += u64::from(progress.is_some());
         self.outcomes.set_compaction(self.figures);
-        Ok(released?)
+        released?;
+        Ok(progress.and_then(|progress| progress.undecodable))
     }
 
     /// Returns what to store, unless the run has given way to something else.

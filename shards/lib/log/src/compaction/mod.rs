@@ -31,6 +31,7 @@ pub use self::{
 use crate::{
     encryption::KeyId,
     kafka::{
+        compression,
         epochs::LeaderEpochs,
         transactions::{AbortedRange, Visibility},
     },
@@ -167,6 +168,8 @@ pub struct Progress {
     pub unmerged: Option<(u64, i64)>,
     /// Offsets among which are batches that cannot be decoded. They may have any key, so tombstones behind them stay.
     pub undecodable: Option<Range<u64>>,
+    /// The size up to which the broker that met them opens batches.
+    pub opened_bytes_max: usize,
 }
 
 impl Progress {
@@ -176,10 +179,16 @@ impl Progress {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Reads the stored form. Without one that can be read, the whole partition is dirty.
+    /// Reads the stored form. Without one that can be read, the whole partition is dirty. So are batches that a broker with
+    /// less memory could not decode, and all behind them.
     #[must_use]
     pub fn from_text(text: Option<&str>) -> Self {
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        let mut progress: Self = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        let opens_more = progress.opened_bytes_max < compression::plain_bytes_max();
+        if let Some(Range { start, .. }) = progress.undecodable.take_if(|_| opens_more) {
+            (progress.clean, progress.is_unfinished) = (progress.clean.start.min(start)..start, true);
+        }
+        progress
     }
 
     /// Where the dirty records begin.

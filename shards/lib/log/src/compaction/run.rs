@@ -176,6 +176,7 @@ impl Run {
             if undecodable > 0 {
                 let start = self.progress.undecodable.as_ref().map_or(segment.base, |offsets| offsets.start);
                 self.progress.undecodable = Some(start..segment.next());
+                self.progress.opened_bytes_max = compression::plain_bytes_max();
             }
             self.progress.clean.end = full_at.unwrap_or(segment.next());
             if full_at.is_some() {

@@ -10,7 +10,7 @@ use super::{
     compression::{Codec, DecodeError},
 };
 
-/// A batch ends with the record that brings it to this size, before compression.
+/// A batch ends with the record that brings it to this size, before compression. A larger record is alone in its batch.
 const BATCH_BYTES: usize = 64 * 1024;
 
 /// A batch whose records are decompressed and well formed, and can be walked more than once.
@@ -68,7 +68,7 @@ impl SparseWriter {
         let has_room = self.open.as_ref().is_some_and(|(open, base, own)| {
             *own == packing && self.out.len() - open.start() < BATCH_BYTES && i32::try_from(offset - base).is_ok()
         });
-        if !has_room {
+        if !has_room || record.content_bytes() >= BATCH_BYTES {
             self.close();
         }
         let (open, base, _) = self.open.get_or_insert_with(|| (OpenBatch::begin(&mut self.out), offset, packing));
@@ -92,8 +92,8 @@ impl SparseWriter {
         let Some((open, base, Packing { codec, append_time_ms })) = self.open.take() else { return };
         let (start, records_at) = (open.start(), open.start() + HEADER_BYTES);
         let compressed = codec.shrink(&self.out[records_at..]);
-        let codec = if compressed.is_some() { codec } else { Codec::None };
-        if let Some(compressed) = compressed {
+        let codec = compressed.as_ref().map_or(Codec::None, |(codec, _)| *codec);
+        if let Some((_, compressed)) = compressed {
             self.out.truncate(records_at);
             self.out.extend_from_slice(&compressed);
         }

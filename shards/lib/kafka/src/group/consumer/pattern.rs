@@ -26,7 +26,7 @@ impl Pattern {
             return Err(invalid(format_args!("it is longer than {TEXT_BYTES_MAX} bytes")));
         }
         let compile = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build().map_err(invalid);
-        let text = without_quotes(text);
+        let text = in_library_syntax(text);
         // By itself first, because `a)|(b` is valid inside the parentheses.
         compile(&text)?;
         compile(&format!("^(?:{text})$")).map(Self)
@@ -44,8 +44,9 @@ fn invalid(reason: impl fmt::Display) -> KafkaError {
     KafkaError::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message)
 }
 
-/// Spells out `\Q…\E`, which Java's `Pattern.quote` produces. RE2 knows it, and the library does not.
-fn without_quotes(mut text: &str) -> String {
+/// Spells out what RE2 knows and the library does not: `\Q…\E`, which Java's `Pattern.quote` produces, and the plain hyphen
+/// of `[\w-.]`.
+fn in_library_syntax(mut text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     while let Some((before, escaped)) = text.split_once('\\') {
         plain.push_str(before);
@@ -56,6 +57,9 @@ fn without_quotes(mut text: &str) -> String {
         } else {
             let (letter, rest) = escaped.split_at(escaped.chars().next().map_or(0, char::len_utf8));
             plain.extend(["\\", letter]);
+            if matches!(letter, "d" | "s" | "w" | "D" | "S" | "W") && rest.starts_with('-') {
+                plain.push('\\');
+            }
             text = rest;
         }
     }
@@ -77,6 +81,7 @@ mod tests {
         assert_eq!(matched("orders|old-.*"), ["orders", "old-orders"]);
         assert_eq!(matched(r"(^orders\..*)|(^x)"), ["orders.eu"]);
         assert_eq!(matched(r"\Qorders.\E\w+"), ["orders.eu"]);
+        assert_eq!(matched(r"[\w-.]+u|\w\w\w-.*"), ["orders.eu", "ordersXeu", "old-orders"]);
         assert_eq!(matched(r"(?i)[[:alpha:]]{1,249}"), ["orders", "ordersXeu"]);
     }
 

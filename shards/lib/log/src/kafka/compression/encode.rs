@@ -8,8 +8,8 @@ use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 use super::Codec;
 
 impl Codec {
-    /// The compressed form of some records. `None` unless that is smaller.
-    pub(in crate::kafka) fn shrink(self, plain: &[u8]) -> Option<Vec<u8>> {
+    /// The compressed form of some records, and its codec. `None` unless that is smaller.
+    pub(in crate::kafka) fn shrink(self, plain: &[u8]) -> Option<(Self, Vec<u8>)> {
         let compressed = match self {
             Self::None => return None,
             Self::Gzip => gzip(plain),
@@ -17,8 +17,12 @@ impl Codec {
             Self::Lz4 => lz4(plain),
             Self::Zstd => zstd::bulk::compress(plain, zstd::DEFAULT_COMPRESSION_LEVEL),
         };
-        // A huge record may shrink further than a reader would believe.
-        compressed.ok().filter(|bytes| bytes.len() < plain.len() && plain.len() <= super::limit_for(bytes))
+        let compressed = compressed.ok().filter(|bytes| bytes.len() < plain.len())?;
+        if plain.len() <= super::limit_for(&compressed) {
+            return Some((self, compressed));
+        }
+        // A huge record may shrink further than a reader would believe. LZ4 gets to a 255th at best.
+        if self == Self::Lz4 { None } else { Self::Lz4.shrink(plain) }
     }
 }
 
