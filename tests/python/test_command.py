@@ -355,6 +355,20 @@ def test_timers_are_listed_shown_and_cancelled(nodes, clis, queue):
     assert "no pending timers" in b.terminal("timer", "ls", queue)
 
 
+def test_deleting_a_queue_names_and_removes_its_timers_even_if_it_has_nothing_else(nodes, clis, queue):
+    cli = clis[0]
+    timers = [{"op": "schedule", "queue": queue, "timerKey": key, "delayMs": 3_600_000, "txn": key, "payload": "MQ=="} for key in "ab"]
+    for messages in 0, 1:
+        nodes[0].call("POST", "timers", timers)
+        if messages:
+            cli.json("push", queue, "--durable", 1)
+        assert re.search("2 timers.*--yes", cli.error("queue", "rm", queue))
+        assert "there is no ephemeral queue" in cli.error("queue", "rm", queue, "-e", "--yes")
+        assert cli.json("queue", "rm", queue, "--yes") == {"name": queue, "kind": "durable", "deleted": True, "messages": messages}
+        assert cli.json("timer", "ls", queue)["timers"] == []
+    assert "there is no queue" in cli.error("queue", "rm", queue, "--yes")
+
+
 @covers("timer pause", "timer resume")
 def test_paused_timers_are_a_warning(clis):
     a, b, _ = clis

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import concurrent.futures
 import contextlib
 import itertools
 import json
@@ -222,6 +223,84 @@ def test_a_broker_without_the_key_refuses_and_loses_nothing(start_node, store):
     restart(node, NEW_KEY, OLD_KEY)
     assert [message["data"] for message in node.call("GET", f"pop/queue/{TOPIC}?batch=9")["messages"]] == ["alive"]
     assert ([letter["data"] for letter in letters(node, TOPIC)], peek(node, TOPIC, "pending")) == (["dead"], "later")
+
+
+def timers(node, queue):
+    return node.call("GET", f"timers/{queue}?limit=1000")["rows"]
+
+
+def test_timers_wait_for_a_missing_key_in_order_and_hold_up_no_others(start_node, store):
+    node = start_node(**store, **{KEY: OLD_KEY})
+    for queue in "on", "off":
+        configure(node, queue)
+        node.push("first", queue=queue)
+    configure(node, "off", encryptionEnabled=False)
+    node.call("POST", "system/kv-timers", {"timersFire": False})
+    # More than one round reads, and the later that one is scheduled, the earlier it is due.
+    waiting = {"on": 300, "off": 300}
+    for queue, count in waiting.items():
+        for start in range(0, count, 100):
+            timer = {"op": "schedule", "queue": queue, "payload": "MQ=="}
+            node.call("POST", "timers", [timer | {"timerKey": f"t{n}", "txn": f"t{n}", "delayMs": count - n} for n in range(start, start + 100)])
+    schedule(node, "other", "behind them", "served", delay_ms=500)
+    before = {queue: timers(node, queue) for queue in waiting}
+
+    restart(node)
+    assert OLD_ID in ids_in_use(node)
+    node.call("POST", "system/kv-timers", {"timersFire": True})
+    eventually("the timer of another queue", lambda: not timers(node, "other"))
+    assert {queue: timers(node, queue) for queue in waiting} == before
+    eventually("overdue timers", lambda: node.get("/status")["timers"]["overdueMs"] > 0)
+
+    restart(node, OLD_KEY)
+    for queue, rows in before.items():
+        eventually("the timers to fire", lambda queue=queue: not timers(node, queue))
+        popped = node.call("GET", f"pop/queue/{queue}?batch=1000")["messages"]
+        assert [message["id"] for message in popped if message["data"] != "first"] == sorted(row["messageId"] for row in rows)
+
+
+def test_a_timer_is_not_encrypted_for_a_queue_that_another_broker_has_deleted(start_node, database):
+    settings = {"DATABASE_URL": database, KEY: OLD_KEY, "QUEEN_CACHE_REFRESH_INTERVAL_MS": str(HOUR_MS)}
+    stale, other = start_node(**settings), start_node(**settings)
+    for queue in "gone", "again":
+        configure(stale, queue)
+        schedule(stale, queue, "old", 1)
+        other.call("DELETE", f"resources/queues/{queue}")
+    schedule(stale, "gone", "new", 2)
+    configure(other, "again")
+    schedule(stale, "again", "new", 2)
+    assert [[row["encrypted"] for row in timers(other, queue)] for queue in ("gone", "again")] == [[False], [True]]
+    listed = "SELECT q.name FROM queen.queue_key k JOIN queen.queue q ON q.id = k.queue_id WHERE k.key_id <> 0"
+    assert query(database, listed) == "again"
+
+
+def test_no_encrypted_timer_outlives_a_deletion_that_it_races_with(start_node, store):
+    one = start_node(**store, **{KEY: OLD_KEY})
+    other = start_node(**store, **{KEY: OLD_KEY}) if store else one
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        for queue in (f"race-{n}" for n in range(10)):
+            configure(one, queue)
+            schedule(one, queue, "first", 1)
+            calls = [pool.submit(schedule, one, queue, f"t{n}", n) for n in range(24)]
+            calls[4].result()
+            other.call("DELETE", f"resources/queues/{queue}")
+            for call in calls:
+                call.result()
+            assert not [row["timerKey"] for row in timers(one, queue) if row["encrypted"]]
+
+
+@pytest.mark.parametrize("is_cached", [True, False], ids=["cached", "read"])
+def test_an_encrypted_message_becomes_an_encrypted_dead_letter_after_the_option_is_turned_off(start_node, is_cached):
+    node, marker = start_node(**{KEY: OLD_KEY}), noise(32)
+    payload = marker + "x" * 10_000
+    configure(node, retryLimit=0)
+    node.push(payload)
+    configure(node, retryLimit=0, encryptionEnabled=False)
+    if not is_cached:
+        restart(node, OLD_KEY)
+    bury(node, TOPIC)
+    assert [letter["data"] for letter in letters(node, TOPIC)] == [payload]
+    assert not found_in(node._data_dir, {"letter": marker})
 
 
 def test_a_queue_whose_key_is_lost_can_be_deleted_and_made_again(start_node):

@@ -294,3 +294,14 @@ def test_on_a_disk_that_timers_have_filled_they_can_be_cancelled_and_deleted(sql
     node.call("DELETE", f"/api/v1/resources/queues/{QUEUE}")
     eventually("room", lambda: node.send("POST", "/api/v1/timers", [schedule("a", 0)])[0] == 200)
     assert [message["transactionId"] for message in node.delivered()] == ["a"]
+
+
+def test_a_repeated_transaction_shows_its_schedule_as_done_after_the_timer_has_fired(sqlite):
+    node = sqlite.start()
+    push = {"type": "push", "queue": QUEUE, "payload": 1, "transactionId": "pushed"}
+    transaction = {"operations": [push], "timers": [schedule("a", 0)]}
+    node.call("POST", "/api/v1/transaction", transaction)
+    assert len(node.delivered()) == 2
+    pushed, timer = node.call("POST", "/api/v1/transaction", transaction)["results"]
+    assert (pushed["duplicate"], timer["ok"], timer["status"], timer["txn"]) == (True, True, "scheduled", "a")
+    assert len(node.delivered()) == 2

@@ -104,8 +104,10 @@ pub enum TimerResult {
         /// The transaction id that its message would have had.
         transaction_id: Arc<str>,
     },
-    /// There was nothing to cancel. Or a transaction was sent again, and the timer that it had scheduled is gone since.
+    /// There was nothing to cancel.
     Absent,
+    /// A transaction was sent again, and the timer that it had scheduled has fired or was cancelled since.
+    ScheduledBefore,
 }
 
 /// What pending timers amount to.
@@ -239,7 +241,8 @@ pub enum TimerChange {
         bytes: u64,
         /// As in [`Due`].
         broker: i64,
-        /// The queue's id, if it encrypts its payloads.
+        /// The queue's id, if it encrypts its payloads. The write does not fit if that queue is gone: keys are listed by
+        /// queue, so nothing would tell that the timer needs one.
         encrypted_in: Option<QueueId>,
     },
     /// It has failed to fire, and is tried again later, by whichever broker comes first.
@@ -284,6 +287,8 @@ pub enum TimerLoad {
         upcoming: u32,
         /// Whether to read what all timers amount to.
         counts: bool,
+        /// Queues whose timers are left out of the rows.
+        except: Vec<(TenantId, Arc<str>)>,
     },
 }
 

@@ -91,6 +91,18 @@ fn path_of(queue: &str) -> String {
     format!("{TIMERS}/{}", escaped(queue))
 }
 
+/// The number of a queue's timers in words, if it has any.
+pub(crate) fn pending_in_words(context: &Context, queue: &str) -> Result<Option<String>> {
+    const COUNT_MAX: u64 = 10_000;
+    let count = match context.client.rows(&path_of(queue), None, Some(COUNT_MAX)) {
+        // An older broker has no timers, and a tenant may have no grant for them.
+        Err(Error::Refused { status: 403 | 404, .. }) => 0,
+        rows => rows?.len() as u64,
+    };
+    let bound = if count == COUNT_MAX { "at least " } else { "" };
+    Ok((count > 0).then(|| format!("{bound}{}", counted(count, "timer"))))
+}
+
 fn list(context: &Context, queue: &str, limit: Option<u64>) -> Result {
     let rows = context.client.rows(&path_of(queue), None, limit)?;
     context.report(&json!({ "timers": rows }), || {

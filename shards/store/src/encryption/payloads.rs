@@ -56,7 +56,10 @@ impl<'a> Writes<'a> {
     pub(crate) fn has_marks(&mut self) -> bool {
         self.appends().any(|append| append.data.wants_encryption())
             || self.letters().any(|letter| letter.encrypted_in.is_some())
-            || self.timers().any(|timer| matches!(timer.change, TimerChange::Schedule { encrypted_in: Some(_), .. }))
+            || self.timers().any(|timer| match &timer.change {
+                TimerChange::Schedule { message, encrypted_in: Some(_), .. } => !is_sealed(&message.payload),
+                _ => false,
+            })
     }
 
     /// Seals what is marked and not sealed yet. Without a key, everything stays as it is.
@@ -71,8 +74,9 @@ impl<'a> Writes<'a> {
             }
         }
         for TimerWrite { tenant, name, change, .. } in self.timers() {
-            if let TimerChange::Schedule { message, encrypted_in, .. } = change
-                && encrypted_in.take().is_some()
+            // The mark stays, because the commit checks that its queue exists.
+            if let TimerChange::Schedule { message, encrypted_in: Some(_), .. } = change
+                && !is_sealed(&message.payload)
             {
                 let mut payload = message.payload.to_vec();
                 keys.seal(Purpose::Timer { tenant: *tenant, queue: &name.queue, key: &name.key }, &mut payload);

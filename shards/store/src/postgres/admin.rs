@@ -176,7 +176,7 @@ async fn configure(
 }
 
 async fn delete(session: &Session, tenant: TenantId, name: &str) -> Result<Option<QueueId>, QueryError> {
-    let Some(row) = session.query(&DELETE, &[&Id::from(tenant), &name]).await?.pop() else { return Ok(None) };
+    let Some(row) = timers::remove_with_queue(session, &DELETE, tenant, name).await?.pop() else { return Ok(None) };
     let queue = id(&row, 0)?;
     // The queue is gone in any case, and the offsets would go with their transactions.
     if let Err(error) = staged_offsets::forget_queue(session, tenant, queue).await {

@@ -7,16 +7,17 @@ use queen_log::timer::{TimerChange, TimerMessage, TimerWrite, counter_of, target
 
 use super::{columns::Columns, values::Id};
 
-/// The writes, each with the row that it meets. Parameters: 46-62.
+/// The writes, each with the row that it meets. Parameters: 46-63.
 macro_rules! find_timers {
     () => {
         concat!(
             ", timers AS MATERIALIZED (
     SELECT w.*, clock.now_us, t.at, t.number AS held, t.target AS held_target, t.partition_name AS held_partition,
         t.due_us, t.created_us, t.bytes AS held_bytes
-    FROM clock CROSS JOIN unnest($46, $47, $48, $49, $50, $51, $52, $53, $54, $55, $56, $57, $58, $59, $60, $61, $62)
+    FROM clock CROSS JOIN unnest($46, $47, $48, $49, $50, $51, $52, $53, $54, $55, $56, $57, $58, $59, $60, $61, $62,
+            $63)
         WITH ORDINALITY AS w(bundle, tenant, queue, key, counter, expect, change, for_us, attempts, error, broker, bytes,
-            target, partition_name, sub, transaction_id, payload, place)
+            target, partition_name, sub, transaction_id, payload, encrypted_in, place)
     LEFT JOIN LATERAL ",
             $crate::postgres::timers::timer_by_name!("w.tenant", "w.queue", "w.key"),
             " t ON true
@@ -29,7 +30,8 @@ macro_rules! find_timers {
 /// ends are bounded.
 macro_rules! timer_misfits {
     () => {
-        "
+        concat!(
+            "
     UNION ALL
     SELECT w.bundle, 5, w.place FROM timers w WHERE w.held IS DISTINCT FROM w.expect OR w.change = 'removeInOrder'
         AND EXISTS (SELECT FROM (SELECT * FROM queen.timer e WHERE e.target >= w.held_target AND e.attempts = 0
@@ -37,7 +39,11 @@ macro_rules! timer_misfits {
                 ORDER BY e.target DESC, e.due_us DESC, e.number DESC OFFSET 0) e
             WHERE e.tenant = w.tenant AND e.queue = w.queue AND e.partition_name = w.held_partition
                 AND (w.bundle, e.number) NOT IN (SELECT bundle, held FROM timers WHERE held IS NOT NULL)
-            OFFSET 0)"
+            OFFSET 0)
+        OR w.encrypted_in IS NOT NULL AND (SELECT id FROM ",
+            $crate::postgres::lookup::queue_by_id!("w.encrypted_in"),
+            " q) IS NULL"
+        )
     };
 }
 
@@ -73,7 +79,7 @@ pub(super) use find_timers;
 pub(super) use timer_misfits;
 pub(super) use write_timers;
 
-/// Adds the seventeen columns of writes, each of which comes with the place of its bundle.
+/// Adds the eighteen columns of writes, each of which comes with the place of its bundle.
 pub(super) fn add<'a>(columns: &mut Columns<'a>, writes: &'a [(i64, &'a TimerWrite)]) {
     columns.add(writes, |(bundle, _)| *bundle);
     let writes = || writes.iter().map(|(_, write)| *write);
@@ -102,6 +108,10 @@ pub(super) fn add<'a>(columns: &mut Columns<'a>, writes: &'a [(i64, &'a TimerWri
     columns.add(writes(), |write| message(write)?.sub.as_deref().map(str::as_bytes));
     columns.add(writes(), |write| Some(message(write)?.transaction_id.as_bytes()));
     columns.add(writes(), |write| Some(&*message(write)?.payload));
+    columns.add(writes(), |write| match write.change {
+        TimerChange::Schedule { encrypted_in, .. } => encrypted_in.map(Id),
+        TimerChange::Postpone { .. } | TimerChange::Remove | TimerChange::RemoveInOrder => None,
+    });
 }
 
 /// The attempts and the error of a timer that is postponed.

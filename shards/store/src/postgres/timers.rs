@@ -7,7 +7,10 @@ use queen_log::timer::{
     DELETION_STEP, Due, LOAD_BYTES, PendingTimers, TimerLoad, TimerMessage, TimerName, TimerRow, TimersFound,
     counter_of,
 };
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
 
 use super::{
     locks::Locks,
@@ -84,15 +87,16 @@ const LOOK: Sql = Sql {
         ORDER BY u.due_us",
     types: &[Type::INT8, Type::BOOL],
 };
-/// Parameters: 1 the time, 2 limit, 3 size in bytes.
+/// Parameters: 1 the time, 2 limit, 3 size in bytes, 4 and 5 the tenants and queues to leave out.
 const DUE: Sql = Sql {
     text: concat!(
         select!("t.payload"),
         "(SELECT *, sum(bytes) OVER (ORDER BY due_us, number) - bytes AS before
-            FROM (SELECT * FROM queen.timer WHERE due_us <= $1 ORDER BY due_us, number LIMIT $2) t) t
+            FROM (SELECT * FROM queen.timer WHERE due_us <= $1
+                AND (tenant, queue) NOT IN (SELECT * FROM unnest($4, $5)) ORDER BY due_us, number LIMIT $2) t) t
         WHERE t.before < $3 ORDER BY t.due_us, t.number"
     ),
-    types: &[Type::INT8, Type::INT8, Type::INT8],
+    types: &[Type::INT8, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
 const ANY_OF_QUEUE: Sql = Sql {
     text: "SELECT 1 FROM queen.timer WHERE tenant = $1 AND queue = $2 ORDER BY key LIMIT 1",
@@ -128,12 +132,15 @@ pub(super) async fn load(session: &Session, load: &TimerLoad) -> Result<TimersFo
             let rows = session.query(&PAGE, &[&tenant, &&**queue, &after.as_deref(), &rows_max, &bytes_max]).await?;
             TimersFound::page(rows.iter().map(row), *limit)
         }
-        TimerLoad::Due { limit, upcoming, counts } => {
+        TimerLoad::Due { limit, upcoming, counts, except } => {
             let next = session.query(&LOOK, &[&i64::from(*upcoming), counts]).await?;
             let (now_us, is_any_due): (i64, bool) = (get(&next[0], 3)?, get(&next[0], 4)?);
             let mut found = TimersFound::default();
             if is_any_due {
-                let rows = session.query(&DUE, &[&now_us, &(i64::from(*limit) + 1), &bytes_max]).await?;
+                let (tenants, queues): (Vec<Id>, Vec<&str>) =
+                    except.iter().map(|(tenant, queue)| (Id::from(*tenant), &**queue)).unzip();
+                let rows_max = i64::from(*limit) + 1;
+                let rows = session.query(&DUE, &[&now_us, &rows_max, &bytes_max, &tenants, &queues]).await?;
                 found = TimersFound::page(rows.iter().map(row), *limit)?;
             }
             if get::<Option<i64>>(&next[0], 0)?.is_some() {
@@ -155,6 +162,21 @@ pub(super) async fn remove_of_queue(session: &Session, tenant: TenantId, queue: 
     let (limit, counter) = (i64::from(DELETION_STEP), counter_of(queue));
     let rows = session.transaction(&[(lock, &numbers[..]), (&REMOVE, &[&id, &queue, &limit, &counter])]).await?;
     Ok(get::<i64>(&rows[1][0], 0)? == limit)
+}
+
+/// Runs `delete`, which takes a tenant and a queue's name, and removes the timers that the queue still has in the same
+/// commit. So a schedule either comes before both, or finds the queue gone. Returns the rows of `delete`.
+pub(super) async fn remove_with_queue(
+    session: &Session,
+    delete: &Sql,
+    tenant: TenantId,
+    queue: &str,
+) -> Result<Vec<Row>, QueryError> {
+    let (id, locks, counter) = (Id::from(tenant), Locks::of_timers(tenant, queue), counter_of(queue));
+    let (lock, numbers) = locks.statement().expect("it has one lock");
+    let all: [&(dyn ToSql + Sync); 4] = [&id, &queue, &i64::MAX, &counter];
+    let mut rows = session.transaction(&[(lock, &numbers[..]), (&REMOVE, &all[..]), (delete, &all[..2])]).await?;
+    Ok(rows.swap_remove(2))
 }
 
 fn pending(row: &Row, at: usize) -> Result<PendingTimers, QueryError> {

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::timer::{
-    DELETION_STEP, Due, PendingTimers, TimerChange, TimerLoad, TimerMessage, TimerName, TimerRow, TimerWrite,
-    TimersFound, counter_of, first_due_us, target_of,
+use queen_log::{
+    id::QueueId,
+    timer::{
+        DELETION_STEP, Due, PendingTimers, TimerChange, TimerLoad, TimerMessage, TimerName, TimerRow, TimerWrite,
+        TimersFound, counter_of, first_due_us, target_of,
+    },
 };
 use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
 
@@ -49,10 +52,15 @@ pub(super) fn load(connection: &Connection, load: &TimerLoad, now_us: i64) -> Re
             ))?;
             found = TimersFound::page(page.query_map(params![tenant.0, queue, after], row)?, *limit)?;
         }
-        TimerLoad::Due { limit, upcoming, counts } => {
-            let mut due_now =
-                connection.prepare_cached(select!("payload", "WHERE due_us <= ?1 ORDER BY due_us, number"))?;
-            found = TimersFound::page(due_now.query_map([now_us], row)?, *limit)?;
+        TimerLoad::Due { limit, upcoming, counts, except } => {
+            let mut due_now = connection.prepare_cached(select!(
+                "payload",
+                "WHERE due_us <= ?1 AND hex(tenant) || queue NOT IN (SELECT value FROM json_each(?2))
+                 ORDER BY due_us, number"
+            ))?;
+            let except = except.iter().map(|(tenant, queue)| format!("{:032X}{queue}", u128::from_be_bytes(tenant.0)));
+            let except = except.collect::<serde_json::Value>().to_string();
+            found = TimersFound::page(due_now.query_map(params![now_us, except], row)?, *limit)?;
             found.upcoming = connection
                 .prepare_cached(
                     "SELECT due_us, broker, written_us FROM timer WHERE due_us > ?1 ORDER BY due_us LIMIT ?2",
@@ -126,6 +134,11 @@ pub(super) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
         {
             return Ok(Err(at));
         }
+        if let TimerChange::Schedule { encrypted_in: Some(queue), .. } = change
+            && !has_queue(connection, *queue)?
+        {
+            return Ok(Err(at));
+        }
         if let TimerChange::Postpone { for_us, attempts, error } = change {
             connection
                 .prepare_cached(
@@ -167,6 +180,10 @@ pub(super) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
         }
     }
     Ok(Ok(numbers))
+}
+
+fn has_queue(connection: &Connection, id: QueueId) -> Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM queue WHERE id = ?1")?.exists([id.0])
 }
 
 /// Whether a timer's partition has one that is due before it and has no failed attempts.

@@ -21,7 +21,11 @@ pub(super) const RESULT_MEMBERS: &[Entry] = &[
     ),
     AllOf(NAME),
     always("txn", OrNull(&Text), "Its message's `transactionId`. If it is `absent`: the caller's `txn`, or null."),
-    maybe("messageId", Uuid, "Of a schedule: the id that its message will have."),
+    maybe(
+        "messageId",
+        Uuid,
+        "Of a schedule: the id that its message will have. A repeated transaction lacks it and `deliverAt` once the timer is gone.",
+    ),
     maybe("deliverAt", Time, "Of a schedule: it does not fire before this time of the store."),
 ];
 

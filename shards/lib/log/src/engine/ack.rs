@@ -27,7 +27,8 @@ use crate::{
     record::encode,
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
-    store::{KEEP_LEASE, LeaseWrite, Load},
+    store::{KEEP_LEASE, LeaseWrite, Load, Loaded},
+    stored::is_encrypted,
 };
 
 /// Acks find messages that are up to this old, even if the queue's deduplication window is shorter.
@@ -363,6 +364,15 @@ impl<T: Copy> Log<T> {
         Some(self.letter_of(cursor, offset, error.unwrap_or_else(|| "Retries exhausted".to_owned())))
     }
 
+    /// Notes whether segments that were read are stored encrypted, because their dead letters have to be too.
+    pub(super) fn note_encrypted(&mut self, loaded: &Loaded) {
+        if let Loaded::Segments(rows) = loaded
+            && let Some(row) = rows.iter().find(|row| is_encrypted(row))
+        {
+            self.cache.note_encrypted(row.partition);
+        }
+    }
+
     /// The dead letter of a cached message.
     pub(super) fn letter_of(&mut self, cursor: CursorRef, offset: u64, error: String) -> DeadLetter {
         let id = self.new_id();
@@ -376,8 +386,8 @@ impl<T: Copy> Log<T> {
             None => message_id(row.number, offset, segment.stamp_at(offset)).to_string(),
         };
         let (group, retries) = (Arc::clone(&self.groups[cursor.group].name), cursor.position.failures.of(offset));
-        let queue = &self.cache.queue_of(cursor.partition).row;
-        let encrypted_in = queue.options.encryption_enabled.then_some(queue.id);
+        let queue = self.cache.queue_of(cursor.partition);
+        let encrypted_in = queue.may_be_encrypted.then_some(queue.row.id);
         DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record, encrypted_in }
     }
 

@@ -141,6 +141,8 @@ impl<T: Copy> Log<T> {
                     let answer = tx.lost();
                     self.finish(member.op, answer);
                 }
+                // The queue that a timer was encrypted for may be gone.
+                Some((_, BundlePart::Timer(_))) => self.ops[member.op].confirmed.clear(),
                 _ => {}
             }
             self.ops.make_ready(member.op);

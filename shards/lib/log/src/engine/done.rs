@@ -32,7 +32,10 @@ impl<T: Copy> Log<T> {
             self.read_ended(op);
         }
         match (job, outcome) {
-            (Job::Load(load), Ok(Done::Loaded(loaded))) => self.loaded(&load, loaded),
+            (Job::Load(load), Ok(Done::Loaded(loaded))) => {
+                self.note_encrypted(&loaded);
+                self.loaded(&load, loaded);
+            }
             (Job::Load(load), Err(failure)) => {
                 self.note_load_end(&load, None);
                 self.fail_all(&Wait::Load(load), &failure);

@@ -17,6 +17,7 @@ use crate::{
         cells::{self, elements, plain, seconds, size},
         confirm, counted, note,
     },
+    timer,
 };
 
 /// List, show, change and delete queues
@@ -42,7 +43,7 @@ pub(crate) enum Command {
         kind: KindArgs,
     },
     Set(set::Set),
-    /// Delete a queue with all its messages
+    /// Delete a queue with all its messages and timers
     #[command(alias = "delete")]
     Rm {
         /// The queue
@@ -186,10 +187,13 @@ fn options_table(options: &Value) -> String {
 }
 
 fn delete(context: &Context, name: &str, kinds: KindArgs, yes: bool) -> Result {
-    let queue = kinds.require(&context.client, name)?;
+    let Some(queue) = kinds.find(&context.client, name)? else { return delete_timers(context, name, kinds, yes) };
     let (path, messages, more) = match &queue {
         Queue::Durable(Durable { totals, .. }) => {
-            let more = format!(" ({} pending) and {}", totals.pending, counted(totals.dead_letter, "dead letter"));
+            let timers =
+                timer::pending_in_words(context, name)?.map(|timers| format!(", {timers}")).unwrap_or_default();
+            let more =
+                format!(" ({} pending){timers} and {}", totals.pending, counted(totals.dead_letter, "dead letter"));
             (Durable::path(name), totals.total, more)
         }
         Queue::Ephemeral(queue) => (format!("/api/v1/ephemeral/queue/{}", escaped(name)), queue.depth, String::new()),
@@ -198,6 +202,17 @@ fn delete(context: &Context, name: &str, kinds: KindArgs, yes: bool) -> Result {
     confirm(&format!("delete {what} at {}", context.client.url()), yes)?;
     check_members(&context.client.call(&Request::delete(&path))?)?;
     let result = json!({ "name": name, "kind": queue.kind(), "deleted": true, "messages": messages });
+    context.say(&result, &format!("Deleted {what}"))
+}
+
+/// Deletes a queue that does not exist yet, if timers wait for it.
+fn delete_timers(context: &Context, name: &str, kinds: KindArgs, yes: bool) -> Result {
+    let timers = kinds.read(Kind::Durable, || timer::pending_in_words(context, name))?.flatten();
+    let timers = timers.ok_or_else(|| missing(kinds.named(), name))?;
+    let what = format!("the durable queue {name:?}, which has only {timers}");
+    confirm(&format!("delete {what}, at {}", context.client.url()), yes)?;
+    context.client.call::<Value>(&Request::delete(&Durable::path(name)))?;
+    let result = json!({ "name": name, "kind": Kind::Durable, "deleted": true, "messages": 0 });
     context.say(&result, &format!("Deleted {what}"))
 }
 

@@ -69,9 +69,9 @@ async fn pending(rig: &Rig) -> PendingTimers {
 
 /// Waits until the timers with a delay of 0 are due, and reads them.
 async fn due(rig: &Rig, limit: u32) -> TimersFound {
-    let start_us = load(rig, TimerLoad::Due { limit: 1, upcoming: 1, counts: false }).await.now_us;
+    let start_us = load(rig, TimerLoad::Due { limit: 1, upcoming: 1, counts: false, except: Vec::new() }).await.now_us;
     loop {
-        let found = load(rig, TimerLoad::Due { limit, upcoming: 2, counts: true }).await;
+        let found = load(rig, TimerLoad::Due { limit, upcoming: 2, counts: true, except: Vec::new() }).await;
         if found.now_us > start_us + 1000 {
             return found;
         }

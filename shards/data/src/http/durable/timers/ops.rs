@@ -94,7 +94,9 @@ impl PlannedTimers {
     pub(super) fn append_result(&self, body: &mut Vec<u8>, index: usize, result: &TimerResult) {
         let (name, sent) = &self.ops[index];
         let (status, transaction_id) = match result {
-            TimerResult::Scheduled { has_replaced: false, .. } => ("scheduled", sent.as_deref()),
+            TimerResult::Scheduled { has_replaced: false, .. } | TimerResult::ScheduledBefore => {
+                ("scheduled", sent.as_deref())
+            }
             TimerResult::Scheduled { has_replaced: true, .. } => ("rescheduled", sent.as_deref()),
             TimerResult::Cancelled { transaction_id } => ("cancelled", Some(&**transaction_id)),
             TimerResult::Absent => ("absent", sent.as_deref()),

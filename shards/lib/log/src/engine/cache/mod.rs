@@ -46,12 +46,16 @@ pub(super) struct Queue {
     pub(super) groups: HashMap<Arc<str>, GroupSlot>,
     /// Whether it has had compaction at any time since it was cached.
     may_be_compacted: bool,
+    /// Whether a cached message may be stored encrypted: it has had the option since it was cached, or such a segment was
+    /// read.
+    pub(super) may_be_encrypted: bool,
 }
 
 impl Queue {
     /// Takes a newer row, and returns the one before.
     pub(super) fn replace_row(&mut self, row: &QueueRow) -> QueueRow {
         self.may_be_compacted |= is_compacting(row);
+        self.may_be_encrypted |= row.options.encryption_enabled;
         std::mem::replace(&mut self.row, row.clone())
     }
 }
@@ -292,10 +296,18 @@ impl Cache {
             complete: false,
             groups: HashMap::new(),
             may_be_compacted: is_compacting(row),
+            may_be_encrypted: row.options.encryption_enabled,
         });
         self.queue_ids.insert(row.id, key);
         self.names.insert(name, key);
         (key, other)
+    }
+
+    /// Notes that an encrypted segment of a partition was read.
+    pub(super) fn note_encrypted(&mut self, partition: PartitionId) {
+        if let Some(key) = self.partition_by_id(partition) {
+            self.queues[self.partitions[key].queue].may_be_encrypted = true;
+        }
     }
 
     /// Caches a partition's row, unless it is older than the cached one.

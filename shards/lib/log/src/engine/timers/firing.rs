@@ -1,15 +1,15 @@
 //! Fires the timers of one partition in a transaction of the log's own, which appends their messages and removes them.
 //!
 //! If the store refuses that, a second transaction postpones them. From then on each is tried alone, and in the end it
-//! becomes a dead letter. A store that is unavailable does not count as a refusal.
+//! becomes a dead letter. A store that is unavailable does not count as a refusal, nor does a
+//! [missing key](super::keyless).
 
 use std::sync::Arc;
 
 use hashbrown::HashMap;
 
-use super::{Round, TimerPlan};
+use super::{Round, TimerPlan, keyless::is_missing_key};
 use crate::{
-    encryption,
     engine::{Log, kind::Kind, operations::OpKey, resolve::Resolution, transaction::TransactionOp},
     record::{Record, Records, encode},
     request::{PushPart, PushPartResult, Pushed},
@@ -97,7 +97,7 @@ pub(super) fn by_partition(rows: Vec<TimerRow>) -> Vec<Vec<TimerRow>> {
     let (mut groups, mut places) = (Vec::new(), HashMap::new());
     for row in rows {
         let target = (row.tenant, Arc::clone(&row.name.queue), Arc::clone(&row.message.partition));
-        let is_alone = row.attempts > 0 || unreadable(&row).is_some();
+        let is_alone = row.attempts > 0 || row.unreadable.is_some();
         let at = if is_alone { groups.len() } else { *places.entry(target).or_insert(groups.len()) };
         if at == groups.len() {
             groups.push(Vec::new());
@@ -105,12 +105,6 @@ pub(super) fn by_partition(rows: Vec<TimerRow>) -> Vec<Vec<TimerRow>> {
         groups[at].push(row);
     }
     groups
-}
-
-/// Why a timer's payload is not there in plain.
-fn unreadable(row: &TimerRow) -> Option<Box<str>> {
-    let key = || encryption::key_of(&row.message.payload);
-    row.unreadable.clone().or_else(|| key().map(|key| encryption::MissingKey(key).to_string().into()))
 }
 
 /// The messages of timers, in the order of their ids. That differs from the order of the rows if a delay was negative.
@@ -125,8 +119,8 @@ fn push_of(rows: &[TimerRow]) -> PushPart {
 impl<T: Copy> Log<T> {
     /// Starts to fire timers that [belong together](by_partition).
     pub(super) fn fire(&mut self, rows: Vec<TimerRow>) {
-        // Another broker may have the key.
-        let action = unreadable(&rows[0]).map_or(Action::Append, Action::Postpone);
+        // A damaged payload stays as it is, for an operator to see.
+        let action = rows[0].unreadable.clone().map_or(Action::Append, Action::Postpone);
         self.spawn_firing(rows, action);
     }
 
@@ -179,7 +173,7 @@ impl<T: Copy> Log<T> {
                 error: error.to_string(),
                 retries: row.attempts.into(),
                 record,
-                encrypted_in: queue.options.encryption_enabled.then_some(queue.id),
+                encrypted_in: (row.is_encrypted || queue.options.encryption_enabled).then_some(queue.id),
             });
         }
         Ok(Some(TimerPlan { writes: firing.writes(), results: Vec::new(), letter }))
@@ -187,9 +181,14 @@ impl<T: Copy> Log<T> {
 
     /// Counts a firing that has ended, or goes on with the next action.
     pub(in crate::engine) fn firing_ended(&mut self, Firing { rows, action, outcome }: Firing) {
+        let lacks_key = matches!(&outcome, Outcome::Refused(reason) if is_missing_key(reason));
+        if lacks_key {
+            self.timers.wait_for_key(&rows[0], self.mono_us);
+        }
         let Round::Firing(tally) = &mut self.timers.round else { unreachable!("a firing is part of a round") };
         let (figures, count) = (&mut self.timers.figures, rows.len() as u64);
         match (outcome, action) {
+            _ if lacks_key => {}
             (Outcome::Refused(error), Action::Append) if rows[0].attempts >= ATTEMPTS_MAX - 1 => {
                 return self.spawn_firing(rows, Action::Bury(error));
             }

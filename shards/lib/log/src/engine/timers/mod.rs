@@ -8,15 +8,17 @@
 //! scheduled alone until they are overdue.
 
 mod firing;
+mod keyless;
 mod ops;
 
 use std::mem;
 
+use self::keyless::Keyless;
 pub(super) use self::{firing::Firing, ops::TimerPlan};
 use super::{Log, jobs::Job};
 use crate::{
     store::{Load, Work},
-    timer::{Due, TimerChange, TimerFigures, TimerLoad, TimerMode, TimerWrite, TimersFound, first_due_us},
+    timer::{Due, TimerChange, TimerFigures, TimerLoad, TimerMode, TimerRow, TimerWrite, TimersFound, first_due_us},
 };
 
 /// The most timers in a round. After rounds that were lost, as few as a sixteenth: a small one is lost less often.
@@ -65,6 +67,7 @@ pub(super) struct Timers {
     counted_us: Option<u64>,
     is_count_stale: bool,
     figures: TimerFigures,
+    keyless: Keyless,
 }
 
 /// How far a round is.
@@ -115,6 +118,12 @@ impl Timers {
         self.look_by(mono_us + COUNT_INTERVAL_US);
     }
 
+    /// Leaves the timers of this one's queue alone for a while, and goes on with those behind them.
+    fn wait_for_key(&mut self, row: &TimerRow, mono_us: u64) {
+        self.keyless.add(row, mono_us);
+        self.look_by(mono_us);
+    }
+
     /// From when on this broker fires a timer, by the store's clock.
     fn turn_us(&self, due: Due, is_shared: bool) -> i64 {
         let is_older = self.started_us.is_some_and(|started_us| due.written_us < started_us);
@@ -133,7 +142,11 @@ impl Timers {
             self.look_by(count_us);
         }
         let limit = if self.mode == TimerMode::Firing { ROUND_TIMERS >> self.losses.saturating_sub(1) } else { 1 };
-        TimerLoad::Due { limit, upcoming: if is_shared { UPCOMING_SHARED } else { 1 }, counts }
+        let except = self.keyless.left_out(mono_us);
+        if let Some(retry_us) = self.keyless.retry_us() {
+            self.look_by(retry_us);
+        }
+        TimerLoad::Due { limit, upcoming: if is_shared { UPCOMING_SHARED } else { 1 }, counts, except }
     }
 }
 
@@ -168,14 +181,15 @@ impl<T: Copy> Log<T> {
 
     /// Fires what a look has found, and decides when to look again.
     pub(super) fn timers_read(&mut self, found: TimersFound) {
-        let TimersFound { rows, more, upcoming, pending, now_us } = found;
+        let TimersFound { mut rows, more, upcoming, pending, now_us } = found;
         self.read_clock(now_us);
         let (is_shared, mono_us) = (self.is_store_shared(), self.mono_us);
         let timers = &mut self.timers;
         timers.round = Round::Idle;
         timers.started_us.get_or_insert(now_us);
         timers.figures.pending = pending.unwrap_or(timers.figures.pending);
-        timers.figures.overdue_us = rows.first().map_or(0, |first| now_us.abs_diff(first.due.at_us));
+        let first_us = rows.first().map(|first| first.due.at_us).into_iter().chain(timers.keyless.first_due_us()).min();
+        timers.figures.overdue_us = first_us.map_or(0, |first_us| now_us.abs_diff(first_us));
         if is_shared {
             timers.look_by(mono_us + INTERVAL_SHARED_US);
         } else if !rows.is_empty() || !upcoming.is_empty() {
@@ -187,6 +201,8 @@ impl<T: Copy> Log<T> {
             }
             return;
         }
+        rows.iter().filter(|row| keyless::lacks_key(row)).for_each(|row| timers.wait_for_key(row, mono_us));
+        rows.retain(|row| !timers.keyless.has(row));
         let jitter_us = (self.draw() % JITTER_US).cast_signed();
         let mut next_us = Vec::new();
         let mut wait_for = |due: Due, turn_us: i64| {

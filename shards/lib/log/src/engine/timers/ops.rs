@@ -7,7 +7,7 @@ use queen_ids::TenantId;
 
 use crate::{
     engine::{Log, operations::OpKey, resolve::Resolution},
-    id::Uuid,
+    id::{QueueId, Uuid},
     row::DeadLetter,
     store::Load,
     timer::{
@@ -35,7 +35,8 @@ impl TimerPlan {
             (TimerOp::Schedule { .. }, Some(row)) => {
                 TimerResult::Scheduled { has_replaced: false, message_id: row.message_id(), deliver_us: row.deliver_us }
             }
-            _ => TimerResult::Absent,
+            (TimerOp::Schedule { .. }, None) => TimerResult::ScheduledBefore,
+            (TimerOp::Cancel(_), _) => TimerResult::Absent,
         };
         Self { results: ops.iter().map(result).collect(), ..Self::default() }
     }
@@ -83,6 +84,30 @@ impl<T: Copy> Log<T> {
         self.read_own(key, Load::Timers(TimerLoad::Named(tenant, names)));
     }
 
+    /// Finds a queue if it encrypts its payloads. After a rejection the store is asked, because another broker may have
+    /// deleted the cached one.
+    fn resolve_encrypted(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        name: &Arc<str>,
+        was_rejected: bool,
+    ) -> Resolution<QueueId> {
+        let found = match self.resolve_queue(key, tenant, name, false) {
+            Resolution::Found(queue) if was_rejected && self.cache[queue].row.options.encryption_enabled => {
+                self.confirm_queue(key, tenant, name)
+            }
+            found => found,
+        };
+        match found {
+            Resolution::Found(queue) if self.cache[queue].row.options.encryption_enabled => {
+                Resolution::Found(self.cache[queue].row.id)
+            }
+            Resolution::Found(_) | Resolution::Absent => Resolution::Absent,
+            Resolution::Pending => Resolution::Pending,
+        }
+    }
+
     /// Decides the operations. Returns `None` while rows are being read. `held` has the timers once they are.
     pub(in crate::engine) fn decide_timer_ops(
         &mut self,
@@ -90,21 +115,21 @@ impl<T: Copy> Log<T> {
         tenant: TenantId,
         timers: &TimerOps,
         held: Option<&TimersFound>,
+        was_rejected: bool,
     ) -> Result<Option<TimerPlan>, Rollback> {
         // For each queue that gets a timer, its id if its payloads are encrypted.
         let mut encrypted: HashMap<&Arc<str>, _> = HashMap::new();
         let mut is_ready = true;
         for op in &timers.ops {
             let TimerOp::Schedule { name, .. } = op else { continue };
-            encrypted.entry(&name.queue).or_insert_with(|| match self.resolve_queue(key, tenant, &name.queue, false) {
-                Resolution::Found(queue) => {
-                    let row = &self.cache[queue].row;
-                    row.options.encryption_enabled.then_some(row.id)
-                }
-                Resolution::Absent => None,
-                Resolution::Pending => {
-                    is_ready = false;
-                    None
+            encrypted.entry(&name.queue).or_insert_with(|| {
+                match self.resolve_encrypted(key, tenant, &name.queue, was_rejected) {
+                    Resolution::Found(queue) => Some(queue),
+                    Resolution::Absent => None,
+                    Resolution::Pending => {
+                        is_ready = false;
+                        None
+                    }
                 }
             });
         }

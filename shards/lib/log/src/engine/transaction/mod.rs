@@ -294,7 +294,7 @@ impl<T: Copy> Log<T> {
         let timers = match &mut tx.firing {
             Some(firing) => self.decide_firing(key, firing, held)?,
             None if tx.request.timers.ops.is_empty() => Some(TimerPlan::default()),
-            None => self.decide_timer_ops(key, tenant, &tx.request.timers, held)?,
+            None => self.decide_timer_ops(key, tenant, &tx.request.timers, held, tx.was_rejected)?,
         };
         let Some(timers) = timers else { return Ok(None) };
         writes.timers = timers;
