@@ -151,6 +151,8 @@ def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_br
         "QUEEN_ENCRYPTION_KEY", "QUEEN_ENCRYPTION_KEY_PREVIOUS", "QUEEN_ENCRYPTION_KEYS", "QUEEN_REMBUS_PIN",
     ])
     withheld = {name: f"{SECRET}-{number}" for number, name in enumerate(withheld)}
+    key = os.urandom(32).hex()
+    withheld |= {"QUEEN_ENCRYPTION_KEY": key, "QUEEN_ENCRYPTION_KEY_PREVIOUS": key}
     certify(tmp_path)
     passed = {
         "QUEEN_TOKEN": "its-own", "QUEEN_KAFKA_DEFAULT_PARTITIONS": "7", "ANY_OTHER": "two words",
@@ -161,6 +163,7 @@ def test_a_child_gets_the_environment_without_secrets_and_nothing_else_of_its_br
     pid = node.child_pid()
     text = Path(f"/proc/{pid}/environ").read_text()
     environment = dict(entry.split("=", 1) for entry in text.split("\0")[:-1])
+    assert key not in text
     assert SECRET not in text and environment.items() >= (passed | {"QUEEN_URL": node.url}).items()
     assert 'queen_url_from="QUEEN_URL (explicit)"' in logged(node, STARTED)
 

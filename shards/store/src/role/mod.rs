@@ -156,6 +156,10 @@ impl Store {
         encryption::check_keys(&config.keys, config.malformed_key, control.as_ref())?;
         let spool = SpoolGate::open(&config, dir)?;
         on_event(spool.report());
+        if declarations.is_none() {
+            // The shards may serve before the role's first turn.
+            on_event(StoreEvent::Disconnected);
+        }
         Ok((Self { init, control, spool, config, on_event }, declarations))
     }
 }
