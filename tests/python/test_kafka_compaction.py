@@ -293,10 +293,14 @@ def test_no_batch_grows_beyond_the_largest_that_was_written(node):
     wait_for_removal(node, 2)
     node.restart()
     wire = node.connect()
-    for offset, key in (0, b"0"), (20, b"large"), (23, b"zeros"):
+    for offset in 0, 20, 23:
         first = MemoryRecords(wire.fetch(offset).records).next_batch()
         assert first.size_in_bytes <= len(large) and first.base_offset == offset
-        assert next(iter(first)).key == key
+    consumer = Consumer({"bootstrap.servers": node.address, "group.id": "readers", "check.crcs": True})
+    consumer.assign([TopicPartition(TOPIC, 0, 20)])
+    found = [(one.key(), len(one.value())) for one in consumer.consume(3, 30)]
+    consumer.close()
+    assert found == [(b"large", 1_040_000), (b"zeros", 8 << 20), (b"gone", 1)]
 
 
 @pytest.mark.full
