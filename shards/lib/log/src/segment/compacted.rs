@@ -1,6 +1,6 @@
 //! Builds compacted rows: takes messages out of consecutive segments, and merges what is left.
 //!
-//! A compacted row has the offsets of all its sources, and a [layout](super::layout) that says which still have messages.
+//! A compacted row has the offsets of all its sources, and a [layout] that says which still have messages.
 //! Each of those keeps its offset and its timestamp, and so its id. Markers and aborted batches always go, and the other
 //! batches lose their producer: a partition's tails and its list of aborted transactions have all that is needed of those.
 
