@@ -14,17 +14,33 @@ fn a_database_that_is_read_only_for_a_while_is_used_again_afterwards() {
     let mut client = broker.connect();
     assert_eq!(push(&mut client, "q").status, 201);
     let name = &database.name;
-    database.sql(&format!(
-        "ALTER DATABASE {name} SET default_transaction_read_only = on;
-         SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}' AND pid <> pg_backend_pid()"
-    ));
-    until_readiness(&broker, 503);
+    database.sql(&format!("ALTER DATABASE {name} SET default_transaction_read_only = on"));
+    // Again and again, since a connection that is just logging in has the old setting and is not listed yet.
+    eventually("the end of all connections that can write", || {
+        database.sql(
+            "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity
+             WHERE datname = current_database() AND pid <> pg_backend_pid()",
+        );
+        (client.get("/readyz?for=durable").status == 503).then_some(())
+    });
     assert_unavailable(&push(&mut client, "new"));
     assert_eq!(client.get("/readyz?for=durable").status, 503);
     broker.wait_for_log("read-only");
     database.sql(&format!("BEGIN READ WRITE; ALTER DATABASE {name} RESET default_transaction_read_only; COMMIT"));
     until_readiness(&broker, 200);
     assert_eq!(push(&mut client, "q").status, 201);
+}
+
+#[test]
+fn the_log_says_what_keeps_the_database_away_also_if_the_outage_began_for_another_reason() {
+    let database = Database::new();
+    let relay = Relay::silent();
+    let url = database.url.replace(database.address(), &format!("127.0.0.1:{}", relay.port)) + "?connect_timeout=1";
+    let broker = Broker::start(&[("DATABASE_URL", &url)]);
+    broker.wait_for_log("no answer within 1 s");
+    database.sql(&format!("ALTER DATABASE {} SET default_transaction_read_only = on", database.name));
+    relay.redirect(port_of(&database));
+    broker.wait_for_log("the server is read-only");
 }
 
 #[test]

@@ -10,6 +10,7 @@
 mod control;
 mod dormant_limits;
 mod features;
+mod health_log;
 mod leaders;
 mod overview;
 mod peers;
@@ -206,6 +207,7 @@ struct Role {
     /// The timeout for requests about declarations, switches and grants.
     timeout: Duration,
     health: Health,
+    health_log: health_log::HealthLog,
     on_event: OnEvent,
 }
 
@@ -284,6 +286,7 @@ impl Role {
             has_tenants: config.has_tenants,
             timeout: config.request_timeout,
             health,
+            health_log: health_log::HealthLog::default(),
             on_event,
         }
     }
@@ -667,14 +670,7 @@ impl Role {
         if health == self.health {
             return;
         }
-        match (&self.health, &health) {
-            (Health::Connected | Health::Full { .. }, Health::Disconnected(why)) => {
-                tracing::error!("lost connection to the database: {why}")
-            }
-            (Health::Disconnected(_), Health::Connected) => tracing::info!("the database is available again"),
-            (Health::Full { .. }, Health::Connected) => tracing::info!("there is room for durable pushes again"),
-            _ => {}
-        }
+        self.health_log.note(&self.health, &health);
         (self.on_event)(event_of(&health));
         let connected = matches!(health, Health::Connected | Health::Full { pops_work: true });
         self.health = health;
