@@ -69,7 +69,7 @@ pub trait Rows {
     /// If the store fails.
     fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, Self::Error>;
 
-    /// Called after every few hundred records, so that other threads can have the core.
+    /// Called after every hundred records or so, so that other threads can have the core.
     fn pause(&mut self) {}
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// See [`Rows::pause`].
-const PAUSE_AFTER_MESSAGES: u64 = 256;
+const PAUSE_AFTER_MESSAGES: u64 = 128;
 
 /// A row spans fewer offsets, since a batch counts them in 31 bits.
 const ROW_OFFSETS_MAX: u64 = 1 << 30;
