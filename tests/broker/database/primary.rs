@@ -36,7 +36,7 @@ fn the_log_says_what_keeps_the_database_away_also_if_the_outage_began_for_anothe
     let database = Database::new();
     let relay = Relay::silent();
     let url = database.url.replace(database.address(), &format!("127.0.0.1:{}", relay.port)) + "?connect_timeout=1";
-    let broker = Broker::start(&[("DATABASE_URL", &url)]);
+    let broker = Broker::start_unhealthy(&[("DATABASE_URL", &url)]);
     broker.wait_for_log("no answer within 1 s");
     database.sql(&format!("ALTER DATABASE {} SET default_transaction_read_only = on", database.name));
     relay.redirect(port_of(&database));
