@@ -7,6 +7,9 @@ use super::{
     waitlists::Awaited,
 };
 
+/// How long a group leaves a damaged segment alone.
+const DAMAGE_RETRY_US: i64 = 2_000_000;
+
 impl<T: Copy> Log<T> {
     /// Updates a group's candidates for one partition, and wakes a pop if there are messages for it.
     pub(super) fn evaluate(&mut self, group: GroupSlot, partition: PartitionSlot) {
@@ -33,6 +36,13 @@ impl<T: Copy> Log<T> {
         }
         self.wake_fetches(Awaited::Messages(partition));
         self.publish_head(partition);
+    }
+
+    /// Lets a group try a partition again later, since nothing tells the log when a damaged segment is restored.
+    pub(super) fn put_off_damaged(&mut self, group: GroupSlot, partition: PartitionSlot) {
+        let retry_us = self.now_us() + DAMAGE_RETRY_US;
+        self.groups[group].update_candidate(partition, Availability::Later(retry_us));
+        self.set_group_timer(group);
     }
 
     /// Updates the candidates for a partition in which a pop has found nothing. It is not ready, whatever the rows say.

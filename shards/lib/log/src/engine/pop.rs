@@ -17,6 +17,7 @@ use super::{
     group::{Availability, CursorState},
     kind::PopOp,
     operations::OpKey,
+    read_ahead::segments_from,
     slices::ReadRange,
     table::{GroupSlot, PartitionSlot},
     targets::Targets,
@@ -269,9 +270,12 @@ impl<T: Copy> Log<T> {
         };
         let Some((slices, bytes)) = self.slices(key, partition, &range) else { return CandidateCheck::Pending };
         let Some(last) = slices.last() else {
-            // Either the message is not visible yet, which only the segment could tell, or the segment cannot be
-            // decoded.
-            self.evaluate_or_drop(group, partition);
+            if self.is_absent(key, &segments_from(id, from)) {
+                self.put_off_damaged(group, partition);
+            } else {
+                // The message is not visible yet, which only the segment could tell.
+                self.evaluate_or_drop(group, partition);
+            }
             return CandidateCheck::Nothing;
         };
         if let (Some(position), Some(Allowance::UsedUp)) = (position, allowance) {

@@ -2,11 +2,11 @@
 
 use queen_log::{
     groups::{GroupAction, GroupChange, SeekTarget},
-    request::{Pushed, Request},
+    request::{Answer, Pushed, Request},
     row::{QUEUE_MODE, SegmentRow},
 };
 
-use crate::directed::{Node, TENANT, payload};
+use crate::directed::{Node, TENANT, payload, pop};
 
 /// Four messages, of which the two in the middle are in a damaged row. Broker 1 has none of them in memory.
 fn with_damage(damage: fn(&mut SegmentRow)) -> Node {
@@ -33,6 +33,18 @@ fn a_group_stops_at_a_damaged_segment_until_it_is_moved_to_the_reported_offset()
         node.ask(1, Request::ChangeGroup(change));
         assert_eq!(payload(&node.take(1)), "d");
     }
+}
+
+#[test]
+fn a_waiting_pop_goes_on_when_a_damaged_segment_is_restored() {
+    let mut node = with_damage(|row| row.data.reverse());
+    assert_eq!(payload(&node.take(1)), "a");
+    let waiting = node.start(1, pop(60_000, true));
+    node.store.segments.values_mut().nth(1).expect("three segments").data.reverse();
+    node.now_us += 2_000_000;
+    node.run_until_idle();
+    let Some(Answer::Popped(popped)) = node.answer(waiting) else { panic!("it still waits") };
+    assert_eq!(payload(&popped), "b");
 }
 
 #[test]
