@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::{
     boot::{self, Exit},
     settings::{LocalStore, Settings},
+    tier::needs::Needs,
 };
 
 /// Copy the embedded store to a directory, also while the broker serves
@@ -16,6 +17,8 @@ use crate::{
 /// The backup has all that was acknowledged before the command began. Repeated into the same directory, it copies only
 /// what has changed, and the earlier backup stays if it fails. The store is the one in QUEEN_DATA_DIR, or without that
 /// the one that /etc/queen/queen.env names.
+///
+/// Messages that have moved to a bucket are not copied. A backup that needs them is whole for QUEEN_TIER_DELETE_AFTER_S.
 ///
 /// The exit code is 1 if it failed or the store has damaged messages, and 2 if a directory or a setting is refused.
 #[derive(clap::Args, Debug, PartialEq, Eq)]
@@ -65,17 +68,17 @@ pub fn run(settings: &Settings, args: &Args) -> ExitCode {
 
 fn copy(settings: &Settings, Args { to, output }: &Args) -> Result<(), Failure> {
     let data_dir = data_dir(settings, "back them up with its own tools, such as pg_basebackup or pg_dump")?;
-    let BackupReport { database_bytes, files_copied, copied_bytes, files_kept, damaged_bodies } =
+    let BackupReport { database_bytes, files_copied, copied_bytes, files_kept, damaged_bodies, objects } =
         back_up(&data_dir, to, &mut progress("copying files"))?;
     let (from, to) = (data_dir.to_string_lossy(), to.to_string_lossy());
     let files = format!("{files_copied} copied ({}), {files_kept} unchanged", output::bytes(copied_bytes));
-    let rows = [
+    let mut rows = vec![
         ("backed up", from.to_string()),
         ("to", to.to_string()),
         ("database", output::bytes(database_bytes)),
         ("files", files),
     ];
-    let json = json!({
+    let mut json = json!({
         "dataDir": from,
         "backup": to,
         "databaseBytes": database_bytes,
@@ -84,6 +87,10 @@ fn copy(settings: &Settings, Args { to, output }: &Args) -> Result<(), Failure> 
         "filesKept": files_kept,
         "damagedSegments": damaged_bodies,
     });
+    if let Some(needs) = objects.map(Needs::new) {
+        rows.extend(needs.rows());
+        json["tier"] = needs.json();
+    }
     print(output.format(), rows, &json)?;
     match damaged_bodies {
         0 => Ok(()),

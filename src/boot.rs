@@ -34,6 +34,7 @@ use crate::{
     restore, serve,
     settings::{self, KafkaFlag, Program, Settings},
     signals::{self, Stop},
+    tier,
 };
 
 /// How the process ends.
@@ -151,6 +152,7 @@ fn run_local(command: &Local) -> ExitCode {
     let outcome = match command {
         Local::Backup(args) => read_settings(None).map(|settings| backup::run(&settings, args)),
         Local::Restore(args) => read_settings(None).map(|settings| restore::run(&settings, args)),
+        Local::Tier(args) => read_settings(None).map(|settings| tier::run(&settings, args)),
         Local::Doctor(args) => read_settings(None).map(|settings| doctor::run(&settings, args)),
         Local::Completions { shell } => Ok(print(&shell.completions(cli::tree())).into()),
         Local::Man => Ok(print(&cli::manual()).into()),

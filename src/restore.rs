@@ -7,13 +7,17 @@ use std::{
 };
 
 use queen_operator::output::{self, Format, FormatArgs};
-use queen_store::restore::{self, Backup, Contents, Restore, Restored};
+use queen_store::{
+    BackupError,
+    restore::{self, Backup, Contents, Restore, Restored},
+};
 use serde_json::{Value, json};
 
 use crate::{
     backup::{self, Failure},
     data_dir::DataDir,
     settings::Settings,
+    tier::needs::{AFTER_RESTORE, Needs},
 };
 
 /// Replace the embedded store by a backup, while the broker is stopped
@@ -21,6 +25,8 @@ use crate::{
 /// The backup is copied into the data directory and checked there before anything is replaced. An old store is kept in a
 /// folder replaced-TIME of the data directory. The backup is never changed. If a restore is interrupted, run it again.
 /// The data directory is QUEEN_DATA_DIR, or without that the one that /etc/queen/queen.env names.
+///
+/// If the backup needs objects in a bucket, and QUEEN_TIER_URL is set, it first finds out whether they are still there.
 ///
 /// The exit code is 1 if the backup is damaged or the restore failed, and 2 if a directory or a setting is refused.
 #[derive(clap::Args, Debug, PartialEq, Eq)]
@@ -43,17 +49,17 @@ pub struct Args {
 
 /// Checks or restores a backup.
 pub fn run(settings: &Settings, args: &Args) -> ExitCode {
-    let done = if args.check { check(args) } else { replace(settings, args) };
+    let done = if args.check { check(settings, args) } else { replace(settings, args) };
     done.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
 }
 
-fn check(args: &Args) -> Result<(), Failure> {
+fn check(settings: &Settings, args: &Args) -> Result<(), Failure> {
     let backup = open(&args.from)?;
     let contents = backup.check(&mut backup::progress("checking files"))?;
-    let (rows, json) = describe(&backup, &contents);
+    let needs = needs(&backup, settings)?;
+    let (rows, json) = describe(&backup, &contents, needs.as_ref());
     backup::print(args.output.format(), rows, &json)?;
-    contents
-        .damage()
+    damage(&contents, needs.as_ref())
         .map_or(Ok(()), |damage| Err(Failure::failed(format!("the backup in {:?} {damage}", backup.path()))))
 }
 
@@ -64,11 +70,15 @@ fn replace(settings: &Settings, args: &Args) -> Result<(), Failure> {
     let backup = open(&args.from)?;
     backup.check_apart_from(&data_dir)?;
     let (_lock, restore) = lock(&data_dir)?;
+    let needs = needs(&backup, settings)?;
     let restored = match finished {
         Some(replaced) if restore.has_restored(&backup) => {
             Restored { contents: backup.check(&mut backup::progress("checking files"))?, replaced }
         }
         _ => {
+            if let Some(damage) = needs.as_ref().and_then(Needs::damage).filter(|_| !args.accept_damage) {
+                return Err(BackupError::DamagedMessages { path: backup.path().to_owned(), damage }.into());
+            }
             if let Some(bytes) = restore.old_store_bytes() {
                 let (old, size, new) = (restore.data_dir(), output::bytes(bytes), backup.path());
                 let action = format!(
@@ -79,7 +89,16 @@ fn replace(settings: &Settings, args: &Args) -> Result<(), Failure> {
             restore.run(&backup, args.accept_damage, &mut backup::progress("copying files"))?
         }
     };
-    report(args.output.format(), &backup, &restore, &restored)
+    report(args.output.format(), &backup, needs.as_ref(), &restore, &restored)
+}
+
+fn needs(backup: &Backup, settings: &Settings) -> Result<Option<Needs>, Failure> {
+    backup.objects()?.map(|objects| Needs::look_for(objects, settings)).transpose()
+}
+
+/// What is wrong with a backup or its objects, to be read after its name.
+fn damage(contents: &Contents, needs: Option<&Needs>) -> Option<String> {
+    [contents.damage(), needs.and_then(Needs::damage)].into_iter().flatten().reduce(|one, next| one + ", and " + &next)
 }
 
 fn open(path: &Path) -> Result<Backup, Failure> {
@@ -104,14 +123,24 @@ fn finish(data_dir: &Path) -> Result<Option<PathBuf>, Failure> {
     Ok(replaced)
 }
 
-fn report(format: Format, backup: &Backup, restore: &Restore, restored: &Restored) -> Result<(), Failure> {
-    let (mut rows, mut json) = describe(backup, &restored.contents);
+fn report(
+    format: Format,
+    backup: &Backup,
+    needs: Option<&Needs>,
+    restore: &Restore,
+    restored: &Restored,
+) -> Result<(), Failure> {
+    let (mut rows, mut json) = describe(backup, &restored.contents, needs);
     let data_dir = restore.data_dir().to_string_lossy();
     let replaced = restored.replaced.as_ref().map(|replaced| replaced.to_string_lossy());
     rows.push(("restored into", format!("{data_dir}, for the user with the id {}", restore.user())));
     rows.extend(
         replaced.iter().map(|replaced| ("old store", format!("{replaced}; remove it when you no longer need it"))),
     );
+    if backup.has_bucket() {
+        // On the standard error, so that it is also seen where the result is JSON.
+        output::note(&format!("the store has a bucket: {AFTER_RESTORE}"));
+    }
     json["dataDir"] = json!(data_dir);
     json["userId"] = json!(restore.user());
     json["replaced"] = json!(replaced);
@@ -119,20 +148,20 @@ fn report(format: Format, backup: &Backup, restore: &Restore, restored: &Restore
 }
 
 /// What a backup has, for people and for programs.
-fn describe(backup: &Backup, contents: &Contents) -> (Vec<(&'static str, String)>, Value) {
+fn describe(backup: &Backup, contents: &Contents, needs: Option<&Needs>) -> (Vec<(&'static str, String)>, Value) {
     let Contents { schema, queues, messages, newest_us, bytes, files, damaged_segments, unknown_files } = *contents;
-    let path = backup.path().to_string_lossy();
+    let (path, damage) = (backup.path().to_string_lossy(), damage(contents, needs));
     let mut rows = vec![
         ("backup", path.to_string()),
-        ("check", contents.damage().map_or_else(|| "sound".to_owned(), |damage| format!("it {damage}"))),
+        ("check", damage.as_ref().map_or_else(|| "sound".to_owned(), |damage| format!("it {damage}"))),
         ("schema", schema.to_string()),
         ("size", format!("{}, with {} of bodies", output::bytes(bytes), output::counted(files, "file"))),
         ("messages", format!("{messages} in {}", output::counted(queues, "queue"))),
     ];
     rows.extend(newest_us.and_then(time_of).map(|time| ("newest message", time)));
-    let json = json!({
+    let mut json = json!({
         "backup": path,
-        "isSound": contents.damage().is_none(),
+        "isSound": damage.is_none(),
         "schema": schema.to_string(),
         "bytes": bytes,
         "files": files,
@@ -142,6 +171,10 @@ fn describe(backup: &Backup, contents: &Contents) -> (Vec<(&'static str, String)
         "damagedSegments": damaged_segments,
         "unknownFiles": unknown_files,
     });
+    if let Some(needs) = needs {
+        rows.extend(needs.rows());
+        json["tier"] = needs.json();
+    }
     (rows, json)
 }
 

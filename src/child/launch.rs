@@ -119,7 +119,9 @@ impl Launch {
 /// broker speaks to the service manager.
 fn is_withheld(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    let is_secret = name.starts_with("QUEEN_ENCRYPTION_KEY") || settings::secret_names().any(|secret| secret == name);
+    let is_secret = name.starts_with("QUEEN_ENCRYPTION_KEY")
+        || matches!(&*name, "AWS_SECRET_ACCESS_KEY" | "AWS_SESSION_TOKEN")
+        || settings::secret_names().any(|secret| secret == name);
     (is_secret && name != "QUEEN_TOKEN") || name == PARENT_URL_VARIABLE || notify::VARIABLES.contains(&&*name)
 }
 

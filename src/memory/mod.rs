@@ -11,7 +11,7 @@ use queen_fabric::placement::Available;
 
 use self::limit::GROUP_PARTS;
 pub use self::limit::{Limit, of_groups};
-use crate::settings::{Program, Settings};
+use crate::settings::{Program, Settings, Tier};
 
 const MIB: u64 = 1 << 20;
 
@@ -99,7 +99,7 @@ fn budgets(settings: &Settings) -> Vec<(&'static str, u64, u64)> {
             ("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", settings.facade.staged_bytes, 300),
         ];
     }
-    vec![
+    let mut budgets = vec![
         // With the allocator's rounding, and with the index of transaction ids.
         ("QUEEN_EPHEMERAL_MAX_BYTES", settings.ephemeral.max_bytes, 125),
         ("QUEEN_LOG_CACHE_BYTES", settings.storage.cache_bytes, 125),
@@ -109,7 +109,12 @@ fn budgets(settings: &Settings) -> Vec<(&'static str, u64, u64)> {
         ("QUEEN_HTTP_MAX_UNSENT_BYTES", settings.http.max_unsent_bytes, 150),
         // This is a part of the budget for requests. But one request may exceed it, and batches are decompressed.
         ("QUEEN_KAFKA_MAX_BUFFERED_BYTES", settings.kafka.max_buffered_bytes, 200),
-    ]
+    ];
+    if settings.tier.url.is_some() {
+        // Bodies are copied out of the database's driver, and out of the ranges that were read.
+        budgets.push(("QUEEN_TIER_MEMORY_BYTES", settings.tier.memory_bytes, 150));
+    }
+    budgets
 }
 
 fn cost_bytes(settings: &Settings) -> u64 {
@@ -119,7 +124,7 @@ fn cost_bytes(settings: &Settings) -> u64 {
 /// The settings with every default at `scale`, as far as those that are set allow it.
 fn scaled(settings: &Settings, is_set: &dyn Fn(&str) -> bool, scale: u64) -> Settings {
     let mut settings = settings.clone();
-    let Settings { http, ephemeral, storage, kafka, facade, program, .. } = &mut settings;
+    let Settings { http, ephemeral, storage, kafka, facade, tier, program, .. } = &mut settings;
     let set = |name, bytes: u64| if is_set(name) { bytes } else { 0 };
     let shrink = |name, bytes: &mut u64, floor_bytes: u64| {
         if !is_set(name) {
@@ -139,6 +144,9 @@ fn scaled(settings: &Settings, is_set: &dyn Fn(&str) -> bool, scale: u64) -> Set
     shrink("QUEEN_HTTP_MAX_BUFFERED_BYTES", &mut http.max_buffered_bytes, body.max(beside_kafka));
     shrink("QUEEN_HTTP_MAX_UNSENT_BYTES", &mut http.max_unsent_bytes, answer);
     shrink("QUEEN_KAFKA_MAX_BUFFERED_BYTES", &mut kafka.max_buffered_bytes, 0);
+    if tier.url.is_some() {
+        shrink("QUEEN_TIER_MEMORY_BYTES", &mut tier.memory_bytes, Tier::MEMORY_BYTES_MIN);
+    }
     if *program == Program::Facade {
         shrink("QUEEN_KAFKA_TXN_MAX_STAGED_BYTES", &mut facade.staged_bytes, facade.transaction_bytes);
     }
@@ -241,9 +249,17 @@ mod tests {
     }
 
     #[test]
+    fn the_memory_of_tiering_is_a_budget_where_there_is_a_bucket() {
+        let (settings, budgets) = fitted(Some(500_000_000), &[("QUEEN_TIER_URL", "file:///cold")]);
+        assert_eq!((settings.tier.memory_bytes, settings.storage.cache_bytes), (42 * MIB, 42 * MIB));
+        assert!(budgets.to_string().ends_with(" QUEEN_TIER_MEMORY_BYTES=44040192"), "{budgets}");
+    }
+
+    #[test]
     fn fitted_settings_are_valid_under_any_limit() {
-        let sets: [&[(&str, &str)]; 3] = [
+        let sets: [&[(&str, &str)]; 4] = [
             &[],
+            &[("QUEEN_TIER_URL", "file:///cold")],
             &[
                 ("QUEEN_MAX_BODY_BYTES", "200000000"),
                 ("QUEEN_HTTP_MAX_ANSWER_BYTES", "100000000"),

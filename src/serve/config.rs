@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use queen_data::{DataConfig, KafkaConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
 use queen_runtime as rt;
-use queen_store::{SpoolConfig, Start, StoreConfig};
+use queen_store::{SpoolConfig, Start, StoreConfig, TierConfig};
 
 use crate::settings::{Settings, SubscriptionMode};
 
@@ -62,7 +62,7 @@ pub(super) fn engine_config(settings: &Settings, boot_epoch: u64) -> EngineConfi
     }
 }
 
-pub(super) fn store_config(settings: &Settings) -> StoreConfig {
+pub(super) fn store_config(settings: &Settings, tier: Option<TierConfig>) -> StoreConfig {
     let storage = &settings.storage;
     StoreConfig {
         database: storage.config(),
@@ -75,6 +75,7 @@ pub(super) fn store_config(settings: &Settings) -> StoreConfig {
             on_maintenance: settings.spool.on_maintenance,
             on_outage: settings.spool.on_outage,
         },
+        tier,
         cache_bytes: usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX),
         requests_max: STORE_REQUESTS_MAX + usize::try_from(settings.ephemeral.max_parked).unwrap_or(usize::MAX),
         request_timeout: STORE_TIMEOUT,

@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr};
 
+use queen_bucket::OpenError;
 use queen_fabric::placement::PlacementError;
 use queen_runtime::ExecutorError;
 use queen_store::StoreError;
@@ -35,6 +36,8 @@ pub(super) enum ServeError {
     Child(#[from] ChildError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Bucket(#[from] OpenError),
     #[error(transparent)]
     Auth(#[from] AuthError),
     #[error(
@@ -84,6 +87,7 @@ impl ServeError {
             // The limit of open files is too low for the configured number of connections: the setting is wrong.
             Self::Check(CheckError::OpenFiles { .. }) => Exit::Configuration,
             Self::Store(error) if error.is_configuration_error() => Exit::Configuration,
+            Self::Bucket(error) if error.is_configuration_error() => Exit::Configuration,
             Self::Auth(error) if error.is_configuration_error() => Exit::Configuration,
             _ => Exit::Failure,
         }

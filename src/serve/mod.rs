@@ -128,8 +128,9 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         let node = Arc::clone(&node);
         Box::new(move |event| node.record_store_event(event))
     };
+    let tier = settings.tier.config()?;
     let (store, declared) =
-        Store::open(store_config(&settings), data_dir.path(), on_event).map_err(|error| match error {
+        Store::open(store_config(&settings, tier), data_dir.path(), on_event).map_err(|error| match error {
             StoreError::Executor(error) => ServeError::of_executor(error, executors),
             error => error.into(),
         })?;

@@ -7,18 +7,21 @@ use std::{
     path::PathBuf,
 };
 
+use queen_bucket::{Endpoint, Location, Region};
 use queen_contracts::Features;
 use queen_data::CallPolicy;
 use queen_fabric::placement::CpuList;
 use queen_kafka::{cluster::Address, sasl::Mechanism};
 use queen_mesh::{PEERS_MAX, parse_peers};
 use queen_runtime::DriverChoice;
-use queen_store::SslMode;
+use queen_store::{SslMode, TierMode};
 use queen_wire::pem::shown_path;
 use ureq::http::Uri;
 
 use super::{
-    Program, Settings, facade,
+    Program, Settings,
+    env_file::oddity,
+    facade,
     jwt::{self, PublicKeySource},
     kafka::mechanism_names,
     kafka_flag,
@@ -27,6 +30,7 @@ use super::{
     redact::{redacted, redacted_url},
     rembus::POLICIES,
     storage::{Secret, SubscriptionMode},
+    tier::MODES,
 };
 
 /// A field of [`Settings`], to read and to write.
@@ -105,6 +109,16 @@ pub(super) enum Kind {
     Subscription(Field<SubscriptionMode>),
     /// Features of the store.
     Features(Field<Features>),
+    /// The URL of a bucket.
+    Bucket(Field<Option<Location>>),
+    /// The URL of the server that has a bucket.
+    Endpoint(Field<Option<Endpoint>>),
+    /// The region of a bucket.
+    Region(Field<Region>),
+    /// A key to a bucket, which is never shown.
+    AccessKey(Field<Option<Secret>>),
+    /// Which way bodies move.
+    TierMode(Field<TierMode>),
     /// Which component gets a call.
     Policy(Field<CallPolicy>),
     /// A URL to fetch something from.
@@ -160,6 +174,16 @@ impl Kind {
             Self::Encryption(_) => "one of disable, allow, prefer, require, verify-ca, verify-full".into(),
             Self::Subscription(_) => "one of new, all".into(),
             Self::Features(_) => format!("all, none, or names separated by commas, out of: {}", Features::ALL),
+            Self::Bucket(_) => {
+                "s3://bucket/prefix or file:///directory, without keys, port and query; a prefix has letters, digits and -_.=/"
+                    .into()
+            }
+            Self::Endpoint(_) => {
+                "an http or https URL without user, password and query, such as https://s3.example:9000".into()
+            }
+            Self::Region(_) => "the name of a region, such as eu-west-1".into(),
+            Self::AccessKey(_) => "the key alone, in printable ASCII".into(),
+            Self::TierMode(_) => "one of move, hold, recall".into(),
             Self::Policy(_) => "one of first_up, round_robin, less_busy".into(),
             Self::WebUrl(_) => {
                 "an http or https URL without user and password, such as https://issuer.example/jwks.json".into()
@@ -193,7 +217,12 @@ impl Kind {
     pub(super) fn is_secret(&self) -> bool {
         matches!(
             self,
-            Self::Secret(_) | Self::PreviousSecret(_) | Self::PostgresUrl(_) | Self::PublicKey(_) | Self::Token(_)
+            Self::Secret(_)
+                | Self::PreviousSecret(_)
+                | Self::PostgresUrl(_)
+                | Self::PublicKey(_)
+                | Self::Token(_)
+                | Self::AccessKey(_)
         )
     }
 
@@ -207,7 +236,7 @@ impl Kind {
         match self {
             _ if self.is_secret() => Secret::HIDDEN.to_owned(),
             Self::PemFile(_) => redacted(&shown_path(text)),
-            Self::WebUrl(_) | Self::QueenUrl(_) => redacted_url(&redacted(text)),
+            Self::WebUrl(_) | Self::QueenUrl(_) | Self::Endpoint(_) => redacted_url(&redacted(text)),
             _ => redacted(text),
         }
     }
@@ -284,6 +313,14 @@ impl Kind {
                 *(field.get_mut)(settings) = word?.1;
             }
             Self::Features(field) => *(field.get_mut)(settings) = features(text)?,
+            Self::Bucket(field) => *(field.get_mut)(settings) = Some(Location::parse(text)?),
+            Self::Endpoint(field) => *(field.get_mut)(settings) = Some(Endpoint::parse(text)?),
+            Self::Region(field) => *(field.get_mut)(settings) = Region::parse(text)?,
+            Self::AccessKey(field) => {
+                let is_key = text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && oddity(text).is_none();
+                *(field.get_mut)(settings) = Some(is_key.then(|| Secret::new(text))?);
+            }
+            Self::TierMode(field) => *(field.get_mut)(settings) = MODES.iter().find(|(word, _)| *word == text)?.1,
             Self::Policy(field) => {
                 *(field.get_mut)(settings) = POLICIES.iter().find(|(word, _)| *word == text)?.1;
             }
@@ -330,12 +367,21 @@ impl Kind {
             | Self::Peers(field)
             | Self::QueenUrl(field)
             | Self::ServerId(field) => (field.get)(settings).clone(),
-            Self::Secret(field) | Self::PreviousSecret(field) | Self::PostgresUrl(field) | Self::Token(field) => {
-                (field.get)(settings).as_ref().map(ToString::to_string)
-            }
+            Self::Secret(field)
+            | Self::PreviousSecret(field)
+            | Self::PostgresUrl(field)
+            | Self::Token(field)
+            | Self::AccessKey(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::Encryption(field) => Some((field.get)(settings).to_string()),
             Self::Subscription(field) => Some((field.get)(settings).to_string()),
             Self::Features(field) => Some((field.get)(settings).to_string()),
+            Self::Bucket(field) => (field.get)(settings).as_ref().map(ToString::to_string),
+            Self::Endpoint(field) => (field.get)(settings).as_ref().map(ToString::to_string),
+            Self::Region(field) => Some((field.get)(settings).to_string()),
+            Self::TierMode(field) => {
+                let mode = (field.get)(settings);
+                MODES.iter().find(|(_, known)| known == mode).map(|(word, _)| (*word).to_owned())
+            }
             Self::Policy(field) => {
                 let policy = (field.get)(settings);
                 POLICIES.iter().find(|(_, known)| known == policy).map(|(word, _)| (*word).to_owned())

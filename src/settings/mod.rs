@@ -21,6 +21,7 @@ mod render;
 mod spool;
 mod storage;
 mod table;
+mod tier;
 mod unknown;
 
 use std::{net::IpAddr, path::PathBuf};
@@ -45,6 +46,7 @@ pub use render::{effective, help, markdown, non_default};
 pub use spool::Spool;
 pub use storage::{Secret, Storage, SubscriptionMode};
 pub use table::secret_names;
+pub use tier::Tier;
 pub use unknown::unknown_names;
 
 /// The effective settings. Every value is within its range, and all of them are consistent.
@@ -66,6 +68,8 @@ pub struct Settings {
     pub encryption: Encryption,
     /// Where pushes wait while the database cannot take them.
     pub spool: Spool,
+    /// Where old bodies of messages go.
+    pub tier: Tier,
     /// Limits and defaults of ephemeral queues.
     pub ephemeral: Ephemeral,
     /// The other brokers.
@@ -271,6 +275,7 @@ impl Settings {
             storage: Storage::default(),
             encryption: Encryption::default(),
             spool: Spool::default(),
+            tier: Tier::default(),
             ephemeral: Ephemeral::default(),
             mesh: Mesh::default(),
             rembus: Rembus::default(),
@@ -415,6 +420,7 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         ("QUEEN_TLS_KEY", &settings.listen.tls_key),
     ));
     found.extend(settings.encryption.error().map(|error| Contradiction { error, others: Vec::new() }));
+    found.extend(settings.tier.contradictions(queen_bucket::HAS_CLIENT));
     let storage = &settings.storage;
     found.extend(storage.error().map(|error| Contradiction { error, others: vec!["PG_SSLMODE", "PG_PORT"] }));
     if let (Some(url), Some(_)) = (&storage.url, &storage.host) {

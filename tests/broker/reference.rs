@@ -4,6 +4,7 @@
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
 use queen_testing::free_port;
+use tempfile::TempDir;
 
 use crate::common::{Broker, Issuer, Response, SECRET, eventually};
 
@@ -39,6 +40,7 @@ fn the_reference_is_up_to_date() {
 /// The families of a broker that has all of them, from its own page.
 fn metrics_markdown() -> String {
     let issuer = Issuer::start();
+    let bucket = TempDir::with_prefix("queen-bucket-").expect("a temporary directory");
     let broker = Broker::start_tls(&[
         ("JWT_ENABLED", "true"),
         ("JWT_SECRET", SECRET),
@@ -47,6 +49,8 @@ fn metrics_markdown() -> String {
         ("QUEEN_MESH_PORT", &free_port().to_string()),
         ("QUEEN_MESH_PEERS", &format!("127.0.0.1:{}", free_port())),
         ("QUEEN_SYNC_SECRET", SECRET),
+        ("QUEEN_TIER_URL", &format!("file://{}", bucket.path().display())),
+        ("QUEEN_TIER_LOCAL_BYTES", "1073741824"),
     ]);
     let mut client = broker.connect();
     let has_peer = |page: &Response| page.text().contains("queen_mesh_peer_connected");

@@ -14,6 +14,7 @@ use std::{
 use queen_contracts::{
     Control, ControlAsk, DurableUsage, Features,
     store::{Declaration, DiskUsage, StoreFault},
+    tier::TierFigures,
 };
 use queen_ids::{QueueKey, TenantId};
 use queen_log::{
@@ -30,6 +31,7 @@ use crate::{
     postgres::{Postgres, PostgresConfig, PostgresInit},
     sqlite::{DATABASE_FILE, FileOptions, Sqlite, threads::Threads},
     survey::{QueueList, SurveyFindings, SurveyPage},
+    tier::TierConfig,
 };
 
 /// Which database to use, and how to connect to it.
@@ -173,7 +175,7 @@ impl DatabaseInit {
         Self::open_with_files(config, dir, features, FileOptions::DEFAULT)
     }
 
-    /// Opens a database as [`open_with_keys`](Self::open_with_keys) does, without a key.
+    /// Opens a database as [`open_with_keys`](Self::open_with_keys) does, without a key or a bucket.
     ///
     /// # Errors
     /// See [`StoreError`].
@@ -183,7 +185,7 @@ impl DatabaseInit {
         features: Features,
         files: FileOptions,
     ) -> Result<OpenDatabase, StoreError> {
-        Self::open_with_keys(config, dir, features, files, KeyRing::default())
+        Self::open_with_keys(config, dir, features, files, KeyRing::default(), None)
     }
 
     /// Opens a database, or creates it with `features`; `dir` is the data directory. This blocks on the disk and the
@@ -198,10 +200,11 @@ impl DatabaseInit {
         features: Features,
         files: FileOptions,
         keys: KeyRing,
+        tier: Option<TierConfig>,
     ) -> Result<OpenDatabase, StoreError> {
         match config {
             DatabaseConfig::Sqlite => {
-                let (threads, declarations, control) = Sqlite::start(dir, features, files, keys)?;
+                let (threads, declarations, control) = Sqlite::start(dir, features, files, keys, tier)?;
                 let init = Self(InitKind::Sqlite(Box::new(threads)));
                 Ok(OpenDatabase { init, declarations: Some(declarations), control: Some(control) })
             }
@@ -209,7 +212,7 @@ impl DatabaseInit {
                 let mut in_file = if dir.join(DATABASE_FILE).exists() { Sqlite::open(dir)?.1 } else { Vec::new() };
                 // Only nodes without a shared store need tombstones.
                 in_file.retain(|declared| declared.options_json.is_some());
-                let (init, data) = PostgresInit::open(config, in_file, features, keys)?;
+                let (init, data) = PostgresInit::open(config, in_file, features, keys, tier)?;
                 let (declarations, control) = data.unzip();
                 Ok(OpenDatabase { init: Self(InitKind::Postgres(Box::new(init))), declarations, control })
             }
@@ -339,6 +342,15 @@ impl Database {
     #[must_use]
     pub fn compaction(&self) -> queen_log::compaction::Figures {
         self.outcomes().compaction()
+    }
+
+    /// The state of tiering, if this broker has a bucket.
+    #[must_use]
+    pub fn tier(&self) -> Option<TierFigures> {
+        match &self.0 {
+            Kind::Sqlite(threads) => threads.tier().figures(),
+            Kind::Postgres(postgres) => postgres.tier().figures(),
+        }
     }
 
     /// Errors since the last call.

@@ -24,6 +24,7 @@ mod role;
 mod spool;
 mod sqlite;
 mod survey;
+mod tier;
 mod traces;
 mod transaction_row;
 
@@ -40,6 +41,7 @@ pub use queen_log::encryption::{Key, KeyRing, MalformedKey};
 pub use queen_log::request::Start;
 pub use role::{OnEvent, Store, StoreConfig, run};
 pub use spool::{SpoolConfig, SpoolError, create_durably, format as spool_format};
-pub use sqlite::backup::{BackupError, BackupReport, Step, back_up, restore};
+pub use sqlite::backup::{BackupError, BackupReport, NeededObjects, Step, back_up, restore};
 pub use sqlite::{DATABASE_FILE, FileOptions};
 pub use survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage};
+pub use tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, TierMode, adopt_tier, check_tier};

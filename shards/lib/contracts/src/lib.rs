@@ -8,6 +8,7 @@ pub mod pace;
 pub mod ranking;
 pub mod spool;
 pub mod store;
+pub mod tier;
 pub mod usage;
 
 pub use control::{Control, ControlAsk, DurableLimits, Grant, Switch};

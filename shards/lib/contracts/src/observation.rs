@@ -103,6 +103,8 @@ pub struct StoreFigures {
     pub compaction: queen_log::compaction::Figures,
     /// The keys of encryption.
     pub encryption: queen_log::encryption::EncryptionStatus,
+    /// Object storage, if this broker has a bucket.
+    pub tier: Option<crate::tier::TierFigures>,
 }
 
 /// What the store role has measured.

@@ -640,13 +640,16 @@ pub enum StoreFailure {
     /// It rejected part of the request. Nothing was written. Without that part, the rest would succeed.
     #[error("the store refused: {0}")]
     Refused(Box<str>),
+    /// Messages that it was to read are in object storage, which cannot be read now. All else works.
+    #[error("{0}")]
+    Bucket(Box<str>),
 }
 
 impl StoreFailure {
     /// The reason alone, for a message that says itself what kind of failure it is.
     #[must_use]
     pub fn into_reason(self) -> Box<str> {
-        let (Self::Unavailable(reason) | Self::InDoubt(reason) | Self::Refused(reason)) = self;
+        let (Self::Unavailable(reason) | Self::InDoubt(reason) | Self::Refused(reason) | Self::Bucket(reason)) = self;
         reason
     }
 }

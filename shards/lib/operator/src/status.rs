@@ -74,6 +74,7 @@ fn text(status: &Value) -> String {
             ("Locks", "/locks", locks),
             ("Encryption", "/encryption", encryption),
             ("Compaction", "/compaction", compaction),
+            ("Tiering", "/tier", tier),
         ],
     );
     let latency = ["requests", "deliveries"].into_iter().filter(|of| status["latency"][of].is_object());
@@ -145,6 +146,14 @@ fn compaction(compaction: &Value) -> String {
     format!("{removed} removed in {} here", counted(count(&compaction["runs"]), "run"))
 }
 
+fn tier(tier: &Value) -> String {
+    let (objects, size) = (counted(count(&tier["objects"]), "object"), cells::size(&tier["bytes"]));
+    let limit = Some(&tier["localBytesMax"]).filter(|limit| !limit.is_null());
+    let limit = limit.map(|limit| format!(" of {}", cells::size(limit))).unwrap_or_default();
+    let (phase, location, local) = (plain(&tier["phase"]), plain(&tier["location"]), cells::size(&tier["localBytes"]));
+    format!("{phase}, {size} in {objects} at {location}, {local}{limit} local")
+}
+
 /// What an operator has to see to in a live report, beside health and maintenance.
 pub(crate) fn warnings(live: &Value) -> Vec<String> {
     /// From this delay on, timers are late.
@@ -172,6 +181,14 @@ pub(crate) fn warnings(live: &Value) -> Vec<String> {
     }
     let missing = elements(&live["encryption"]["keysInUse"]).iter().filter(|key| key["missing"] == true);
     warnings.extend(missing.map(|key| format!("the encryption key {} is missing", plain(&key["id"]))));
+    let tier = &live["tier"];
+    if !tier["problem"].is_null() {
+        warnings.push(format!("tiering has stopped: {}", plain(&tier["problem"])));
+    }
+    if let lost @ 1.. = count(&tier["missingReads"]) + count(&tier["damagedReads"]) {
+        let reads = counted(lost, "read");
+        warnings.push(format!("{reads} found an object missing or damaged: run `queen tier check --read`"));
+    }
     warnings
 }
 

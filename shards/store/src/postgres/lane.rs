@@ -287,7 +287,7 @@ impl Lane {
                     self.session = None;
                     in_doubt = true;
                 }
-                QueryError::Unavailable(reason) => {
+                QueryError::Unavailable(reason) | QueryError::Bucket(reason) => {
                     server.commit_failed(CommitSize::of(batch.appends.iter(), apart));
                     if !in_doubt {
                         return Err(StoreFailure::Unavailable(reason));
@@ -358,7 +358,7 @@ impl Lane {
             tries += 1;
             match error {
                 QueryError::Rejected(reason) => return Err(StoreFailure::Refused(reason)),
-                QueryError::Unavailable(reason) => {
+                QueryError::Unavailable(reason) | QueryError::Bucket(reason) => {
                     server.commit_failed(size);
                     return Err(StoreFailure::Unavailable(reason));
                 }

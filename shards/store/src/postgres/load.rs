@@ -2,9 +2,9 @@
 
 use queen_ids::TenantId;
 use queen_log::{
-    id::QueueId,
+    id::{PartitionId, QueueId},
     retention::QUEUES_PER_PAGE,
-    row::{GroupRow, QueueRow},
+    row::{GroupRow, QueueRow, SegmentRow},
     store::{Load, Loaded},
 };
 use tokio_postgres::{
@@ -25,7 +25,7 @@ use super::{
         partition_from, queue_columns,
     },
 };
-use crate::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES};
+use crate::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES, tier::reader::Reader};
 
 const QUEUE: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), " FROM ", queue_by_name!("$1", "$2"), " q"),
@@ -123,7 +123,7 @@ const LEASE: Sql = Sql {
 /// The server knows the length of a segment without reading its data. The first segment is returned whatever its
 /// length.
 const SEGMENTS: Sql = Sql {
-    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM (
+    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder, bytes::int8 FROM (
         SELECT s.*, row_number() OVER (ORDER BY s.base) AS place,
             sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY s.base) AS up_to
         FROM (
@@ -156,7 +156,7 @@ const INDEXES: Sql = Sql {
 };
 const CLOCK: Sql = Sql { text: "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8", types: &[] };
 
-/// Runs one load.
+/// Runs any load but that of [`segments`].
 pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, QueryError> {
     Ok(match load {
         Load::Queue { tenant, name } => {
@@ -212,11 +212,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&CURSOR, &[&Id(*partition), &&**group]).await?;
             Loaded::Cursor(rows.first().map(|row| values::cursor(row, 0)).transpose()?)
         }
-        Load::Segments { partition, from, max_bytes, limit } => {
-            let parameters: [&(dyn ToSql + Sync); 4] =
-                [&Id(*partition), &from.cast_signed(), &i64::from(*max_bytes), &i64::from(*limit)];
-            Loaded::Segments(read::segments(session, &SEGMENTS, &parameters).await?)
-        }
+        Load::Segments { .. } => unreachable!("they may need the bucket"),
         Load::Indexes { partition, since_us, below } => {
             let rows = session.query(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()]).await?;
             Loaded::Indexes(rows.iter().map(values::index).collect::<Result<_, _>>()?)
@@ -246,6 +242,20 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         }
         Load::Changed { since_us } => changes::since(session, *since_us).await?,
     })
+}
+
+/// Runs a [`Load::Segments`].
+pub(super) async fn segments(
+    session: &Session,
+    tier: &Reader,
+    partition: PartitionId,
+    from: u64,
+    max_bytes: u32,
+    limit: u32,
+) -> Result<Vec<SegmentRow>, QueryError> {
+    let parameters: [&(dyn ToSql + Sync); 4] =
+        [&Id(partition), &from.cast_signed(), &i64::from(max_bytes), &i64::from(limit)];
+    read::segments(session, tier, &SEGMENTS, &parameters).await
 }
 
 fn without_groups(rows: &[Row]) -> Result<Loaded, QueryError> {

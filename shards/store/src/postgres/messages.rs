@@ -24,7 +24,10 @@ use super::{
     session::{QueryError, Session, Sql},
     values::{self, Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
 };
-use crate::encryption::payloads::{has_sealed_letters, open_letters};
+use crate::{
+    encryption::payloads::{has_sealed_letters, open_letters},
+    tier::reader::Reader,
+};
 
 /// The partitions that match, those with the newest messages first.
 const PARTITIONS: Sql = Sql {
@@ -75,7 +78,7 @@ const SPANS: Sql = Sql {
 /// The server knows the length of a segment without reading its data.
 const SEGMENTS: Sql = Sql {
     text: concat!(
-        "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM (
+        "SELECT partition_id, base, next, stamp_us, hashes, data, holder, bytes::int8 FROM (
             SELECT s.*, row_number() OVER (ORDER BY w.place) AS place,
                 sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY w.place) AS up_to
             FROM unnest($1, $2) WITH ORDINALITY AS w(id, base, place) CROSS JOIN LATERAL ",
@@ -86,21 +89,26 @@ const SEGMENTS: Sql = Sql {
 };
 const SEGMENT_WITH_OFFSET: Sql = Sql {
     text:
-        "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM queen.segment
+        "SELECT partition_id, base, next, stamp_us, hashes, data, holder, bytes::int8 FROM queen.segment
         WHERE partition_id = $1 AND next > $2 AND base = (
             SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base <= $2 ORDER BY s.base DESC LIMIT 1)",
     types: &[Type::UUID, Type::INT8],
 };
 /// Parameters: 1 partition, 2 log start, 3 hash, 4 number of segments to search.
 const SEGMENTS_WITH_HASH: Sql = Sql {
-    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder FROM (
+    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder, bytes::int8 FROM (
             SELECT s.* FROM queen.segment s WHERE s.partition_id = $1 AND s.next > $2 ORDER BY s.base DESC LIMIT $4) s
         WHERE position($3 IN hashes) > 0 LIMIT 2",
     types: &[Type::UUID, Type::INT8, Type::BYTEA, Type::INT8],
 };
 
 /// A page of messages, the newest first.
-pub(super) async fn list(session: &Session, keys: &KeyRing, list: &MessageList) -> Result<MessagePage, QueryError> {
+pub(super) async fn list(
+    session: &Session,
+    keys: &KeyRing,
+    tier: &Reader,
+    list: &MessageList,
+) -> Result<MessagePage, QueryError> {
     let now_us = now_us(session).await?;
     let parameters: [&(dyn ToSql + Sync); 7] = [
         &Id::from(list.tenant),
@@ -119,13 +127,13 @@ pub(super) async fn list(session: &Session, keys: &KeyRing, list: &MessageList) 
         match read {
             BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
             BrowseRead::Contents(mut read) => {
-                let segments = first_segments(session, keys, &read.segments).await?;
+                let segments = first_segments(session, keys, tier, &read.segments).await?;
                 find_aborted(session, &mut read.aborted).await?;
                 browser.add_contents(&read, &segments);
             }
         }
     }
-    let segments = first_segments(session, keys, &browser.segments()).await?;
+    let segments = first_segments(session, keys, tier, &browser.segments()).await?;
     Ok(browser.page(&segments))
 }
 
@@ -133,11 +141,12 @@ pub(super) async fn list(session: &Session, keys: &KeyRing, list: &MessageList) 
 async fn first_segments(
     session: &Session,
     keys: &KeyRing,
+    tier: &Reader,
     wanted: &[(PartitionId, u64)],
 ) -> Result<Vec<SegmentRow>, QueryError> {
     let (partitions, bases): (Vec<_>, Vec<_>) =
         wanted.iter().map(|&(partition, base)| (Id(partition), base.cast_signed())).unzip();
-    open(keys, segments(session, &SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await?).await
+    open(keys, segments(session, tier, &SEGMENTS, &[&partitions, &bases, &i64::from(SEGMENT_BYTES_MAX)]).await?).await
 }
 
 async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(), QueryError> {
@@ -151,6 +160,7 @@ async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(
 pub(super) async fn find(
     session: &Session,
     keys: &KeyRing,
+    tier: &Reader,
     address: &MessageAddress,
 ) -> Result<Option<MessageDetail>, QueryError> {
     let MessageAddress { tenant, partition, transaction_id } = address;
@@ -165,12 +175,12 @@ pub(super) async fn find(
     let mut found = Vec::new();
     if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
         let parameters: [&(dyn ToSql + Sync); 2] = [&Id(partition.id), &offset.cast_signed()];
-        found = segments(session, &SEGMENT_WITH_OFFSET, &parameters).await?;
+        found = segments(session, tier, &SEGMENT_WITH_OFFSET, &parameters).await?;
     }
     let hash = hash_of_id(transaction_id.as_bytes()).to_le_bytes();
     let parameters: [&(dyn ToSql + Sync); 4] =
         [&Id(partition.id), &partition.log_start.cast_signed(), &&hash[..], &i64::from(SEARCHED_SEGMENTS_MAX)];
-    found.extend(segments(session, &SEGMENTS_WITH_HASH, &parameters).await?);
+    found.extend(segments(session, tier, &SEGMENTS_WITH_HASH, &parameters).await?);
     let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
     find_aborted(session, &mut aborted).await?;
     let found = open(keys, found).await?;

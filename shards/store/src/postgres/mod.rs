@@ -82,6 +82,7 @@ mod staged_offsets;
 mod standby;
 mod summary;
 mod survey;
+pub(crate) mod tier;
 mod timer_writes;
 mod timers;
 mod tls;
@@ -106,7 +107,7 @@ use queen_contracts::{Control, Features, store::Declaration};
 use queen_log::{
     encryption::{KeyRing, is_sealed},
     kafka::{epochs::Restart, groups::GroupJob},
-    store::{Admin, Done, Loaded, StoreFailure, Work},
+    store::{Admin, Done, Load, Loaded, StoreFailure, Work},
 };
 use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
@@ -140,6 +141,7 @@ use crate::{
     database::{Health, Job, JobOutput},
     encryption::{KeyJob, payloads},
     outcomes::Outcomes,
+    tier::{TierConfig, mover::MoverThread, reader::Reader},
 };
 
 /// How long boot waits for the server.
@@ -171,6 +173,7 @@ pub(crate) struct PostgresInit {
     /// The features that a new schema gets.
     features: Features,
     keys: KeyRing,
+    tier: Option<TierConfig>,
     /// Why the server was unavailable at boot; `None` if it was available.
     unavailable: Option<Box<str>>,
     /// The primary at boot.
@@ -199,6 +202,7 @@ impl PostgresInit {
         local_declarations: Vec<Declaration>,
         features: Features,
         keys: KeyRing,
+        tier: Option<TierConfig>,
     ) -> Result<(Self, Option<BootData>), StoreError> {
         let tls = tls::client_config(&config.tls)?;
         if config.options.allow_lost_commits() {
@@ -212,6 +216,7 @@ impl PostgresInit {
             local_declarations,
             features,
             keys,
+            tier,
             unavailable: None,
             location: None,
             control: Control::default(),
@@ -273,7 +278,11 @@ async fn boot(
 }
 
 /// The running database on this executor.
-pub(crate) struct Postgres(Rc<Server>, bodies::site::RemoteRewriter);
+pub(crate) struct Postgres {
+    server: Rc<Server>,
+    rewriter: bodies::site::RemoteRewriter,
+    _mover: Option<MoverThread>,
+}
 
 /// The state that all tasks share.
 struct Server {
@@ -283,6 +292,7 @@ struct Server {
     /// The features that a new schema gets.
     features: Features,
     keys: KeyRing,
+    tier: Arc<Reader>,
     outcomes: Arc<Outcomes>,
     packing: Packing,
     lanes: RefCell<Lanes>,
@@ -316,16 +326,18 @@ struct Server {
 
 impl Postgres {
     pub(crate) fn start(init: PostgresInit) -> Self {
-        let PostgresInit { config, tls, local_declarations, features, keys, unavailable, location, control } = init;
+        let PostgresInit { config, tls, local_declarations, features, keys, tier, unavailable, location, control } =
+            init;
         let was_unavailable = unavailable.is_some();
         let outcomes = Arc::new(Outcomes::new(unavailable.map_or(Health::Connected, Health::Disconnected)));
         let faults = Rc::new(Faults::new(Arc::clone(&outcomes)));
         let server = Rc::new(Server {
-            access: Access::new(config, tls, faults, Primary::at(location)),
+            access: Access::new(config, Arc::clone(&tls), faults, Primary::at(location)),
             pool: Pool::default(),
             local_declarations,
             features,
             keys,
+            tier: Arc::new(Reader::new(tier.as_ref())),
             outcomes,
             packing: Packing::default(),
             lanes: RefCell::default(),
@@ -354,27 +366,32 @@ impl Postgres {
             server.start_recovery();
         }
         let rewriter = bodies::site::RemoteRewriter::start(&server);
-        Self(server, rewriter)
+        let mover = tier.and_then(|config| tier::start(&server, config, tls));
+        Self { server, rewriter, _mover: mover }
+    }
+
+    pub(crate) fn tier(&self) -> &Reader {
+        &self.server.tier
     }
 
     pub(crate) fn commits_in_parallel(&self) -> usize {
-        self.0.access.config.pool_size
+        self.server.access.config.pool_size
     }
 
     pub(crate) fn outcomes(&self) -> &Arc<Outcomes> {
-        &self.0.outcomes
+        &self.server.outcomes
     }
 
     pub(crate) fn failovers(&self) -> u64 {
-        self.0.access.primary.failovers()
+        self.server.access.primary.failovers()
     }
 
     pub(crate) fn last_restart(&self) -> Restart {
-        self.0.access.primary.last_restart()
+        self.server.access.primary.last_restart()
     }
 
     pub(crate) fn await_standby(&self, number: u64) {
-        let server = Rc::clone(&self.0);
+        let server = Rc::clone(&self.server);
         rt::spawn_local(async move {
             let waited =
                 server.with_retries(&server.standby, true, async |session| standby::catch_up(session).await).await;
@@ -384,12 +401,12 @@ impl Postgres {
     }
 
     pub(crate) fn start_job(&self, number: u64, job: Job) {
-        self.1.note(&job);
+        self.rewriter.note(&job);
         match job {
-            Job::Log(Work::Commit(batch)) => pack::start(&self.0, number, Unpacked::Batch(batch)),
-            Job::Log(Work::Bundles(bundles)) => pack::start(&self.0, number, Unpacked::Bundles(bundles)),
+            Job::Log(Work::Commit(batch)) => pack::start(&self.server, number, Unpacked::Batch(batch)),
+            Job::Log(Work::Bundles(bundles)) => pack::start(&self.server, number, Unpacked::Bundles(bundles)),
             job => {
-                let server = Rc::clone(&self.0);
+                let server = Rc::clone(&self.server);
                 rt::spawn_local(async move {
                     let outcome = server.run_job(job).await;
                     server.outcomes.deliver([(number, outcome)]);
@@ -457,6 +474,7 @@ impl Server {
             match attempt(&session).await {
                 Ok(done) => return Ok(done),
                 Err(QueryError::Rejected(reason)) => return Err(StoreFailure::Refused(reason)),
+                Err(QueryError::Bucket(reason)) => return Err(StoreFailure::Bucket(reason)),
                 Err(QueryError::Conflict(_)) if tries < TRIES_MAX => {}
                 Err(QueryError::ConnectionLost(_)) if tries < TRIES_MAX && is_idempotent => {}
                 Err(error) => {
@@ -646,13 +664,17 @@ async fn sweep_periodically(server: Weak<Server>) {
 }
 
 async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOutput, QueryError> {
-    let Server { upkeep, keys, .. } = server;
+    let Server { upkeep, keys, tier, .. } = server;
     let done = match job {
+        &Job::Log(Work::Load(Load::Segments { partition, from, max_bytes, limit })) => {
+            let rows = load::segments(session, tier, partition, from, max_bytes, limit).await?;
+            Done::Loaded(Loaded::Segments(bodies::read::unpack(keys, rows).await?))
+        }
         Job::Log(Work::Load(load)) => Done::Loaded(opened(keys, load::load(session, load).await?).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),
         Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, upkeep, admin).await?),
         Job::Log(Work::Read(read)) => {
-            let answer = read::read(session, keys, read).await?;
+            let answer = read::read(session, keys, tier, read).await?;
             Done::Read(encryption::open(keys, payloads::has_sealed(&answer), answer, payloads::open_answer).await?)
         }
         Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
@@ -670,10 +692,9 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOut
     Ok(JobOutput::Log(Box::new(done)))
 }
 
-/// Decrypts and decompresses the payloads of a load.
+/// Decrypts the payloads of a load.
 async fn opened(keys: &KeyRing, loaded: Loaded) -> Result<Loaded, QueryError> {
     Ok(match loaded {
-        Loaded::Segments(rows) => Loaded::Segments(bodies::read::unpack(keys, rows).await?),
         Loaded::Timers(found) => {
             let has_sealed = found.rows.iter().any(|row| is_sealed(&row.message.payload));
             let opened = encryption::open(keys, has_sealed, found, |keys, found| {

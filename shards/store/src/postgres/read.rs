@@ -24,7 +24,7 @@ use super::{
     summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
-use crate::facade::positions;
+use crate::{facade::positions, tier::reader::Reader};
 
 /// The partitions `p` of a subquery, with their readable end, their newest timestamp and the position of the slowest
 /// group. `$1` is the name of queue mode.
@@ -156,11 +156,16 @@ const CHANGED: Sql = Sql {
 };
 
 /// Runs one read.
-pub(super) async fn read(session: &Session, keys: &KeyRing, read: &Read) -> Result<ReadAnswer, QueryError> {
+pub(super) async fn read(
+    session: &Session,
+    keys: &KeyRing,
+    tier: &Reader,
+    read: &Read,
+) -> Result<ReadAnswer, QueryError> {
     Ok(match read {
         Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(session, *tenant, *id).await?),
         Read::SegmentAt(partition, target) => {
-            ReadAnswer::SegmentAt(topics::segment_at(session, *partition, *target).await?)
+            ReadAnswer::SegmentAt(topics::segment_at(session, tier, *partition, *target).await?)
         }
         Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(session, *queue).await?),
         Read::Queues { tenant } => ReadAnswer::Queues(queues(session, *tenant, None).await?),
@@ -207,8 +212,10 @@ pub(super) async fn read(session: &Session, keys: &KeyRing, read: &Read) -> Resu
             ReadAnswer::Count(letters::letter_count(session, selection, *limit).await?)
         }
         Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(session, message).await?),
-        Read::Messages(list) => ReadAnswer::Messages(messages::list(session, keys, list).await?),
-        Read::Message(address) => ReadAnswer::Message(messages::find(session, keys, address).await?.map(Box::new)),
+        Read::Messages(list) => ReadAnswer::Messages(messages::list(session, keys, tier, list).await?),
+        Read::Message(address) => {
+            ReadAnswer::Message(messages::find(session, keys, tier, address).await?.map(Box::new))
+        }
     })
 }
 

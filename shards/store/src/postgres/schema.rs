@@ -48,6 +48,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_19.sql")),
     Migration::Additive(include_str!("schema_3_20.sql")),
     Migration::Additive(include_str!("schema_3_21.sql")),
+    Migration::Additive(include_str!("schema_3_22.sql")),
 ];
 
 /// The version that this broker writes.

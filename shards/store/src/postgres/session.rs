@@ -42,6 +42,8 @@ pub(super) enum QueryError {
     Unavailable(Box<str>),
     /// The server rejects some of the rows, and might accept the others. Nothing was done.
     Rejected(Box<str>),
+    /// Its rows name bodies in the bucket, which cannot be read now.
+    Bucket(Box<str>),
 }
 
 impl fmt::Display for QueryError {
@@ -50,7 +52,8 @@ impl fmt::Display for QueryError {
             Self::Conflict(reason)
             | Self::ConnectionLost(reason)
             | Self::Unavailable(reason)
-            | Self::Rejected(reason) => f.write_str(reason),
+            | Self::Rejected(reason)
+            | Self::Bucket(reason) => f.write_str(reason),
         }
     }
 }

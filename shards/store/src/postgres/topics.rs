@@ -19,6 +19,7 @@ use super::{
     session::{QueryError, Session, Sql},
     values::{self, Id, get, queue_columns},
 };
+use crate::tier::reader::Reader;
 
 /// Those of `$queues` that belong to the tenant `$1`, as topics.
 macro_rules! topics {
@@ -51,7 +52,7 @@ const BYTES: Sql = Sql {
 macro_rules! kept_segments {
     () => {
         "WITH p AS MATERIALIZED (SELECT log_start FROM queen.partition WHERE id = $1)
-        SELECT partition_id, base, next, stamp_us, hashes, data, holder, time_max_ms, (SELECT log_start FROM p)
+        SELECT partition_id, base, next, stamp_us, hashes, data, holder, time_max_ms, (SELECT log_start FROM p), bytes::int8
         FROM queen.segment WHERE partition_id = $1 AND base >= $2 AND next > (SELECT log_start FROM p)"
     };
 }
@@ -100,12 +101,13 @@ pub(super) async fn list(
 
 pub(super) async fn segment_at(
     session: &Session,
+    tier: &Reader,
     partition: PartitionId,
     target: TimeTarget,
 ) -> Result<Vec<TimedSegment>, QueryError> {
-    let first = segment_from(session, partition, 0, target).await?;
+    let first = segment_from(session, tier, partition, 0, target).await?;
     let second = match first.as_ref().filter(|first| first.is_partial()) {
-        Some(first) => segment_from(session, partition, first.row.next, target).await?,
+        Some(first) => segment_from(session, tier, partition, first.row.next, target).await?,
         None => None,
     };
     Ok(first.into_iter().chain(second).collect())
@@ -113,6 +115,7 @@ pub(super) async fn segment_at(
 
 async fn segment_from(
     session: &Session,
+    tier: &Reader,
     partition: PartitionId,
     base: u64,
     target: TimeTarget,
@@ -121,9 +124,9 @@ async fn segment_from(
     let (mut segments, rows) = match target {
         TimeTarget::From(time_ms) => {
             let stamp_us = TimeTarget::earliest_stamp_us(time_ms);
-            segments_with_rows(session, &FIRST_FROM, &[&partition, &base, &time_ms, &stamp_us]).await?
+            segments_with_rows(session, tier, &FIRST_FROM, &[&partition, &base, &time_ms, &stamp_us]).await?
         }
-        TimeTarget::Latest => segments_with_rows(session, &LATEST, &[&partition, &base]).await?,
+        TimeTarget::Latest => segments_with_rows(session, tier, &LATEST, &[&partition, &base]).await?,
     };
     let Some((row, found)) = segments.pop().zip(rows.last()) else { return Ok(None) };
     Ok(Some(TimedSegment { row, time_max_ms: get(found, 7)?, log_start: values::count(found, 8)? }))

@@ -68,7 +68,7 @@ pub(super) async fn check_write(session: &Session, size: CommitSize, is_shared: 
         session.end(false).await?;
     }
     match outcome {
-        Err(error @ (QueryError::Unavailable(_) | QueryError::ConnectionLost(_))) => Err(error),
+        Err(error @ (QueryError::Unavailable(_) | QueryError::ConnectionLost(_) | QueryError::Bucket(_))) => Err(error),
         Ok(()) | Err(QueryError::Conflict(_) | QueryError::Rejected(_)) => Ok(()),
     }
 }

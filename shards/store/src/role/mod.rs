@@ -86,6 +86,8 @@ pub struct StoreConfig {
     pub database: DatabaseConfig,
     /// How the embedded store keeps large bodies.
     pub files: crate::FileOptions,
+    /// Where old bodies move, and when.
+    pub tier: Option<crate::TierConfig>,
     /// The keys of encrypted queues and of the spool.
     pub keys: crate::KeyRing,
     /// What is wrong with the key that was given, if there are none for that reason.
@@ -153,7 +155,7 @@ impl Store {
     ) -> Result<(Self, Option<Vec<Declaration>>), StoreError> {
         let (features, keys) = (config.new_store_features, config.keys.clone());
         let OpenDatabase { init, declarations, control } =
-            DatabaseInit::open_with_keys(&config.database, dir, features, config.files, keys)?;
+            DatabaseInit::open_with_keys(&config.database, dir, features, config.files, keys, config.tier.clone())?;
         encryption::check_keys(&config.keys, config.malformed_key, control.as_ref())?;
         let spool = SpoolGate::open(&config, dir)?;
         on_event(spool.report());
@@ -499,6 +501,7 @@ impl Role {
                         timers: self.log.timer_figures(),
                         compaction: self.database.compaction(),
                         encryption: self.encryption.status(),
+                        tier: self.database.tier(),
                     };
                     self.port.answer(ticket, StoreAnswer::Figures(Box::new(figures)));
                 }

@@ -75,9 +75,7 @@ impl UnconfirmedAnswers {
         for (ticket, answer, _) in self.held.drain(..self.covered.take().expect("the job was running")) {
             match &outcome {
                 Ok(()) => port.answer(ticket, StoreAnswer::Log(Box::new(answer))),
-                Err(
-                    StoreFailure::Unavailable(reason) | StoreFailure::InDoubt(reason) | StoreFailure::Refused(reason),
-                ) => fail(ticket, reason, port),
+                Err(failure) => fail(ticket, &failure.clone().into_reason(), port),
             }
         }
     }

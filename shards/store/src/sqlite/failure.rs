@@ -4,6 +4,7 @@ use queen_contracts::store::StoreFault;
 use queen_log::store::StoreFailure;
 use rusqlite::{ErrorCode, ffi};
 
+use super::bodies::cold;
 use crate::outcomes::Outcomes;
 
 /// Whether the database itself failed, rather than this job.
@@ -16,6 +17,9 @@ pub(super) fn is_unavailable(error: &rusqlite::Error) -> bool {
 
 /// Counts an error and turns it into the failure of the job.
 pub(super) fn failure(error: &rusqlite::Error, outcomes: &Outcomes) -> StoreFailure {
+    if let Some(failure) = cold::failure(error) {
+        return failure;
+    }
     outcomes.count(match error.sqlite_error_code() {
         None | Some(ErrorCode::ConstraintViolation | ErrorCode::TypeMismatch | ErrorCode::TooBig) => StoreFault::Rows,
         Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => StoreFault::Rights,

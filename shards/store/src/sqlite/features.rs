@@ -57,11 +57,11 @@ pub(super) fn disable(connection: &Connection, features: Features) -> Result<usi
     features.iter().filter(|feature| feature.is_reversible()).map(|feature| leave.execute([feature.name()])).sum()
 }
 
-/// Turns [`Feature::BodiesApart`] off, within a transaction, if it is still leaving and no file is left. Without any
-/// feature, the file has the version that older brokers accept.
+/// Turns [`Feature::BodiesApart`] off, within a transaction, if it is still leaving and no file or object is left.
+/// Without any feature, the file has the version that older brokers accept.
 pub(super) fn end_bodies_apart(connection: &Connection) -> Result<()> {
     let end = "DELETE FROM feature WHERE name = ?1 AND leaving AND NOT EXISTS (SELECT 1 FROM holder)";
-    if connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
+    if super::tier::has_objects(connection)? || connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
         return Ok(());
     }
     liveness::end_tracking(connection)?;

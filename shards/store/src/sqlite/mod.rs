@@ -45,6 +45,7 @@ mod staged_offsets;
 mod summary;
 mod survey;
 pub(crate) mod threads;
+pub(crate) mod tier;
 mod timers;
 mod topics;
 mod traces;
@@ -67,6 +68,7 @@ pub use self::bodies::options::FileOptions;
 use crate::{
     StoreError,
     migration::{Migration, SchemaVersion},
+    tier::TierConfig,
 };
 
 /// The file's name in the data directory.
@@ -143,6 +145,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_20.sql")),
     // 5.21: the consumer protocol of Kafka's groups.
     Migration::Additive(include_str!("schema_5_21.sql")),
+    // 5.22: bodies in object storage.
+    Migration::Additive(include_str!("schema_5_22.sql")),
 ];
 
 /// The version that this broker writes.
@@ -203,11 +207,12 @@ impl Sqlite {
         features: Features,
         files: FileOptions,
         keys: KeyRing,
+        tier: Option<TierConfig>,
     ) -> Result<(threads::Threads, Vec<Declaration>, Control), StoreError> {
         bodies::start::check_database_exists(&bodies::directory::Directory::of(dir))?;
         let (file, declarations) = Self::open_with(dir, features)?;
         let control = file.control()?;
-        Ok((threads::Threads::start(Self { keys, ..file }, files)?, declarations, control))
+        Ok((threads::Threads::start(Self { keys, ..file }, files, tier)?, declarations, control))
     }
 
     /// Loads all switches and grants.

@@ -1,5 +1,6 @@
 //! The threads that read the database. Two load segments, which may mean waiting for the disk. One loads all other rows
-//! for the log, so that keys and cursors do not wait behind a consumer of old messages. One reads lists and counts.
+//! for the log, so that keys and cursors do not wait behind a consumer of old messages. One reads lists and counts. With a
+//! bucket, they pass the jobs that need it on to further threads.
 //!
 //! They have their own connections and see only committed data, so a long query does not delay a commit. Their jobs end
 //! in any order, as on PostgreSQL.
@@ -22,7 +23,11 @@ use rusqlite::Connection;
 
 use super::{
     STATEMENT_CACHE_SIZE, admin,
-    bodies::{open_files::OpenFiles, reader::BodyReader},
+    bodies::{
+        cold::{ColdReader, needs_bucket},
+        open_files::OpenFiles,
+        reader::BodyReader,
+    },
     clock::Clock,
     control, declarations,
     encryption::{self, refusal},
@@ -35,7 +40,11 @@ use crate::{
     database::{Job, JobOutput},
     encryption::payloads,
     outcomes::Outcomes,
+    tier,
 };
+
+/// How many jobs may wait for the bucket at a time.
+const COLD_THREADS: usize = 8;
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done.
 #[derive(Debug)]
@@ -57,14 +66,16 @@ impl Readers {
     pub(super) fn start(
         path: &Path,
         open_files: &Arc<OpenFiles>,
+        tier: &Arc<tier::reader::Reader>,
         outcomes: &Arc<Outcomes>,
         clock: &Arc<Clock>,
         keys: &KeyRing,
     ) -> Result<Self, StoreError> {
-        let start = |name| -> Result<_, StoreError> {
+        let start = |name: &str, cold, cold_readers| -> Result<_, StoreError> {
             let queries = Queries {
                 connection: open_query_only(path)?,
-                bodies: BodyReader::new(Arc::clone(open_files)),
+                bodies: BodyReader::with_bucket(Arc::clone(open_files), cold),
+                cold_readers,
                 packer: Packer::default(),
                 keys: keys.clone(),
                 clock: Arc::clone(clock),
@@ -74,6 +85,10 @@ impl Readers {
             let worker = Worker::start(name, move |jobs| queries.serve(&jobs, &counted, &outcomes))?;
             Ok(Reader { worker, unfinished_jobs })
         };
+        let start_cold = |number| start(&format!("queen-cold-{number}"), ColdReader::waiting(tier), Arc::default());
+        let cold_threads = if tier.has_bucket() { COLD_THREADS } else { 0 };
+        let cold_readers: Arc<[Reader]> = (1..=cold_threads).map(start_cold).collect::<Result<_, _>>()?;
+        let start = |name| start(name, ColdReader::passing_on(tier), Arc::clone(&cold_readers));
         Ok(Self {
             segment_loaders: [start("queen-fetch-1")?, start("queen-fetch-2")?],
             loader: start("queen-load")?,
@@ -84,8 +99,7 @@ impl Readers {
     /// Starts a job that clients' requests wait for.
     pub(super) fn load(&self, number: u64, job: Job) {
         let thread = if matches!(job, Job::Log(Work::Load(Load::Segments { .. }))) {
-            let [first, second] = &self.segment_loaders;
-            std::cmp::min_by_key(first, second, |loader| loader.unfinished_jobs.load(Ordering::Relaxed))
+            least_busy(&self.segment_loaders)
         } else {
             &self.loader
         };
@@ -105,6 +119,10 @@ impl Reader {
     }
 }
 
+fn least_busy(readers: &[Reader]) -> &Reader {
+    readers.iter().min_by_key(|reader| reader.unfinished_jobs.load(Ordering::Relaxed)).expect("there are some")
+}
+
 /// Opens another connection to the file, for queries and checkpoints only.
 pub(super) fn open_query_only(path: &Path) -> Result<Connection, StoreError> {
     let failed = |source| StoreError::of(path, source);
@@ -121,6 +139,8 @@ pub(super) fn open_query_only(path: &Path) -> Result<Connection, StoreError> {
 struct Queries {
     connection: Connection,
     bodies: BodyReader,
+    /// The threads that may wait for the bucket. They end after the last thread that has them.
+    cold_readers: Arc<[Reader]>,
     packer: Packer,
     keys: KeyRing,
     clock: Arc<Clock>,
@@ -130,14 +150,17 @@ impl Queries {
     /// The body of the thread: runs one job at a time until the handle is dropped.
     fn serve(mut self, jobs: &Receiver<(u64, Job)>, unfinished_jobs: &AtomicUsize, outcomes: &Outcomes) {
         while let Ok((number, job)) = jobs.recv() {
-            let result = self.run(&job).map_err(|error| failure(&error, outcomes));
+            let result = self.run(&job);
             unfinished_jobs.fetch_sub(1, Ordering::Relaxed);
-            outcomes.deliver([(number, result)]);
+            match result {
+                Err(error) if needs_bucket(&error) => least_busy(&self.cold_readers).send(number, job),
+                result => outcomes.deliver([(number, result.map_err(|error| failure(&error, outcomes)))]),
+            }
         }
     }
 
     fn run(&mut self, job: &Job) -> rusqlite::Result<JobOutput> {
-        let Self { connection, bodies, packer, keys, clock } = self;
+        let Self { connection, bodies, packer, keys, clock, .. } = self;
         // Read before the query, so that the query sees every segment with an earlier timestamp.
         let safe_us = clock.safe_us();
         match job {

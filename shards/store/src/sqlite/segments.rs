@@ -19,7 +19,8 @@ pub(super) fn starting_at(
     limit: u32,
 ) -> Result<Vec<SegmentRow>> {
     'load: loop {
-        let rows = rows_starting_at(connection, partition, from, max_bytes, limit)?;
+        let mut rows = rows_starting_at(connection, partition, from, max_bytes, limit)?;
+        bodies.fetch(&mut rows)?;
         let mut segments = Vec::with_capacity(rows.len());
         for row in rows {
             // If it is gone, the log's start has moved past it, or it was merged with others.

@@ -5,7 +5,7 @@
 //! large writes ──► queen-files ─────►      ▲
 //!                       └──► queen-spare ──┘ (makes and seals files)
 //! loads, lists and counts ──► the reading threads
-//! queen-space, queen-rewrite ──► queen-files, queen-write
+//! queen-space, queen-rewrite, queen-tier ──► queen-files, queen-write
 //! ```
 
 use std::sync::Arc;
@@ -20,10 +20,12 @@ use super::{
     Sqlite,
     bodies::{
         appender::Appender,
+        cold::ColdReader,
         directory::Directory,
         housekeeper::{Housekeeper, Signal},
         open_files::OpenFiles,
         options::FileOptions,
+        reader::BodyReader,
         site::SqliteSite,
         start,
         status::Status,
@@ -31,6 +33,7 @@ use super::{
     },
     clock::Clock,
     readers::Readers,
+    tier::SqliteIndex,
     worker::Worker,
     write::Write,
     writer::{Order, Writer},
@@ -40,18 +43,21 @@ use crate::{
     bodies::rewriter::Rewriter,
     database::{Health, Job},
     outcomes::Outcomes,
+    tier::{TierConfig, mover::MoverThread, reader::Reader},
 };
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done. Each thread comes before
 /// those that it sends to, and the writer closes the file last.
 #[derive(Debug)]
 pub(crate) struct Threads {
+    _mover: Option<MoverThread>,
     rewriter: Rewriter,
     _housekeeper: Housekeeper,
     readers: Readers,
     appender: Appender,
     writer: Worker<Order>,
     outcomes: Arc<Outcomes>,
+    tier: Arc<Reader>,
     last_restart: Restart,
 }
 
@@ -60,7 +66,7 @@ impl Threads {
     ///
     /// # Errors
     /// If they do not, if the database cannot be opened again, or if a thread cannot be started.
-    pub(crate) fn start(file: Sqlite, options: FileOptions) -> Result<Self, StoreError> {
+    pub(crate) fn start(file: Sqlite, options: FileOptions, config: Option<TierConfig>) -> Result<Self, StoreError> {
         let (path, keys) = (file.path.clone(), file.keys.clone());
         let directory = Directory::of(path.parent().expect("the file is in the data directory"));
         let leftovers = start::check(&file, &directory, options.accepts_loss)?;
@@ -70,13 +76,36 @@ impl Threads {
         let writer = Writer::new(file, Arc::clone(&clock), Arc::clone(&outcomes), Arc::clone(&status))?;
         let last_restart = writer.last_restart();
         let writer = Worker::start("queen-write", move |orders| writer.serve(&orders))?;
-        let readers = Readers::start(&path, &open_files, &outcomes, &clock, &keys)?;
+        let tier = Arc::new(Reader::new(config.as_ref()));
+        let readers = Readers::start(&path, &open_files, &tier, &outcomes, &clock, &keys)?;
         let appender = Appender::start(&status, writer.sender(), leftovers, &keys)?;
         let writers = Writers::new(&status, &appender, writer.sender());
-        let site = SqliteSite::open(&path, Arc::clone(&open_files), writers.clone(), clock)?;
+        let open_site = || {
+            let reader = BodyReader::with_bucket(Arc::clone(&open_files), ColdReader::waiting(&tier));
+            SqliteSite::open(&path, reader, writers.clone(), Arc::clone(&clock))
+        };
+        let start_mover = |config| -> Result<_, StoreError> {
+            let index = SqliteIndex::open(&path, open_site()?, writers.clone(), Arc::clone(&clock))?;
+            Ok(MoverThread::start(config, Arc::clone(&tier), move || index)?)
+        };
+        let (site, mover) = (open_site()?, config.map(start_mover).transpose()?);
         let housekeeper = Housekeeper::start(&path, writers, signal, open_files, Arc::clone(&outcomes))?;
         let rewriter = Rewriter::start(site, keys, false, Arc::clone(&outcomes))?;
-        Ok(Self { rewriter, _housekeeper: housekeeper, readers, appender, writer, outcomes, last_restart })
+        Ok(Self {
+            _mover: mover,
+            rewriter,
+            _housekeeper: housekeeper,
+            readers,
+            appender,
+            writer,
+            outcomes,
+            tier,
+            last_restart,
+        })
+    }
+
+    pub(crate) fn tier(&self) -> &Reader {
+        &self.tier
     }
 
     /// Sends a job to the thread for its kind.

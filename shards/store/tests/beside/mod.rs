@@ -65,6 +65,7 @@ pub fn run_with_store<F: Future<Output = ()> + 'static>(
 /// The settings of most tests.
 pub fn config(database: DatabaseConfig) -> StoreConfig {
     StoreConfig {
+        tier: None,
         files: queen_store::FileOptions::DEFAULT,
         keys: queen_store::KeyRing::default(),
         malformed_key: None,

@@ -1,9 +1,9 @@
-//! The members about the spool, timers, locks, encryption and compaction, which `/status` and the live view share.
+//! The members about the spool, timers, locks, encryption, compaction and tiering, which `/status` and the live view share.
 
 use super::shape::{
     Entry,
     Kind::{self, Boolean, Count, List, OrNull, Text, Word},
-    always, shape,
+    always, maybe, shape,
 };
 
 const SPOOL: Kind = shape(
@@ -93,10 +93,37 @@ const COMPACTION: Kind = shape(
     ],
 );
 
+const TIER: Kind = shape(
+    "TierStatus",
+    "The bucket with old messages. Objects and sizes are those of all brokers, and reads this broker's since its start.",
+    &[
+        always("location", Text, "The bucket's URL."),
+        always(
+            "phase",
+            Word(&["starting", "moving", "recalling", "following", "holding", "needsFeature", "refused", "failing"]),
+            "What this broker does. With `following`, another one does the work. The last three need an operator.",
+        ),
+        always("problem", OrNull(&Text), "Why nothing moves, or null."),
+        always("objects", Count, "The objects that are in use."),
+        always("bytes", Count, "Their size."),
+        always("liveBytes", Count, "How much of that was still needed at the last look."),
+        always("openObjects", Count, "The objects whose upload has not ended."),
+        always("condemnedObjects", Count, "The objects that wait for their deletion."),
+        always("condemnedBytes", Count, "Their size."),
+        always("localBytes", Count, "The local size that is compared with the limit."),
+        always("localBytesMax", OrNull(&Count), "That limit, `QUEEN_TIER_LOCAL_BYTES`. Null if there is none."),
+        always("reads", Count, "The ranges that were asked for."),
+        always("failedReads", Count, "Reads that the bucket did not serve."),
+        always("missingReads", Count, "Reads that have found their object missing."),
+        always("damagedReads", Count, "Reads that have found it damaged."),
+    ],
+);
+
 pub(super) const MEMBERS: &[Entry] = &[
     always("spool", SPOOL, "Its spool."),
     always("timers", TIMERS, "Timers."),
     always("locks", LOCKS, "Locks and semaphores."),
     always("encryption", ENCRYPTION, "Encryption at rest."),
     always("compaction", COMPACTION, "Compaction."),
+    maybe("tier", TIER, "Tiering, if `QUEEN_TIER_URL` is set."),
 ];

@@ -14,6 +14,7 @@ mod process;
 mod prometheus;
 mod queues;
 mod slow;
+mod tier;
 mod transactions;
 
 use std::{rc::Rc, sync::Arc};

@@ -1,5 +1,5 @@
-//! The part of the reports about the spool, timers, locks, encryption and compaction. `/status` and the live report have
-//! the same members for them.
+//! The part of the reports about the spool, timers, locks, encryption, compaction and tiering. `/status` and the live
+//! report have the same members for them.
 
 use queen_contracts::{
     observation::StoreFigures,
@@ -8,7 +8,7 @@ use queen_contracts::{
 };
 use queen_wire::json::write::member;
 
-use super::prometheus::Page;
+use super::{prometheus::Page, tier};
 use crate::{
     http::Edge,
     shard::key_counters::{KeyOutcome, LockCounts, LockOpKind},
@@ -47,7 +47,7 @@ impl Edge {
     }
 }
 
-fn append_counts(body: &mut Vec<u8>, counts: &[(&str, u64)]) {
+pub(super) fn append_counts(body: &mut Vec<u8>, counts: &[(&str, u64)]) {
     counts.iter().for_each(|(name, count)| member(body, name).number(*count));
 }
 
@@ -59,6 +59,9 @@ impl PartsReport {
         member(body, "locks").object(|body| self.append_locks(body));
         member(body, "encryption").object(|body| self.append_encryption(body));
         member(body, "compaction").object(|body| self.append_compaction(body));
+        if let Some(figures) = &self.store.tier {
+            member(body, "tier").object(|body| tier::append(figures, body));
+        }
     }
 
     fn append_spool(&self, body: &mut Vec<u8>) {
@@ -146,6 +149,9 @@ impl PartsReport {
         self.write_locks(page);
         self.write_encryption(page);
         self.write_compaction(page);
+        if let Some(figures) = &self.store.tier {
+            tier::write_families(figures, page);
+        }
     }
 
     fn write_spool(&self, page: &mut Page) {
@@ -257,7 +263,7 @@ impl PartsReport {
 /// A family without labels: its name, its help and its value.
 type Single = (&'static str, &'static str, u64);
 
-fn write_singles(page: &mut Page, gauges: &[Single], counters: &[Single]) {
+pub(super) fn write_singles(page: &mut Page, gauges: &[Single], counters: &[Single]) {
     for (kind, families) in [("gauge", gauges), ("counter", counters)] {
         families.iter().for_each(|(name, help, value)| page.single(name, kind, help, value));
     }

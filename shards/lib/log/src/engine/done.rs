@@ -157,9 +157,7 @@ impl<T: Copy> Log<T> {
             (Kind::Ack(ack), _) => Answer::Acked(ack.unavailable()),
             (Kind::Produce(produce), StoreFailure::InDoubt(_)) => produce.answer_in_doubt(),
             (Kind::Produce(produce), _) => produce.answer(),
-            (_, StoreFailure::Unavailable(why) | StoreFailure::InDoubt(why) | StoreFailure::Refused(why)) => {
-                Answer::Failed(Failure::Unavailable(why.clone()))
-            }
+            _ => Answer::Failed(Failure::Unavailable(failure.clone().into_reason())),
         };
         self.finish(key, answer);
     }

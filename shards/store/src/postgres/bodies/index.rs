@@ -25,7 +25,7 @@ macro_rules! is_valid {
         "EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('queen.segment_of_holder') AND indisvalid)"
     };
 }
-pub(super) use is_valid;
+pub(in crate::postgres) use is_valid;
 
 const IS_VALID: Sql = Sql { text: concat!("SELECT ", is_valid!()), types: &[] };
 

@@ -24,7 +24,7 @@ mod index;
 pub(super) mod pack;
 mod plan;
 pub(super) mod read;
-mod replace;
+pub(super) mod replace;
 mod rewrite;
 pub(super) mod site;
 mod tables;
@@ -36,13 +36,13 @@ use std::cell::RefCell;
 use queen_log::stored::Packer;
 
 pub(super) use self::{
-    index::check_rights,
-    tables::{SEAL_IF_LEAVING, initialize},
+    index::{check_rights, is_valid as has_index},
+    tables::{SEAL_IF_LEAVING, initialize, replace_open},
     upkeep::{Upkeep, run as run_upkeep},
 };
 
 /// The maximum number of tables, as in `schema_3_16.sql`.
-const TABLES_MAX: i32 = 64;
+pub(super) const TABLES_MAX: i32 = 64;
 
 thread_local! {
     static PACKER: RefCell<Packer> = RefCell::default();

@@ -93,7 +93,7 @@ fn needs_new_table(tables: &[Table]) -> bool {
 }
 
 /// The lowest number that is free or not in use yet, so that as few tables as possible are made.
-fn free_number(tables: &[Table]) -> Option<i32> {
+pub(super) fn free_number(tables: &[Table]) -> Option<i32> {
     (1..=TABLES_MAX).find(|&number| tables.iter().find(|table| table.number == number).is_none_or(Table::is_free))
 }
 

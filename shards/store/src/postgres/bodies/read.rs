@@ -1,8 +1,8 @@
-//! Reads segments with their bodies: first the rows, then the bodies from each table by its own name. Through the parent,
-//! a generic plan would lock all tables.
+//! Reads segments with their bodies: first the rows, then the bodies from the bucket, or from each table by its own name.
+//! Through the parent, a generic plan would lock all tables.
 //!
 //! Between the two, a body may be moved or removed and its table emptied. So if one is missing or wrong, everything is read
-//! again. Only a body that fails twice in the same table is damaged. Its row keeps the reference, which the log reports.
+//! again. Only a body that fails twice in the same place is damaged. Its row keeps the reference, which the log reports.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -26,6 +26,10 @@ use crate::{
         session::{QueryError, Session, Sql},
         values::{self, Id, count, get},
     },
+    tier::{
+        names::{ObjectId, Place},
+        reader::{Damage, Reader, Unreadable},
+    },
 };
 
 /// How often rows are read while their bodies keep moving.
@@ -44,18 +48,21 @@ static BODIES: LazyLock<BTreeMap<i32, Sql>> = LazyLock::new(|| {
     (1..=TABLES_MAX).map(|number| (number, Sql { text: text(number).leak(), types })).collect()
 });
 
-/// Runs a statement whose rows begin with the [columns of a segment](values::segment), and returns the segments.
+/// Runs a statement whose rows begin with the [columns of a segment](values::segment) and end with its `bytes`, and
+/// returns the segments.
 pub(in crate::postgres) async fn segments(
     session: &Session,
+    tier: &Reader,
     sql: &Sql,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<Vec<SegmentRow>, QueryError> {
-    Ok(segments_with_rows(session, sql, parameters).await?.0)
+    Ok(segments_with_rows(session, tier, sql, parameters).await?.0)
 }
 
 /// The same, with the rows for their other columns.
 pub(in crate::postgres) async fn segments_with_rows(
     session: &Session,
+    tier: &Reader,
     sql: &Sql,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<(Vec<SegmentRow>, Vec<Row>), QueryError> {
@@ -63,8 +70,10 @@ pub(in crate::postgres) async fn segments_with_rows(
     for _ in 0..TRIES_MAX {
         let rows = session.query(sql, parameters).await?;
         let mut segments = rows.iter().map(values::segment).collect::<Result<Vec<_>, _>>()?;
-        let failed = resolve(session, &mut segments, &rows).await?;
+        let mut failed = resolve(session, &mut segments, &rows).await?;
+        let damaged = resolve_cold(tier, &mut segments, &rows, &mut failed).await?;
         if failed.iter().all(|body| failed_before.contains(body)) {
+            damaged.into_iter().for_each(|(object, damage)| tier.note_damage(object, damage));
             return Ok((segments, rows));
         }
         failed_before = failed;
@@ -72,15 +81,44 @@ pub(in crate::postgres) async fn segments_with_rows(
     Err(QueryError::Conflict("the bodies of segments were moved again and again while they were read".into()))
 }
 
-/// Replaces references by their bodies. Returns the table, key and sum of each that is missing or wrong.
-async fn resolve(
-    session: &Session,
+/// The holder, the key and the sum of a body that is missing or wrong.
+type Failed = (i32, PartitionId, u64, u64);
+
+/// Replaces the references to the bucket by their bodies. No statement is under way meanwhile.
+async fn resolve_cold(
+    tier: &Reader,
     segments: &mut [SegmentRow],
     rows: &[Row],
-) -> Result<Vec<(i32, PartitionId, u64, u64)>, QueryError> {
+    failed: &mut Vec<Failed>,
+) -> Result<Vec<(ObjectId, Damage)>, QueryError> {
+    let (mut cold, mut places, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
+    for (segment, row) in segments.iter_mut().zip(rows) {
+        if let Some(holder @ ..0) = get::<Option<i32>>(row, values::SEGMENT_HOLDER)?
+            && let Some(bytes) = get(row, row.len() - 1)?
+            && let Some(place) = Place::of(holder.into(), bytes, &segment.data)
+        {
+            cold.push(segment);
+            places.push(place);
+        }
+    }
+    let bodies = tier.read(&places).await.map_err(|Unreadable(reason)| QueryError::Bucket(reason))?;
+    for ((segment, place), body) in cold.into_iter().zip(places).zip(bodies) {
+        match body {
+            Ok(body) => segment.data = body,
+            Err(damage) => {
+                failed.push((place.object.holder(), segment.partition, segment.base, place.reference.sum));
+                damaged.push((place.object, damage));
+            }
+        }
+    }
+    Ok(damaged)
+}
+
+/// Replaces the references to tables by their bodies.
+async fn resolve(session: &Session, segments: &mut [SegmentRow], rows: &[Row]) -> Result<Vec<Failed>, QueryError> {
     let mut by_table: BTreeMap<i32, Vec<_>> = BTreeMap::new();
     for (segment, row) in segments.iter_mut().zip(rows) {
-        if let Some(holder) = get(row, values::SEGMENT_HOLDER)?
+        if let Some(holder @ 1..) = get::<Option<i32>>(row, values::SEGMENT_HOLDER)?
             && let Some(reference) = Reference::decode(&segment.data)
         {
             by_table.entry(holder).or_default().push((segment, reference));

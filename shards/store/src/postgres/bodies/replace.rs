@@ -25,16 +25,17 @@ use crate::{
         session::{QueryError, Session, Sql},
         values::{Id, get},
     },
+    tier::reader::Reader,
 };
 
 /// The segments of the partition `$1` that hold offsets from `$2` up to `$3`: at most `$4`, and about `$5` bytes.
 const SEGMENTS: Sql = Sql {
     text: concat!(
-        "SELECT partition_id, base, next, stamp_us, hashes, data, holder, mark, coalesce(body_revision, 0) FROM (
+        "SELECT partition_id, base, next, stamp_us, hashes, data, holder, mark, coalesce(body_revision, 0), body_bytes FROM (
             SELECT s.*, ",
         fits_step!("$5"),
         " AS fits FROM (
-                SELECT partition_id, base, next, stamp_us, hashes, data, holder, mark, body_revision,
+                SELECT partition_id, base, next, stamp_us, hashes, data, holder, mark, body_revision, bytes::int8 AS body_bytes,
                     coalesce(bytes, octet_length(data)) + octet_length(hashes) AS bytes
                 FROM queen.segment WHERE partition_id = $1 AND base < $3
                 AND next > (SELECT greatest($2, log_start) FROM queen.partition WHERE id = $1)
@@ -125,15 +126,16 @@ const REPLACE: Sql = Sql {
 };
 
 /// See [`Site::segments`](crate::bodies::site::Site::segments).
-pub(super) async fn segments(
+pub(in crate::postgres) async fn segments(
     session: &Session,
+    tier: &Reader,
     partition: PartitionId,
     offsets: &Range<u64>,
 ) -> Result<Vec<StoredSegment>, QueryError> {
     let (from, end) = (offsets.start.cast_signed(), i64::try_from(offsets.end).unwrap_or(i64::MAX));
     let (rows_max, bytes) = (i64::from(READ_ROWS), READ_BYTES.cast_signed());
     let (segments, rows) =
-        read::segments_with_rows(session, &SEGMENTS, &[&Id(partition), &from, &end, &rows_max, &bytes]).await?;
+        read::segments_with_rows(session, tier, &SEGMENTS, &[&Id(partition), &from, &end, &rows_max, &bytes]).await?;
     let mut stored = Vec::with_capacity(segments.len());
     for (row, columns) in segments.into_iter().zip(&rows) {
         let version = RowVersion { base: row.base, mark: get(columns, 7)?, revision: get(columns, 8)? };
@@ -143,13 +145,13 @@ pub(super) async fn segments(
 }
 
 /// The reference to a body that belongs into a table. It takes a checksum, so this is not for the store role's thread.
-pub(super) fn reference_to(body: &StoredBody) -> Option<Vec<u8>> {
+pub(in crate::postgres) fn reference_to(body: &StoredBody) -> Option<Vec<u8>> {
     let format = body.format().filter(|_| body.len() >= BODY_APART_FROM_BYTES)?;
     Some(Reference { format, raw_bytes: body.raw_bytes() as u64, at: 0, sum: checksum(body.parts()) }.encode())
 }
 
 /// Replaces all of these rows or none. `references` has one for each.
-pub(super) async fn replace(
+pub(in crate::postgres) async fn replace(
     session: &Session,
     partition: PartitionId,
     claim: Option<&Claim>,

@@ -28,7 +28,7 @@ use crate::{
     },
     database::Job,
     encryption::{KeyJob, KeyOutcome},
-    postgres::{Server, aborted, encryption, features},
+    postgres::{Server, aborted, encryption, features, session::Session},
 };
 
 type Call = Box<dyn FnOnce(Rc<Server>) -> LocalBoxFuture<'static, ()> + Send>;
@@ -115,7 +115,11 @@ impl Site for PostgresSite {
     }
 
     fn segments(&mut self, partition: PartitionId, offsets: Range<u64>) -> Result<Vec<StoredSegment>, StoreFailure> {
-        query!(self, reader, |session| replace::segments(session, partition, &offsets))
+        self.call(move |server| async move {
+            let read =
+                async |session: &Rc<Session>| replace::segments(session, &server.tier, partition, &offsets).await;
+            server.with_retries(&server.reader, true, read).await
+        })
     }
 
     fn aborted(&mut self, partition: PartitionId, from: u64) -> Result<Vec<AbortedRange>, StoreFailure> {

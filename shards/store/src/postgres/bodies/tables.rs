@@ -11,7 +11,7 @@ use tokio_postgres::{
 
 use super::{
     index::{self, is_valid},
-    plan::{State, Step, Table},
+    plan::{State, Step, Table, free_number},
 };
 use crate::{
     migration::FEATURES_OFFSET,
@@ -31,11 +31,20 @@ macro_rules! is_live {
     };
 }
 
+/// Whether segments may name objects in the bucket.
+macro_rules! has_objects {
+    () => {
+        "EXISTS (SELECT FROM queen.object WHERE state IN ('open', 'sealed'))"
+    };
+}
+
 const STATUS: Sql = Sql {
     text: concat!(
         "SELECT leaving, ",
         is_valid!(),
-        ", EXISTS (SELECT FROM queen.holder) FROM queen.feature WHERE name = $1"
+        ", EXISTS (SELECT FROM queen.holder), ",
+        has_objects!(),
+        " FROM queen.feature WHERE name = $1"
     ),
     types: &[Type::TEXT],
 };
@@ -110,12 +119,13 @@ const EMPTY: Sql = Sql { text: "SELECT queen.empty_body_table($1)", types: &[Typ
 const LIMIT_WAIT: Sql = Sql { text: "SET LOCAL lock_timeout = '300ms'", types: &[] };
 /// Waits for the statements that may write bodies. Later ones get their snapshots after this transaction has ended.
 const LOCK_BODIES: Sql = Sql { text: "LOCK TABLE ONLY queen.body IN SHARE MODE", types: &[] };
-/// Removes the feature `$1` if no table is in use, and lowers the version by `$2` if it was the last.
+/// Removes the feature `$1` if no table or object is in use, and lowers the version by `$2` if it was the last.
 const LEAVE: Sql = Sql {
     text: concat!(
         "WITH gone AS (
-            DELETE FROM queen.feature WHERE name = $1 AND leaving
-                AND NOT EXISTS (SELECT FROM queen.holder h WHERE h.state <> 'spare' OR ",
+            DELETE FROM queen.feature WHERE name = $1 AND leaving AND NOT ",
+        has_objects!(),
+        " AND NOT EXISTS (SELECT FROM queen.holder h WHERE h.state <> 'spare' OR ",
         is_live!(),
         ") RETURNING 1),
         holders AS (DELETE FROM queen.holder WHERE EXISTS (SELECT FROM gone)),
@@ -132,6 +142,7 @@ pub(super) struct Status {
     pub(super) is_leaving: bool,
     pub(super) has_index: bool,
     pub(super) has_tables: bool,
+    pub(super) has_objects: bool,
 }
 
 /// Makes the index and opens the first table, in the transaction that creates the schema.
@@ -142,7 +153,14 @@ pub(in crate::postgres) async fn initialize(session: &Session) -> Result<(), Que
 
 /// `None` if the feature is off.
 pub(super) async fn status(session: &Session) -> Result<Option<Status>, QueryError> {
-    let status = |row| Ok(Status { is_leaving: get(row, 0)?, has_index: get(row, 1)?, has_tables: get(row, 2)? });
+    let status = |row| {
+        Ok(Status {
+            is_leaving: get(row, 0)?,
+            has_index: get(row, 1)?,
+            has_tables: get(row, 2)?,
+            has_objects: get(row, 3)?,
+        })
+    };
     session.query(&STATUS, &[&FEATURE]).await?.first().map(status).transpose()
 }
 
@@ -196,6 +214,12 @@ pub(super) async fn take(session: &Session, step: Step) -> Result<bool, QueryErr
         }
     }
     Ok(true)
+}
+
+/// Opens another table in the place of this one, if that is still open and another is to be had.
+pub(in crate::postgres) async fn replace_open(session: &Session, open: i64) -> Result<(), QueryError> {
+    let Some(number) = free_number(&list(session).await?) else { return Ok(()) };
+    take(session, Step::Open { number, instead_of: i32::try_from(open).ok() }).await.map(drop)
 }
 
 async fn empty(session: &Session, number: i32) -> Result<bool, QueryError> {

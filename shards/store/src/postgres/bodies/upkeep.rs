@@ -28,6 +28,7 @@ use crate::{
         rights,
         session::{QueryError, Session},
     },
+    tier::WAITS_FOR_OBJECTS,
 };
 
 /// A broker looks at the size of the open table whenever it has written this much.
@@ -35,6 +36,8 @@ const LOOK_AFTER_BYTES: usize = 32 << 20;
 /// The shortest pause between two turns, unless the first has left work. It doubles while they are held up.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How often the end of the feature is tried while bodies come back from the bucket.
+const OBJECTS_PAUSE: Duration = Duration::from_secs(1);
 /// How often the log says that others are in the way.
 const HELD_UP_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest time between two measurements. Retention comes by several times meanwhile.
@@ -209,7 +212,14 @@ impl Keeper {
         let tables = if status.has_tables { tables::list(session).await? } else { Vec::new() };
         // A step that fails must not keep the others from freeing space.
         let mut outcomes = Vec::new();
-        for step in plan::steps(&tables, status.is_leaving, self.to_clear) {
+        let steps = plan::steps(&tables, status.is_leaving, self.to_clear);
+        if status.has_objects && steps == [Step::Leave] {
+            if self.is_time_to_log() {
+                tracing::info!("{WAITS_FOR_OBJECTS}");
+            }
+            return Ok(Next::At(Instant::now() + OBJECTS_PAUSE));
+        }
+        for step in steps {
             let outcome = tables::take(session, step).await;
             if step == Step::Leave && matches!(outcome, Ok(true)) {
                 tracing::info!("all bodies are in their rows again, and the store feature bodiesApart is off");
@@ -222,8 +232,7 @@ impl Keeper {
         }
         // While no table can be emptied, to clear another would only take more space.
         if !are_done.is_empty() {
-            if self.held_up_since.get_or_insert_with(Instant::now).elapsed() >= HELD_UP_LOG_INTERVAL {
-                self.held_up_since = None;
+            if self.is_time_to_log() {
                 tracing::info!(
                     "a table of bodies waits to be emptied: look for pg_dump or a long transaction in pg_stat_activity, \
                      and for an old xmin in pg_replication_slots"
@@ -242,6 +251,12 @@ impl Keeper {
         }
         self.rewriter = None;
         self.choose_table(server, &tables).await
+    }
+
+    /// Notes that a step is held up, and returns whether the log should say so.
+    fn is_time_to_log(&mut self) -> bool {
+        self.held_up_since.get_or_insert_with(Instant::now);
+        self.held_up_since.take_if(|since| since.elapsed() >= HELD_UP_LOG_INTERVAL).is_some()
     }
 
     async fn rewrite(&mut self, server: &Rc<Server>, number: i32) -> Result<Next, QueryError> {

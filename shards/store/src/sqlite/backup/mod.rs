@@ -3,11 +3,14 @@
 //! A backup is a data directory: a snapshot of the database, and the files that its rows name. The broker frees no file
 //! meanwhile, and never overwrites a byte that a row has named. So the files can be copied at leisure after the snapshot.
 //!
+//! Objects in a bucket are not copied: see [`NeededObjects`].
+//!
 //! [`restore`] is the way back.
 
 mod destination;
 mod error;
 mod files;
+mod objects;
 mod origin;
 pub mod restore;
 
@@ -24,8 +27,8 @@ use std::{
 
 use rusqlite::{Connection, OpenFlags};
 
-pub use self::error::BackupError;
 use self::{destination::Destination, error::cannot, files::Bodies};
+pub use self::{error::BackupError, objects::NeededObjects};
 use super::{
     APPLICATION_ID, BUSY_TIMEOUT, DATABASE_FILE, VERSION,
     bodies::{
@@ -43,7 +46,7 @@ pub(super) const LOCK_FILE: &str = "queen.backup.lock";
 const DATABASE_FILES: [&str; 2] = [DATABASE_FILE, "queen.db-wal"];
 
 /// What a backup has done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupReport {
     /// The size of the database's copy.
     pub database_bytes: u64,
@@ -55,6 +58,8 @@ pub struct BackupReport {
     pub files_kept: u64,
     /// How many bodies are damaged in the store, and were not in the earlier backup either.
     pub damaged_bodies: u64,
+    /// What it needs from the bucket, if anything.
+    pub objects: Option<NeededObjects>,
 }
 
 /// What a backup or a restore is about to do, for showing progress.
@@ -113,6 +118,7 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
             needed.insert(holder.number);
         }
     }
+    report.objects = NeededObjects::of(&rows).map_err(failed)?;
     rows.commit().map_err(failed)?;
     drop(copy);
     report.database_bytes = path.metadata().map_err(cannot("read", &path))?.len();

@@ -31,7 +31,8 @@ use crate::{
     StoreError,
     bodies::rewrite::{HolderUse, Need, holder_to_clear},
     outcomes::Outcomes,
-    sqlite::{features, readers::open_query_only, reclaim},
+    sqlite::{features, readers::open_query_only, reclaim, tier},
+    tier::WAITS_FOR_OBJECTS,
 };
 
 /// The least time between two looks that find nothing to do. Notifications may come with every commit.
@@ -88,6 +89,7 @@ impl Housekeeper {
             stale_since: None,
             damaged: HashMap::new(),
             failed_at: None,
+            waits_for_objects: false,
         };
         let thread = thread::Builder::new().name("queen-space".into()).spawn({
             let signal = signal.clone();
@@ -138,6 +140,8 @@ struct Housekeeping {
     /// When a step last failed, unless bodies were moved since or nothing is left to do. Freeing does not count: a failed
     /// write leaves a dead file.
     failed_at: Option<Instant>,
+    /// Whether the log has said that the end of the feature waits for the bucket.
+    waits_for_objects: bool,
 }
 
 impl Housekeeping {
@@ -264,7 +268,14 @@ impl Housekeeping {
 
     /// Moves all bodies into their rows, and then ends the feature.
     fn leave(&mut self, files: &[FileUse]) -> Result<Next, HousekeepingError> {
+        if files.is_empty() && tier::has_objects(&self.connection)? {
+            if !std::mem::replace(&mut self.waits_for_objects, true) {
+                tracing::info!("{WAITS_FOR_OBJECTS}");
+            }
+            return Ok(Next::retry());
+        }
         if files.is_empty() {
+            self.waits_for_objects = false;
             self.writers.transact(Growth::Freeing, features::end_bodies_apart)?;
             return Ok(Next::Step);
         }

@@ -8,6 +8,7 @@
 //! changes, and is removed as a whole.
 
 pub(super) mod appender;
+pub(super) mod cold;
 pub(super) mod directory;
 pub(super) mod file;
 mod freeing;

@@ -20,8 +20,12 @@ use rustix::{
     io::{Errno, pread},
 };
 
-use super::open_files::OpenFiles;
-use crate::{bodies::Reference, sqlite::columns};
+use super::{cold::ColdReader, open_files::OpenFiles};
+use crate::{
+    bodies::Reference,
+    sqlite::columns,
+    tier::{names::Place, reader::Damage},
+};
 
 /// The columns of [`StoredRow::of`].
 pub(in crate::sqlite) const SEGMENT: &str = "partition_id, base, next, stamp_us, hashes, data, holder, bytes";
@@ -40,17 +44,24 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(in crate::sqlite) struct StoredRow {
     row: SegmentRow,
     location: Option<Location>,
+    /// Its place in the bucket, until it is read from there.
+    place: Option<Place>,
+    /// Why that has failed.
+    damage: Option<Damage>,
 }
 
 impl StoredRow {
     /// From a row that begins with [`SEGMENT`].
     pub(in crate::sqlite) fn of(row: &Row<'_>) -> Result<Self> {
         let segment = columns::segment(row)?;
-        let location = match (row.get::<_, Option<i64>>(6)?, row.get::<_, Option<i64>>(7)?) {
-            (Some(holder), Some(bytes)) => Location::of(holder.cast_unsigned(), bytes.cast_unsigned(), &segment.data),
-            _ => None,
+        let (location, place) = match (row.get::<_, Option<i64>>(6)?, row.get::<_, Option<i64>>(7)?) {
+            (Some(holder @ ..0), Some(bytes)) => (None, Place::of(holder, bytes, &segment.data)),
+            (Some(holder), Some(bytes)) => {
+                (Location::of(holder.cast_unsigned(), bytes.cast_unsigned(), &segment.data), None)
+            }
+            _ => (None, None),
         };
-        Ok(Self { row: segment, location })
+        Ok(Self { row: segment, location, place, damage: None })
     }
 }
 
@@ -93,12 +104,34 @@ impl ReadError {
 #[derive(Debug)]
 pub(in crate::sqlite) struct BodyReader {
     files: Arc<OpenFiles>,
+    cold: ColdReader,
     logged_at: Option<Instant>,
 }
 
 impl BodyReader {
     pub(in crate::sqlite) fn new(files: Arc<OpenFiles>) -> Self {
-        Self { files, logged_at: None }
+        Self::with_bucket(files, ColdReader::default())
+    }
+
+    pub(in crate::sqlite) fn with_bucket(files: Arc<OpenFiles>, cold: ColdReader) -> Self {
+        Self { files, cold, logged_at: None }
+    }
+
+    /// Reads those bodies of these rows that are in the bucket, all at once.
+    pub(in crate::sqlite) fn fetch<'a>(&self, rows: impl IntoIterator<Item = &'a mut StoredRow>) -> Result<()> {
+        let unread =
+            |stored: &'a mut StoredRow| stored.place.filter(|_| stored.damage.is_none()).map(|place| (stored, place));
+        let (cold, places): (Vec<_>, Vec<_>) = rows.into_iter().filter_map(unread).unzip();
+        if places.is_empty() {
+            return Ok(());
+        }
+        for (stored, body) in cold.into_iter().zip(self.cold.read(&places)?) {
+            match body {
+                Ok(body) => (stored.row.data, stored.place) = (body, None),
+                Err(damage) => stored.damage = Some(damage),
+            }
+        }
+        Ok(())
     }
 
     /// The row with its body as its `data`. If the body is damaged, the row keeps its reference, which the log reports.
@@ -131,7 +164,16 @@ impl BodyReader {
             }
             stored = now;
         }
-        Ok(Some(stored.row))
+        self.fetch([&mut stored])?;
+        let Some((place, damage)) = stored.place.zip(stored.damage) else { return Ok(Some(stored.row)) };
+        match reload(connection, &stored.row)? {
+            Some(now) if now.place == stored.place => {
+                self.cold.note_damage(place, damage);
+                Ok(Some(now.row))
+            }
+            Some(now) => self.resolve(connection, now),
+            None => Ok(None),
+        }
     }
 
     /// A body whose file cannot be freed meanwhile. `None` if it is damaged.

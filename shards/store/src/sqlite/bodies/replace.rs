@@ -29,8 +29,9 @@ pub(super) fn segments(
     offsets: &Range<u64>,
 ) -> Result<Vec<StoredSegment>> {
     'read: loop {
-        let mut segments = Vec::new();
-        for (stored, version) in rows(connection, partition, offsets)? {
+        let (mut rows, mut segments) = (rows(connection, partition, offsets)?, Vec::new());
+        bodies.fetch(rows.iter_mut().map(|(stored, _)| stored))?;
+        for (stored, version) in rows {
             // If it is gone, the log's start has moved past it.
             let Some(row) = bodies.resolve(connection, stored)? else { continue 'read };
             segments.push(StoredSegment { row, version });

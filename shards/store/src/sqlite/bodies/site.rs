@@ -15,7 +15,7 @@ use queen_log::{
 use rusqlite::{Connection, OptionalExtension, Params, Row, params};
 
 use super::{
-    open_files::OpenFiles,
+    cold,
     reader::BodyReader,
     replace,
     writers::{Growth, Writers},
@@ -61,11 +61,11 @@ pub(in crate::sqlite) struct SqliteSite {
 impl SqliteSite {
     pub(in crate::sqlite) fn open(
         path: &Path,
-        files: Arc<OpenFiles>,
+        reader: BodyReader,
         writers: Writers,
         clock: Arc<Clock>,
     ) -> Result<Self, StoreError> {
-        Ok(Self { connection: open_query_only(path)?, reader: BodyReader::new(files), writers, clock })
+        Ok(Self { connection: open_query_only(path)?, reader, writers, clock })
     }
 
     fn all<T>(
@@ -129,7 +129,8 @@ impl Site for SqliteSite {
     }
 
     fn segments(&mut self, partition: PartitionId, offsets: Range<u64>) -> Result<Vec<StoredSegment>, StoreFailure> {
-        replace::segments(&self.connection, &mut self.reader, partition, &offsets).map_err(failure)
+        replace::segments(&self.connection, &mut self.reader, partition, &offsets)
+            .map_err(|error| cold::failure(&error).unwrap_or_else(|| failure(error)))
     }
 
     fn aborted(&mut self, partition: PartitionId, from: u64) -> Result<Vec<AbortedRange>, StoreFailure> {

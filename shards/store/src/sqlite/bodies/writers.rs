@@ -48,7 +48,7 @@ impl Writers {
 
     /// Runs a transaction of its own on the writer, and returns once that is durable. On a full disk `run` may be called
     /// twice.
-    pub(super) fn transact<T: Send + 'static>(
+    pub(in crate::sqlite) fn transact<T: Send + 'static>(
         &self,
         growth: Growth,
         run: impl FnMut(&Connection) -> Result<T> + Send + 'static,
@@ -80,7 +80,7 @@ impl Writers {
 
     /// Seals the open file, and the spare too if files are no longer wanted. Returns once their rows say so, or writing
     /// those has failed and will be tried again.
-    pub(super) fn seal(&self) {
+    pub(in crate::sqlite) fn seal(&self) {
         let (done, is_done) = sync_channel(0);
         self.appender.send(Request::Seal(done)).expect(ALIVE);
         let _dropped = is_done.recv();
@@ -107,7 +107,7 @@ impl Writers {
     }
 
     /// Tells the housekeeper that bodies have died.
-    pub(super) fn note_replaced(&self) {
+    pub(in crate::sqlite) fn note_replaced(&self) {
         self.status.notify();
     }
 
@@ -117,7 +117,7 @@ impl Writers {
     }
 
     /// The number of the open file, and how many bytes are written to it.
-    pub(super) fn open_file(&self) -> Option<(u64, u64)> {
+    pub(in crate::sqlite) fn open_file(&self) -> Option<(u64, u64)> {
         self.status.open_file()
     }
 }

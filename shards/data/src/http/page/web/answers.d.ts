@@ -74,6 +74,21 @@ export interface Live {
     keysInUse: { id: string; missing: boolean }[] | null;
     queuesWithPlaintext: number;
   };
+  tier?: Tier;
+}
+
+export interface Tier {
+  location: string;
+  phase: "starting" | "moving" | "recalling" | "following" | "holding" | "needsFeature" | "refused" | "failing";
+  problem: string | null;
+  objects: number;
+  bytes: number;
+  condemnedBytes: number;
+  localBytes: number;
+  localBytesMax: number | null;
+  failedReads: number;
+  missingReads: number;
+  damagedReads: number;
 }
 
 export interface Spool {

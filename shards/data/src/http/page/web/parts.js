@@ -1,6 +1,6 @@
-// The panels of the spool, timers, locks, encryption and compaction. Each is shown once the broker uses that part.
+// The panels of the spool, timers, locks, encryption, compaction and tiering. Each is shown once the broker uses it.
 
-/** @import { Live, Page, Permit } from "./answers.js" */
+/** @import { Live, Page, Permit, Tier } from "./answers.js" */
 
 import { asApiError, get } from "./api.js";
 import { Figures, addRemark, byId, element, setText } from "./dom.js";
@@ -42,6 +42,7 @@ const parts = {
   timers: new Part("timers"),
   encryption: new Part("encryption"),
   compaction: new Part("compaction"),
+  tier: new Part("tier"),
   locks: new Part("locks"),
 };
 
@@ -64,7 +65,7 @@ const permits = new Table(byId("locks"), {
 let permitsRemark = "";
 
 /** @param {Live} live */
-export function showParts({ spool, timers, locks, encryption, compaction }) {
+export function showParts({ spool, timers, locks, encryption, compaction, tier }) {
   parts.spool.show(spool.buffered + spool.bytes + spool.drained > 0 || spool.state !== "healthy", "of this broker", [
     ["Waiting", format.count(spool.pendingMessages), spool.state === "stalled"],
     ["Size", `${format.size(spool.bytes)} of ${format.size(spool.maxBytes)}`, spool.state === "full"],
@@ -89,6 +90,7 @@ export function showParts({ spool, timers, locks, encryption, compaction }) {
     ["Messages removed", format.count(compaction.removedMessages)],
     ["Failing partitions", format.count(compaction.failingPartitions), compaction.failingPartitions > 0],
   ]);
+  showTier(tier);
   parts.locks.show(locks.acquired + locks.refused + locks.renewed > 0, permitsRemark, [
     ["Acquired", format.count(locks.acquired)],
     ["Refused", format.count(locks.refused)],
@@ -97,6 +99,22 @@ export function showParts({ spool, timers, locks, encryption, compaction }) {
     ["Guards lost", format.count(locks.lostGuards)],
   ]);
   byId("parts").hidden = !byId("parts").querySelector("section:not([hidden])");
+}
+
+/** @param {Tier | undefined} tier */
+function showTier(tier) {
+  if (!tier) {
+    parts.tier.show(false, "", []);
+    return;
+  }
+  const limit = tier.localBytesMax === null ? "" : ` of ${format.size(tier.localBytesMax)}`;
+  const lostReads = tier.missingReads + tier.damagedReads;
+  parts.tier.show(true, `${tier.location}, ${tier.phase}`, [
+    ["In the bucket", format.size(tier.bytes)],
+    ["Objects", format.count(tier.objects)],
+    ["Local", format.size(tier.localBytes) + limit, tier.localBytes > (tier.localBytesMax ?? Infinity)],
+    ["Failed reads", format.count(tier.failedReads + lostReads), lostReads > 0],
+  ]);
 }
 
 /** Reads who holds which lock, if that is shown and can be read. @param {Live} live @param {number} timeoutMs */

@@ -76,13 +76,16 @@ function brokerNotices({ live, restartedAtMs, other }) {
 }
 
 /** @param {Live} live @returns {Notice[]} */
-function partNotices({ spool, timers, locks, encryption, maintenance }) {
+function partNotices({ spool, timers, locks, encryption, maintenance, tier }) {
+  const lostReads = tier ? tier.missingReads + tier.damagedReads : 0;
   const missing = (encryption.keysInUse ?? []).filter((key) => key.missing).map(({ id }) => id);
   /** @type {[boolean, ...Notice][]} */
   const cases = [
     [missing.length > 0, "bad", `This broker lacks the encryption key ${missing.join(", ")}. Queues that need it fail.`],
     [spool.state === "full", "bad", "The spool is full, so pushes that need it fail."],
     [spool.state === "stalled", "bad", "The spool does not drain. The broker's log says why."],
+    [lostReads > 0, "bad", "Reads have found objects in the bucket missing or damaged. Run queen tier check --read."],
+    [Boolean(tier?.problem), "warning", `Tiering has stopped: ${visible(tier?.problem ?? "")}`],
     [spool.failedFiles > 0, "warning", "The spool has set pushes aside. They are not stored until an operator acts."],
     [!timers.firing && !maintenance.push, "warning", "Timers are paused."],
     [!timers.scheduling, "warning", "The scheduling of timers is switched off."],

@@ -20,7 +20,7 @@ use crate::{
     sqlite::{
         DATABASE_FILE,
         backup::{
-            BackupError, DATABASE_FILES, Step, cannot, check_schema,
+            BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema,
             destination::{MARK_FILE, STAGE_DIRECTORY, resolve},
         },
         bodies::directory::{BODIES_DIRECTORY, Directory},
@@ -106,6 +106,20 @@ impl Backup {
     /// See [`BackupError`].
     pub fn check(&self, on_step: &mut dyn FnMut(Step)) -> Result<Contents, BackupError> {
         check::contents(self, &self.connection, on_step, |_, bodies, file| Ok(bodies.damaged_in(file.as_ref())))
+    }
+
+    /// What it needs from a bucket, if anything.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub fn objects(&self) -> Result<Option<NeededObjects>, BackupError> {
+        NeededObjects::of(&self.connection).map_err(|source| check::failed(&self.path, source))
+    }
+
+    /// Whether its store has owned a bucket, which a restored one has to adopt.
+    #[must_use]
+    pub fn has_bucket(&self) -> bool {
+        self.connection.query_row("SELECT location IS NOT NULL FROM tier", [], |row| row.get(0)) == Ok(true)
     }
 
     /// Refuses a data directory that could not be restored into without a change to this backup.

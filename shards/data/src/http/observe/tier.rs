@@ -1,0 +1,89 @@
+//! The part of the reports about object storage. It is made of figures in memory, so no report waits for the bucket.
+
+use queen_contracts::tier::{TierFigures, TierPhase};
+use queen_wire::json::write::member;
+
+use super::{
+    parts::{append_counts, write_singles},
+    prometheus::Page,
+};
+
+/// Appends the members of `tier`.
+pub(super) fn append(tier: &TierFigures, body: &mut Vec<u8>) {
+    member(body, "location").text(&tier.location);
+    member(body, "phase").plain(tier.phase.name());
+    member(body, "problem").or_null(tier.problem.as_deref(), |value, problem| value.text(problem));
+    let sizes = [
+        ("objects", tier.counts.objects),
+        ("bytes", tier.counts.bytes),
+        ("liveBytes", tier.counts.live_bytes),
+        ("openObjects", tier.counts.open),
+        ("condemnedObjects", tier.counts.condemned),
+        ("condemnedBytes", tier.counts.condemned_bytes),
+        ("localBytes", tier.local_bytes),
+    ];
+    append_counts(body, &sizes);
+    member(body, "localBytesMax").or_null(tier.local_bytes_max, |value, bytes| value.number(bytes));
+    let reads = [
+        ("reads", tier.reads),
+        ("failedReads", tier.failed_reads),
+        ("missingReads", tier.missing_reads),
+        ("damagedReads", tier.damaged_reads),
+    ];
+    append_counts(body, &reads);
+}
+
+pub(super) fn write_families(tier: &TierFigures, page: &mut Page) {
+    write_state(tier, page);
+    write_work(tier, page);
+}
+
+fn write_state(tier: &TierFigures, page: &mut Page) {
+    let (name, counts) = ("queen_tier_phase", &tier.counts);
+    page.family(name, "gauge", "What this broker does about the bucket: 1 for its phase, 0 for the others.");
+    for phase in TierPhase::ALL {
+        page.sample(name, &[("phase", &phase.name())], u8::from(phase == tier.phase));
+    }
+    let name = "queen_tier_objects";
+    page.family(name, "gauge", "Objects of all brokers: being uploaded, in use, or waiting for their deletion.");
+    for (state, objects) in [("open", counts.open), ("sealed", counts.objects), ("condemned", counts.condemned)] {
+        page.sample(name, &[("state", &state)], objects);
+    }
+    let name = "queen_tier_bytes";
+    page.family(name, "gauge", "Size of the objects that are in use, or wait for their deletion.");
+    for (state, bytes) in [("sealed", counts.bytes), ("condemned", counts.condemned_bytes)] {
+        page.sample(name, &[("state", &state)], bytes);
+    }
+    let gauges = [
+        (
+            "queen_tier_live_bytes",
+            "Bytes in sealed objects that were still needed at the last look.",
+            counts.live_bytes,
+        ),
+        ("queen_tier_local_bytes", "The local size that is compared with its limit.", tier.local_bytes),
+        ("queen_tier_read_memory_bytes", "Memory that reads from the bucket take.", tier.read_memory_bytes),
+    ];
+    write_singles(page, &gauges, &[]);
+    if let Some(bytes) = tier.local_bytes_max {
+        page.single("queen_tier_local_bytes_max", "gauge", "QUEEN_TIER_LOCAL_BYTES, if it is set.", bytes);
+    }
+}
+
+fn write_work(tier: &TierFigures, page: &mut Page) {
+    let counters = [
+        ("queen_tier_uploaded_objects_total", "Objects that this broker has uploaded.", tier.uploaded_objects),
+        ("queen_tier_uploaded_bytes_total", "Bytes that this broker has uploaded.", tier.uploaded_bytes),
+        ("queen_tier_deleted_objects_total", "Objects that this broker has deleted.", tier.deleted_objects),
+        ("queen_tier_recalled_bytes_total", "Bytes that it has brought back to the database.", tier.recalled_bytes),
+        ("queen_tier_failed_steps_total", "Steps of tiering that have failed and are repeated.", tier.failed_steps),
+        ("queen_tier_reads_total", "Ranges that this broker has asked the bucket for.", tier.reads),
+        ("queen_tier_read_bytes_total", "Bytes that readers have taken of those ranges.", tier.read_bytes),
+    ];
+    write_singles(page, &[], &counters);
+    let name = "queen_tier_read_errors_total";
+    page.family(name, "counter", "Failed reads: the bucket was unavailable, or an object is missing or damaged.");
+    let errors = [("unavailable", tier.failed_reads), ("missing", tier.missing_reads), ("damaged", tier.damaged_reads)];
+    for (reason, reads) in errors {
+        page.sample(name, &[("reason", &reason)], reads);
+    }
+}

@@ -1,0 +1,52 @@
+//! The two kinds of buckets, and what they share: a thread, and limits.
+
+mod bursts;
+mod directory;
+mod fault;
+mod s3;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod worker;
+
+use std::{sync::Arc, time::Duration};
+
+use self::{directory::Directory, s3::S3};
+use crate::{Bucket, BucketConfig, OpenError, config::Place};
+
+/// A transfer that is slower than this on average fails, though it never stalls.
+const BYTES_PER_S_MIN: u64 = 32 << 10;
+
+/// The limits of one class of requests. The classes share nothing, so stuck writes leave reads alone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// How long a request may go without progress. Its wait for a connection counts.
+    stall: Duration,
+    /// For how long after its start a request that has failed is sent again.
+    retry: Duration,
+    /// How many are under way at once.
+    requests_max: usize,
+}
+
+impl Limits {
+    /// A client waits for these.
+    pub(crate) const READS: Self =
+        Self { stall: Duration::from_secs(4), retry: Duration::from_secs(1), requests_max: 64 };
+    /// Uploads, deletions and listings.
+    pub(crate) const WRITES: Self =
+        Self { stall: Duration::from_secs(25), retry: Duration::from_secs(5), requests_max: 4 };
+
+    /// How long a request of this size may take in all.
+    fn total(self, bytes: u64) -> Duration {
+        self.retry + self.stall * 2 + Duration::from_secs(bytes / BYTES_PER_S_MIN)
+    }
+}
+
+pub(crate) fn open(config: &BucketConfig, reads: Limits, writes: Limits) -> Result<Arc<dyn Bucket>, OpenError> {
+    Ok(match &config.location.place {
+        Place::S3 { bucket, prefix } => {
+            Arc::new(S3::open(config, bucket, prefix, reads, writes, &|name| std::env::var(name).ok())?)
+        }
+        Place::Directory(root) => Arc::new(Directory::open(config.location.to_string(), root, reads, writes)?),
+    })
+}

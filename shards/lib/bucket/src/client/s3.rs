@@ -1,0 +1,238 @@
+//! A bucket in S3-compatible storage. `object_store` signs and repeats the requests, and reads the answers.
+
+use std::{fmt, ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hyper::StatusCode;
+use object_store::{
+    BackoffConfig, GetOptions, ObjectStore, PutMode, PutPayload, RetryConfig, StaticCredentialProvider,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider},
+    path::Path,
+};
+use rustls::{ClientConfig, RootCertStore};
+
+use super::{
+    Limits,
+    fault::{Fault, Kind, Peer, Refusal, cause, unavailable},
+    transport::Transport,
+    worker::Worker,
+};
+use crate::{Bucket, BucketConfig, BucketError, Credentials, Keys, Listed, OpenError, Reply};
+
+/// The most keys that S3 deletes in one request.
+const DELETE_KEYS_MAX: usize = 1000;
+
+/// With full objects these are 640 TiB.
+const LISTED_MAX: usize = 10_000_000;
+const LIST_TIME_MAX: Duration = Duration::from_secs(3600);
+
+/// The variables that say where keys come from. No other `AWS_*` has an effect.
+const CLOUD_VARIABLES: [(&str, Key); 11] = [
+    ("AWS_ACCESS_KEY_ID", Key::AccessKeyId),
+    ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey),
+    ("AWS_SESSION_TOKEN", Key::Token),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", Key::RoleArn),
+    ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
+    ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Key::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
+];
+
+pub(super) struct S3 {
+    location: String,
+    prefix: String,
+    worker: Worker,
+    reads: (AmazonS3, Limits),
+    writes: (AmazonS3, Limits),
+}
+
+impl S3 {
+    /// `variable` reads the environment. It is called only for [`Credentials::Cloud`].
+    pub(super) fn open(
+        config: &BucketConfig,
+        bucket: &str,
+        prefix: &str,
+        reads: Limits,
+        writes: Limits,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, OpenError> {
+        let credentials = config.credentials.as_ref().ok_or(OpenError::NoCredentials)?;
+        let endpoint = config.endpoint.as_ref().map(ToString::to_string);
+        let is_plain = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
+        let mut roots = RootCertStore::empty();
+        if !is_plain || matches!(credentials, Credentials::Cloud) {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        if roots.is_empty() && !is_plain {
+            return Err(OpenError::NoCertificates);
+        }
+        let tls = tls(roots);
+        let builder = |peer, limits| {
+            AmazonS3Builder::new()
+                .with_bucket_name(bucket)
+                .with_region(config.region.to_string())
+                .with_retry(retries(limits))
+                .with_http_connector(Transport::new(peer, tls.clone(), limits))
+        };
+        let credentials = match credentials {
+            Credentials::Keys(keys) => fixed(keys),
+            Credentials::Cloud => of_cloud(builder(Peer::KeyService, reads), variable)?,
+        };
+        let client = |limits| {
+            // SHA-256 of an object would keep a core, and all reads, for a tenth of a second.
+            let builder =
+                builder(Peer::Store, limits).with_credentials(Arc::clone(&credentials)).with_unsigned_payload(true);
+            let builder = match &endpoint {
+                Some(endpoint) => builder.with_endpoint(endpoint),
+                // Amazon's certificates do not cover names with more dots.
+                None => builder.with_virtual_hosted_style_request(!bucket.contains('.')),
+            };
+            (builder.build().expect("it has a bucket, keys and a transport"), limits)
+        };
+        let (location, prefix) = (config.location.to_string(), prefix.to_owned());
+        Ok(Self { location, prefix, worker: Worker::start()?, reads: client(reads), writes: client(writes) })
+    }
+
+    fn path(&self, name: &str) -> Result<Path, BucketError> {
+        Path::parse(format!("{}{name}", self.prefix))
+            .map_err(|_| unavailable(format!("{name:?} is no name of an object")))
+    }
+}
+
+fn tls(roots: RootCertStore) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("ring has them");
+    builder.with_root_certificates(roots).with_no_client_auth()
+}
+
+fn retries(limits: Limits) -> RetryConfig {
+    let backoff = BackoffConfig { init_backoff: limits.retry / 20, max_backoff: limits.retry / 3, base: 3.0 };
+    RetryConfig { backoff, max_retries: 10, retry_timeout: limits.retry }
+}
+
+fn fixed(keys: &Keys) -> AwsCredentialProvider {
+    let Keys { access_key_id: key_id, secret_access_key: secret_key, session_token: token } = keys.clone();
+    Arc::new(StaticCredentialProvider::new(AwsCredential { key_id, secret_key, token }))
+}
+
+fn of_cloud(
+    mut builder: AmazonS3Builder,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<AwsCredentialProvider, OpenError> {
+    for (name, key) in CLOUD_VARIABLES {
+        if let Some(value) = variable(name).filter(|value| !value.is_empty()) {
+            builder = builder.with_config(key, value.trim());
+        }
+    }
+    let client = builder.build().map_err(|error| OpenError::CloudVariables(cause(&error).into()))?;
+    Ok(Arc::clone(client.credentials()))
+}
+
+/// The store's answer, if that is what has caused an error.
+fn refusal(error: &object_store::Error) -> Option<&Refusal> {
+    match Fault::behind(error)? {
+        Fault { peer: Peer::Store, kind: Kind::Refused(refusal), .. } => Some(refusal),
+        _ => None,
+    }
+}
+
+fn has_status(error: &object_store::Error, status: StatusCode) -> bool {
+    refusal(error).is_some_and(|refusal| refusal.status == status)
+}
+
+fn failed(error: object_store::Error) -> BucketError {
+    unavailable(cause(&error))
+}
+
+impl Bucket for S3 {
+    fn location(&self) -> &str {
+        &self.location
+    }
+
+    fn put(&self, name: &str, parts: Vec<Bytes>) -> Reply<()> {
+        let ((client, limits), path, payload) = (self.writes.clone(), self.path(name), PutPayload::from_iter(parts));
+        self.worker.run(limits.total(payload.content_length() as u64), async move {
+            client.put_opts(&path?, payload, PutMode::Overwrite.into()).await.map(drop).map_err(failed)
+        })
+    }
+
+    fn create(&self, name: &str, content: Bytes) -> Reply<bool> {
+        let ((client, limits), path) = (self.writes.clone(), self.path(name));
+        self.worker.run(limits.total(content.len() as u64), async move {
+            match client.put_opts(&path?, content.into(), PutMode::Create.into()).await {
+                Ok(_) => Ok(true),
+                Err(error) if has_status(&error, StatusCode::PRECONDITION_FAILED) => Ok(false),
+                // As some versions of MinIO answer.
+                Err(error) if has_status(&error, StatusCode::NOT_MODIFIED) => Ok(false),
+                Err(error) => Err(failed(error)),
+            }
+        })
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Reply<Bytes> {
+        let ((client, limits), path) = (self.reads.clone(), self.path(name));
+        self.worker.run(limits.total(range.end.saturating_sub(range.start)), async move {
+            let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
+            let found = match client.get_opts(&path?, options).await {
+                Err(error) if has_status(&error, StatusCode::RANGE_NOT_SATISFIABLE) => return Ok(Bytes::new()),
+                // A missing bucket has 404 too, and so has a proxy without a route.
+                Err(error) if refusal(&error).is_some_and(|refusal| refusal.code == "NoSuchKey") => {
+                    return Err(BucketError::NotFound);
+                }
+                found => found.map_err(failed)?,
+            };
+            let bytes = (found.range.end - found.range.start) as usize;
+            let (mut read, mut pieces) = (Vec::with_capacity(bytes), found.into_stream());
+            while read.len() <= bytes
+                && let Some(piece) = pieces.try_next().await.map_err(failed)?
+            {
+                read.extend_from_slice(&piece);
+            }
+            if read.len() != bytes {
+                return Err(unavailable(format!("the answer has {} bytes for a range of {bytes}", read.len())));
+            }
+            Ok(read.into())
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> Reply<()> {
+        let (client, limits) = self.writes.clone();
+        let paths: Result<Vec<_>, _> = names.iter().map(|name| self.path(name)).collect();
+        let requests = u32::try_from(names.len() / DELETE_KEYS_MAX + 1).unwrap_or(u32::MAX);
+        self.worker.run(limits.total(0) * requests, async move {
+            for batch in paths?.chunks(DELETE_KEYS_MAX) {
+                let batch: Vec<_> = batch.iter().cloned().map(Ok).collect();
+                client.delete_stream(stream::iter(batch).boxed()).try_collect::<Vec<_>>().await.map_err(failed)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn list(&self, folder: &str) -> Reply<Vec<Listed>> {
+        let (client, path, prefix) = (self.writes.0.clone(), self.path(folder), self.prefix.clone());
+        self.worker.run(LIST_TIME_MAX, async move {
+            let (mut listed, mut objects) = (Vec::new(), client.list(Some(&path?)));
+            let folder_itself = |name: &str| !name.contains('/');
+            while let Some(object) = objects.try_next().await.map_err(failed)? {
+                if listed.len() == LISTED_MAX {
+                    return Err(unavailable(format!("the folder has more than {LISTED_MAX} objects")));
+                }
+                // Consoles make an empty object that stands for the folder.
+                let name = object.location.as_ref().strip_prefix(&prefix).filter(|name| !folder_itself(name));
+                let (bytes, written_us) = (object.size, object.last_modified.timestamp_micros());
+                listed.extend(name.map(|name| Listed { name: name.to_owned(), bytes, written_us }));
+            }
+            Ok(listed)
+        })
+    }
+}
+
+impl fmt::Debug for S3 {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("S3").field(&self.location).finish()
+    }
+}

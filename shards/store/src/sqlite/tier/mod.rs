@@ -1,0 +1,121 @@
+//! The embedded store as the [index](crate::tier::index) of a bucket. It reads through a connection of its own, and asks the
+//! writer for one change at a time.
+
+mod index;
+
+use std::path::Path;
+
+use rusqlite::{Connection, Params, Row, params};
+
+pub(super) use self::index::SqliteIndex;
+use super::{DATABASE_FILE, VERSION, columns, identity, readers::open_query_only};
+use crate::{
+    StoreError,
+    tier::{
+        TierError,
+        check::Command,
+        index::{Body, Catalog, Deed, Object, ObjectState, Outcome},
+        names::{ObjectId, Place},
+    },
+};
+
+/// The bodies of the segments `s` that are kept. A condition follows.
+const BODIES: &str = "SELECT p.queue_id, s.partition_id, s.base, s.next, s.stamp_us, coalesce(s.bytes, length(s.data)),
+        s.holder, CASE WHEN s.holder < 0 THEN s.data END
+    FROM segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
+
+/// Runs an operator's command on the store in a directory, and waits for it.
+pub(crate) fn run_command<C: Command>(dir: &Path, command: C) -> Result<Outcome<C::Output>, StoreError> {
+    let path = dir.join(DATABASE_FILE);
+    let unusable = |why: &str| Ok(Err(TierError::Database(format!("{path:?} {why}").into())));
+    if !path.exists() {
+        return unusable("does not exist: set QUEEN_DATA_DIR or DATABASE_URL as for the broker");
+    }
+    let connection = open_query_only(&path)?;
+    let (_, version, _) = identity(&connection).map_err(|source| StoreError::of(&path, source))?;
+    if version.version > VERSION.version {
+        return Err(StoreError::Newer { path, version, known: VERSION });
+    }
+    if version.is_older_than(VERSION) {
+        return unusable("is from an older release: start the broker on it once");
+    }
+    Ok(queen_bucket::wait(command.run(&SqliteCatalog(connection))))
+}
+
+/// Whether segments may name any object, now or later.
+pub(super) fn has_objects(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM object WHERE state IN ('open', 'sealed')")?.exists([])
+}
+
+struct SqliteCatalog(Connection);
+
+impl SqliteCatalog {
+    fn all<T>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+        read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Outcome<Vec<T>> {
+        let mut statement = self.0.prepare_cached(sql).map_err(failure)?;
+        statement.query_map(parameters, read).and_then(Iterator::collect).map_err(failure)
+    }
+
+    fn one<T>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Outcome<T> {
+        self.0.prepare_cached(sql).and_then(|mut statement| statement.query_row(parameters, read)).map_err(failure)
+    }
+
+    fn bodies(&self, condition: &str, parameters: impl Params) -> Outcome<Vec<Body>> {
+        self.all(&format!("{BODIES} AND {condition}"), parameters, |row| {
+            let (bytes, holder): (i64, Option<i64>) = (row.get(5)?, row.get(6)?);
+            let reference = row.get_ref(7)?.as_blob_or_null()?;
+            Ok(Body {
+                queue: columns::id(row, 0)?,
+                partition: columns::id(row, 1)?,
+                offsets: columns::count(row, 2)?..columns::count(row, 3)?,
+                stamp_us: row.get(4)?,
+                bytes: bytes.cast_unsigned(),
+                place: holder.zip(reference).and_then(|(holder, reference)| Place::of(holder, bytes, reference)),
+            })
+        })
+    }
+}
+
+impl Catalog for SqliteCatalog {
+    async fn deed(&self) -> Outcome<Deed> {
+        let has_objects = "EXISTS (SELECT 1 FROM object WHERE state = 'sealed')";
+        self.one(&format!("SELECT cluster, lower(hex(store_id)), tokens, {has_objects} FROM tier, state"), [], |row| {
+            Ok(Deed { cluster: row.get(0)?, identity: row.get(1)?, tokens: row.get(2)?, has_objects: row.get(3)? })
+        })
+    }
+
+    async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>> {
+        let sql = "SELECT number, tag, state, bytes, live_bytes FROM object
+            WHERE number > ?2 AND state = coalesce(?1, state) ORDER BY number LIMIT ?3";
+        self.all(sql, params![state.map(ObjectState::name), after, limit], |row| {
+            let state = ObjectState::named(row.get_ref(2)?.as_str()?);
+            Ok(Object {
+                id: object_id(row)?,
+                state,
+                bytes: columns::count(row, 3)?,
+                live_bytes: columns::count(row, 4)?,
+            })
+        })
+    }
+
+    async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>> {
+        self.bodies("s.holder = ?1", [object.holder()])
+    }
+}
+
+fn object_id(row: &Row<'_>) -> rusqlite::Result<ObjectId> {
+    Ok(ObjectId { number: row.get(0)?, tag: row.get(1)? })
+}
+
+fn failure(error: impl std::fmt::Display) -> TierError {
+    TierError::Database(error.to_string().into())
+}

@@ -1,0 +1,199 @@
+//! What `queen tier` does: it compares the bucket with the index, and hands the bucket to a restored store. It only reads the
+//! database, whether or not brokers are serving.
+
+use std::{
+    collections::{HashMap, HashSet},
+    path::Path,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use queen_bucket::{Bucket, Listed};
+
+use super::{
+    TierConfig, TierError,
+    index::{Catalog, Object, ObjectState},
+    names::{FOLDER, Place},
+    ownership::{self, Ownership},
+};
+use crate::{DatabaseConfig, StoreError, postgres, sqlite};
+
+/// A check reads this much of an object at a time.
+const READ_BYTES: u64 = 8 << 20;
+
+/// What a check does besides comparing names and sizes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CheckOptions {
+    /// Read every body, and compare its checksum.
+    pub reads: bool,
+    /// Delete the orphans that are older than [`TierConfig::orphan_after`].
+    pub removes_orphans: bool,
+}
+
+/// What a check has found. Lists have the names of objects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckReport {
+    /// Whose the bucket is.
+    pub ownership: Ownership,
+    /// The objects that segments may name.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The objects that are being uploaded, or wait for their deletion.
+    pub pending: u64,
+    /// Objects that segments name, and the bucket lacks.
+    pub missing: Vec<String>,
+    /// Objects that segments name, with a wrong size or checksum.
+    pub damaged: Vec<String>,
+    /// Objects that the index does not know, and that are still there.
+    pub orphans: Vec<String>,
+    /// Their size.
+    pub orphan_bytes: u64,
+    /// The orphans that were deleted.
+    pub removed: u64,
+}
+
+/// Compares the bucket with the index of a database, which is in `dir` if it is embedded. This blocks. `on_object` is told
+/// how many objects are done, and how many there are.
+///
+/// # Errors
+/// If the database or the bucket cannot be used. Orphans are not removed from a bucket that is not this store's.
+pub fn check_tier(
+    database: &DatabaseConfig,
+    dir: &Path,
+    tier: &TierConfig,
+    options: CheckOptions,
+    on_object: impl FnMut(u64, u64) + Send + 'static,
+) -> Result<CheckReport, TierError> {
+    run(database, dir, Check { tier: tier.clone(), options, on_object })
+}
+
+/// Hands the bucket to this store, which is a copy of the one that had it. That one stops moving and deleting. Returns whose
+/// it was. This blocks.
+///
+/// # Errors
+/// If the database or the bucket cannot be used, or the bucket is that of another cluster.
+pub fn adopt_tier(database: &DatabaseConfig, dir: &Path, tier: &TierConfig) -> Result<Ownership, TierError> {
+    run(database, dir, Adopt(tier.clone()))
+}
+
+/// Work on the catalog of either database.
+pub(crate) trait Command: Send + 'static {
+    type Output: Send + 'static;
+
+    async fn run(self, catalog: &impl Catalog) -> Result<Self::Output, TierError>;
+}
+
+fn run<C: Command>(database: &DatabaseConfig, dir: &Path, command: C) -> Result<C::Output, TierError> {
+    let outcome = match database {
+        DatabaseConfig::Sqlite => sqlite::tier::run_command(dir, command),
+        DatabaseConfig::Postgres(config) => postgres::tier::run_command(config, command),
+    };
+    outcome.map_err(|error: StoreError| TierError::Database(error.to_string().into()))?
+}
+
+struct Adopt(TierConfig);
+
+impl Command for Adopt {
+    type Output = Ownership;
+
+    async fn run(self, catalog: &impl Catalog) -> Result<Ownership, TierError> {
+        let (bucket, deed) = (&*self.0.bucket, catalog.deed().await?);
+        if deed.has_objects && ownership::look(bucket, &deed).await? == Ownership::Unclaimed {
+            let listed: HashSet<_> = bucket.list(FOLDER).await?.into_iter().map(|listed| listed.name).collect();
+            if !all_objects(catalog).await?.iter().any(|object| listed.contains(&object.id.to_string())) {
+                let why = "has none of this store's objects, so it is not its bucket: check QUEEN_TIER_URL";
+                return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
+            }
+        }
+        ownership::adopt(bucket, &deed).await
+    }
+}
+
+struct Check<F> {
+    tier: TierConfig,
+    options: CheckOptions,
+    on_object: F,
+}
+
+impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
+    type Output = CheckReport;
+
+    /// An object has its row from before its upload until after its deletion. So the index is read before the listing to find
+    /// what is missing, and after it to find orphans.
+    async fn run(mut self, catalog: &impl Catalog) -> Result<CheckReport, TierError> {
+        let bucket = &*self.tier.bucket;
+        let ownership = ownership::look(bucket, &catalog.deed().await?).await?;
+        if self.options.removes_orphans && ownership != Ownership::Own {
+            return Err(ownership.refusal(bucket));
+        }
+        let before = all_objects(catalog).await?;
+        let mut listed: HashMap<_, _> =
+            bucket.list(FOLDER).await?.into_iter().map(|it| (it.name.clone(), it)).collect();
+        let sealed: Vec<_> = before.iter().filter(|object| object.state == ObjectState::Sealed).collect();
+        let (mut missing, mut damaged) = (Vec::new(), Vec::new());
+        for (done, object) in (0..).zip(&sealed) {
+            (self.on_object)(done, sealed.len() as u64);
+            let name = object.id.to_string();
+            let findings = match listed.get(&name) {
+                None => &mut missing,
+                Some(found) if found.bytes != object.bytes => &mut damaged,
+                Some(_) if self.options.reads && !has_sound_bodies(catalog, bucket, object).await? => &mut damaged,
+                Some(_) => continue,
+            };
+            if !catalog.bodies_in(object.id).await?.is_empty() {
+                findings.push(name);
+            }
+        }
+        for object in before.iter().chain(&all_objects(catalog).await?) {
+            listed.remove(&object.id.to_string());
+        }
+        let is_removed = |orphan: &Listed| self.options.removes_orphans && age(orphan) >= self.tier.orphan_after;
+        let (removed, kept): (Vec<_>, Vec<_>) = listed.into_values().partition(is_removed);
+        bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;
+        let mut orphans: Vec<_> = kept.iter().map(|orphan| orphan.name.clone()).collect();
+        orphans.sort();
+        Ok(CheckReport {
+            ownership,
+            objects: sealed.len() as u64,
+            bytes: sealed.iter().map(|object| object.bytes).sum(),
+            pending: (before.len() - sealed.len()) as u64,
+            missing,
+            damaged,
+            orphans,
+            orphan_bytes: kept.iter().map(|orphan| orphan.bytes).sum(),
+            removed: removed.len() as u64,
+        })
+    }
+}
+
+async fn all_objects(catalog: &impl Catalog) -> Result<Vec<Object>, TierError> {
+    let mut all: Vec<Object> = Vec::new();
+    loop {
+        let page = catalog.objects(None, all.last().map_or(0, |last| last.id.number), 10_000).await?;
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
+}
+
+async fn has_sound_bodies(catalog: &impl Catalog, bucket: &dyn Bucket, object: &Object) -> Result<bool, TierError> {
+    let mut places: Vec<Place> = catalog.bodies_in(object.id).await?.iter().filter_map(|body| body.place).collect();
+    places.sort_by_key(|place| place.range().start);
+    for together in places.chunk_by(|one, next| one.range().start / READ_BYTES == next.range().start / READ_BYTES) {
+        let range = together[0].range().start..together[together.len() - 1].range().end;
+        let read = match bucket.get(&object.id.to_string(), range.clone()).await {
+            Err(queen_bucket::BucketError::NotFound) => return Ok(false),
+            read => read?,
+        };
+        if !together.iter().all(|place| place.body_in(range.start, &read).is_some()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn age(listed: &Listed) -> Duration {
+    let written = UNIX_EPOCH + Duration::from_micros(listed.written_us.max(0).cast_unsigned());
+    SystemTime::now().duration_since(written).unwrap_or_default()
+}

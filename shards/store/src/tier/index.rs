@@ -1,0 +1,224 @@
+//! A database as tiering sees it. Every call is one transaction, and may be repeated.
+//!
+//! The lease only saves work. Whatever two movers do at once is safe, because each change names the state that it expects.
+
+use std::ops::Range;
+
+use queen_contracts::tier::ObjectCounts;
+use queen_log::id::{PartitionId, QueueId};
+
+use super::{
+    TierError,
+    names::{ObjectId, Place},
+};
+use crate::bodies::replace::{Replacement, RowVersion, StoredSegment};
+
+pub(crate) type Outcome<T> = Result<T, TierError>;
+
+/// How many rows are looked at for a page of bodies.
+pub(crate) const PAGE_ROWS: u32 = 8192;
+
+/// For how long a broker is the mover after it has last said so.
+pub(crate) const LEASE_US: i64 = 15_000_000;
+
+/// What ties a store to its bucket. See [`ownership`](super::ownership).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Deed {
+    /// The same in all copies of the store.
+    pub(crate) cluster: String,
+    /// Differs in a restored copy, unless that was made block by block.
+    pub(crate) identity: String,
+    /// The last tokens, with spaces between them. The newest is last.
+    pub(crate) tokens: String,
+    /// Whether any object is sealed.
+    pub(crate) has_objects: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ObjectState {
+    /// It is being uploaded. No segment names it.
+    Open,
+    /// Segments may name it.
+    Sealed,
+    /// No segment names it, or ever will. Backups may.
+    Condemned,
+}
+
+impl ObjectState {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Sealed => "sealed",
+            Self::Condemned => "condemned",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Self {
+        [Self::Open, Self::Condemned].into_iter().find(|state| state.name() == name).unwrap_or(Self::Sealed)
+    }
+
+    /// Adds the number, the size and the live bytes of the objects in this state.
+    pub(crate) fn count(self, counts: &mut ObjectCounts, objects: u64, bytes: u64, live_bytes: u64) {
+        match self {
+            Self::Open => counts.open = objects,
+            Self::Sealed => (counts.objects, counts.bytes, counts.live_bytes) = (objects, bytes, live_bytes),
+            Self::Condemned => (counts.condemned, counts.condemned_bytes) = (objects, bytes),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Object {
+    pub(crate) id: ObjectId,
+    pub(crate) state: ObjectState,
+    pub(crate) bytes: u64,
+    /// As they were last [measured](Index::measure).
+    pub(crate) live_bytes: u64,
+}
+
+/// The body of a segment that has messages above the start of its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Body {
+    pub(crate) queue: QueueId,
+    pub(crate) partition: PartitionId,
+    pub(crate) offsets: Range<u64>,
+    pub(crate) stamp_us: i64,
+    pub(crate) bytes: u64,
+    /// `None` for a local one.
+    pub(crate) place: Option<Place>,
+}
+
+/// The state of the store feature `bodiesApart`. It counts as off until its index is built.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Apart {
+    Off,
+    On,
+    Leaving,
+}
+
+impl Apart {
+    /// From the feature's row, if it has one.
+    pub(crate) fn of(is_leaving: Option<bool>) -> Self {
+        is_leaving.map_or(Self::Off, |is_leaving| if is_leaving { Self::Leaving } else { Self::On })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Status {
+    /// The database's time.
+    pub(crate) now_us: i64,
+    pub(crate) apart: Apart,
+    /// The bodies in rows have moved up to this timestamp.
+    pub(crate) inline_us: i64,
+    /// The first timestamp of a segment after that.
+    pub(crate) next_inline_us: Option<i64>,
+}
+
+/// A table or a file that has bodies.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub(crate) number: i64,
+    pub(crate) bytes: u64,
+    /// The timestamp of one of its segments.
+    pub(crate) stamp_us: i64,
+}
+
+/// What the database's disk has.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Local {
+    /// What is compared with the limit.
+    pub(crate) bytes: u64,
+    /// Whether that gets less when bodies leave their rows.
+    pub(crate) counts_inline: bool,
+    pub(crate) open: Option<Holder>,
+    /// At least the oldest ones.
+    pub(crate) sealed: Vec<Holder>,
+}
+
+/// A segment's key.
+pub(crate) type Key = (PartitionId, u64);
+
+/// Some bodies of a holder.
+#[derive(Debug)]
+pub(crate) struct HolderPage {
+    pub(crate) bodies: Vec<Body>,
+    /// Where the next page begins, unless this is the last.
+    pub(crate) next: Option<Key>,
+}
+
+/// A body that an object has.
+#[derive(Clone, Debug)]
+pub(crate) struct Packed {
+    pub(crate) partition: PartitionId,
+    /// The row that it was read from.
+    pub(crate) version: RowVersion,
+    /// That row's new `data`.
+    pub(crate) reference: Vec<u8>,
+    pub(crate) bytes: u32,
+}
+
+/// What an operator's command may read.
+pub(crate) trait Catalog {
+    async fn deed(&self) -> Outcome<Deed>;
+
+    /// A page of objects, by number.
+    async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>>;
+
+    /// The bodies in an object, in any order.
+    async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>>;
+}
+
+/// What the mover needs.
+pub(crate) trait Index: Catalog {
+    /// How many rows one call of [`point`](Self::point) should change.
+    const POINT_ROWS: usize;
+
+    async fn status(&self) -> Outcome<Status>;
+
+    /// Takes or renews the lease. `false` if another broker has it.
+    async fn lease(&self) -> Outcome<bool>;
+
+    /// Changes the tokens if they are still `before`, and notes the bucket's URL.
+    async fn set_tokens(&self, before: &str, tokens: &str, location: &str) -> Outcome<()>;
+
+    async fn counts(&self) -> Outcome<ObjectCounts>;
+
+    async fn local(&self) -> Outcome<Local>;
+
+    /// Seals this holder if it is the open one, and another can take its place.
+    async fn seal(&self, holder: i64) -> Outcome<()>;
+
+    /// A page of the bodies in a holder. It has whole ranges of keys, in any order.
+    async fn bodies_of(&self, holder: i64, after: Option<Key>) -> Outcome<HolderPage>;
+
+    /// The bodies that lie in their rows and are worth moving, from after one timestamp up to the one that is returned. That
+    /// is `until_us`, unless this makes more than a page.
+    async fn inline_bodies(&self, after_us: i64, until_us: i64) -> Outcome<(Vec<Body>, i64)>;
+
+    async fn set_inline_us(&self, inline_us: i64) -> Outcome<()>;
+
+    /// As [`Site::segments`](crate::bodies::site::Site::segments).
+    async fn segments(&self, partition: PartitionId, offsets: Range<u64>) -> Outcome<Vec<StoredSegment>>;
+
+    /// As [`Site::replace`](crate::bodies::site::Site::replace).
+    async fn replace(&self, partition: PartitionId, rows: Vec<Replacement>) -> Outcome<bool>;
+
+    /// Adds an open object. `None` unless the feature is on.
+    async fn begin_object(&self, tag: i32, bytes: u64) -> Outcome<Option<ObjectId>>;
+
+    /// Seals an object, and points to it those of these segments that are local and still have their bodies. It does nothing
+    /// if the object is condemned. Returns the state that it has then, or `None` if it has no row.
+    async fn point(&self, object: ObjectId, bodies: &[Packed]) -> Outcome<Option<ObjectState>>;
+
+    /// Sums and stores the live bytes of sealed objects, and condemns those that no segment names. Returns the sums.
+    async fn measure(&self, objects: &[Object]) -> Outcome<Vec<u64>>;
+
+    /// Condemns the objects that have been open since this time.
+    async fn condemn_open(&self, since_us: i64) -> Outcome<()>;
+
+    /// Some of the objects that have been condemned since this time. To be safe, it checks that no segment names them.
+    async fn condemned(&self, since_us: i64, limit: u32) -> Outcome<Vec<ObjectId>>;
+
+    /// Removes the rows of condemned objects.
+    async fn forget(&self, objects: &[ObjectId]) -> Outcome<()>;
+}

@@ -1,0 +1,45 @@
+//! Brings the bodies of an object back to the database, where they are written as those of a push are.
+
+use std::time::Instant;
+
+use super::{
+    index::{Index, Outcome},
+    mover::Effort,
+    names::ObjectId,
+    upload::Source,
+};
+use crate::bodies::{
+    Reference,
+    replace::{Replacement, StoredSegment},
+};
+
+/// What has come of a recall.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Recalled {
+    pub(super) bytes: u64,
+    /// Whether a body stays because it is missing or damaged. A copy would get a new checksum, and look good.
+    pub(super) has_damage: bool,
+}
+
+/// Rows that change meanwhile are left for another time.
+pub(super) async fn recall(index: &impl Index, object: ObjectId, effort: Effort) -> Outcome<Recalled> {
+    let mut bodies = index.bodies_in(object).await?;
+    bodies.sort_unstable_by_key(|body| (body.partition, body.offsets.start));
+    let (mut source, mut recalled) = (Source::new(&bodies), Recalled::default());
+    loop {
+        let began = Instant::now();
+        let Some((partition, mut segments)) = source.read(index).await? else { return Ok(recalled) };
+        let count = segments.len();
+        segments.retain(|segment| Reference::decode(&segment.row.data).is_none());
+        recalled.has_damage |= segments.len() < count;
+        let bytes: u64 = segments.iter().map(|segment| segment.row.data.len() as u64).sum();
+        let same = |mut segment: StoredSegment| {
+            let data = std::mem::take(&mut segment.row.data);
+            Replacement::of_body(&segment, data)
+        };
+        if !segments.is_empty() && index.replace(partition, segments.into_iter().map(same).collect()).await? {
+            recalled.bytes += bytes;
+        }
+        effort.rest(began).await;
+    }
+}
