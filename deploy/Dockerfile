@@ -7,7 +7,7 @@ WORKDIR /source
 COPY . .
 # The commit that `--version` shows, since .git is not copied.
 ARG QUEEN_COMMIT
-RUN cargo build --locked --profile dist --bin queen \
+RUN cargo build --locked --profile dist --bin queen --features tier \
     && strip target/dist/queen \
     && python3 deploy/notices.py queen >THIRD-PARTY.txt
 

@@ -38,6 +38,8 @@ def downloaded(name: str, version: str) -> Path:
 def linked(packages: list[str]) -> list[Crate]:
     command = ["cargo", "tree", "--locked", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}|{l}"]
     command += ["--color=never", *(f"--package={package}" for package in packages)]
+    if "queen" in packages:
+        command.append("--features=queen/tier")
     crates = set()
     for line in filter(None, subprocess.check_output(command, text=True).splitlines()):
         found = TREE_LINE.fullmatch(line) or sys.exit(f"cannot read this line of cargo tree: {line}")

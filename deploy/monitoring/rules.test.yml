@@ -560,3 +560,86 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="QueenCompactionFails", alertstate="firing", severity="warning", job="queen", instance="a"}'
             value: 1
+
+  - name: QueenTierStuck fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_tier_phase{job="queen", instance="a", phase="moving"}'
+        values: 1x19 0x30
+      - series: 'queen_tier_phase{job="queen", instance="a", phase="failing"}'
+        values: 0x19 1x9 0 1x19
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTierStuck", alertstate="firing"}
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTierStuck", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTierStuck", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenTierRefused fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_tier_phase{job="queen", instance="a", phase="failing"}'
+        values: 1x19 0x30
+      - series: 'queen_tier_phase{job="queen", instance="a", phase="refused"}'
+        values: 0x19 1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTierRefused", alertstate="firing"}
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTierRefused", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTierRefused", alertstate="firing", severity="critical", job="queen"}'
+            value: 1
+
+  - name: QueenTierLocalSizeHigh fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_tier_local_bytes{job="queen", instance="a"}'
+        values: 1100x19 1500x30
+      - series: 'queen_tier_local_bytes_max{job="queen", instance="a"}'
+        values: 1000x50
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTierLocalSizeHigh", alertstate="firing"}
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTierLocalSizeHigh", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTierLocalSizeHigh", alertstate="firing", severity="warning", job="queen"}'
+            value: 1
+
+  - name: QueenTierObjectLost fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_tier_read_errors_total{job="queen", instance="a", reason="unavailable"}'
+        values: 0+1x50
+      - series: 'queen_tier_read_errors_total{job="queen", instance="a", reason="missing"}'
+        values: 0x29 1x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTierObjectLost", alertstate="firing"}
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTierObjectLost", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTierObjectLost", alertstate="firing", severity="critical", job="queen", reason="missing"}'
+            value: 1
+
+  - name: QueenTierReadsFail fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_tier_read_errors_total{job="queen", instance="a", reason="unavailable"}'
+        values: 0x15 1x3 2+1x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenTierReadsFail", alertstate="firing"}
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenTierReadsFail", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenTierReadsFail", alertstate="firing", severity="warning", job="queen", instance="a", reason="unavailable"}'
+            value: 1

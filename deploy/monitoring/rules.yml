@@ -249,3 +249,51 @@ groups:
           description: >-
             They keep growing. The log line `not compacted` names each with its cause, such as a damaged segment, a
             missing key or a full disk.
+
+  - name: queen-tier
+    rules:
+      - alert: QueenTierStuck
+        # Over all brokers and with a memory, because the lease may wander, and a retry may get further.
+        expr: max by (job) (max_over_time(queen_tier_phase{phase=~"failing|needsFeature"}[2m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Old messages do not move to the bucket
+          description: >-
+            The database grows meanwhile. `queen status` at each broker says why: the bucket cannot be used, or the store
+            feature bodiesApart is off.
+      - alert: QueenTierRefused
+        expr: max by (job) (queen_tier_phase{phase="refused"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The bucket belongs to another store, so nothing moves and nothing is deleted
+          description: >-
+            `queen tier check` says whose it is. After a restore, run `queen tier adopt`. If you have restored nothing,
+            a copy of this store may have taken the bucket, and may delete objects that this one needs: stop the copy.
+      - alert: QueenTierLocalSizeHigh
+        expr: max by (job) (queen_tier_local_bytes / queen_tier_local_bytes_max) > 1.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The local size is {{ $value | humanizePercentage }} of QUEEN_TIER_LOCAL_BYTES"
+          description: >-
+            If `queen status` shows that tiering works, messages come faster than the bucket takes them, or what cannot
+            move is larger than the limit. Raise the limit, or shorten the retention.
+      - alert: QueenTierObjectLost
+        expr: sum by (job, reason) (increase(queen_tier_read_errors_total{reason=~"missing|damaged"}[15m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "An object in the bucket is {{ $labels.reason }}"
+          description: >-
+            Consumers cannot get past its messages. The broker's log names it, and `queen tier check --read` finds all
+            of them. Put it back from the bucket's versions or its replica.
+      - alert: QueenTierReadsFail
+        expr: increase(queen_tier_read_errors_total{reason="unavailable"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read from the bucket"
+          description: >-
+            Readers of old messages wait, and skip nothing. The broker's log has the bucket's answer. Check the object
+            store, and this broker's QUEEN_TIER_ENDPOINT and keys.

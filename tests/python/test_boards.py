@@ -33,16 +33,18 @@ TARGET_LABELS = {"job", "instance"}
 
 
 class Scraped(Broker):
-    """A broker with all that has series of its own: TLS, tenants, Kafka and SQLite."""
+    """A broker with all that has series of its own: TLS, tenants, Kafka, SQLite and a bucket."""
 
     def __init__(self, directory):
         certify(directory)
         self.ca = directory / "ca.pem"
         self._tls = ssl.create_default_context(cafile=self.ca)
         [port] = free_ports(1)
+        (directory / "bucket").mkdir()
         super().__init__(directory / "data", scheme="https", settings={
             "QUEEN_TLS_CERT": directory / "broker.pem", "QUEEN_TLS_KEY": directory / "key.pem",
             "QUEEN_TENANCY_HEADER": "true", "QUEEN_EPHEMERAL_REQUIRE_GRANT": "false", **listener_settings(port),
+            "QUEEN_TIER_URL": (directory / "bucket").as_uri(), "QUEEN_TIER_LOCAL_BYTES": str(1 << 30),
         })
         self._wire = Wire(port)
         ok(self._wire.create())

@@ -90,7 +90,8 @@ def test_the_notices_have_the_licences_of_crates_and_of_what_is_embedded(unpacke
     notices = (unpacked / "share/doc/queen/THIRD-PARTY.txt").read_text()
     for holder in "Leon Sorokin", "Daan Leijen", "rustls ", "Meta Platforms":
         assert holder in notices
-    assert "criterion" not in notices
+    assert "object_store" in notices
+    assert "criterion" not in notices and "aws-lc" not in notices
 
 
 def test_the_same_programs_make_the_same_files(tmp_path):
