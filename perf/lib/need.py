@@ -54,6 +54,8 @@ def built(given):
     missing = [package for package, path in given.items() if path is None]
     if missing:
         command = ["cargo", "build", "--profile", "dist", *(word for package in missing for word in ("-p", package))]
+        if "queen" in missing:
+            command += ["--features", "queen/tier"]
         try:
             subprocess.run(command, cwd=ROOT, check=True)
         except (OSError, subprocess.CalledProcessError) as error:

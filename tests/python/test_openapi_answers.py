@@ -34,11 +34,12 @@ def description(broker):
 
 
 @pytest.mark.early
-def test_every_answer_is_described_and_everything_described_is_answered(start_node, database):
+def test_every_answer_is_described_and_everything_described_is_answered(start_node, database, tmp_path_factory):
     # With so little room for answers, a page of ten large traces ends early.
     alone = start_node(
         QUEEN_HTTP_MAX_UNSENT_BYTES=str(2 << 20), QUEEN_HTTP_MAX_ANSWER_BYTES=str(1 << 20),
         QUEEN_ENCRYPTION_KEY=os.urandom(32).hex(), QUEEN_ENCRYPTION_KEY_PREVIOUS=os.urandom(32).hex(),
+        QUEEN_TIER_URL=tmp_path_factory.mktemp("bucket").as_uri(),
     )
     description = Description(alone.get("/openapi.json"))
     api = Client(description, alone)

@@ -1,0 +1,307 @@
+"""Tiering, with a directory as the bucket: what moves, how it is read, and when it goes."""
+
+import asyncio
+import base64
+import functools
+import time
+
+from conftest import eventually
+from kafka_batches import TIME_MS, Record, batch, values
+from kafka_wire import EARLIEST, TOPIC, ok
+from rembus_link import ACK, OK, PUBLICATION, Link
+from test_encryption import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure, ids_in_use, messages, refusal
+from test_kafka_compaction import HELD, read, release
+from test_kafka_features import OFF, ROUTE
+from test_kafka_retention import alter
+from tier_site import (  # noqa: F401
+    KAFKA_STORAGE_ERROR,
+    LARGE_BYTES,
+    NEVER_S,
+    NOT_LEADER,
+    SMALL_OBJECTS,
+    Site,
+    digests,
+    noise,
+    site,
+)
+
+# ruff: noqa: F811
+
+MIB = 1 << 20
+FEATURE = "bodiesApart"
+# In this time a broker with the settings of the tests would have begun to move or to delete.
+WATCH_S = 2
+
+
+def text_noise(count, size_bytes=LARGE_BYTES):
+    return [base64.b64encode(value).decode() for value in noise(count, size_bytes)]
+
+
+def received_by_rembus(node, topic, count):
+    """The first arguments of what a new durable subscriber gets."""
+
+    async def run():
+        link, received = await Link.open(node, "listener"), []
+        assert (await link.command("subscribe", topic, msg_from=1e18))[2] == OK
+        await link.command("reactive", status=True)
+        while len(received) < count:
+            frame = await link.receive_kind(PUBLICATION)
+            received.append(frame[-1][0])
+            await link.send(ACK, frame[1])
+        await link.socket.close()
+        return received
+
+    return asyncio.run(run())
+
+
+def test_old_bodies_move_and_every_kind_of_client_reads_them(site):
+    node = site.start(QUEEN_TIER_AFTER_S=2)
+    records = [Record(value, b"key", (("h", b"%d" % at),), TIME_MS + 10 * at) for at, value in enumerate(noise(6))]
+    payloads = {queue: [queue + text for text in text_noise(2)] for queue in ("popped", "browsed", "heard")}
+    wire, began_s = node.fill([]), time.monotonic()
+    for topic in TOPIC, "searched":
+        if topic != TOPIC:
+            ok(wire.create(topic))
+        wire.append(batch(*records[:3]), topic=topic)
+        wire.append(batch(*records[3:]), topic=topic)
+    for queue, some in payloads.items():
+        node.push(*some, queue=queue)
+    eventually("an object", site.objects)
+    assert time.monotonic() - began_s >= 2
+    site.wait_until_moved()
+    site.wait_until_settled()
+    size_bytes = len(site.content())
+    node.wait_for(phase="moving", objects=len(site.objects()), bytes=size_bytes, openObjects=0, condemnedObjects=0)
+    assert node.metric("queen_tier_uploaded_bytes_total") == size_bytes
+
+    node.restart()
+    wire = node.connect()
+    # Each has a queue of its own, so none finds what another has left in the cache.
+    readers = {
+        "Kafka": lambda: wire.records() == records,
+        "search": lambda: ok(wire.offset(TIME_MS + 35, topic="searched")).offset == 4,
+        "pop": lambda: [it["data"] for it in node.call("GET", "pop/queue/popped")["messages"]] == payloads["popped"],
+        "browser": lambda: messages(node, "browsed") == [(payload, False) for payload in payloads["browsed"]],
+        "Rembus": lambda: received_by_rembus(node, "heard", 2) == payloads["heard"],
+    }
+    for name, gets_what_was_written in readers.items():
+        read_bytes = node.metric("queen_tier_read_bytes_total")
+        assert gets_what_was_written(), name
+        assert node.metric("queen_tier_read_bytes_total") > read_bytes, name
+    assert node.metric("queen_tier_read_errors_total") == 0
+
+
+def test_above_the_local_limit_the_oldest_bodies_move_and_their_space_is_freed(site):
+    limit_bytes, written = 8 * MIB, noise(60)
+    node = site.start(QUEEN_TIER_AFTER_S=NEVER_S, QUEEN_TIER_LOCAL_BYTES=limit_bytes, QUEEN_BODY_FILE_BYTES=MIB)
+    wire = node.fill(written[:10])
+    eventually("a look at the size", lambda: node.tier()["localBytes"] >= 10 * LARGE_BYTES)
+    time.sleep(1)
+    assert not site.objects()
+    for value in written[10:]:
+        wire.append(batch(value))
+    eventually("a size within the limit", lambda: site.moved() and node.tier()["localBytes"] <= limit_bytes)
+    eventually("free space", lambda: site.local_body_bytes() <= limit_bytes)
+    assert node.tier()["localBytesMax"] == node.metric("queen_tier_local_bytes_max") == limit_bytes
+    is_moved = [int(holder) < 0 for (holder,) in site.rows("SELECT coalesce(holder, 0) FROM @segment ORDER BY base")]
+    assert is_moved == sorted(is_moved, reverse=True)
+    node.restart()
+    assert digests(node.connect().values()) == digests(written)
+
+
+def test_bodies_in_rows_move_too_unless_they_are_tiny(site):
+    node, written = site.start(), noise(3, 4000)
+    wire = node.fill([b"tiny"], "tiny")
+    ok(wire.create(TOPIC))
+    for value in written:
+        wire.append(batch(value))
+    assert site.number("SELECT count(*) FROM @segment WHERE holder > 0") == 0
+    eventually("all but one to move", lambda: site.local() == 1)
+    assert site.number("SELECT max(length(data)) FROM @segment") < 256
+    assert all(value in site.content() for value in written) and b"tiny" not in site.content()
+    node.restart()
+    assert (node.connect().values(), node.connect().values(topic="tiny")) == (written, [b"tiny"])
+
+
+def test_an_encrypted_queue_stays_encrypted_and_a_new_key_reaches_the_bucket(site):
+    node, (plain, *secret) = site.start(**{KEY: OLD_KEY}), noise(3)
+    wire = node.fill([plain], "plain")
+    ok(wire.create(TOPIC))
+    assert configure(node)["encryptionActive"]
+    for value in secret:
+        wire.append(batch(value))
+    site.wait_until_moved()
+    with_old_key = site.objects() - {site.holding(plain)}
+    assert with_old_key and not any(value[1000:1032] in site.content() for value in secret)
+
+    site.restart(node, **{KEY: NEW_KEY, PREVIOUS: OLD_KEY})
+    eventually("the end of the old key", lambda: OLD_ID not in ids_in_use(node))
+    eventually("the end of its objects", lambda: not with_old_key & site.objects())
+    site.wait_until_moved()
+    assert not any(value[1000:1032] in site.content() for value in secret)
+    node.restart(**{PREVIOUS: None})
+    assert digests(node.connect().values()) == digests(secret)
+
+
+def test_what_compaction_removes_leaves_the_bucket(site):
+    node = site.start()
+    records = [Record(value, b"once" if at == 1 else b"often") for at, value in enumerate(noise(8))]
+    node.fill(records, configs=HELD)
+    site.wait_until_moved()
+    site.restart(node)
+    release(node.connect())
+    eventually("a smaller bucket", lambda: node.tier()["objects"] and node.tier()["bytes"] < 5 * LARGE_BYTES)
+    # Rows from which all records are gone stay in the database.
+    eventually("the survivors to move", lambda: not site.number("SELECT count(*) FROM @segment WHERE holder > 0"))
+    site.wait_until_settled()
+    node.restart(QUEEN_TIER_MODE="hold")
+    left = read(node.connect())
+    assert list(left) == [1, 7] and digests(it.value for it in left.values()) == digests(records[at].value for at in left)
+    # An object is only rewritten when more than half of it is dead.
+    assert 2 * LARGE_BYTES < len(site.content()) < 5 * LARGE_BYTES
+
+
+def test_retention_and_the_deletion_of_a_queue_reach_the_bucket_after_the_delay(site):
+    delay_s, written = 2, dict(zip((TOPIC, "expired", "deleted"), noise(3), strict=True))
+    node = site.start(QUEEN_TIER_DELETE_AFTER_S=delay_s)
+    for topic, value in written.items():
+        wire = node.fill([value], topic)
+    site.wait_until_moved()
+    everything, kept, began_s = site.objects(), site.holding(written[TOPIC]), time.monotonic()
+    alter(wire, "expired", "retention.ms", "1")
+    ok(wire.delete("deleted"))
+    eventually("a condemned object", lambda: "condemned" in site.index().values())
+    condemned_s = time.monotonic()
+    assert site.objects() == everything
+    eventually("a deletion", lambda: site.objects() != everything)
+    # The test may have been late to see that it is condemned.
+    assert time.monotonic() - began_s >= delay_s and time.monotonic() - condemned_s >= delay_s / 2
+    eventually("the other one", lambda: site.objects() == {kept})
+    node.wait_for(objects=1, condemnedObjects=0)
+    assert (node.metric("queen_tier_deleted_objects_total"), site.index()) == (2, {kept: "sealed"})
+    assert ok(wire.offset(EARLIEST, topic="expired")).offset == 1
+    node.restart()
+    assert digests(node.connect().values()) == digests([written[TOPIC]])
+
+
+def test_a_second_cluster_on_the_same_prefix_is_refused_and_changes_nothing(site, tmp_path):
+    own, foreign = noise(2)
+    with Site(tmp_path / "owner", bucket=site.bucket) as owner:
+        first = owner.start()
+        first.fill([own])
+        owner.wait_until_moved()
+        first.stop()
+        before = {name: site.bucket.read(name) for name in site.bucket.names()}
+
+        second = site.start(QUEEN_TIER_ORPHAN_AFTER_S=1)
+        second.fill([foreign])
+        assert "another cluster" in second.wait_for(phase="refused")["problem"]
+        second.logged("ERROR", "another cluster", "QUEEN_TIER_URL")
+        assert second.metric('queen_tier_phase{phase="refused"}') == 1
+        time.sleep(WATCH_S)
+        assert {name: site.bucket.read(name) for name in site.bucket.names()} == before
+        assert (site.index(), digests(second.connect().values())) == ({}, digests([foreign]))
+
+        first.restart()
+        first.wait_for(phase="moving")
+        assert digests(first.connect().values()) == digests([own])
+
+
+def test_without_the_url_readers_of_moved_bodies_retry_and_on_hold_a_broker_only_reads(site):
+    node, (old, doomed, new) = site.start(), noise(3)
+    node.fill([old])
+    node.fill([doomed], "doomed")
+    site.wait_until_moved()
+
+    site.restart(node, QUEEN_TIER_URL=None)
+    wire, before = node.connect(), {name: site.bucket.read(name) for name in site.bucket.names()}
+    assert "tier" not in node.get("/status")
+    assert wire.append(batch(new)) == 1 and digests(values(ok(wire.fetch(1)).records)) == digests([new])
+    assert wire.fetch(0).error_code == NOT_LEADER
+    assert "QUEEN_TIER_URL" in refusal(node.pop)
+    node.logged("ERROR", "QUEEN_TIER_URL")
+
+    site.restart(node, **site.bucket.settings, QUEEN_TIER_MODE="hold")
+    ok(node.connect().delete("doomed"))
+    node.wait_for(phase="holding")
+    assert digests(node.popped_values("readers")) == digests([old, new])
+    time.sleep(WATCH_S)
+    assert {name: site.bucket.read(name) for name in site.bucket.names()} == before
+
+
+def test_a_recall_brings_every_body_back_and_empties_the_bucket(site):
+    node, written = site.start(**SMALL_OBJECTS), noise(5) + noise(2, 4000)
+    node.fill(written)
+    site.wait_until_moved()
+    site.restart(node, QUEEN_TIER_MODE="recall")
+    eventually("an empty bucket", lambda: not site.objects())
+    node.wait_for(phase="recalling", objects=0, condemnedObjects=0, problem=None)
+    assert node.metric("queen_tier_recalled_bytes_total") >= sum(map(len, written))
+    node.restart(QUEEN_TIER_URL=None, QUEEN_TIER_MODE=None)
+    assert digests(node.connect().values()) == digests(written)
+
+
+def test_bodies_are_in_the_bucket_only_while_the_store_feature_is_on(site):
+    node, written = site.start(**OFF), noise(3)
+    node.fill(written)
+    assert FEATURE in node.wait_for(phase="needsFeature")["problem"]
+    node.logged("WARN", "QUEEN_TIER_URL", FEATURE)
+    assert not site.objects()
+
+    node.call("PUT", ROUTE, {"enable": [FEATURE]})
+    site.wait_until_moved()
+    node.call("PUT", ROUTE, {"disable": [FEATURE]})
+    eventually("the end of the feature", lambda: not node.get("/status")["features"][FEATURE])
+    assert site.number("SELECT count(holder) FROM @segment") == 0
+    eventually("an empty bucket", lambda: not site.objects())
+    node.restart(QUEEN_TIER_URL=None)
+    assert digests(node.connect().values()) == digests(written)
+
+
+def fetch_until_error(wire):
+    """The values from offset 0 up to the first error, and its code."""
+    found = []
+    while (answer := wire.fetch(len(found))).error_code == 0 and answer.records:
+        found += values(answer.records)
+    return found, answer.error_code
+
+
+def pop_until_nothing(node, group):
+    found = []
+    while some := node.popped_values(group):
+        found += some
+    return found
+
+
+def test_readers_stop_before_a_missing_or_damaged_object_and_go_on_when_it_is_restored(site):
+    node, written = site.start(**SMALL_OBJECTS), noise(9)
+    node.fill(written)
+    site.wait_until_moved()
+    name = site.holding(written[4])
+    content = site.bucket.read(name)
+    first, middle = next(at for at, value in enumerate(written) if value in content), content.index(written[4]) + 1000
+    # Each fault with the reason that it is counted under, and the first offset that it takes away.
+    faults = {
+        "removed": (None, "missing", first),
+        "changed": (content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1:], "damaged", 4),
+        "cut": (content[:middle], "damaged", 4),
+    }
+    for group, (replacement, reason, stop) in faults.items():
+        node.restart()
+        if replacement is None:
+            site.bucket.remove(name)
+        else:
+            site.bucket.write(name, replacement)
+        found, code = fetch_until_error(node.connect())
+        assert (digests(found), code) == (digests(written[:stop]), KAFKA_STORAGE_ERROR), group
+        popped = pop_until_nothing(node, group)
+        assert digests(popped) == digests(written[:stop]), group
+        node.logged("ERROR", name, reason)
+        count = node.metric(f'queen_tier_read_errors_total{{reason="{reason}"}}')
+        assert 0 < count == node.metric("queen_tier_read_errors_total")
+
+        site.bucket.write(name, content)
+        eventually("the Kafka consumer to go on", lambda: fetch_until_error(node.connect())[1] == 0)
+        assert digests(node.connect().values()) == digests(written)
+        popped += eventually("the group to go on", functools.partial(pop_until_nothing, node, group))
+        assert digests(popped) == digests(written), group
