@@ -10,6 +10,7 @@
 //! Compaction and a change of key give rows other bodies: see [`replace`]. They run on the thread of the [`rewriter`], and
 //! reach either database as a [`site`].
 
+pub(crate) mod bursts;
 mod reference;
 pub(crate) mod replace;
 pub(crate) mod rewrite;

@@ -1,10 +1,6 @@
 //! A partition's rows as the rules of compaction want them: decrypted on their way there, and encrypted on their way back.
 
-use std::{
-    ops::Range,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{ops::Range, time::Instant};
 
 use queen_log::{
     compaction::{Figures, Outline, Rewritten, Row, Rows},
@@ -15,6 +11,7 @@ use queen_log::{
 };
 
 use crate::bodies::{
+    bursts::Bursts,
     replace::{Replacement, StoredSegment},
     rewriter::Pace,
     site::{Claim, Site},
@@ -22,10 +19,6 @@ use crate::bodies::{
 
 /// Commits wait for a write. So the thread rests this many times as long as the write has taken.
 const REST_FACTOR: u32 = 2;
-
-/// After this much decoding the thread sleeps for as long. The scheduler then gives its core to a shard that wakes up. Neither
-/// yielding nor a low priority does that.
-const BURST: Duration = Duration::from_micros(100);
 
 pub(super) struct PartitionRows<'a> {
     site: &'a mut dyn Site,
@@ -35,8 +28,7 @@ pub(super) struct PartitionRows<'a> {
     keys: &'a KeyRing,
     pace: &'a Pace,
     figures: &'a mut Figures,
-    /// When the thread last came back from a sleep or from the database.
-    awake_since: Instant,
+    bursts: Bursts,
 }
 
 impl<'a> PartitionRows<'a> {
@@ -48,7 +40,7 @@ impl<'a> PartitionRows<'a> {
         pace: &'a Pace,
         figures: &'a mut Figures,
     ) -> Self {
-        Self { site, partition, claim, keys, pace, figures, awake_since: Instant::now() }
+        Self { site, partition, claim, keys, pace, figures, bursts: Bursts::begin() }
     }
 }
 
@@ -61,7 +53,7 @@ impl Rows for PartitionRows<'_> {
 
     fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, StoreFailure> {
         let stored = self.site.segments(self.partition, offsets)?;
-        self.awake_since = Instant::now();
+        self.bursts = Bursts::begin();
         let open = |StoredSegment { mut row, version }| {
             self.figures.read_bytes += row.data.len() as u64;
             let key =
@@ -87,15 +79,11 @@ impl Rows for PartitionRows<'_> {
         let is_written = self.site.replace_claimed(self.partition, self.claim, rows)?;
         self.figures.written_bytes += if is_written { bytes } else { 0 };
         self.pace.sleep(began.elapsed() * REST_FACTOR);
-        self.awake_since = Instant::now();
+        self.bursts = Bursts::begin();
         Ok(is_written)
     }
 
     fn pause(&mut self) {
-        let worked = self.awake_since.elapsed();
-        if worked >= BURST {
-            thread::sleep(worked.min(BURST * 10));
-            self.awake_since = Instant::now();
-        }
+        self.bursts.pause();
     }
 }

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     bodies::{
         BODY_APART_FROM_BYTES,
+        bursts::Bursts,
         replace::{READ_BYTES, READ_ROWS, Replacement, RowVersion, StoredSegment, span},
     },
     sqlite::columns,
@@ -31,10 +32,12 @@ pub(super) fn segments(
     'read: loop {
         let (mut rows, mut segments) = (rows(connection, partition, offsets)?, Vec::new());
         bodies.fetch(rows.iter_mut().map(|(stored, _)| stored))?;
+        let mut bursts = Bursts::begin();
         for (stored, version) in rows {
             // If it is gone, the log's start has moved past it.
             let Some(row) = bodies.resolve(connection, stored)? else { continue 'read };
             segments.push(StoredSegment { row, version });
+            bursts.pause();
         }
         return Ok(segments);
     }
