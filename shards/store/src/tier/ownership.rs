@@ -73,6 +73,15 @@ pub(super) async fn look(bucket: &dyn Bucket, deed: &Deed) -> Outcome<Ownership>
     })
 }
 
+/// Fails with the reason unless the bucket is somebody's, as every one is that has had objects.
+pub(super) async fn expect_owner(bucket: &dyn Bucket) -> Result<(), Box<str>> {
+    match bucket.get(NAME, 0..BYTES_MAX).await {
+        Ok(_) => Ok(()),
+        Err(BucketError::NotFound) => Err(format!("it has not even {NAME}: check QUEEN_TIER_URL").into()),
+        Err(BucketError::Unavailable(reason)) => Err(reason),
+    }
+}
+
 /// Fails unless the bucket is this store's. A store without objects claims one that is nobody's.
 pub(super) async fn confirm(bucket: &dyn Bucket, index: &impl Index) -> Outcome<Deed> {
     let deed = index.deed().await?;

@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use super::{
     Report, TierConfig,
     names::{ObjectId, Place},
+    ownership,
     read_ahead::ReadAhead,
 };
 
@@ -157,7 +158,11 @@ impl Reader {
         self.admit(false)?;
         let bodies = match self.fetch(bucket, object, range, reads_ahead).await {
             Ok(pieces) => run.iter().map(|place| body(place, &pieces).ok_or(Damage::Changed)).collect(),
-            Err(BucketError::NotFound) => vec![Err(Damage::Missing); run.len()],
+            Err(BucketError::NotFound) => {
+                // An empty directory may be a disk that is not mounted.
+                ownership::expect_owner(bucket).await.map_err(|reason| self.fail(bucket, &reason))?;
+                vec![Err(Damage::Missing); run.len()]
+            }
             Err(BucketError::Unavailable(reason)) => return Err(self.fail(bucket, &reason)),
         };
         let mut state = self.state();

@@ -65,7 +65,7 @@ impl Entry<'_> {
         Some(match self.error.as_deref()? {
             "OFFSET_OUT_OF_RANGE" => PartitionError::OutOfRange,
             "UNKNOWN_TOPIC_OR_PARTITION" => PartitionError::UnknownTopic,
-            _ => PartitionError::Damaged,
+            _ => PartitionError::Unreadable,
         })
     }
 }

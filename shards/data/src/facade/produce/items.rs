@@ -83,7 +83,7 @@ impl NamedBatch {
         let error = match decoded {
             Ok(()) if fits => return Ok(record_bytes),
             Ok(()) | Err(DecodeError::TooLarge(_)) => PartitionError::TooLarge,
-            Err(_) => PartitionError::Damaged,
+            Err(_) => PartitionError::Unreadable,
         };
         out.truncate(start);
         Err(error)

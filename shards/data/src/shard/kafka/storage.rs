@@ -244,7 +244,7 @@ impl Storage for StoreRole {
         let found = rt::offload(move || target.find_in(&segments)).await;
         Ok(found.map_err(|error| {
             tracing::error!(partition = %id, %error, "cannot search a damaged segment");
-            PartitionError::Damaged
+            PartitionError::Unreadable
         }))
     }
 

@@ -153,11 +153,11 @@ impl<T: Copy> Log<T> {
             let (Some(cached), &Ok(filter)) = (row.segment_in(Format::Batches, offset), &filter) else {
                 let load = filter.err().unwrap_or(segments_from(row.id, offset));
                 let has_progress = offset > entry.offset;
-                if self.is_absent(key, &load) {
+                if self.obstacle(key, &load).is_some() {
                     if has_progress {
                         break;
                     }
-                    return Err(PartitionError::Damaged);
+                    return Err(PartitionError::Unreadable);
                 }
                 let is_worth_waiting = budget.wait_for_more && room > entry.max_bytes / 2;
                 if !(budget.has_first || has_progress) || is_worth_waiting && self.ops[key].waits() < LOADS_MAX {

@@ -38,7 +38,10 @@ impl<T: Copy> Log<T> {
             }
             (Job::Load(load), Err(failure)) => {
                 self.note_load_end(&load, None);
-                self.fail_all(&Wait::Load(load), &failure);
+                match failure {
+                    StoreFailure::Bucket(reason) => self.bucket_has_failed(load, reason),
+                    _ => self.fail_all(&Wait::Load(load), &failure),
+                }
             }
             (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
                 self.converted(partition, &wait, segments)

@@ -3,7 +3,12 @@
 use std::{mem, sync::Arc};
 
 use super::{
-    Log, StepResult, cache::Partition, kind::FetchOp, operations::OpKey, resolve::Resolution, slices::ReadRange,
+    Log, StepResult,
+    cache::Partition,
+    kind::FetchOp,
+    operations::OpKey,
+    resolve::Resolution,
+    slices::{Obstacle, ReadRange, Taken},
     waitlists::Awaited,
 };
 use crate::request::{Answer, FetchError, Fetched};
@@ -19,6 +24,7 @@ impl<T: Copy> Log<T> {
         let mut bytes = 0;
         let mut answer = Vec::with_capacity(fetch.request.entries.len());
         let mut awaited = Vec::new();
+        fetch.lacks_bucket = false;
         for index in 0..fetch.request.entries.len() {
             let Some((fetched, more, size)) = self.fetch_entry(key, fetch, index, bytes_left, wait_for_more) else {
                 // The segments of several entries may not fit into the cache together.
@@ -39,6 +45,9 @@ impl<T: Copy> Log<T> {
             return StepResult::Pending;
         }
         let has_error = answer.iter().any(|fetched| fetched.error.is_some());
+        if fetch.lacks_bucket && bytes == 0 && !has_error {
+            return self.fail_for_bucket();
+        }
         if has_error || fetch.request.max_wait_ms == 0 || bytes >= fetch.request.min_bytes {
             for Fetched { partition, slices, next, .. } in &answer {
                 if let Some(first) = slices.first()
@@ -134,7 +143,8 @@ impl<T: Copy> Log<T> {
             stamped_until_us: i64::MAX,
             wait_for_more,
         };
-        let (slices, size) = self.slices(key, partition, &range)?;
+        let Taken { slices, bytes: size, obstacle } = self.slices(key, partition, &range)?;
+        fetch.lacks_bucket |= obstacle == Some(Obstacle::BucketOutage);
         fetched.next = next_readable(&self.cache[partition], slices.last().map_or(range.from, |last| last.to));
         fetched.slices = slices;
         let size = (size as u64).max(u64::from(!fetched.slices.is_empty()));

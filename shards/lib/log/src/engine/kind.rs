@@ -148,4 +148,6 @@ pub(super) struct FetchOp {
     pub(super) last: Vec<Fetched>,
     /// The waitlists that it was last added to.
     pub(super) awaited: Vec<Awaited>,
+    /// Whether its last step has passed over an entry whose bucket is away.
+    pub(super) lacks_bucket: bool,
 }

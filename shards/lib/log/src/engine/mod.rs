@@ -24,6 +24,7 @@ mod admin;
 mod attempts;
 mod batch;
 mod body;
+mod bucket_outage;
 mod bundle_commit;
 mod bundles;
 mod cache;
@@ -95,6 +96,7 @@ mod waitlists;
 use std::{mem, sync::Arc};
 
 use self::{
+    bucket_outage::BucketOutage,
     bundles::Bundles,
     cache::Cache,
     changes::ChangeOp,
@@ -195,6 +197,7 @@ pub struct Log<T> {
     commits: Commits,
     bundles: Bundles,
     read_ahead: ReadAhead,
+    bucket_outage: BucketOutage,
     key_reads: KeyReads,
     refresh: Refresh,
     retention: Retention,
@@ -291,6 +294,7 @@ impl<T: Copy> Log<T> {
             commits: Commits::new(config.commits_max),
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
             read_ahead: ReadAhead::default(),
+            bucket_outage: BucketOutage::default(),
             key_reads: KeyReads::default(),
             refresh: Refresh::default(),
             retention: Retention::default(),
@@ -329,7 +333,8 @@ impl<T: Copy> Log<T> {
             }
             Request::Fetch(request) => {
                 let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
-                (Kind::Fetch(FetchOp { request, refreshed: false, last: Vec::new(), awaited: Vec::new() }), due_us)
+                let (last, awaited) = (Vec::new(), Vec::new());
+                (Kind::Fetch(FetchOp { request, refreshed: false, last, awaited, lacks_bucket: false }), due_us)
             }
             Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
             Request::Consume(request) => (Kind::Consume(request), due_us),

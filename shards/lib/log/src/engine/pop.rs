@@ -17,8 +17,7 @@ use super::{
     group::{Availability, CursorState},
     kind::PopOp,
     operations::OpKey,
-    read_ahead::segments_from,
-    slices::ReadRange,
+    slices::{Obstacle, ReadRange, Taken},
     table::{GroupSlot, PartitionSlot},
     targets::Targets,
 };
@@ -44,6 +43,8 @@ struct PopBudget {
     /// Room for what the answer says about each message besides its payload.
     metadata_bytes: usize,
     wait_for_more: bool,
+    /// Whether it has passed over a partition whose bucket is away.
+    lacks_bucket: bool,
 }
 
 /// The metadata of an answer may be this many times as large as its payloads may be, or the minimum if that is more.
@@ -133,9 +134,10 @@ impl<T: Copy> Log<T> {
             bytes: self.config.answer_bytes_max,
             metadata_bytes: self.metadata_bytes_max(),
             wait_for_more,
+            lacks_bucket: false,
         };
         if let Some((group, partition)) = one {
-            if let CandidateCheck::Claim(claim) = self.check_candidate(key, group, partition, &budget) {
+            if let CandidateCheck::Claim(claim) = self.check_candidate(key, group, partition, &mut budget) {
                 claims.push(claim);
             }
         } else {
@@ -148,7 +150,7 @@ impl<T: Copy> Log<T> {
             return StepResult::Pending;
         }
         if claims.is_empty() {
-            return self.found_nothing(key, pop, one);
+            return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
         }
         let messages: u64 = claims.iter().map(|claim| claim.messages).sum();
         if messages < u64::from(pop.request.batch)
@@ -198,7 +200,7 @@ impl<T: Copy> Log<T> {
         key: OpKey,
         group: GroupSlot,
         partition: PartitionSlot,
-        budget: &PopBudget,
+        budget: &mut PopBudget,
     ) -> CandidateCheck {
         let now_us = self.now_us();
         let row = &self.cache[partition];
@@ -268,13 +270,15 @@ impl<T: Copy> Log<T> {
             stamped_until_us,
             wait_for_more: budget.wait_for_more,
         };
-        let Some((slices, bytes)) = self.slices(key, partition, &range) else { return CandidateCheck::Pending };
+        let Some(Taken { slices, bytes, obstacle }) = self.slices(key, partition, &range) else {
+            return CandidateCheck::Pending;
+        };
         let Some(last) = slices.last() else {
-            if self.is_absent(key, &segments_from(id, from)) {
-                self.put_off_damaged(group, partition);
-            } else {
+            match obstacle {
+                Some(Obstacle::BucketOutage) => budget.lacks_bucket = true,
+                Some(Obstacle::Damage) => self.put_off_damaged(group, partition),
                 // The message is not visible yet, which only the segment could tell.
-                self.evaluate_or_drop(group, partition);
+                None => self.evaluate_or_drop(group, partition),
             }
             return CandidateCheck::Nothing;
         };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Log, operations::OpKey, read_ahead::segments_from, table::PartitionSlot};
-use crate::{request::Slice, segment::Format};
+use crate::{request::Slice, segment::Format, store::Load};
 
 /// Size in bytes of the stored segments that one request reads.
 pub(super) const LOAD_BYTES: u32 = 1024 * 1024;
@@ -22,23 +22,43 @@ pub(super) struct ReadRange {
     pub(super) wait_for_more: bool,
 }
 
+/// The messages that were taken.
+pub(super) struct Taken {
+    pub(super) slices: Vec<Slice>,
+    pub(super) bytes: usize,
+    /// What they end at, if the next segment cannot be had.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    Damage,
+    BucketOutage,
+}
+
 impl<T: Copy> Log<T> {
-    /// Takes messages of a partition from the cache: at least one if there is one, however large. Returns them with
-    /// their size in bytes, or `None` while segments are being read.
-    pub(super) fn slices(
-        &mut self,
-        key: OpKey,
-        partition: PartitionSlot,
-        range: &ReadRange,
-    ) -> Option<(Vec<Slice>, usize)> {
+    /// Why an operation cannot have the segments of a load.
+    pub(super) fn obstacle(&self, key: OpKey, load: &Load) -> Option<Obstacle> {
+        if self.is_absent(key, load) {
+            Some(Obstacle::Damage)
+        } else {
+            self.is_unreachable(key, load).then_some(Obstacle::BucketOutage)
+        }
+    }
+
+    /// Takes messages of a partition from the cache: at least one if there is one, however large. Returns `None` while
+    /// segments are being read.
+    pub(super) fn slices(&mut self, key: OpKey, partition: PartitionSlot, range: &ReadRange) -> Option<Taken> {
         self.cache.expire(partition, self.mono_us);
         let row = &self.cache[partition];
         let (mut offset, mut left, mut bytes) = (range.from, range.messages, 0);
         let (end, mut hidden_bytes, mut slices) = (row.readable_end().min(range.until), 0, Vec::new());
+        let mut obstacle = None;
         while offset < end && left > 0 && (bytes < range.bytes || slices.is_empty()) {
             let Some(cached) = row.segment(offset) else {
                 let load = segments_from(row.id, offset);
-                if self.is_absent(key, &load) || !range.wait_for_more && !slices.is_empty() {
+                obstacle = self.obstacle(key, &load);
+                if obstacle.is_some() || !range.wait_for_more && !slices.is_empty() {
                     break;
                 }
                 self.need(key, load);
@@ -86,6 +106,6 @@ impl<T: Copy> Log<T> {
             self.cache.touch(partition, (Format::Records, of_segment[0].segment.base));
         }
         self.reader_advances(partition, &(range.from..offset));
-        Some((slices, bytes))
+        Some(Taken { slices, bytes, obstacle })
     }
 }

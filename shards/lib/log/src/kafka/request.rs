@@ -70,8 +70,8 @@ pub enum PartitionError {
     OutOfRange,
     /// The partition has a newer leader epoch than the consumer assumes.
     OldLeaderEpoch,
-    /// The stored segment is damaged.
-    Damaged,
+    /// The stored segment is damaged, or its bucket is away.
+    Unreadable,
     /// The store is unavailable. Nothing was written.
     Unavailable,
     /// The store has not said in time whether the batch was written.

@@ -341,7 +341,7 @@ pub(super) fn code_of(error: PartitionError) -> ErrorCode {
         PartitionError::TooLarge => ErrorCode::MESSAGE_TOO_LARGE,
         PartitionError::OutOfRange => ErrorCode::OFFSET_OUT_OF_RANGE,
         PartitionError::OldLeaderEpoch => ErrorCode::FENCED_LEADER_EPOCH,
-        PartitionError::Damaged => ErrorCode::KAFKA_STORAGE_ERROR,
+        PartitionError::Unreadable => ErrorCode::KAFKA_STORAGE_ERROR,
         // Not all clients would send the batch again for CONCURRENT_TRANSACTIONS.
         PartitionError::Unavailable | PartitionError::TransactionBusy => ErrorCode::NOT_ENOUGH_REPLICAS,
         PartitionError::InDoubt => ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
