@@ -420,7 +420,7 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         ("QUEEN_TLS_KEY", &settings.listen.tls_key),
     ));
     found.extend(settings.encryption.error().map(|error| Contradiction { error, others: Vec::new() }));
-    found.extend(settings.tier.contradictions(queen_bucket::HAS_CLIENT));
+    found.extend(settings.tier.contradictions(queen_bucket::HAS_CLIENT, &settings.process.data_dir));
     let storage = &settings.storage;
     found.extend(storage.error().map(|error| Contradiction { error, others: vec!["PG_SSLMODE", "PG_PORT"] }));
     if let (Some(url), Some(_)) = (&storage.url, &storage.host) {

@@ -1,6 +1,6 @@
 //! The settings of tiering, and the bucket that they name.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use queen_bucket::{BucketConfig, Credentials, Endpoint, Keys, Location, OpenError, Region};
 use queen_store::{TierConfig, TierMode};
@@ -105,7 +105,7 @@ impl Tier {
     }
 
     /// The settings that do not go together. `has_client` says whether this build has tiering.
-    pub(super) fn contradictions(&self, has_client: bool) -> Vec<Contradiction> {
+    pub(super) fn contradictions(&self, has_client: bool, data_dir: &Path) -> Vec<Contradiction> {
         let shown = |secret: &Option<Secret>| secret.as_ref().map(ToString::to_string);
         let (key_id, secret_key) = ((KEY_ID, shown(&self.access_key_id)), (SECRET_KEY, shown(&self.secret_access_key)));
         let keys = vec![key_id, secret_key, (TOKEN, shown(&self.session_token))];
@@ -118,6 +118,10 @@ impl Tier {
             Some(_) if !has_client => {
                 let remedy = "build it with `cargo build --release --features tier`, or install a package";
                 (url, format!("unset, because this program was built without tiering; {remedy}"), Vec::new())
+            }
+            Some(location) if location.is_at(data_dir) => {
+                let expected = "another directory than QUEEN_DATA_DIR, which has bodies of its own";
+                (url, expected.to_owned(), vec!["QUEEN_DATA_DIR"])
             }
             Some(url) if url.is_directory() => (of_s3, format!("unset where {URL} is a directory"), vec![URL]),
             Some(_) if self.has_cloud_credentials => {
@@ -211,10 +215,17 @@ mod tests {
     }
 
     #[test]
+    fn the_data_directory_is_no_bucket() {
+        let vars = [(URL, "file:///srv/queen"), ("QUEEN_DATA_DIR", "/srv/./queen/")];
+        assert!(error(&vars).contains("another directory than QUEEN_DATA_DIR"));
+        assert!(read(&[(URL, "file:///srv/queen/cold"), vars[1]]).is_ok());
+    }
+
+    #[test]
     fn a_build_without_tiering_refuses_a_url_and_says_how_to_get_one_with_it() {
-        let found = read(&[(URL, "file:///d")]).unwrap().tier.contradictions(false);
+        let found = read(&[(URL, "file:///d")]).unwrap().tier.contradictions(false, Path::new("data"));
         assert!(found[0].error.to_string().contains("cargo build --release --features tier"));
-        assert!(Settings::default().tier.contradictions(false).is_empty());
+        assert!(Settings::default().tier.contradictions(false, Path::new("data")).is_empty());
     }
 
     #[test]

@@ -49,6 +49,9 @@ enum Command {
         /// store need them
         #[arg(long)]
         remove_orphans: bool,
+        /// Do not ask before that
+        #[arg(short, long, requires = "remove_orphans")]
+        yes: bool,
         /// The same as --output json
         #[arg(long, conflicts_with = "output")]
         json: bool,
@@ -77,7 +80,13 @@ struct Store {
 /// Runs one of the commands.
 pub fn run(settings: &Settings, args: &Args) -> ExitCode {
     let done = Store::of(settings).and_then(|store| match &args.command {
-        Command::Check { read, remove_orphans, json, output } => {
+        Command::Check { read, remove_orphans, yes, json, output } => {
+            if *remove_orphans {
+                let bucket = store.tier.bucket.location();
+                let action =
+                    format!("delete the orphans in {bucket}, which a newer backup or copy of this store may need");
+                output::confirm(&action, *yes).map_err(Failure::failed)?;
+            }
             let format = if *json { Format::Json } else { output.format() };
             store.check(CheckOptions { reads: *read, removes_orphans: *remove_orphans }, format)
         }

@@ -85,11 +85,13 @@ def test_a_check_finds_damaged_and_missing_objects_and_removes_only_old_orphans(
     site.bucket.write(ORPHAN, b"left")
     found = node.run("tier", "check")
     assert answer(found, 1).items() >= {"orphans": [ORPHAN], "orphanBytes": 4}.items() and "--remove-orphans" in found.stderr
-    young = node.run("tier", "check", "--remove-orphans")
+    unasked = node.run("tier", "check", "--remove-orphans")
+    assert unasked.returncode == 1 and "--yes" in unasked.stderr and not unasked.stdout
+    young = node.run("tier", "check", "--remove-orphans", "--yes")
     assert answer(young, 1)["removed"] == 0 and "QUEEN_TIER_ORPHAN_AFTER_S" in young.stderr
     for old in (ORPHAN, name):
         os.utime(site.bucket.directory / old, (1, 1))
-    assert answer(node.run("tier", "check", "--remove-orphans"))["removed"] == 1
+    assert answer(node.run("tier", "check", "--remove-orphans", "--yes"))["removed"] == 1
     assert site.objects() == {name}
 
     site.bucket.write(name, content[:1000] + bytes([content[1000] ^ 1]) + content[1001:])
@@ -109,7 +111,7 @@ def test_a_bucket_is_adopted_from_nobody_but_not_from_another_cluster(site):  # 
     foreign = json.dumps(json.loads(site.bucket.read("owner.json")) | {"cluster": "another"}).encode()
     site.bucket.write("owner.json", foreign)
     assert answer(node.run("tier", "check"), 1)["ownership"] == "foreign"
-    for arguments in (["adopt"], ["check", "--remove-orphans"]):
+    for arguments in (["adopt"], ["check", "--remove-orphans", "--yes"]):
         assert "another cluster" in refusal(node.run("tier", *arguments), 1)
     assert site.bucket.read("owner.json") == foreign and site.objects() == {name}
 

@@ -69,6 +69,13 @@ impl Location {
     pub fn is_directory(&self) -> bool {
         matches!(self.place, Place::Directory(_))
     }
+
+    /// Whether it is this directory, by whatever path.
+    #[must_use]
+    pub fn is_at(&self, dir: &std::path::Path) -> bool {
+        let resolved = |path: &std::path::Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
+        matches!(&self.place, Place::Directory(own) if resolved(own) == resolved(dir))
+    }
 }
 
 impl fmt::Display for Location {

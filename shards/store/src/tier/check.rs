@@ -12,7 +12,7 @@ use queen_bucket::{Bucket, Listed};
 use super::{
     TierConfig, TierError,
     index::{Catalog, Object, ObjectState},
-    names::{FOLDER, Place},
+    names::{FOLDER, Place, is_of_object},
     ownership::{self, Ownership},
 };
 use crate::{DatabaseConfig, StoreError, postgres, sqlite};
@@ -147,6 +147,7 @@ impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
         for object in before.iter().chain(&all_objects(catalog).await?) {
             listed.remove(&object.id.to_string());
         }
+        listed.retain(|name, _| is_of_object(name));
         let is_removed = |orphan: &Listed| self.options.removes_orphans && age(orphan) >= self.tier.orphan_after;
         let (removed, kept): (Vec<_>, Vec<_>) = listed.into_values().partition(is_removed);
         bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;

@@ -31,6 +31,17 @@ impl ObjectId {
     }
 }
 
+/// Whether a broker may have written this: an object, or what a killed upload leaves of one in a directory.
+pub(super) fn is_of_object(name: &str) -> bool {
+    let parse = || {
+        let name = name.strip_suffix(".partial").unwrap_or(name);
+        let (tag, number) = name.strip_prefix(FOLDER)?.strip_prefix('/')?.split_once('-')?;
+        let id = ObjectId { number: number.parse().ok()?, tag: u32::from_str_radix(tag, 16).ok()?.cast_signed() };
+        Some(id.number > 0 && id.to_string() == name)
+    };
+    parse().unwrap_or(false)
+}
+
 impl fmt::Display for ObjectId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{FOLDER}/{:08x}-{}", self.tag, self.number)
@@ -81,6 +92,14 @@ mod tests {
         assert_eq!((place.object.to_string(), place.range()), ("bodies/f00d0001-12".into(), 300..308));
         assert_eq!(place.body_in(299, &[b"x", BODY].concat()), Some(BODY));
         assert_eq!(place.body_in(300, &[b"x", BODY].concat()), None);
+    }
+
+    #[test]
+    fn only_the_names_that_brokers_give_are_those_of_objects() {
+        assert!(is_of_object("bodies/f00d0001-12") && is_of_object("bodies/0000000a-1.partial"));
+        for name in ["000000000002", "f00d-12", "f00d0001-", "f00d0001--1", "f00d0001-12.bak", "a/f00d0001-12"] {
+            assert!(!is_of_object(&format!("bodies/{name}")), "{name}");
+        }
     }
 
     #[test]

@@ -142,6 +142,9 @@ impl fmt::Display for Fault {
             f.write_str("QUEEN_TIER_CLOUD_CREDENTIALS: cannot get keys: ")?;
         }
         match &self.kind {
+            Kind::Broken(cause) if cause.contains("InvalidContentType") => {
+                write!(f, "{host} does not speak TLS; check the scheme and the port of QUEEN_TIER_ENDPOINT")
+            }
             Kind::Broken(cause) => write!(f, "the connection to {host} has failed: {cause}"),
             Kind::Stalled(time) => write!(f, "{host} has not answered for {time:?}"),
             Kind::Busy(time) => write!(f, "all connections to {host} have been busy for {time:?}"),

@@ -217,7 +217,11 @@ impl Bucket for S3 {
         self.worker.run(LIST_TIME_MAX, async move {
             let (mut listed, mut objects) = (Vec::new(), client.list(Some(&path?)));
             let folder_itself = |name: &str| !name.contains('/');
-            while let Some(object) = objects.try_next().await.map_err(failed)? {
+            let no_listing = |error| match Fault::behind(&error) {
+                Some(_) => failed(error),
+                None => unavailable("the answer is no listing; QUEEN_TIER_ENDPOINT must not have the bucket's name"),
+            };
+            while let Some(object) = objects.try_next().await.map_err(no_listing)? {
                 if listed.len() == LISTED_MAX {
                     return Err(unavailable(format!("the folder has more than {LISTED_MAX} objects")));
                 }
