@@ -2,28 +2,20 @@
 
 import asyncio
 import base64
+import contextlib
 import functools
 import time
+import urllib.error
 
 from conftest import eventually
 from kafka_batches import TIME_MS, Record, batch, values
-from kafka_wire import EARLIEST, TOPIC, ok
+from kafka_wire import EARLIEST, TOPIC, fetch_request, fetched, ok
 from rembus_link import ACK, OK, PUBLICATION, Link
 from test_encryption import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure, ids_in_use, messages, refusal
 from test_kafka_compaction import HELD, read, release
 from test_kafka_features import OFF, ROUTE
 from test_kafka_retention import alter
-from tier_site import (  # noqa: F401
-    KAFKA_STORAGE_ERROR,
-    LARGE_BYTES,
-    NEVER_S,
-    NOT_LEADER,
-    SMALL_OBJECTS,
-    Site,
-    digests,
-    noise,
-    site,
-)
+from tier_site import KAFKA_STORAGE_ERROR, LARGE_BYTES, NEVER_S, SMALL_OBJECTS, Site, digests, noise, site  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -217,7 +209,7 @@ def test_without_the_url_readers_of_moved_bodies_retry_and_on_hold_a_broker_only
     wire, before = node.connect(), {name: site.bucket.read(name) for name in site.bucket.names()}
     assert "tier" not in node.get("/status")
     assert wire.append(batch(new)) == 1 and digests(values(ok(wire.fetch(1)).records)) == digests([new])
-    assert wire.fetch(0).error_code == NOT_LEADER
+    assert wire.fetch(0).error_code == KAFKA_STORAGE_ERROR
     assert "QUEEN_TIER_URL" in refusal(node.pop)
     node.logged("ERROR", "QUEEN_TIER_URL")
 
@@ -256,6 +248,50 @@ def test_bodies_are_in_the_bucket_only_while_the_store_feature_is_on(site):
     eventually("an empty bucket", lambda: not site.objects())
     node.restart(QUEEN_TIER_URL=None)
     assert digests(node.connect().values()) == digests(written)
+
+
+def test_while_the_bucket_is_away_a_reader_of_old_and_new_partitions_gets_the_new_ones(site):
+    node, [old] = site.start(), text_noise(1)
+    ok(node.connect().create(width=2))
+    node.push(old)
+    site.wait_until_moved()
+    site.restart(node, QUEEN_TIER_MODE="hold")
+    # As a disk that is not mounted.
+    away = site.bucket.directory.rename(site.directory / "away")
+    site.bucket.directory.mkdir()
+
+    def fetch_over_http(offset):
+        entries = [{"queue": TOPIC, "partition": "0", "offset": 0}, {"queue": TOPIC, "partition": "1", "offset": offset}]
+        return node.call("POST", "fetch", {"entries": entries})["entries"]
+
+    for offset in range(3):
+        node.push(offset, partition=1)
+        assert [message["data"] for message in node.pop()] == [offset]
+        both = fetched(ok(node.connect().ask(fetch_request({0: 0, 1: offset}))))
+        assert (both[0].error_code, values(ok(both[1]).records)) == (KAFKA_STORAGE_ERROR, [b"%d" % offset])
+        assert [len(entry["records"]) for entry in fetch_over_http(offset)] == [0, 1]
+    assert "object storage" in refusal(node.pop) and "object storage" in refusal(lambda: fetch_over_http(3))
+    assert node.metric('queen_tier_read_errors_total{reason="missing"}') == 0
+    node.logged("ERROR", "owner.json", "QUEEN_TIER_URL")
+
+    def pop_unless_refused():
+        with contextlib.suppress(urllib.error.HTTPError):
+            return node.pop()
+
+    away.replace(site.bucket.directory)
+    assert [message["data"] == old for message in eventually("the old message", pop_unless_refused)] == [True]
+
+
+def test_uploads_that_keep_failing_are_logged_as_one_failure(site):
+    site.bucket.write("bodies", b"no directory")
+    node = site.start()
+    node.fill(noise(1))
+    node.wait_for(phase="failing")
+    eventually("another try", lambda: node.metric("queen_tier_failed_steps_total") >= 2)
+    assert (node.tier()["phase"], sum("tiering has paused" in line for line in node.log)) == ("failing", 1)
+    site.bucket.remove("bodies")
+    site.wait_until_moved()
+    node.wait_for(phase="moving", problem=None)
 
 
 def fetch_until_error(wire):

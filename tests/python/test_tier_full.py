@@ -28,7 +28,7 @@ from test_tier import (  # noqa: F401
     test_readers_stop_before_a_missing_or_damaged_object_and_go_on_when_it_is_restored,
 )
 from tier_proxy import AFTER, BEFORE, HALFWAY, Proxy
-from tier_site import NEVER_S, NOT_LEADER, SMALL_OBJECTS, SeaweedBucket, Site, digests, noise, seaweed  # noqa: F401
+from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, SMALL_OBJECTS, SeaweedBucket, Site, digests, noise, seaweed  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -360,7 +360,7 @@ def old_readers(node, consumer):
         return [] if message is None else (message.error() and str(message.error())) or [message.value()]
 
     return {
-        "fetch": (fetch, {NOT_LEADER}),
+        "fetch": (fetch, {KAFKA_STORAGE_ERROR}),
         "pop": (lambda _: pop("pop", "wait=false"), {503}),
         "long poll": (lambda _: pop("poll", "wait=true"), {503}),
         # It retries by itself.

@@ -23,8 +23,7 @@ LARGE_BYTES = 300_000
 NEVER_S = "1000000"
 # Objects have 1 MiB at most, which is three large bodies.
 SMALL_OBJECTS = {"QUEEN_TIER_MEMORY_BYTES": str(4 << 20)}
-# What a fetch gets for a damaged body, and for one that cannot be read now. Clients retry after both.
-KAFKA_STORAGE_ERROR, NOT_LEADER = 56, 6
+KAFKA_STORAGE_ERROR = 56
 # Bodies move, and objects go, as soon as they can.
 EAGER = {"QUEEN_TIER_AFTER_S": "1", "QUEEN_TIER_DELETE_AFTER_S": "0", "RETENTION_INTERVAL_MS": "200"}
 

@@ -9,7 +9,7 @@
 //!   └────── unfinished for long ─────┘
 //! ```
 //!
-//! No push and no commit waits for the bucket. Only readers of moved bodies do, and they hold up nobody else.
+//! No commit waits for the bucket. Only readers of moved bodies do, and they hold up nobody else.
 //!
 //! ```text
 //! mover      the thread, and its turns        index      what it asks of a database

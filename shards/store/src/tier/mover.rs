@@ -98,11 +98,24 @@ async fn run(index: &impl Index, mut mover: Mover) {
         let outcome = match select(pin!(mover.step(index)), pin!(keep_lease)).await {
             Either::Left((outcome, _)) | Either::Right((outcome, _)) => outcome,
         };
-        backoff = if outcome.is_err() { BACKOFF_MAX.min(2 * backoff) } else { IDLE };
-        if outcome != Ok(true) {
+        backoff = match outcome {
+            Err(_) => BACKOFF_MAX.min(2 * backoff),
+            Ok(Progress::Looked) => backoff,
+            Ok(Progress::Idle | Progress::Worked) => IDLE,
+        };
+        if matches!(outcome, Err(_) | Ok(Progress::Idle)) {
             rt::sleep(backoff).await;
         }
     }
+}
+
+/// What a step has come to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Idle,
+    /// It has only read the index. That does not tell whether a failure is over.
+    Looked,
+    Worked,
 }
 
 /// How much of the machine moving may take.
@@ -128,7 +141,7 @@ pub(super) fn micros(duration: Duration) -> i64 {
 }
 
 /// What a broker does about the bucket, a step at a time. It keeps nothing that it could not find out again.
-pub(super) struct Mover {
+struct Mover {
     config: TierConfig,
     reader: Arc<Reader>,
     selection: Selection,
@@ -141,16 +154,17 @@ pub(super) struct Mover {
 }
 
 impl Mover {
-    pub(super) fn new(config: TierConfig, reader: Arc<Reader>) -> Self {
+    fn new(config: TierConfig, reader: Arc<Reader>) -> Self {
         let (selection, reaper, now) = (Selection::default(), Reaper::default(), Instant::now());
         Self { config, reader, selection, reaper, leased_us: None, renewed_us: None, count_at: now, logged_at: now }
     }
 
-    /// Takes a step and reports on it. Returns whether there may be more to do at once.
-    pub(super) async fn step(&mut self, index: &impl Index) -> Outcome<bool> {
+    /// Takes a step and reports on it.
+    async fn step(&mut self, index: &impl Index) -> Outcome<Progress> {
         self.reader.forget_idle();
         let outcome = self.try_step(index).await;
         match &outcome {
+            Ok((_, Progress::Looked)) if self.reader.report().lock().phase == TierPhase::Failing => {}
             Ok((phase, _)) => self.enter(*phase, self.problem_in(*phase)),
             Err(error) => {
                 (self.selection, self.renewed_us) = (Selection::default(), None);
@@ -159,21 +173,21 @@ impl Mover {
                 self.enter(if is_refused { TierPhase::Refused } else { TierPhase::Failing }, Some(error.to_string()));
             }
         }
-        outcome.map(|(_, has_more)| has_more)
+        outcome.map(|(_, progress)| progress)
     }
 
-    async fn try_step(&mut self, index: &impl Index) -> Outcome<(TierPhase, bool)> {
+    async fn try_step(&mut self, index: &impl Index) -> Outcome<(TierPhase, Progress)> {
         let status = index.status().await?;
         let local = index.local().await?;
         self.reader.report().lock().local_bytes = local.bytes;
         self.count(index).await?;
         if self.config.mode == TierMode::Hold {
-            return Ok((TierPhase::Holding, false));
+            return Ok((TierPhase::Holding, Progress::Idle));
         }
         let recalls = self.config.mode == TierMode::Recall || status.apart == Apart::Leaving;
         let lacks_feature = !recalls && status.apart == Apart::Off;
         if !self.lead(index, &status).await? {
-            return Ok((if lacks_feature { TierPhase::NeedsFeature } else { TierPhase::Following }, false));
+            return Ok((if lacks_feature { TierPhase::NeedsFeature } else { TierPhase::Following }, Progress::Idle));
         }
         let (config, report) = (&self.config, self.reader.report());
         // Keys that may not delete must not keep bodies from moving.
@@ -185,19 +199,19 @@ impl Mover {
             }
             return Ok((if recalls { TierPhase::Recalling } else { TierPhase::NeedsFeature }, reaped?));
         }
-        let has_moved = match self.selection.next(index, config, &status, &local).await? {
-            Due::Nothing => false,
-            Due::Look => true,
+        let progress = match self.selection.next(index, config, &status, &local).await? {
+            Due::Nothing => reaped?,
+            Due::Look => Progress::Looked,
             Due::Pack(bodies) => {
                 let effort = if is_over_limit(config, &local) { Effort::Full } else { Effort::Gentle };
                 let bytes = upload(index, &*config.bucket, &bodies, effort).await?;
                 let mut figures = report.lock();
                 figures.uploaded_objects += u64::from(bytes > 0);
                 figures.uploaded_bytes += bytes;
-                true
+                Progress::Worked
             }
         };
-        Ok((TierPhase::Moving, has_moved || reaped?))
+        Ok((TierPhase::Moving, progress))
     }
 
     /// Takes the lease, and changes the owner's token if that is due. `false` if another broker has the lease.

@@ -13,7 +13,7 @@ use queen_bucket::Bucket;
 use super::{
     Report, TierConfig,
     index::{Apart, Index, Object, ObjectState, Outcome, Status},
-    mover::{Effort, micros},
+    mover::{Effort, Progress, micros},
     names::ObjectId,
     ownership,
     recall::recall,
@@ -50,7 +50,7 @@ pub(super) struct Reaper {
 }
 
 impl Reaper {
-    /// Takes a step, and returns whether there may be more to do at once.
+    /// Takes a step.
     pub(super) async fn step(
         &mut self,
         index: &impl Index,
@@ -58,7 +58,7 @@ impl Reaper {
         status: &Status,
         recalls_all: bool,
         report: &Report,
-    ) -> Outcome<bool> {
+    ) -> Outcome<Progress> {
         if recalls_all != self.recalls_all {
             *self = Self { recalls_all, ..Self::default() };
         }
@@ -68,12 +68,14 @@ impl Reaper {
             report.lock().recalled_bytes += recalled.bytes;
             self.damaged[0] = self.damaged[0].or(recalled.has_damage.then_some(object.id));
             index.measure(&[object]).await?;
-            return Ok(true);
+            return Ok(Progress::Worked);
         }
         if status.apart == Apart::Off || self.after == 0 && status.now_us < self.round_at_us {
-            return Ok(has_deleted);
+            return Ok(if has_deleted { Progress::Worked } else { Progress::Idle });
         }
-        self.go_round(index, config, status.now_us).await.map(|()| true)
+        self.go_round(index, config, status.now_us)
+            .await
+            .map(|()| if has_deleted { Progress::Worked } else { Progress::Looked })
     }
 
     /// An object that cannot be recalled.
