@@ -8,15 +8,17 @@ import http.client
 import json
 import os
 import pathlib
+import random
 import shutil
 import signal
+import socket
 import tempfile
 import urllib.parse
 from collections.abc import Iterator
 from typing import Self
 from xml.etree import ElementTree
 
-from .children import HOST, Child, Failed, free_port
+from .children import HOST, Child, Failed
 from .need import target_dir
 
 BUCKET, REGION = "queen", "us-east-1"
@@ -33,6 +35,15 @@ def program() -> pathlib.Path:
         command = f"micromamba create --prefix {prefix} --override-channels --channel conda-forge seaweedfs"
         raise Failed(f"SeaweedFS is missing; run: {command}")
     return prefix / "bin/weed"
+
+
+def lasting_port() -> int:
+    """A free port below those of outgoing connections, one of which might take it before the server does."""
+    while True:
+        port = random.randrange(10_000, 20_000)
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind((HOST, port))
+            return port
 
 
 def signed_headers(method: str, host: str, path: str, query: str) -> dict[str, str]:
@@ -61,7 +72,7 @@ class Seaweed:
         self.child: Child | None = None
         ports: set[int] = set()
         while len(ports) < 2 * len(_SERVICES):
-            ports.add(free_port())  # type: ignore[no-untyped-call]
+            ports.add(lasting_port())
         self._ports = {f"{service}.{kind}": ports.pop() for service in _SERVICES for kind in ("port", "port.grpc")}
         self.port = self._ports["s3.port"]
         self.endpoint = f"http://{HOST}:{self.port}"
