@@ -329,6 +329,7 @@ def test_maintenance_holds_for_all_brokers_and_is_a_warning(clis, queue):
         assert a.json("check", "health", "-o", "json", code=1)["state"] == "warning"
         eventually("the switch at another broker", lambda: b.json("maintenance")["push"])
         assert a.json("maintenance", "on", "pop") == a.json("maintenance", "show") == {"push": True, "pop": True}
+        eventually("both switches at the third broker", lambda: all(c.json("maintenance").values()))
     finally:
         assert c.json("maintenance", "off") == {"push": False, "pop": False}
         eventually("its end everywhere", lambda: not any(any(cli.json("status")["maintenance"].values()) for cli in clis))
