@@ -138,7 +138,7 @@ impl fmt::Display for Region {
 /// Where the keys come from.
 #[derive(Clone, Debug)]
 pub enum Credentials {
-    /// They are these. Nothing else is looked at.
+    /// Fixed keys from the settings. No other source is asked.
     Keys(Keys),
     /// From the `AWS_*` variables, or else from the metadata service of the machine.
     Cloud,

@@ -1,6 +1,6 @@
 //! Whose a bucket is. Only its owner uploads and deletes; anybody may read.
 //!
-//! The object `owner.json` has three things, each of which tells some stores apart:
+//! The object `owner.json` identifies its store by three fields:
 //!
 //! - The id of the cluster. Another cluster that is given the same prefix has another.
 //! - The identity of the database. A copy that is restored from a dump or a backup has another.

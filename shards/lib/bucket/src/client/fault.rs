@@ -54,7 +54,7 @@ pub(super) enum Kind {
     Refused(Refusal),
 }
 
-/// An answer that is no success.
+/// An answer with an error status.
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub(super) status: StatusCode,

@@ -1,7 +1,7 @@
 //! HTTP for `object_store`: connections, the limit on stalls, and the pace of uploads.
 //!
 //! Its own client can only limit the whole time of an upload, and would bring HTTP/2 into the build. Here every answer
-//! that is no success becomes a [`Fault`], so that its status and code reach the caller.
+//! with an error status becomes a [`Fault`], so that its status and code reach the caller.
 
 use std::{
     convert::Infallible,

@@ -33,7 +33,7 @@ pub(super) struct BucketOutage {
 }
 
 impl BucketOutage {
-    /// Returns `false` if there is no room.
+    /// Remembers a failed load. Returns `false` if [`FAILED_MAX`] are remembered already.
     fn note(&mut self, load: &Load, job: JobId, reason: &str, mono_us: u64) -> bool {
         if mono_us >= self.forget_at_us {
             (self.failed, self.forget_at_us) = (HashMap::new(), mono_us + FORGET_US);
@@ -65,13 +65,13 @@ impl<T: Copy> Log<T> {
         self.ops.wake(&wait);
     }
 
-    /// Whether an operation has to do without a load: that has failed just now, or since the operation came.
+    /// Whether a load has failed within the last second or since the operation came, so that it is not made again.
     pub(super) fn is_unreachable(&self, key: OpKey, load: &Load) -> bool {
         let failed = self.bucket_outage.failed.get(load);
         failed.is_some_and(|&(job, at_us)| self.mono_us < at_us + RETRY_US || job > self.ops[key].last_job_before)
     }
 
-    /// Ends an operation that has found no messages but such.
+    /// Fails an operation whose only messages are in the bucket.
     pub(super) fn fail_for_bucket(&self) -> StepResult {
         StepResult::Answer(Answer::Failed(Failure::Unavailable(self.bucket_outage.reason.clone())))
     }
