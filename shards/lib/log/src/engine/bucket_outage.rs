@@ -34,7 +34,7 @@ pub(super) struct BucketOutage {
 
 impl BucketOutage {
     /// Remembers a failed load. Returns `false` if [`FAILED_MAX`] are remembered already.
-    fn note(&mut self, load: &Load, job: JobId, reason: &str, mono_us: u64) -> bool {
+    pub(super) fn note(&mut self, load: &Load, job: JobId, reason: &str, mono_us: u64) -> bool {
         if mono_us >= self.forget_at_us {
             (self.failed, self.forget_at_us) = (HashMap::new(), mono_us + FORGET_US);
         }
@@ -50,8 +50,8 @@ impl BucketOutage {
 impl<T: Copy> Log<T> {
     /// Lets those who wait for a load go on without it if they can, and fails the others.
     pub(super) fn bucket_has_failed(&mut self, load: Load, reason: Box<str>) {
-        let is_noted = matches!(load, Load::Segments { .. })
-            && self.bucket_outage.note(&load, self.jobs.current(), &reason, self.mono_us);
+        let is_noted =
+            matches!(load, Load::Segments { .. }) && self.jobs.note_bucket_outage(&load, &reason, self.mono_us);
         let (wait, failure) = (Wait::Load(load), StoreFailure::Bucket(reason));
         if !is_noted {
             return self.fail_all(&wait, &failure);
@@ -67,12 +67,12 @@ impl<T: Copy> Log<T> {
 
     /// Whether a load has failed within the last second or since the operation came, so that it is not made again.
     pub(super) fn is_unreachable(&self, key: OpKey, load: &Load) -> bool {
-        let failed = self.bucket_outage.failed.get(load);
+        let failed = self.jobs.bucket_outage().failed.get(load);
         failed.is_some_and(|&(job, at_us)| self.mono_us < at_us + RETRY_US || job > self.ops[key].last_job_before)
     }
 
     /// Fails an operation whose only messages are in the bucket.
     pub(super) fn fail_for_bucket(&self) -> StepResult {
-        StepResult::Answer(Answer::Failed(Failure::Unavailable(self.bucket_outage.reason.clone())))
+        StepResult::Answer(Answer::Failed(Failure::Unavailable(self.jobs.bucket_outage().reason.clone())))
     }
 }

@@ -8,6 +8,7 @@ use hashbrown::HashMap;
 
 use super::{
     batch::Plan,
+    bucket_outage::BucketOutage,
     bundles::BundlePlan,
     kafka_transactions::TransactionsJob,
     operations::{OpKey, Wait},
@@ -68,6 +69,7 @@ pub(super) struct Jobs {
     /// Rows to create at the end of the turn, each with the wait that this ends.
     creates: Vec<(Wait, Create)>,
     large_reads: LargeReads,
+    bucket_outage: BucketOutage,
 }
 
 impl Jobs {
@@ -112,6 +114,16 @@ impl Jobs {
     /// The reads that run one at a time.
     pub(super) fn large_reads_mut(&mut self) -> &mut LargeReads {
         &mut self.large_reads
+    }
+
+    /// The loads that have failed because their bucket is away.
+    pub(super) fn bucket_outage(&self) -> &BucketOutage {
+        &self.bucket_outage
+    }
+
+    /// Remembers that the current job has failed for that reason. Returns `false` if too many are remembered already.
+    pub(super) fn note_bucket_outage(&mut self, load: &Load, reason: &str, mono_us: u64) -> bool {
+        self.bucket_outage.note(load, self.current, reason, mono_us)
     }
 
     /// What a commit in flight writes.

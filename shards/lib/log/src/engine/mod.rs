@@ -96,7 +96,6 @@ mod waitlists;
 use std::{mem, sync::Arc};
 
 use self::{
-    bucket_outage::BucketOutage,
     bundles::Bundles,
     cache::Cache,
     changes::ChangeOp,
@@ -197,7 +196,6 @@ pub struct Log<T> {
     commits: Commits,
     bundles: Bundles,
     read_ahead: ReadAhead,
-    bucket_outage: BucketOutage,
     key_reads: KeyReads,
     refresh: Refresh,
     retention: Retention,
@@ -294,7 +292,6 @@ impl<T: Copy> Log<T> {
             commits: Commits::new(config.commits_max),
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
             read_ahead: ReadAhead::default(),
-            bucket_outage: BucketOutage::default(),
             key_reads: KeyReads::default(),
             refresh: Refresh::default(),
             retention: Retention::default(),
