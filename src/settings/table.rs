@@ -536,6 +536,14 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::OptionalInteger { min: 1, max: 17_592_186_044_416, field: field!(tier.local_bytes) },
     },
     integer!(
+        "QUEEN_TIER_MIN_BYTES_PER_S",
+        "8388608",
+        "bytes/s",
+        1_048_576..=17_592_186_044_416,
+        tier.min_bytes_per_s,
+        "How fast bodies move to the bucket at least. They move half as fast again as new ones come, if that is more. A higher rate shortens a backlog, and costs producers latency."
+    ),
+    integer!(
         "QUEEN_TIER_MEMORY_BYTES",
         "268435456",
         "bytes",

@@ -41,6 +41,8 @@ pub struct Tier {
     pub after_s: u64,
     /// `QUEEN_TIER_LOCAL_BYTES`: the local size above which younger ones move too.
     pub local_bytes: Option<u64>,
+    /// `QUEEN_TIER_MIN_BYTES_PER_S`: how fast bodies move at least.
+    pub min_bytes_per_s: u64,
     /// `QUEEN_TIER_MEMORY_BYTES`: for uploads and reads.
     pub memory_bytes: u64,
     /// `QUEEN_TIER_DELETE_AFTER_S`: how long a dead object is kept.
@@ -63,6 +65,7 @@ impl Default for Tier {
             mode: TierMode::Move,
             after_s: 0,
             local_bytes: None,
+            min_bytes_per_s: 0,
             memory_bytes: 0,
             delete_after_s: 0,
             orphan_after_s: 0,
@@ -86,6 +89,7 @@ impl Tier {
             mode: self.mode,
             after: Duration::from_secs(self.after_s),
             local_bytes_max: self.local_bytes,
+            bytes_per_s_min: self.min_bytes_per_s,
             memory_bytes: usize::try_from(self.memory_bytes).unwrap_or(usize::MAX),
             delete_after: Duration::from_secs(self.delete_after_s),
             orphan_after: Duration::from_secs(self.orphan_after_s),
@@ -185,6 +189,7 @@ mod tests {
             ("QUEEN_TIER_AFTER_S", "0", "from 1 to"),
             ("QUEEN_TIER_AFTER_S", "1d", "a whole number"),
             ("QUEEN_TIER_LOCAL_BYTES", "10GB", "a whole number"),
+            ("QUEEN_TIER_MIN_BYTES_PER_S", "8", "from 1048576 to"),
             ("QUEEN_TIER_MEMORY_BYTES", "4194303", "from 4194304 to"),
             ("QUEEN_TIER_DELETE_AFTER_S", "-1", "from 0 to"),
             ("QUEEN_TIER_ORPHAN_AFTER_S", "0", "from 1 to"),

@@ -100,8 +100,8 @@ pub trait Bucket: fmt::Debug + Send + Sync {
     /// Its URL, without secrets.
     fn location(&self) -> &str;
 
-    /// Writes an object that consists of these parts, durably and all at once.
-    fn put(&self, name: &str, parts: Vec<Bytes>) -> Reply<()>;
+    /// Writes an object that consists of these parts, durably and all at once. They are sent no faster than `bytes_per_s`.
+    fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()>;
 
     /// Writes an object unless it exists, and returns whether it has.
     fn create(&self, name: &str, content: Bytes) -> Reply<bool>;

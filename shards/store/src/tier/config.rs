@@ -17,6 +17,8 @@ pub struct TierConfig {
     pub after: Duration,
     /// The local size above which younger ones move too.
     pub local_bytes_max: Option<u64>,
+    /// Bodies that are due move at least this fast.
+    pub bytes_per_s_min: u64,
     /// The memory for uploads and reads: a quarter for the object that is being packed, a quarter for reads that clients
     /// wait for, and half for reading ahead. A single larger body still passes.
     pub memory_bytes: usize,

@@ -18,6 +18,9 @@ pub(crate) type Outcome<T> = Result<T, TierError>;
 /// How many rows are looked at for a page of bodies.
 pub(crate) const PAGE_ROWS: u32 = 8192;
 
+/// How many segments tell the producers' rate.
+pub(crate) const RECENT_ROWS: u32 = 1024;
+
 /// For how long a broker is the mover after it has last said so.
 pub(crate) const LEASE_US: i64 = 15_000_000;
 
@@ -135,6 +138,15 @@ pub(crate) struct Local {
     pub(crate) sealed: Vec<Holder>,
 }
 
+/// The newest [`RECENT_ROWS`] segments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Recent {
+    /// The size of those of their bodies that move in time.
+    pub(crate) bytes: u64,
+    /// The age of the oldest.
+    pub(crate) span_us: i64,
+}
+
 /// A segment's key.
 pub(crate) type Key = (PartitionId, u64);
 
@@ -170,9 +182,6 @@ pub(crate) trait Catalog {
 
 /// What the mover needs.
 pub(crate) trait Index: Catalog {
-    /// How many rows one call of [`point`](Self::point) should change.
-    const POINT_ROWS: usize;
-
     async fn status(&self) -> Outcome<Status>;
 
     /// Takes or renews the lease. `false` if another broker has it.
@@ -184,6 +193,8 @@ pub(crate) trait Index: Catalog {
     async fn counts(&self) -> Outcome<ObjectCounts>;
 
     async fn local(&self) -> Outcome<Local>;
+
+    async fn recent(&self, now_us: i64) -> Outcome<Recent>;
 
     /// Seals this holder if it is the open one, and another can take its place.
     async fn seal(&self, holder: i64) -> Outcome<()>;

@@ -17,6 +17,7 @@
 //! reaper     frees and deletes objects        recall     brings bodies back
 //! ownership  whose the bucket is              names      of objects, and of places in them
 //! reader     reads bodies for loads           check      the operator's commands
+//! pace       how fast bodies move
 //! ```
 
 pub(crate) mod check;
@@ -25,6 +26,7 @@ pub(crate) mod index;
 pub(crate) mod mover;
 pub(crate) mod names;
 mod ownership;
+mod pace;
 mod read_ahead;
 pub(crate) mod reader;
 mod reaper;

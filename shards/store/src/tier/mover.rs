@@ -21,9 +21,10 @@ use super::{
     TierConfig, TierError, TierMode,
     index::{Apart, Index, LEASE_US, Outcome, Status},
     ownership,
+    pace::Pacer,
     reader::Reader,
     reaper::Reaper,
-    selection::{Due, Selection, is_over_limit},
+    selection::{Due, Selection},
     upload::upload,
 };
 
@@ -118,24 +119,6 @@ pub(super) enum Progress {
     Worked,
 }
 
-/// How much of the machine moving may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effort {
-    /// It leaves the database to the clients for half of the time.
-    Gentle,
-    /// The disk is filling up.
-    Full,
-}
-
-impl Effort {
-    /// Rests after some work for the database.
-    pub(super) async fn rest(self, began: Instant) {
-        if self == Self::Gentle {
-            rt::sleep(began.elapsed().min(IDLE)).await;
-        }
-    }
-}
-
 pub(super) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
@@ -145,6 +128,7 @@ struct Mover {
     config: TierConfig,
     reader: Arc<Reader>,
     selection: Selection,
+    pacer: Pacer,
     reaper: Reaper,
     /// When it last took the lease, and when it last changed the token.
     leased_us: Option<i64>,
@@ -156,7 +140,17 @@ struct Mover {
 impl Mover {
     fn new(config: TierConfig, reader: Arc<Reader>) -> Self {
         let (selection, reaper, now) = (Selection::default(), Reaper::default(), Instant::now());
-        Self { config, reader, selection, reaper, leased_us: None, renewed_us: None, count_at: now, logged_at: now }
+        Self {
+            config,
+            reader,
+            selection,
+            pacer: Pacer::default(),
+            reaper,
+            leased_us: None,
+            renewed_us: None,
+            count_at: now,
+            logged_at: now,
+        }
     }
 
     /// Takes a step and reports on it.
@@ -203,8 +197,8 @@ impl Mover {
             Due::Nothing => reaped?,
             Due::Look => Progress::Looked,
             Due::Pack(bodies) => {
-                let effort = if is_over_limit(config, &local) { Effort::Full } else { Effort::Gentle };
-                let bytes = upload(index, &*config.bucket, &bodies, effort).await?;
+                let pace = self.pacer.pace(index, config, &local, status.now_us).await?;
+                let bytes = upload(index, &*config.bucket, &bodies, pace).await?;
                 let mut figures = report.lock();
                 figures.uploaded_objects += u64::from(bytes > 0);
                 figures.uploaded_bytes += bytes;

@@ -96,7 +96,7 @@ pub(super) async fn confirm(bucket: &dyn Bucket, index: &impl Index) -> Outcome<
 /// The same, and changes the token.
 pub(super) async fn renew(bucket: &dyn Bucket, index: &impl Index) -> Outcome<()> {
     let deed = confirm(bucket, index).await?;
-    bucket.put(NAME, vec![content(&deed).into()]).await?;
+    bucket.put(NAME, vec![content(&deed).into()], None).await?;
     let (before, next): (Vec<_>, _) = (deed.tokens.split(' ').collect(), random::number());
     let kept = before[before.len().saturating_sub(TOKENS_MAX - 1)..].join(" ");
     index.set_tokens(&deed.tokens, &format!("{kept} {next:016x}"), bucket.location()).await
@@ -108,7 +108,7 @@ pub(super) async fn adopt(bucket: &dyn Bucket, deed: &Deed) -> Outcome<Ownership
     match found {
         Ownership::Own => {}
         Ownership::Foreign => return Err(found.refusal(bucket)),
-        Ownership::Unclaimed | Ownership::Copy => bucket.put(NAME, vec![content(deed).into()]).await?,
+        Ownership::Unclaimed | Ownership::Copy => bucket.put(NAME, vec![content(deed).into()], None).await?,
     }
     Ok(found)
 }

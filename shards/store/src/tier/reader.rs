@@ -283,7 +283,7 @@ mod tests {
             Box::pin(ready(content.map(cut)))
         }
 
-        fn put(&self, _: &str, _: Vec<Bytes>) -> Reply<()> {
+        fn put(&self, _: &str, _: Vec<Bytes>, _: Option<u64>) -> Reply<()> {
             unreachable!("readers only read")
         }
 
@@ -325,6 +325,7 @@ mod tests {
                 mode,
                 after,
                 local_bytes_max: None,
+                bytes_per_s_min: 1,
                 memory_bytes,
                 delete_after: after,
                 orphan_after: after,

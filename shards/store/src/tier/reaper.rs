@@ -13,7 +13,7 @@ use queen_bucket::Bucket;
 use super::{
     Report, TierConfig,
     index::{Apart, Index, Object, ObjectState, Outcome, Status},
-    mover::{Effort, Progress, micros},
+    mover::{Progress, micros},
     names::ObjectId,
     ownership,
     recall::recall,
@@ -64,7 +64,7 @@ impl Reaper {
         }
         let has_deleted = delete_due(index, config, status.now_us, report).await?;
         if let Some(object) = self.to_recall.pop() {
-            let recalled = recall(index, object.id, Effort::Gentle).await?;
+            let recalled = recall(index, object.id).await?;
             report.lock().recalled_bytes += recalled.bytes;
             self.damaged[0] = self.damaged[0].or(recalled.has_damage.then_some(object.id));
             index.measure(&[object]).await?;

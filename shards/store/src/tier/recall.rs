@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use super::{
     index::{Index, Outcome},
-    mover::Effort,
     names::ObjectId,
+    pace::Pace,
     upload::Source,
 };
 use crate::bodies::{
@@ -22,10 +22,10 @@ pub(super) struct Recalled {
 }
 
 /// Rows that change meanwhile are left for another time.
-pub(super) async fn recall(index: &impl Index, object: ObjectId, effort: Effort) -> Outcome<Recalled> {
+pub(super) async fn recall(index: &impl Index, object: ObjectId) -> Outcome<Recalled> {
     let mut bodies = index.bodies_in(object).await?;
     bodies.sort_unstable_by_key(|body| (body.partition, body.offsets.start));
-    let (mut source, mut recalled) = (Source::new(&bodies), Recalled::default());
+    let (mut source, mut recalled) = (Source::new(&bodies, Pace::HALF), Recalled::default());
     loop {
         let began = Instant::now();
         let Some((partition, mut segments)) = source.read(index).await? else { return Ok(recalled) };
@@ -40,6 +40,6 @@ pub(super) async fn recall(index: &impl Index, object: ObjectId, effort: Effort)
         if !segments.is_empty() && index.replace(partition, segments.into_iter().map(same).collect()).await? {
             recalled.bytes += bytes;
         }
-        effort.rest(began).await;
+        Pace::HALF.rest(began, bytes).await;
     }
 }

@@ -158,7 +158,7 @@ impl Selection {
     }
 }
 
-pub(super) fn is_over_limit(config: &TierConfig, local: &Local) -> bool {
+fn is_over_limit(config: &TierConfig, local: &Local) -> bool {
     config.local_bytes_max.is_some_and(|max| local.bytes > max)
 }
 

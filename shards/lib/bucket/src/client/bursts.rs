@@ -4,11 +4,25 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::{Buf, Bytes};
 
+use super::BYTES_PER_S_MIN;
+
 /// Copying and encrypting this much takes about 0.2 ms.
 const BURST_BYTES: usize = 256 << 10;
 
-/// The sleep between two bursts. Tokio rounds it up to a millisecond.
-pub(super) const PAUSE: Duration = Duration::from_micros(500);
+/// The sleep between two bursts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pause(pub(super) Duration);
+
+impl Pause {
+    /// Tokio rounds it up to a millisecond.
+    pub(super) const SHORTEST: Self = Self(Duration::from_micros(500));
+
+    /// The one that keeps an upload below this rate.
+    pub(super) fn for_rate(bytes_per_s: Option<u64>) -> Self {
+        let pause_us = bytes_per_s.map_or(0, |rate| BURST_BYTES as u64 * 1_000_000 / rate.max(BYTES_PER_S_MIN));
+        Self(Self::SHORTEST.0.max(Duration::from_micros(pause_us)))
+    }
+}
 
 /// The bytes of some parts, in pieces of equal size. Small parts are joined, and large ones are not copied.
 pub(super) struct Bursts {

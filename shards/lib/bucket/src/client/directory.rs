@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     Limits,
-    bursts::{Bursts, PAUSE},
+    bursts::{Bursts, Pause},
     fault::unavailable,
     worker::Worker,
 };
@@ -79,11 +79,11 @@ impl Directory {
         })
     }
 
-    fn write(&self, name: &str, parts: Vec<Bytes>, replaces: bool) -> Reply<bool> {
+    fn write(&self, name: &str, parts: Vec<Bytes>, pause: Pause, replaces: bool) -> Reply<bool> {
         let (name, bursts) = (name.to_owned(), Bursts::new(parts));
         self.run(&self.writes, bursts.left_bytes() / BYTES_PER_S_MIN, move |root| {
             let path = below(root, &name)?;
-            write(root, &path, bursts, replaces).map_err(cannot("write", &path))
+            write(root, &path, bursts, pause, replaces).map_err(cannot("write", &path))
         })
     }
 }
@@ -93,13 +93,13 @@ impl Bucket for Directory {
         &self.location
     }
 
-    fn put(&self, name: &str, parts: Vec<Bytes>) -> Reply<()> {
-        let written = self.write(name, parts, true);
+    fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()> {
+        let written = self.write(name, parts, Pause::for_rate(bytes_per_s), true);
         Box::pin(async move { written.await.map(drop) })
     }
 
     fn create(&self, name: &str, content: Bytes) -> Reply<bool> {
-        self.write(name, vec![content], false)
+        self.write(name, vec![content], Pause::SHORTEST, false)
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Reply<Bytes> {
@@ -191,7 +191,7 @@ fn lock(partial: &Path) -> io::Result<File> {
 }
 
 /// Returns whether it has written the object.
-fn write(root: &Path, path: &Path, bursts: Bursts, replaces: bool) -> io::Result<bool> {
+fn write(root: &Path, path: &Path, bursts: Bursts, Pause(pause): Pause, replaces: bool) -> io::Result<bool> {
     let (folder, partial) = (path.parent().unwrap_or(root), partial(path));
     if folder != root {
         match fs::create_dir(folder) {
@@ -206,9 +206,11 @@ fn write(root: &Path, path: &Path, bursts: Bursts, replaces: bool) -> io::Result
             return Ok(false);
         }
         file.set_len(0)?;
-        for burst in bursts {
+        for (number, burst) in bursts.enumerate() {
+            if number > 0 {
+                thread::sleep(pause);
+            }
             file.write_all(&burst)?;
-            thread::sleep(PAUSE);
         }
         file.sync_all()?;
         fs::rename(&partial, path).map(|()| true)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::StatusCode;
 use object_store::{
-    BackoffConfig, GetOptions, ObjectStore, PutMode, PutPayload, RetryConfig, StaticCredentialProvider,
+    BackoffConfig, GetOptions, ObjectStore, PutMode, PutOptions, PutPayload, RetryConfig, StaticCredentialProvider,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider},
     path::Path,
 };
@@ -14,6 +14,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{
     Limits,
+    bursts::Pause,
     fault::{Fault, Kind, Peer, Refusal, cause, unavailable},
     transport::Transport,
     worker::Worker,
@@ -153,10 +154,13 @@ impl Bucket for S3 {
         &self.location
     }
 
-    fn put(&self, name: &str, parts: Vec<Bytes>) -> Reply<()> {
+    fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()> {
         let ((client, limits), path, payload) = (self.writes.clone(), self.path(name), PutPayload::from_iter(parts));
+        let mut options = PutOptions::from(PutMode::Overwrite);
+        // The transport finds it in the request.
+        options.extensions.insert(Pause::for_rate(bytes_per_s));
         self.worker.run(limits.total(payload.content_length() as u64), async move {
-            client.put_opts(&path?, payload, PutMode::Overwrite.into()).await.map(drop).map_err(failed)
+            client.put_opts(&path?, payload, options).await.map(drop).map_err(failed)
         })
     }
 

@@ -106,9 +106,19 @@ fn only_no_such_key_is_not_found_and_other_answers_give_their_cause_without_secr
 fn an_upload_is_repeated_whole_after_slow_down() {
     let parts = ["a".repeat(10), String::new(), "b".repeat(600_000), "c".repeat(300)];
     let (bucket, seen) = scripted(&[(503, &error("SlowDown")), (200, "")]);
-    wait(bucket.put("bodies/o", parts.iter().cloned().map(Bytes::from).collect())).unwrap();
+    wait(bucket.put("bodies/o", parts.iter().cloned().map(Bytes::from).collect(), None)).unwrap();
     let again = &seen.lock().unwrap()[1];
     assert!(again.starts_with("PUT /b/p/bodies/o ") && again.ends_with(&format!("\r\n\r\n{}", parts.concat())));
+}
+
+#[test]
+fn an_upload_is_no_faster_than_it_is_asked_to_be() {
+    let ((s3, _), (_root, directory)) = (scripted(&[(200, "")]), directory());
+    for bucket in [&s3, &*directory] {
+        let began = Instant::now();
+        wait(bucket.put("o", vec!["a".repeat(1 << 20).into()], Some(4 << 20))).unwrap();
+        assert!(began.elapsed() >= Duration::from_millis(187), "there are three pauses between four bursts");
+    }
 }
 
 #[test]
@@ -158,7 +168,7 @@ fn reads_end_within_seconds_when_the_store_is_frozen_or_keeps_refusing() {
     let began = Instant::now();
     // More than there are connections.
     let stuck: Vec<_> = (0..150).map(|_| frozen.get("o", 0..8 << 20)).collect();
-    let upload = frozen.put("o", vec![vec![0; 16 << 20].into()]);
+    let upload = frozen.put("o", vec![vec![0; 16 << 20].into()], None);
     assert!(reason(refusing.get("o", 0..9)).contains("503 SlowDown"));
     assert!(reason(upload).ends_with("has not answered for 1s"));
     stuck.into_iter().for_each(|read| assert!(reason(read).ends_with(" for 4s")));
@@ -187,7 +197,7 @@ fn stuck_uploads_leave_reads_alone_and_dropping_one_closes_its_connection() {
     let keys = Keys { access_key_id: "i".into(), secret_access_key: "k".into(), session_token: None };
     config.credentials = Some(Credentials::Keys(keys));
     let bucket = crate::open(&config).unwrap();
-    let uploads: Vec<_> = (0..100).map(|_| bucket.put("o", vec!["x".into()])).collect();
+    let uploads: Vec<_> = (0..100).map(|_| bucket.put("o", vec!["x".into()], None)).collect();
     let mut first = stuck.recv().unwrap();
     assert_eq!(wait(bucket.get("o", 0..3)).unwrap(), "abc");
     drop(uploads);
@@ -227,8 +237,8 @@ fn directory() -> (tempfile::TempDir, Arc<dyn Bucket>) {
 fn a_directory_keeps_objects_and_is_unavailable_when_it_is_missing() {
     let (root, bucket) = directory();
     assert_eq!(wait(bucket.list("f")).unwrap(), []);
-    wait(bucket.put("f/o", vec!["a longer one".into()])).unwrap();
-    wait(bucket.put("f/o", vec!["ab".into(), "cd".into()])).unwrap();
+    wait(bucket.put("f/o", vec!["a longer one".into()], None)).unwrap();
+    wait(bucket.put("f/o", vec!["ab".into(), "cd".into()], None)).unwrap();
     assert_eq!([1..3, 2..9, 4..9].map(|range| wait(bucket.get("f/o", range)).unwrap()), ["bc", "cd", ""]);
     let rivals: Vec<_> = (0..8).map(|_| bucket.create("owner", "x".into())).collect();
     assert_eq!(rivals.into_iter().map(wait).filter(|is_new| *is_new.as_ref().unwrap()).count(), 1);
@@ -236,7 +246,9 @@ fn a_directory_keeps_objects_and_is_unavailable_when_it_is_missing() {
     assert_eq!(wait(bucket.get("f/o", 0..1)), Err(BucketError::NotFound));
     assert!(reason(bucket.get("../o", 0..1)).contains("no name of an object"));
     root.close().unwrap();
-    for reason in [reason(bucket.get("f/o", 0..1)), reason(bucket.put("f/o", Vec::new())), reason(bucket.list("f"))] {
+    for reason in
+        [reason(bucket.get("f/o", 0..1)), reason(bucket.put("f/o", Vec::new(), None)), reason(bucket.list("f"))]
+    {
         assert!(reason.ends_with("does not exist; create or mount it"), "{reason}");
     }
 }

@@ -36,7 +36,7 @@ use tokio::{
 
 use super::{
     Limits,
-    bursts::{Bursts, PAUSE},
+    bursts::{Bursts, Pause},
     fault::{Fault, Kind, Peer, Refusal, cause},
 };
 
@@ -88,7 +88,8 @@ impl Transport {
         head.headers.insert(USER_AGENT, HeaderValue::from_static(concat!("queen/", env!("CARGO_PKG_VERSION"))));
         let is_deletion = self.peer == Peer::Store && head.method == Method::POST;
         let secrets = Refusal::secrets(&head.headers);
-        let upload = Upload { bursts: Bursts::new(parts), pause: None, moved_at: Arc::clone(&moved_at) };
+        let Pause(pause) = head.extensions.remove().unwrap_or(Pause::SHORTEST);
+        let upload = Upload { bursts: Bursts::new(parts), pause, timer: None, moved_at: Arc::clone(&moved_at) };
         let response = self.send(Request::from_parts(head, upload), &moved_at).await.map_err(fault)?;
 
         let (head, body) = response.into_parts();
@@ -146,7 +147,8 @@ impl HttpService for Transport {
 /// The body of a request. The connection asks for a burst when it has room, which shows that the upload moves.
 struct Upload {
     bursts: Bursts,
-    pause: Option<Pin<Box<Sleep>>>,
+    pause: Duration,
+    timer: Option<Pin<Box<Sleep>>>,
     moved_at: Arc<Mutex<Instant>>,
 }
 
@@ -155,11 +157,11 @@ impl Body for Upload {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if let Some(pause) = &mut self.pause {
-            ready!(pause.as_mut().poll(cx));
+        if let Some(timer) = &mut self.timer {
+            ready!(timer.as_mut().poll(cx));
         }
         let burst = self.bursts.next();
-        self.pause = (!self.is_end_stream()).then(|| Box::pin(sleep(PAUSE)));
+        self.timer = (!self.is_end_stream()).then(|| Box::pin(sleep(self.pause)));
         *self.moved_at.lock().expect("nothing panics with it") = Instant::now();
         Poll::Ready(burst.map(|burst| Ok(Frame::data(burst))))
     }

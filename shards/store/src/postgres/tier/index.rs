@@ -22,7 +22,7 @@ use crate::{
         TierError,
         index::{
             Apart, Body, Catalog, Deed, Holder, HolderPage, Index, Key, LEASE_US, Local, Object, ObjectState, Outcome,
-            PAGE_ROWS, Packed, Status,
+            PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
         },
         names::{ObjectId, Place},
     },
@@ -90,8 +90,6 @@ impl Catalog for PostgresIndex {
 }
 
 impl Index for PostgresIndex {
-    const POINT_ROWS: usize = 512;
-
     async fn status(&self) -> Outcome<Status> {
         let status = |row: &Row| {
             let apart = Apart::of(get(row, 1)?);
@@ -134,6 +132,12 @@ impl Index for PostgresIndex {
         };
         self.all(&sql::HOLDERS, &[], add).await?;
         Ok(local)
+    }
+
+    async fn recent(&self, now_us: i64) -> Outcome<Recent> {
+        let recent = |row: &Row| Ok(Recent { bytes: count(row, 0)?, span_us: get(row, 1)? });
+        let (rows, bytes_min) = (i64::from(RECENT_ROWS), BODY_APART_FROM_BYTES as i64);
+        the_row(self.all(&sql::RECENT, &[&rows, &bytes_min, &now_us], recent).await?)
     }
 
     async fn seal(&self, holder: i64) -> Outcome<()> {

@@ -74,6 +74,12 @@ pub(super) const HOLDERS: Sql = Sql {
         FROM queen.holder h, to_regclass('queen.body_' || h.number) t",
     types: &[],
 };
+/// The size of the bodies with at least `$2` bytes among the `$1` newest segments, and the time from the oldest until `$3`.
+pub(super) const RECENT: Sql = Sql {
+    text: "SELECT coalesce(sum(bytes) FILTER (WHERE bytes >= $2), 0)::int8, coalesce($3 - min(stamp_us), 0) FROM (
+            SELECT coalesce(bytes, octet_length(data)) AS bytes, stamp_us FROM queen.segment ORDER BY stamp_us DESC LIMIT $1) s",
+    types: &[Type::INT8, Type::INT8, Type::INT8],
+};
 
 /// For each table, its `$3` keys after `$1` and `$2`. The last two columns have them, and the others the bodies in use.
 pub(super) static BODIES_OF: LazyLock<BTreeMap<i64, Sql>> = LazyLock::new(|| {

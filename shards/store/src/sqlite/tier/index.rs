@@ -26,7 +26,7 @@ use crate::{
     tier::{
         index::{
             Apart, Body, Catalog, Deed, Holder, HolderPage, Index, Key, Local, Object, ObjectState, Outcome, PAGE_ROWS,
-            Packed, Status,
+            Packed, RECENT_ROWS, Recent, Status,
         },
         names::ObjectId,
     },
@@ -97,9 +97,6 @@ impl Catalog for SqliteIndex {
 }
 
 impl Index for SqliteIndex {
-    /// All commits wait meanwhile.
-    const POINT_ROWS: usize = 128;
-
     async fn status(&self) -> Outcome<Status> {
         let (now_us, apart) = (self.clock.now_us(), self.apart()?);
         let sql = "SELECT inline_us, (SELECT min(stamp_us) FROM segment WHERE stamp_us > inline_us) FROM tier";
@@ -147,6 +144,14 @@ impl Index for SqliteIndex {
             local.sealed.extend(self.holder(number, bytes)?);
         }
         Ok(local)
+    }
+
+    async fn recent(&self, now_us: i64) -> Outcome<Recent> {
+        let sql = "SELECT coalesce(sum(bytes) FILTER (WHERE bytes >= ?2), 0), coalesce(?3 - min(stamp_us), 0) FROM (
+            SELECT coalesce(bytes, length(data)) AS bytes, stamp_us FROM segment ORDER BY stamp_us DESC LIMIT ?1)";
+        self.catalog.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, now_us], |row| {
+            Ok(Recent { bytes: columns::count(row, 0)?, span_us: row.get(1)? })
+        })
     }
 
     async fn seal(&self, holder: i64) -> Outcome<()> {

@@ -1,0 +1,142 @@
+//! How fast bodies move: evenly, and only somewhat faster than new ones come.
+//!
+//! Reading megabytes at once keeps a core of the database and one of the broker for longer than a commit takes, and every
+//! commit that needs one of them waits. So the mover takes small steps, and rests after each.
+
+use std::time::{Duration, Instant};
+
+use queen_runtime as rt;
+
+use super::{
+    TierConfig,
+    index::{Index, Local, Outcome, Recent},
+};
+
+/// The mover is this much faster than the producers, so that it catches up.
+const LEAD_PERCENT: u64 = 150;
+
+/// It takes no rest while the local size is above its limit by more than this part. A holder has up to a quarter of the limit
+/// and is freed as a whole, so an even pace gets a sixth above it.
+const EXCESS_PARTS: u64 = 4;
+
+/// A step reads what is due in this time.
+const STEP: Duration = Duration::from_millis(8);
+
+/// Longer work has been waiting for something, as a rule.
+const REST_MAX: Duration = Duration::from_millis(500);
+
+/// The producers' rate is measured again after this long.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The segments of one commit have nearly the same timestamp, so a shorter time says nothing about a rate.
+const SPAN_MIN_US: u64 = 20_000;
+
+/// How much of the machine moving may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// Bodies are read at this rate, and then uploaded at it. The database is left alone for at least half of the time.
+    Even { bytes_per_s: u64 },
+    /// The disk is filling up.
+    Full,
+}
+
+impl Pace {
+    /// Only leaves the database alone for half of the time.
+    pub(super) const HALF: Self = Self::Even { bytes_per_s: u64::MAX };
+
+    fn of(local_bytes: u64, local_bytes_max: Option<u64>, incoming_bytes_per_s: u64, bytes_per_s_min: u64) -> Self {
+        if local_bytes_max.is_some_and(|max| local_bytes > max + max / EXCESS_PARTS) {
+            return Self::Full;
+        }
+        let moved_bytes_per_s = bytes_per_s_min.max(incoming_bytes_per_s.saturating_mul(LEAD_PERCENT) / 100);
+        // Reading and uploading take turns.
+        Self::Even { bytes_per_s: moved_bytes_per_s.saturating_mul(2) }
+    }
+
+    pub(super) fn bytes_per_s(self) -> Option<u64> {
+        match self {
+            Self::Even { bytes_per_s } => Some(bytes_per_s),
+            Self::Full => None,
+        }
+    }
+
+    /// How much to read at once, unless one body is larger.
+    pub(super) fn step_bytes(self) -> u64 {
+        self.bytes_per_s().map_or(u64::MAX, |rate| (rate as f64 * STEP.as_secs_f64()) as u64)
+    }
+
+    /// Rests after a step of work for the database, which has read this many bytes.
+    pub(super) async fn rest(self, began: Instant, bytes: u64) {
+        if let Some(rest) = self.rest_after(began.elapsed(), bytes) {
+            rt::sleep(rest).await;
+        }
+    }
+
+    fn rest_after(self, worked: Duration, bytes: u64) -> Option<Duration> {
+        let due = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s()? as f64);
+        Some(due.saturating_sub(worked).max(worked.min(REST_MAX)))
+    }
+}
+
+/// Chooses the pace of each object.
+#[derive(Debug, Default)]
+pub(super) struct Pacer {
+    incoming_bytes_per_s: u64,
+    measured_at: Option<Instant>,
+}
+
+impl Pacer {
+    pub(super) async fn pace(
+        &mut self,
+        index: &impl Index,
+        config: &TierConfig,
+        local: &Local,
+        now_us: i64,
+    ) -> Outcome<Pace> {
+        if self.measured_at.is_none_or(|at| at.elapsed() >= MEASURE_INTERVAL) {
+            (self.incoming_bytes_per_s, self.measured_at) = (rate(index.recent(now_us).await?), Some(Instant::now()));
+        }
+        Ok(Pace::of(local.bytes, config.local_bytes_max, self.incoming_bytes_per_s, config.bytes_per_s_min))
+    }
+}
+
+fn rate(Recent { bytes, span_us }: Recent) -> u64 {
+    bytes.saturating_mul(1_000_000) / u64::try_from(span_us).unwrap_or(0).max(SPAN_MIN_US)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+
+    fn pace(local_mb: u64, incoming_mb_per_s: u64) -> Pace {
+        Pace::of(local_mb * MB, Some(1000 * MB), incoming_mb_per_s * MB, 8 * MB)
+    }
+
+    #[test]
+    fn the_mover_is_faster_than_the_producers_and_never_slower_than_its_setting() {
+        let even = |moved_mb_per_s| Pace::Even { bytes_per_s: 2 * moved_mb_per_s * MB };
+        assert_eq!([0, 5, 6, 100].map(|incoming| pace(0, incoming)), [8, 8, 9, 150].map(even));
+    }
+
+    #[test]
+    fn it_hurries_only_from_a_quarter_above_the_local_limit() {
+        assert_eq!([pace(1250, 10), pace(1251, 10)], [pace(0, 10), Pace::Full]);
+    }
+
+    #[test]
+    fn a_rest_fills_the_time_of_the_step_and_is_at_least_as_long_as_the_work() {
+        let ms = Duration::from_millis;
+        let rest = |pace: Pace, worked_ms| pace.rest_after(ms(worked_ms), MB);
+        let even = Pace::Even { bytes_per_s: 8 * MB };
+        assert_eq!([5, 100, 9000].map(|worked_ms| rest(even, worked_ms)), [120, 100, 500].map(ms).map(Some));
+        assert_eq!([rest(Pace::HALF, 7), rest(Pace::Full, 7)], [Some(ms(7)), None]);
+    }
+
+    #[test]
+    fn one_commit_or_a_clock_that_was_set_back_gives_a_bounded_rate() {
+        let rates = [2_000_000, 0, -5].map(|span_us| rate(Recent { bytes: MB, span_us }));
+        assert_eq!(rates, [MB / 2, 50 * MB, 50 * MB]);
+    }
+}
