@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_mover_is_faster_than_the_producers_and_never_slower_than_its_setting() {
-        let even = |moved_mb_per_s| Pace::Even { bytes_per_s: 2 * moved_mb_per_s * MB };
+        let even = |moved_mb_per_s: u64| Pace::Even { bytes_per_s: 2 * moved_mb_per_s * MB };
         assert_eq!([0, 5, 6, 100].map(|incoming| pace(0, incoming)), [8, 8, 9, 150].map(even));
     }
 
