@@ -101,6 +101,15 @@ def test_above_the_local_limit_the_oldest_bodies_move_and_their_space_is_freed(s
     assert digests(node.connect().values()) == digests(written)
 
 
+def test_bodies_move_only_somewhat_faster_than_they_came(site):
+    node, written = site.start(QUEEN_TIER_AFTER_S=4, QUEEN_TIER_MIN_BYTES_PER_S=MIB), noise(24)
+    began_s = time.monotonic()
+    node.fill(written)
+    site.wait_until_moved()
+    # They are due after 4 s. What came in that time takes two thirds of it to move.
+    assert time.monotonic() - began_s >= 6
+
+
 def test_bodies_in_rows_move_too_unless_they_are_tiny(site):
     node, written = site.start(), noise(3, 4000)
     wire = node.fill([b"tiny"], "tiny")

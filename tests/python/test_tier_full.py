@@ -114,10 +114,11 @@ def popped(nodes):
             yield int(message["partition"]), message["offset"], base64.b64decode(message["data"]["v"])
 
 
-def wait_while_it_shrinks(size, bound):
-    """Waits until `size()` is within the bound. That may take any time, as long as it does not stall."""
+def wait_while_it_shrinks(node, size, bound):
+    """Waits until `size()` is within the bound. That may take any time, as long as it shrinks or the bucket grows."""
     while (before := size()) > bound:
-        eventually(f"less than {before} bytes", lambda: time.sleep(0.5) or size() < before)
+        moved = node.tier()["bytes"]
+        eventually(f"less than {before} bytes", lambda: time.sleep(0.5) or size() < before or node.tier()["bytes"] > moved)
 
 
 @ON_POSTGRES
@@ -145,8 +146,8 @@ def test_three_brokers_take_ten_times_the_local_limit_and_every_byte_is_read_bac
         log.produce(nodes)
     record_property("bytes in the database after the last record", database_bytes())
     with timed("move the rest"):
-        wait_while_it_shrinks(lambda: nodes[0].tier()["localBytes"], limit_bytes)
-        wait_while_it_shrinks(database_bytes, LOG_BYTES // 4 - 1)
+        wait_while_it_shrinks(nodes[0], lambda: nodes[0].tier()["localBytes"], limit_bytes)
+        wait_while_it_shrinks(nodes[0], database_bytes, LOG_BYTES // 4 - 1)
     bucket_bytes = sum(site.bucket.server.sizes(site.bucket.prefix).values())
     record_property("bytes in the bucket", bucket_bytes)
     assert 0.75 * LOG_BYTES < bucket_bytes < 1.05 * log.count * RECORD_BYTES
@@ -164,6 +165,12 @@ def test_three_brokers_take_ten_times_the_local_limit_and_every_byte_is_read_bac
     record_property("peak memory of the brokers in MiB", [node.peak_memory_mib() for node in nodes])
     record_property("bytes in the database at the end", database_bytes())
     assert database_bytes() < LOG_BYTES / 4
+
+
+def test_the_mover_keeps_up_with_producers_that_are_faster_than_its_least_rate(site):
+    """At that rate, these would take twice as long as the test waits."""
+    site.start(QUEEN_TIER_MIN_BYTES_PER_S=1 << 20).fill(noise(2 * TIMEOUT_S, 1_000_000))
+    site.wait_until_moved()
 
 
 def kill_at_a_step(site, proxy, holding, is_of_deletion):
