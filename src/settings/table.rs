@@ -541,7 +541,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes/s",
         1_048_576..=17_592_186_044_416,
         tier.min_bytes_per_s,
-        "How fast bodies move to the bucket at least. They move at 1.5 times the rate at which new ones come, if that is more. A higher rate shortens a backlog, and costs producers latency."
+        "The least rate that bodies are moved to the bucket at, if the machines can. It is 1.5 times the rate at which new ones come, if that is more. A higher rate shortens a backlog, and costs producers latency."
     ),
     integer!(
         "QUEEN_TIER_MEMORY_BYTES",

@@ -168,9 +168,16 @@ def test_three_brokers_take_ten_times_the_local_limit_and_every_byte_is_read_bac
 
 
 def test_the_mover_keeps_up_with_producers_that_are_faster_than_its_least_rate(site):
-    """At that rate, these would take twice as long as the test waits."""
-    site.start(QUEEN_TIER_MIN_BYTES_PER_S=1 << 20).fill(noise(2 * TIMEOUT_S, 1_000_000))
-    site.wait_until_moved()
+    """At that rate, these would take twice as long as the test waits. Many tiny segments follow each burst."""
+    node = site.start(QUEEN_TIER_MIN_BYTES_PER_S=1 << 20)
+    wire, bursts = node.fill([]), 12
+    tiny = {"items": [{"queue": "tiny", "partition": str(number), "payload": 1} for number in range(1100)]}
+    for seed in range(bursts):
+        for value in noise(2 * TIMEOUT_S // bursts, 1_000_000, seed):
+            wire.append(batch(value))
+        node.call("POST", "push", tiny)
+        time.sleep(1)
+    eventually("all large bodies to be in the bucket", lambda: site.moved() == 2 * TIMEOUT_S)
 
 
 def kill_at_a_step(site, proxy, holding, is_of_deletion):

@@ -18,8 +18,8 @@ pub(crate) type Outcome<T> = Result<T, TierError>;
 /// How many rows are looked at for a page of bodies.
 pub(crate) const PAGE_ROWS: u32 = 8192;
 
-/// How many segments tell the producers' rate.
-pub(crate) const RECENT_ROWS: u32 = 1024;
+/// The most segments that are summed to tell the producers' rate.
+pub(crate) const RECENT_ROWS: u32 = 16_384;
 
 /// For how long a broker is the mover after it has last said so.
 pub(crate) const LEASE_US: i64 = 15_000_000;
@@ -138,13 +138,13 @@ pub(crate) struct Local {
     pub(crate) sealed: Vec<Holder>,
 }
 
-/// The newest [`RECENT_ROWS`] segments.
+/// The newest segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recent {
+    pub(crate) rows: u64,
     /// The size of those of their bodies that move in time.
     pub(crate) bytes: u64,
-    /// The age of the oldest.
-    pub(crate) span_us: i64,
+    pub(crate) oldest_us: i64,
 }
 
 /// A segment's key.
@@ -194,7 +194,8 @@ pub(crate) trait Index: Catalog {
 
     async fn local(&self) -> Outcome<Local>;
 
-    async fn recent(&self, now_us: i64) -> Outcome<Recent>;
+    /// The segments from after this time, or the newest [`RECENT_ROWS`] of them.
+    async fn recent(&self, after_us: i64) -> Outcome<Recent>;
 
     /// Seals this holder if it is the open one, and another can take its place.
     async fn seal(&self, holder: i64) -> Outcome<()>;

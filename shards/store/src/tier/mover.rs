@@ -45,6 +45,9 @@ const TOKEN_PERIOD_MAX: Duration = Duration::from_mins(1);
 /// Counting the objects takes at most one part in this many of the time.
 const COUNT_SHARE: u32 = 100;
 
+/// After an upload, the reaper may take this part of the time that it took.
+const REAP_PARTS: u32 = 10;
+
 /// A problem that lasts is logged again after this long.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -130,6 +133,8 @@ struct Mover {
     selection: Selection,
     pacer: Pacer,
     reaper: Reaper,
+    /// Until then the reaper goes before the next upload, if it has work.
+    reaps_until: Instant,
     /// When it last took the lease, and when it last changed the token.
     leased_us: Option<i64>,
     renewed_us: Option<i64>,
@@ -146,6 +151,7 @@ impl Mover {
             selection,
             pacer: Pacer::default(),
             reaper,
+            reaps_until: now,
             leased_us: None,
             renewed_us: None,
             count_at: now,
@@ -193,12 +199,18 @@ impl Mover {
             }
             return Ok((if recalls { TierPhase::Recalling } else { TierPhase::NeedsFeature }, reaped?));
         }
+        if Instant::now() < self.reaps_until && matches!(reaped, Ok(Progress::Looked | Progress::Worked)) {
+            return Ok((TierPhase::Moving, reaped?));
+        }
         let progress = match self.selection.next(index, config, &status, &local).await? {
             Due::Nothing => reaped?,
             Due::Look => Progress::Looked,
-            Due::Pack(bodies) => {
+            Due::Pack(mut bodies) => {
                 let pace = self.pacer.pace(index, config, &local, status.now_us).await?;
+                self.selection.cut(&mut bodies, pace.object_bytes());
+                let began = Instant::now();
                 let bytes = upload(index, &*config.bucket, &bodies, pace).await?;
+                self.reaps_until = Instant::now() + began.elapsed() / REAP_PARTS;
                 let mut figures = report.lock();
                 figures.uploaded_objects += u64::from(bytes > 0);
                 figures.uploaded_bytes += bytes;

@@ -9,7 +9,7 @@ use queen_runtime as rt;
 
 use super::{
     TierConfig,
-    index::{Index, Local, Outcome, Recent},
+    index::{Index, Local, Outcome, RECENT_ROWS, Recent},
 };
 
 /// The mover is this much faster than the producers, so that it catches up.
@@ -25,11 +25,16 @@ const STEP: Duration = Duration::from_millis(8);
 /// Longer work has been waiting for something, as a rule.
 const REST_MAX: Duration = Duration::from_millis(500);
 
-/// The producers' rate is measured again after this long.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// An object has what moves in this time. Between objects the mover looks at the local size, and an upload must leave time for
+/// a retry.
+const OBJECT_S: u64 = 4;
+
+/// The producers' rate is an average over about this time, and is measured at most this often.
+const AVERAGE_US: i64 = 10_000_000;
+const MEASURE_INTERVAL_US: i64 = 1_000_000;
 
 /// The segments of one commit have nearly the same timestamp, so a shorter time says nothing about a rate.
-const SPAN_MIN_US: u64 = 20_000;
+const SPAN_MIN_US: i64 = 20_000;
 
 /// How much of the machine moving may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +70,11 @@ impl Pace {
         self.bytes_per_s().map_or(u64::MAX, |rate| (rate as f64 * STEP.as_secs_f64()) as u64)
     }
 
+    /// How much to put into one object, unless one body is larger.
+    pub(super) fn object_bytes(self) -> u64 {
+        self.bytes_per_s().map_or(u64::MAX, |rate| (rate / 2).saturating_mul(OBJECT_S))
+    }
+
     /// Rests after a step of work for the database, which has read this many bytes.
     pub(super) async fn rest(self, began: Instant, bytes: u64) {
         if let Some(rest) = self.rest_after(began.elapsed(), bytes) {
@@ -82,7 +92,7 @@ impl Pace {
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     incoming_bytes_per_s: u64,
-    measured_at: Option<Instant>,
+    measured_us: i64,
 }
 
 impl Pacer {
@@ -93,15 +103,22 @@ impl Pacer {
         local: &Local,
         now_us: i64,
     ) -> Outcome<Pace> {
-        if self.measured_at.is_none_or(|at| at.elapsed() >= MEASURE_INTERVAL) {
-            (self.incoming_bytes_per_s, self.measured_at) = (rate(index.recent(now_us).await?), Some(Instant::now()));
+        // The clock may have been set back.
+        let span_us = (now_us - self.measured_us).abs().min(AVERAGE_US);
+        if span_us >= MEASURE_INTERVAL_US {
+            self.note(index.recent(now_us - span_us).await?, span_us, now_us);
         }
         Ok(Pace::of(local.bytes, config.local_bytes_max, self.incoming_bytes_per_s, config.bytes_per_s_min))
     }
-}
 
-fn rate(Recent { bytes, span_us }: Recent) -> u64 {
-    bytes.saturating_mul(1_000_000) / u64::try_from(span_us).unwrap_or(0).max(SPAN_MIN_US)
+    /// Takes in what has come in the last `span_us`.
+    fn note(&mut self, recent: Recent, span_us: i64, now_us: i64) {
+        let seen_us =
+            if recent.rows < RECENT_ROWS.into() { span_us } else { (now_us - recent.oldest_us).max(SPAN_MIN_US) };
+        let (bytes_per_s, weight) = (recent.bytes as f64 * 1e6 / seen_us as f64, span_us as f64 / AVERAGE_US as f64);
+        let average = weight * bytes_per_s + (1.0 - weight) * self.incoming_bytes_per_s as f64;
+        *self = Self { incoming_bytes_per_s: average.round() as u64, measured_us: now_us };
+    }
 }
 
 #[cfg(test)]
@@ -135,8 +152,22 @@ mod tests {
     }
 
     #[test]
-    fn one_commit_or_a_clock_that_was_set_back_gives_a_bounded_rate() {
-        let rates = [2_000_000, 0, -5].map(|span_us| rate(Recent { bytes: MB, span_us }));
+    fn bursts_and_pauses_are_averaged() {
+        let mut pacer = Pacer::default();
+        let rates = [(100, 10), (0, 5), (50, 1)].map(|(mb, span_s)| {
+            pacer.note(Recent { rows: 1, bytes: mb * MB, oldest_us: 0 }, span_s * 1_000_000, 0);
+            pacer.incoming_bytes_per_s
+        });
+        assert_eq!(rates, [10 * MB, 5 * MB, 9_500_000]);
+    }
+
+    #[test]
+    fn of_very_many_segments_the_newest_stand_for_all() {
+        let rates = [-2_000_000, 0, 5].map(|oldest_us| {
+            let mut pacer = Pacer::default();
+            pacer.note(Recent { rows: RECENT_ROWS.into(), bytes: MB, oldest_us }, AVERAGE_US, 0);
+            pacer.incoming_bytes_per_s
+        });
         assert_eq!(rates, [MB / 2, 50 * MB, 50 * MB]);
     }
 }

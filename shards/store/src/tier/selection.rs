@@ -15,6 +15,10 @@ const SEALED_MAX: usize = 8;
 const LIMIT_PARTS: u64 = 4;
 const SEALED_BYTES_MIN: u64 = 256 << 10;
 
+/// It is also sealed at this part of the age. So it is due when its first body has 1.5 times the age, and at the mover's pace
+/// it is empty before that has twice the age.
+const AGE_PARTS: i64 = 2;
+
 /// Bodies may wait for this part of the age more, so that they fill objects.
 const SLACK_PARTS: i64 = 4;
 
@@ -90,6 +94,18 @@ impl Selection {
         Ok(if is_late && self.take_inline(index, config, status, old_us, 0).await? { Due::Look } else { Due::Nothing })
     }
 
+    /// Keeps the end of a pack for the next object, if the pack has more than this. One body always stays.
+    pub(super) fn cut(&mut self, pack: &mut Vec<Body>, bytes_max: u64) {
+        let mut bytes = 0;
+        let is_beyond = |body: &Body| {
+            bytes += body.bytes;
+            bytes > bytes_max
+        };
+        if let Some(end) = pack.iter().position(is_beyond).map(|end| end.max(1)).filter(|end| *end < pack.len()) {
+            self.packs.push_front(pack.split_off(end));
+        }
+    }
+
     async fn seal_if_due(
         &mut self,
         index: &impl Index,
@@ -100,7 +116,8 @@ impl Selection {
         let Some(open) = local.open.filter(|_| local.sealed.len() < SEALED_MAX) else { return Ok(()) };
         let (after_us, now_us) = (micros(config.after), status.now_us);
         // Compaction writes old bodies again, so a young holder may look old.
-        let is_old = now_us - open.stamp_us >= after_us && now_us - self.sealed_us >= after_us / SLACK_PARTS;
+        let is_old =
+            now_us - open.stamp_us >= after_us / AGE_PARTS && now_us - self.sealed_us >= after_us / SLACK_PARTS;
         if is_old || config.local_bytes_max.is_some_and(|max| open.bytes >= (max / LIMIT_PARTS).max(SEALED_BYTES_MIN)) {
             self.sealed_us = now_us;
             index.seal(open.number).await?;

@@ -134,10 +134,10 @@ impl Index for PostgresIndex {
         Ok(local)
     }
 
-    async fn recent(&self, now_us: i64) -> Outcome<Recent> {
-        let recent = |row: &Row| Ok(Recent { bytes: count(row, 0)?, span_us: get(row, 1)? });
+    async fn recent(&self, after_us: i64) -> Outcome<Recent> {
+        let recent = |row: &Row| Ok(Recent { rows: count(row, 0)?, bytes: count(row, 1)?, oldest_us: get(row, 2)? });
         let (rows, bytes_min) = (i64::from(RECENT_ROWS), BODY_APART_FROM_BYTES as i64);
-        the_row(self.all(&sql::RECENT, &[&rows, &bytes_min, &now_us], recent).await?)
+        the_row(self.all(&sql::RECENT, &[&rows, &bytes_min, &after_us], recent).await?)
     }
 
     async fn seal(&self, holder: i64) -> Outcome<()> {

@@ -74,10 +74,11 @@ pub(super) const HOLDERS: Sql = Sql {
         FROM queen.holder h, to_regclass('queen.body_' || h.number) t",
     types: &[],
 };
-/// The size of the bodies with at least `$2` bytes among the `$1` newest segments, and the time from the oldest until `$3`.
+/// Sums up the `$1` newest segments from after `$3`. Bodies below `$2` bytes do not count.
 pub(super) const RECENT: Sql = Sql {
-    text: "SELECT coalesce(sum(bytes) FILTER (WHERE bytes >= $2), 0)::int8, coalesce($3 - min(stamp_us), 0) FROM (
-            SELECT coalesce(bytes, octet_length(data)) AS bytes, stamp_us FROM queen.segment ORDER BY stamp_us DESC LIMIT $1) s",
+    text: "SELECT count(*), coalesce(sum(bytes) FILTER (WHERE bytes >= $2), 0)::int8, coalesce(min(stamp_us), 0) FROM (
+            SELECT coalesce(bytes, octet_length(data)) AS bytes, stamp_us FROM queen.segment
+            WHERE stamp_us > $3 ORDER BY stamp_us DESC LIMIT $1) s",
     types: &[Type::INT8, Type::INT8, Type::INT8],
 };
 

@@ -146,11 +146,13 @@ impl Index for SqliteIndex {
         Ok(local)
     }
 
-    async fn recent(&self, now_us: i64) -> Outcome<Recent> {
-        let sql = "SELECT coalesce(sum(bytes) FILTER (WHERE bytes >= ?2), 0), coalesce(?3 - min(stamp_us), 0) FROM (
-            SELECT coalesce(bytes, length(data)) AS bytes, stamp_us FROM segment ORDER BY stamp_us DESC LIMIT ?1)";
-        self.catalog.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, now_us], |row| {
-            Ok(Recent { bytes: columns::count(row, 0)?, span_us: row.get(1)? })
+    async fn recent(&self, after_us: i64) -> Outcome<Recent> {
+        let sql =
+            "SELECT count(*), coalesce(sum(bytes) FILTER (WHERE bytes >= ?2), 0), coalesce(min(stamp_us), 0) FROM (
+            SELECT coalesce(bytes, length(data)) AS bytes, stamp_us FROM segment
+            WHERE stamp_us > ?3 ORDER BY stamp_us DESC LIMIT ?1)";
+        self.catalog.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, after_us], |row| {
+            Ok(Recent { rows: columns::count(row, 0)?, bytes: columns::count(row, 1)?, oldest_us: row.get(2)? })
         })
     }
 
