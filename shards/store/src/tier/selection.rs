@@ -39,6 +39,8 @@ pub(super) struct Selection {
     inline_us: Option<i64>,
     walks: HashMap<i64, Walk>,
     sealed_us: i64,
+    /// The open holder, and the oldest timestamp that was seen in it. Each look tells that of any one body.
+    open: Option<(i64, i64)>,
 }
 
 /// How far a holder is done.
@@ -115,11 +117,13 @@ impl Selection {
     ) -> Outcome<()> {
         let Some(open) = local.open.filter(|_| local.sealed.len() < SEALED_MAX) else { return Ok(()) };
         let (after_us, now_us) = (micros(config.after), status.now_us);
+        let seen = self.open.filter(|(number, _)| *number == open.number);
+        let oldest_us = seen.map_or(open.stamp_us, |(_, stamp_us)| stamp_us.min(open.stamp_us));
+        self.open = Some((open.number, oldest_us));
         // Compaction writes old bodies again, so a young holder may look old.
-        let is_old =
-            now_us - open.stamp_us >= after_us / AGE_PARTS && now_us - self.sealed_us >= after_us / SLACK_PARTS;
+        let is_old = now_us - oldest_us >= after_us / AGE_PARTS && now_us - self.sealed_us >= after_us / SLACK_PARTS;
         if is_old || config.local_bytes_max.is_some_and(|max| open.bytes >= (max / LIMIT_PARTS).max(SEALED_BYTES_MIN)) {
-            self.sealed_us = now_us;
+            (self.sealed_us, self.open) = (now_us, None);
             index.seal(open.number).await?;
         }
         Ok(())
