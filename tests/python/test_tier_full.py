@@ -118,7 +118,7 @@ def wait_while_it_shrinks(node, size, bound):
     """Waits until `size()` is within the bound. That may take any time, as long as it shrinks or the bucket grows."""
     while (before := size()) > bound:
         moved = node.tier()["bytes"]
-        eventually(f"less than {before} bytes", lambda: time.sleep(0.5) or size() < before or node.tier()["bytes"] > moved)
+        eventually("progress", lambda moved=moved: time.sleep(0.5) or size() < before or node.tier()["bytes"] > moved)
 
 
 @ON_POSTGRES
