@@ -33,7 +33,7 @@ fn rejected(status: u16, code: &str) -> Result<(), (u16, String)> {
 
 #[test]
 fn every_route_accepts_only_the_roles_of_its_access_level() {
-    let broker = Broker::start(&ON);
+    let broker = Broker::start_ready(&ON);
     let mut client = broker.connect();
     let skipped = ["/", "/livez", "/readyz", "/health", "/metrics", "/metrics/prometheus"];
     let mut checked = 0;

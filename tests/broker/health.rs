@@ -20,7 +20,7 @@ fn probe(client: &mut Connection, path: &str) -> (u16, Value) {
 
 #[test]
 fn a_broker_that_serves_is_alive_and_ready() {
-    let broker = Broker::start(&[]);
+    let broker = Broker::start_ready(&[]);
     let mut client = broker.connect();
     assert_eq!(probe(&mut client, "/livez"), (200, json!({ "status": "alive" })));
     for path in ["/readyz", "/readyz?for=durable"] {
@@ -34,7 +34,7 @@ fn a_broker_that_serves_is_alive_and_ready() {
 #[test]
 fn probes_need_no_token_whatever_the_settings_say() {
     let settings = [("JWT_ENABLED", "true"), ("JWT_SECRET", SECRET), ("JWT_SKIP_PATHS", "/health")];
-    let broker = Broker::start(&settings);
+    let broker = Broker::start_ready(&settings);
     let mut client = broker.connect();
     for path in ["/livez", "/readyz", "/readyz?for=durable"] {
         assert_eq!(client.get(path).status, 200, "{path}");
@@ -47,7 +47,7 @@ fn probes_need_no_token_whatever_the_settings_say() {
 #[test]
 fn a_broker_without_its_database_is_degraded_but_ready_for_ephemeral_queues() {
     let server = Server::start();
-    let broker = Broker::start(&[("DATABASE_URL", server.url()), LOOKS_OFTEN]);
+    let broker = Broker::start_ready(&[("DATABASE_URL", server.url()), LOOKS_OFTEN]);
     let mut client = broker.connect();
     server.stop();
     eventually("a degraded broker", || (client.health() == "degraded").then_some(()));
@@ -65,7 +65,8 @@ fn a_broker_without_its_database_is_degraded_but_ready_for_ephemeral_queues() {
 #[test]
 fn a_setting_makes_a_broker_without_its_database_unhealthy() {
     let server = Server::start();
-    let broker = Broker::start(&[("DATABASE_URL", server.url()), LOOKS_OFTEN, ("QUEEN_HEALTH_NEEDS_STORE", "true")]);
+    let broker =
+        Broker::start_ready(&[("DATABASE_URL", server.url()), LOOKS_OFTEN, ("QUEEN_HEALTH_NEEDS_STORE", "true")]);
     let mut client = broker.connect();
     let (status, health) = probe(&mut client, "/health");
     assert_eq!((status, &health["status"], &health["database"]), (200, &json!("healthy"), &json!("connected")));
@@ -78,7 +79,7 @@ fn a_setting_makes_a_broker_without_its_database_unhealthy() {
 
 #[test]
 fn a_draining_broker_serves_as_before_but_is_not_ready() {
-    let mut broker = Broker::start(&[LONG_DRAIN]);
+    let mut broker = Broker::start_ready(&[LONG_DRAIN]);
     let mut old = broker.connect();
     let mut waiting = broker.connect();
     waiting.send_pop("queue=q&wait=true&timeout=300000&autoAck=true");
@@ -104,7 +105,7 @@ fn a_draining_broker_serves_as_before_but_is_not_ready() {
 #[test]
 fn a_broker_stops_once_it_has_drained() {
     const DRAIN: Duration = Duration::from_millis(500);
-    let mut broker = Broker::start(&[("QUEEN_DRAIN_MS", "500")]);
+    let mut broker = Broker::start_ready(&[("QUEEN_DRAIN_MS", "500")]);
     let mut waiting = broker.connect();
     waiting.send_pop("queue=q&wait=true&timeout=300000");
     eventually("a waiting pop", || (broker.parked() == 1).then_some(()));

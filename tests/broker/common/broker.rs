@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::Certificates;
+use super::{Certificates, eventually};
 
 /// A broker with two data shards (one, where the machine has one core).
 pub struct Broker {
@@ -39,6 +39,14 @@ impl Broker {
     /// Starts a broker with `settings` on top of the harness's own and waits until it is healthy.
     pub fn start(settings: &[(&str, &str)]) -> Self {
         Self::start_as(settings, None)
+    }
+
+    /// Starts a broker and waits for `/readyz` too. That comes a moment after its health, and in a cluster once it knows its peers.
+    pub fn start_ready(settings: &[(&str, &str)]) -> Self {
+        let broker = Self::start(settings);
+        let mut client = broker.connect();
+        eventually("a ready broker", || (client.get("/readyz").status == 200).then_some(()));
+        broker
     }
 
     /// Starts a broker and waits until it listens, for tests in which it cannot become healthy yet.
