@@ -10,7 +10,7 @@ import socket
 import struct
 import uuid
 
-from conftest import TIMEOUT_S
+from conftest import TIMEOUT_S, eventually
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka_batches import batch, decode
 
@@ -315,7 +315,13 @@ class Wire:
         return ok(self.produce(records, partition, **options)).base_offset
 
     def new_producer(self):
-        return ok(self.ask(request("InitProducerId", transactional_id=None))).producer_id
+        """Apache Kafka has no ids to give for a moment after its start."""
+
+        def answer_after_loading():
+            answer = self.ask(request("InitProducerId", transactional_id=None))
+            return answer.error_code != Code.COORDINATOR_LOAD_IN_PROGRESS and answer
+
+        return ok(eventually("a producer id", answer_after_loading)).producer_id
 
     def topic_names(self, **options):
         return sorted(topic.name for topic in self.ask(metadata_request(None, **options)).topics)
