@@ -56,6 +56,13 @@ def pop(node):
     return found
 
 
+def mergeable_rows(node, store):
+    """The rows before the newest snapshot of the producers. Appends depend on the others, so those stay as they are."""
+    is_snapshot = "substr(tail, 2, 1) <> decode('00', 'hex')" if store else "substr(tail, 2, 1) IS NOT x'00'"
+    snapshot_base = stored(node, store, f"max(base) FILTER (WHERE {is_snapshot})")
+    return stored(node, store, f"count(*) FILTER (WHERE base < {snapshot_base})")
+
+
 class World:
     """Brokers on one database. `model` has the key and the value of each committed record, by offset."""
 
@@ -139,6 +146,6 @@ def test_after_any_mix_only_the_live_records_are_left_at_their_offsets(start_nod
     for node in world.nodes:
         for way in consume, fetch, pop:
             eventually("only live records", lambda node=node, way=way: world.check(node, way) == live or time.sleep(0.2))
-    assert stored(world.nodes[0], store, "count(*)") < 100
+    assert mergeable_rows(world.nodes[0], store) < 100
     assert world.nodes[0].call("GET", f"dlq?queue={TOPIC}")["messages"] == []
     assert not [line for node in world.nodes for line in node.log if " lost " in line]
