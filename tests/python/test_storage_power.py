@@ -4,6 +4,7 @@ The seed gives the load, the moments and what is lost. The order of the broker's
 test that fails leaves the disk that it has failed on. QUEEN_POWER_SEEDS is the number of seeds of the long forms.
 """
 
+import contextlib
 import os
 import shutil
 import time
@@ -160,15 +161,27 @@ def poll(consumer, count):
     return [record.value() for record in records]
 
 
+@contextlib.contextmanager
+def five_synced_and_five_cached(library, directory):
+    """Yields a life whose disk hangs. If a synced write of the broker's own gets there first, it begins again."""
+    for attempt in range(5):
+        life = Life(library, directory / f"life-{attempt}", Disk())
+        with running(life.node) as node:
+            wire = node.connect()
+            ok(wire.create(configs={"write.caching": "true"}))
+            wire.append(batch(*numbered("old", range(5))))
+            node.call("PUT", "kv/power/synced", {"value": 1, "forever": True})
+            life.stall.touch()
+            answer = wire.produce(batch(*numbered("old", range(5, 10))))
+            if answer.error_code == 0:
+                yield life
+                return
+    pytest.fail(f"a cached write waits for the disk: {answer}")
+
+
 def test_a_consumer_that_has_read_what_write_caching_loses_is_told_to_truncate(library, tmp_path):
-    life = Life(library, tmp_path / "life", Disk())
-    with running(life.node) as node:
-        wire = node.connect()
-        ok(wire.create(configs={"write.caching": "true"}))
-        wire.append(batch(*numbered("old", range(5))))
-        node.call("PUT", "kv/power/synced", {"value": 1, "forever": True})
-        life.stall.touch()
-        wire.append(batch(*numbered("old", range(5, 10))))
+    with five_synced_and_five_cached(library, tmp_path) as life:
+        node = life.node
         consumer = Consumer({
             "bootstrap.servers": node.address, "group.id": "unused", "enable.auto.commit": False,
             "reconnect.backoff.max.ms": 100, "fetch.wait.max.ms": 50, "fetch.error.backoff.ms": 50,
