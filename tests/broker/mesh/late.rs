@@ -1,6 +1,8 @@
 //! Clients that connect while a broker of a cluster is stopping. The port stays open for peers, and clients get an
 //! error.
 
+use std::time::Duration;
+
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -85,4 +87,26 @@ fn a_client_that_connects_during_a_stop_gets_an_error() {
 #[test]
 fn a_client_that_connects_over_tls_during_a_stop_gets_an_error() {
     check_late_clients(start(Broker::start_tls));
+}
+
+#[test]
+fn a_busy_client_that_connects_at_the_end_of_a_stop_gets_an_error_and_a_silent_one_does_not_hold_it_up() {
+    // The connection stays open only for two seconds, which a busy machine may miss.
+    eventually("a stop that answers the request", || {
+        let mut broker = start(Broker::start);
+        let mut early = broker.connect();
+        assert_eq!(early.get("/health").status, 200);
+        early.send(b"GET /status HTTP/1.1\r\nhost: b\r\n");
+        broker.signal(Signal::TERM);
+        eventually("the stop", || (broker.connect().get("/health").status == 503).then_some(()));
+        let (mut busy, mut silent) = (broker.connect(), broker.connect());
+        early.send(b"\r\n");
+        assert_eq!(early.response().status, 200);
+        std::thread::sleep(Duration::from_millis(800));
+        busy.try_send(request("GET", "/status", &[], b"")).ok()?;
+        assert_eq!(busy.try_response().ok()?.failure(), (503, "overloaded".to_owned()));
+        assert_eq!(broker.wait().code(), Some(0));
+        assert!(silent.is_closed_by_peer());
+        Some(())
+    });
 }

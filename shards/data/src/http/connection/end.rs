@@ -16,6 +16,9 @@ use super::Connection;
 /// sends its next request at once, on any connection that it has.
 pub(super) const SHUTDOWN_IDLE_MS: Millis = 250;
 
+/// The same for a connection that was made during the stop. Its client is about to send a request, however busy it is.
+pub(super) const LATE_IDLE_MS: Millis = 2000;
+
 /// How long a client may go on sending after the last response.
 const LINGER: Duration = Duration::from_secs(5);
 

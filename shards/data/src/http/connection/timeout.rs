@@ -8,7 +8,10 @@ use std::{
 use queen_ephemeral::Millis;
 use queen_wire::http::{HttpError, Phase};
 
-use super::{Abort, Connection, Next, end::SHUTDOWN_IDLE_MS};
+use super::{
+    Abort, Connection, Next,
+    end::{LATE_IDLE_MS, SHUTDOWN_IDLE_MS},
+};
 use crate::{http::Edge, net::timeouts::Slot};
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
@@ -87,8 +90,9 @@ impl Connection {
         let is_handshaking = self.stream.is_handshaking();
         let is_idle = activity == Activity::Idle || is_handshaking;
         let timeout_ms = match activity {
+            _ if is_idle && self.closes_when_idle() && self.late.is_some() => LATE_IDLE_MS,
             _ if is_idle && self.closes_when_idle() => {
-                if !std::mem::replace(&mut self.timer.has_idled_in_stop, true) && self.late.is_none() {
+                if !std::mem::replace(&mut self.timer.has_idled_in_stop, true) {
                     self.timer.since_ms = now_ms;
                 }
                 SHUTDOWN_IDLE_MS
