@@ -22,12 +22,6 @@ const EXCESS_PARTS: u64 = 4;
 /// A step reads what is due in this time.
 const STEP: Duration = Duration::from_millis(8);
 
-/// A commit points the rows of this many steps to their object, within these bounds. To free a body in a row costs as much as to
-/// read it, but each commit also waits for the disk. On SQLite all other commits wait meanwhile.
-const COMMIT_STEPS: u64 = 4;
-const COMMIT_ROWS_MIN: u64 = 32;
-const COMMIT_ROWS_MAX: u64 = 128;
-
 /// Longer work has been waiting for something, as a rule.
 const REST_MAX: Duration = Duration::from_millis(500);
 
@@ -74,12 +68,6 @@ impl Pace {
     /// How much to read at once, unless one body is larger.
     pub(super) fn step_bytes(self) -> u64 {
         self.bytes_per_s().map_or(u64::MAX, |rate| (rate as f64 * STEP.as_secs_f64()) as u64)
-    }
-
-    /// How many rows to point to their object at once, if their bodies have this size on average.
-    pub(super) fn commit_rows(self, body_bytes: u64) -> usize {
-        let rows = self.step_bytes().saturating_mul(COMMIT_STEPS) / body_bytes.max(1);
-        rows.clamp(COMMIT_ROWS_MIN, COMMIT_ROWS_MAX) as usize
     }
 
     /// How much to put into one object, unless one body is larger.
@@ -161,12 +149,6 @@ mod tests {
         let even = Pace::Even { bytes_per_s: 8 * MB };
         assert_eq!([5, 100, 9000].map(|worked_ms| rest(even, worked_ms)), [120, 100, 500].map(ms).map(Some));
         assert_eq!([rest(Pace::HALF, 7), rest(Pace::Full, 7)], [Some(ms(7)), None]);
-    }
-
-    #[test]
-    fn commits_have_fewer_rows_for_large_bodies_unless_the_mover_is_in_a_hurry() {
-        assert_eq!([0, 2000, 8000, MB].map(|bytes| pace(0, 0).commit_rows(bytes)), [128, 128, 64, 32]);
-        assert_eq!([pace(0, 100), Pace::Full].map(|pace| pace.commit_rows(64_000)), [128, 128]);
     }
 
     #[test]

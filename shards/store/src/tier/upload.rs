@@ -18,6 +18,9 @@ use crate::{
     random,
 };
 
+/// How many rows one commit points to the object. On SQLite all other commits wait meanwhile.
+const POINT_ROWS: usize = 128;
+
 /// Moves bodies to a new object, and returns its size. Those that have changed or are damaged stay where they are.
 pub(super) async fn upload(index: &impl Index, bucket: &dyn Bucket, bodies: &[Body], pace: Pace) -> Outcome<u64> {
     ownership::confirm(bucket, index).await?;
@@ -42,14 +45,13 @@ pub(super) async fn upload(index: &impl Index, bucket: &dyn Bucket, bodies: &[Bo
     }
     let Some(object) = index.begin_object(random::number() as i32, bytes.into()).await? else { return Ok(0) };
     bucket.put(&object.to_string(), parts, pace.bytes_per_s()).await?;
-    let commit_rows = pace.commit_rows(u64::from(bytes) / places.len() as u64);
     let packed = places.into_iter().map(|(partition, version, reference, range)| Packed {
         partition,
         version,
         reference: Reference { at: object.at(range.start), ..reference }.encode(),
         bytes: range.end - range.start,
     });
-    for some in packed.collect::<Vec<_>>().chunks(commit_rows) {
+    for some in packed.collect::<Vec<_>>().chunks(POINT_ROWS) {
         let began = Instant::now();
         match index.point(object, some).await? {
             Some(ObjectState::Condemned) => break,
