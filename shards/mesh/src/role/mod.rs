@@ -2,15 +2,15 @@
 //!
 //! One task accepts connections, one watches the clock, one serves the lane, one delivers the messages of peers, and
 //! each connection has one. They report every event to the node, in a plain call, and carry out its actions. Messages
-//! are delivered one at a time. While too many wait, nothing more is read, so a peer that floods slows down only
-//! itself.
+//! of peers wait in a [`Backlog`].
 
+mod backlog;
 mod report;
 mod socket;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     future::{pending, poll_fn},
     io,
     net::{IpAddr, SocketAddr},
@@ -21,7 +21,6 @@ use std::{
 
 use queen_contracts::mesh::{Alone, MeshAnswer, MeshAsk, MeshProtocol, ROLE_COUNT, store_role_id};
 use queen_fabric::{
-    ShardId,
     members::Members,
     port::{Incoming, Port, Ticket},
     slice,
@@ -30,7 +29,7 @@ use queen_runtime::{self as rt, Deadline, Notify, TcpListener, TcpStream, timeou
 use queen_wire::mesh::{Message, Nonce, QueueName};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use self::socket::Socket;
+use self::{backlog::Backlog, socket::Socket};
 use crate::{Action, Config, Connection, Node};
 
 /// How long it may take to resolve a peer's name and connect.
@@ -41,12 +40,6 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 
 /// A peer may take this much longer to acknowledge sent bytes than it takes to count as dead.
 const UNACKNOWLEDGED_EXTRA: Duration = Duration::from_secs(2);
-
-/// Messages of peers that wait to be delivered. While there are this many, nothing is read.
-const UNDELIVERED_MAX: usize = 64;
-
-/// The memory that these messages hold, in bytes. While it is this much, nothing is read either.
-const UNDELIVERED_BYTES_MAX: usize = 4 << 20;
 
 /// How long it may take to tell peers that this node leaves.
 const FAREWELL_TIMEOUT: Duration = Duration::from_millis(200);
@@ -118,10 +111,7 @@ struct Role {
     members: RefCell<Arc<Members>>,
     /// Requests of roles that have the current members and wait for others.
     watchers: RefCell<Vec<Ticket>>,
-    /// Messages of peers with the shards that they are for.
-    undelivered: RefCell<VecDeque<(ShardId, Message)>>,
-    /// The memory that they hold, in bytes.
-    undelivered_bytes: Cell<usize>,
+    backlog: RefCell<Backlog>,
     message_arrived: Notify,
     /// Messages that other roles have dropped for lack of room.
     dropped_locally: Cell<u64>,
@@ -138,6 +128,7 @@ enum Problem {
     SelfConnection,
     WrongSecret,
     UnconfiguredPeer,
+    HintsDropped,
     Accepting,
     Serving,
 }
@@ -170,8 +161,7 @@ impl Role {
             rearm: Notify::new(),
             members,
             watchers: RefCell::default(),
-            undelivered: RefCell::default(),
-            undelivered_bytes: Cell::new(0),
+            backlog: RefCell::default(),
             message_arrived: Notify::new(),
             dropped_locally: Cell::new(0),
             warned: Default::default(),
@@ -239,28 +229,37 @@ impl Role {
             }
             _ => store_role_id(self.port.shards()),
         };
-        self.undelivered_bytes.set(self.undelivered_bytes.get() + message.held_bytes());
-        self.undelivered.borrow_mut().push_back((to, message));
-        self.message_arrived.notify();
+        if self.backlog.borrow_mut().push(to, message) {
+            self.message_arrived.notify();
+        } else {
+            self.warn(Problem::HintsDropped, || {
+                tracing::warn!(
+                    "dropping hints of other brokers, because the store role is too far behind; \
+                     waiting pops find their messages later"
+                );
+            });
+        }
     }
 
     /// Whether so many messages wait to be delivered that nothing more is to be read.
     fn is_behind(&self) -> bool {
-        self.undelivered.borrow().len() >= UNDELIVERED_MAX || self.undelivered_bytes.get() >= UNDELIVERED_BYTES_MAX
+        self.backlog.borrow().is_full()
     }
 
+    /// Delivers in batches. Every peer may send a message in each of its turns, so one message for each turn of the
+    /// store role would not keep up.
     async fn deliver_messages(self: Rc<Self>) {
         loop {
             let was_behind = self.is_behind();
-            let next = self.undelivered.borrow_mut().pop_front();
-            let Some((to, message)) = next else {
+            let next = self.backlog.borrow_mut().take_batch();
+            let Some((to, batch)) = next else {
                 self.message_arrived.wait().await;
                 continue;
             };
-            self.undelivered_bytes.set(self.undelivered_bytes.get() - message.held_bytes());
-            match self.port.ask(to, MeshAsk::Received(Box::new(message))) {
-                Ok(asked) => drop(asked.await),
-                Err(_) => unreachable!("one request at a time always has a credit"),
+            let ask = |message| self.port.ask_parked(to, MeshAsk::Received(Box::new(message)));
+            let under_way: Vec<_> = batch.into_iter().map(ask).collect();
+            for asked in under_way {
+                drop(asked.await);
             }
             if was_behind && !self.is_behind() {
                 self.sockets.borrow().values().for_each(|socket| socket.wake_up());
