@@ -5,7 +5,7 @@ use std::{
     collections::HashSet,
     sync::atomic::Ordering,
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ pub struct SentMessages {
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
     /// A message was delivered.
-    Delivered { number: u64 },
+    Delivered { number: u64, at: SystemTime },
     /// An ack succeeded.
     Acked { number: u64 },
     /// A pop got no response, or an empty one from a broker that was stopping. Up to `batch` messages may have been on
@@ -85,7 +85,8 @@ pub fn consume(shared: &Shared, room: usize) -> Vec<Event> {
         }
         last_delivery = Instant::now();
         let number = |message: &Value| message["payload"].as_u64().unwrap_or(u64::MAX);
-        events.extend(messages.iter().map(|message| Event::Delivered { number: number(message) }));
+        events
+            .extend(messages.iter().map(|message| Event::Delivered { number: number(message), at: SystemTime::now() }));
         // Sometimes the consumer lets the lease expire, and sometimes it returns the first message for a retry.
         let choice = random.within(1..=100);
         if choice > 2 {
@@ -124,10 +125,10 @@ pub fn judge(sent: &SentMessages, events: &[Event], mut report: impl FnMut(Viola
         match event {
             Event::PopLost { batch } => late_max += batch,
             Event::Acked { number } => drop(acked.insert(number)),
-            Event::Delivered { number } if number >= sent.next => {
+            Event::Delivered { number, .. } if number >= sent.next => {
                 report(ViolationKind::Corrupted, format!("message {number} was delivered but never sent"));
             }
-            Event::Delivered { number } => {
+            Event::Delivered { number, at } => {
                 if acked.contains(&number) {
                     report(ViolationKind::Redelivered, format!("message {number} was redelivered after its ack"));
                 }
@@ -135,7 +136,7 @@ pub fn judge(sent: &SentMessages, events: &[Event], mut report: impl FnMut(Viola
                     if late_max == 0 {
                         report(
                             ViolationKind::Reordered,
-                            format!("message {number} was first delivered after {highest}"),
+                            format!("message {number} was first delivered after {highest}, at {}", time_of_day(at)),
                         );
                     }
                     late_max = late_max.saturating_sub(1);
@@ -149,12 +150,19 @@ pub fn judge(sent: &SentMessages, events: &[Event], mut report: impl FnMut(Viola
     }
 }
 
+/// As in the brokers' logs, in UTC.
+fn time_of_day(at: SystemTime) -> String {
+    let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let seconds = since.as_secs();
+    format!("{:02}:{:02}:{:02}.{:03}Z", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60, since.subsec_millis())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn delivered(number: u64) -> Event {
-        Event::Delivered { number }
+        Event::Delivered { number, at: UNIX_EPOCH }
     }
 
     /// The violations in a room to which three messages were sent, the last one without a confirmation.
