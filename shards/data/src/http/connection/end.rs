@@ -26,8 +26,8 @@ const LINGER: Duration = Duration::from_secs(5);
 const LINGER_IDLE: Duration = Duration::from_secs(1);
 
 impl Connection {
-    /// Whether the connection closes once it has been idle for [`SHUTDOWN_IDLE_MS`]. One that was accepted during
-    /// shutdown may still become a peer link, so it stays until the port is closed.
+    /// Whether the connection closes once it has been idle for [`SHUTDOWN_IDLE_MS`] or [`LATE_IDLE_MS`]. One that was
+    /// accepted during shutdown may still become a peer link, so it stays until the port is closed.
     pub(super) fn closes_when_idle(&self) -> bool {
         self.edge.node.is_stopping() && (self.late.is_none() || self.edge.is_port_closed.get())
     }
