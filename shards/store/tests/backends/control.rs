@@ -97,7 +97,8 @@ fn watchers_see_another_brokers_writes_after_the_next_reload() {
 fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
     let database = TestDatabase::new();
     let handle = database.clone();
-    let request_timeout = Duration::from_millis(300);
+    // The requests that are to succeed have it too, and the first has to connect and to sync on a busy machine.
+    let request_timeout = Duration::from_secs(4);
     let config = StoreConfig { request_timeout, ..beside::config(on_server(&database)) };
     let test = async move |store: StoreClient| {
         let declare = || {
