@@ -5,19 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_ephemeral::Millis;
 use queen_runtime as rt;
 use queen_wire::http::Phase;
 
 use super::Connection;
-
-/// A node that is stopping closes connections that have been idle for this long, because until then their clients may
-/// have sent a request. The time before the stop does not count: a client whose waiting pop is answered by the stop
-/// sends its next request at once, on any connection that it has.
-pub(super) const SHUTDOWN_IDLE_MS: Millis = 250;
-
-/// The same for a connection that was made during the stop. Its client is about to send a request, however busy it is.
-pub(super) const LATE_IDLE_MS: Millis = 2000;
 
 /// How long a client may go on sending after the last response.
 const LINGER: Duration = Duration::from_secs(5);
@@ -26,8 +17,8 @@ const LINGER: Duration = Duration::from_secs(5);
 const LINGER_IDLE: Duration = Duration::from_secs(1);
 
 impl Connection {
-    /// Whether the connection closes once it has been idle for [`SHUTDOWN_IDLE_MS`] or [`LATE_IDLE_MS`]. One that was
-    /// accepted during shutdown may still become a peer link, so it stays until the port is closed.
+    /// Whether the connection closes after a short idle time. One that was accepted during shutdown may still become a
+    /// peer link, so it stays until the port is closed.
     pub(super) fn closes_when_idle(&self) -> bool {
         self.edge.node.is_stopping() && (self.late.is_none() || self.edge.is_port_closed.get())
     }

@@ -8,15 +8,19 @@ use std::{
 use queen_ephemeral::Millis;
 use queen_wire::http::{HttpError, Phase};
 
-use super::{
-    Abort, Connection, Next,
-    end::{LATE_IDLE_MS, SHUTDOWN_IDLE_MS},
-};
+use super::{Abort, Connection, Next};
 use crate::{http::Edge, net::timeouts::Slot};
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
 /// the time that this allows.
 const BODY_BYTES_PER_MS: u64 = 1;
+
+/// A stop leaves every idle connection open for this long: a client whose waiting pop it answers sends its next request
+/// at once, on any connection that it has.
+const STOP_IDLE_MS: Millis = 250;
+
+/// How long a busy client may take from a response, or from connecting, to its next request.
+const BUSY_CLIENT_MS: Millis = 2000;
 
 /// What the connection is doing. Each activity has a timeout of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +40,8 @@ pub(super) struct Timer {
     pub(super) activity: Activity,
     /// When the activity began.
     since_ms: Millis,
-    /// Whether the connection has been idle since the node began to stop.
-    has_idled_in_stop: bool,
+    /// When the stop of the node first found the connection idle.
+    stop_seen_ms: Option<Millis>,
     /// Bytes of buffered responses that the socket has accepted since then.
     pub(super) written_bytes: u64,
     /// Wakes the connection's task once the timeout has expired.
@@ -48,14 +52,7 @@ pub(super) struct Timer {
 impl Timer {
     pub(super) fn new(edge: &Edge) -> Self {
         let (slot_key, slot) = edge.timeouts.add_slot();
-        Self {
-            activity: Activity::Idle,
-            since_ms: edge.now_ms(),
-            has_idled_in_stop: false,
-            written_bytes: 0,
-            slot,
-            slot_key,
-        }
+        Self { activity: Activity::Idle, since_ms: edge.now_ms(), stop_seen_ms: None, written_bytes: 0, slot, slot_key }
     }
 
     /// Wakes the connection's task only if the node is stopping.
@@ -90,13 +87,7 @@ impl Connection {
         let is_handshaking = self.stream.is_handshaking();
         let is_idle = activity == Activity::Idle || is_handshaking;
         let timeout_ms = match activity {
-            _ if is_idle && self.closes_when_idle() && self.late.is_some() => LATE_IDLE_MS,
-            _ if is_idle && self.closes_when_idle() => {
-                if !std::mem::replace(&mut self.timer.has_idled_in_stop, true) {
-                    self.timer.since_ms = now_ms;
-                }
-                SHUTDOWN_IDLE_MS
-            }
+            _ if is_idle && self.closes_when_idle() => self.idle_timeout_in_stop_ms(now_ms),
             Activity::Idle | Activity::Write | Activity::Serving => config.idle_timeout_ms,
             Activity::Request => {
                 let received = match self.input.decoder.phase() {
@@ -128,6 +119,19 @@ impl Connection {
             return self.poll_again(cx);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// How long the connection may be idle while the node stops. A request that crosses the close gets no response,
+    /// which some clients do not retry. So a node waits for busy clients, unless it is alone and nobody serves
+    /// meanwhile.
+    fn idle_timeout_in_stop_ms(&mut self, now_ms: Millis) -> Millis {
+        let node = &self.edge.node;
+        let idle_before_ms = self.timer.stop_seen_ms.get_or_insert(now_ms).saturating_sub(self.timer.since_ms);
+        let timeout_ms = idle_before_ms + STOP_IDLE_MS;
+        if node.cluster.is_none() && self.late.is_none() {
+            return timeout_ms;
+        }
+        timeout_ms.max(BUSY_CLIENT_MS.min(node.config.shutdown_grace_ms / 2))
     }
 
     /// Ends the connection if the client has read too little during the last timeout. The messages in its unsent
