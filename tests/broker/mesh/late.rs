@@ -1,5 +1,4 @@
-//! Clients that come while a broker of a cluster is stopping. The port stays open for peers, and clients that connect
-//! get an error.
+//! Clients that come while a broker of a cluster is stopping. The port stays open for peers, and clients get an error.
 
 use std::time::Duration;
 
@@ -115,18 +114,16 @@ fn a_busy_client_that_connects_at_the_end_of_a_stop_gets_an_error_and_a_silent_o
 }
 
 #[test]
-fn a_busy_client_is_served_on_the_connection_that_it_used_just_before_a_stop() {
+fn a_busy_client_gets_an_error_on_the_connection_that_it_used_before_a_stop_and_does_not_keep_the_port_open() {
     // The connection stays open only for two seconds, which a busy machine may miss.
     eventually("a stop that answers the request", || {
         let mut broker = start(Broker::start);
         let (mut busy, mut silent) = (broker.connect(), broker.connect());
         assert_eq!((silent.get("/status").status, busy.get("/status").status), (200, 200));
         broker.signal(Signal::TERM);
-        eventually("the stop", || (broker.connect().get("/health").status == 503).then_some(()));
-        std::thread::sleep(BUSY_CLIENT_DELAY);
+        eventually("the closed port", || std::net::TcpStream::connect(broker.address()).err());
         busy.try_send(request("GET", "/status", &[], b"")).ok()?;
-        let response = busy.try_response().ok()?;
-        assert_eq!((response.status, response.header("connection")), (200, Some("close")));
+        assert_eq!(busy.try_response().ok()?.failure(), (503, "overloaded".to_owned()));
         assert_eq!(broker.wait().code(), Some(0));
         assert!(silent.is_closed_by_peer());
         Some(())

@@ -101,14 +101,14 @@ fn reject_overloaded(stream: TcpStream) {
     let _ = stream.shutdown(Shutdown::Write);
 }
 
-/// Counts a connection that was accepted during shutdown, until it becomes a peer link or closes. While the port is
-/// open, the shutdown does not wait for such connections, because there could always be another one.
+/// Counts a connection that was accepted during shutdown, or left idle in it, until it becomes a peer link or closes.
+/// While the port is open, the shutdown does not wait for such connections, because there could always be another one.
 pub(crate) struct LateConnection {
     edge: Rc<Edge>,
 }
 
 impl LateConnection {
-    fn new(edge: &Rc<Edge>) -> Self {
+    pub(super) fn new(edge: &Rc<Edge>) -> Self {
         edge.late_connections.set(edge.late_connections.get() + 1);
         Self { edge: Rc::clone(edge) }
     }

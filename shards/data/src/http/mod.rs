@@ -63,7 +63,7 @@ pub(crate) struct Edge {
     spans: Cell<Vec<Span>>,
     /// The tenant of the request that was handled last, if its caller was admitted.
     last_tenant: Cell<Option<TenantId>>,
-    /// The number of connections that were accepted during shutdown and are not peer links yet.
+    /// The number of [late connections](listener::LateConnection).
     late_connections: Cell<u64>,
     /// No more connections are accepted.
     is_port_closed: Cell<bool>,
@@ -93,7 +93,7 @@ impl Edge {
         }
     }
 
-    /// The number of client connections, without those that were accepted during shutdown.
+    /// The number of client connections, without the late ones.
     pub(crate) fn clients(&self) -> u64 {
         self.connections.used().saturating_sub(self.accepted_links() + self.late_connections.get())
     }

@@ -17,8 +17,8 @@ const LINGER: Duration = Duration::from_secs(5);
 const LINGER_IDLE: Duration = Duration::from_secs(1);
 
 impl Connection {
-    /// Whether the connection closes after a short idle time. One that was accepted during shutdown may still become a
-    /// peer link, so it stays until the port is closed.
+    /// Whether the connection closes after a short idle time. A late one may still become a peer link, so it stays
+    /// until the port is closed.
     pub(super) fn closes_when_idle(&self) -> bool {
         self.edge.node.is_stopping() && (self.late.is_none() || self.edge.is_port_closed.get())
     }

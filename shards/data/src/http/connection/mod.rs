@@ -124,7 +124,7 @@ struct Abort;
 struct Connection {
     edge: Rc<Edge>,
     stream: Stream,
-    /// Present if the connection was accepted during shutdown.
+    /// Present if the connection was accepted during shutdown, or left idle in it.
     late: Option<LateConnection>,
     input: Input,
     /// The memory of what was made from the request whose response is pending.

@@ -9,7 +9,10 @@ use queen_ephemeral::Millis;
 use queen_wire::http::{HttpError, Phase};
 
 use super::{Abort, Connection, Next};
-use crate::{http::Edge, net::timeouts::Slot};
+use crate::{
+    http::{Edge, listener::LateConnection},
+    net::timeouts::Slot,
+};
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
 /// the time that this allows.
@@ -109,6 +112,10 @@ impl Connection {
             // The next request has arrived at the last moment.
             return self.poll_again(cx);
         }
+        if is_idle && self.becomes_late(now_ms) {
+            self.late = Some(LateConnection::new(&self.edge));
+            return self.poll_again(cx);
+        }
         self.next = Next::Close;
         if activity == Activity::Request && !is_handshaking {
             let edge = Rc::clone(&self.edge);
@@ -121,17 +128,24 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// How long the connection may be idle while the node stops. A request that crosses the close gets no response,
-    /// which some clients do not retry. So a node waits for busy clients, unless it is alone and nobody serves
-    /// meanwhile.
+    /// How long the connection may be idle while the node stops.
     fn idle_timeout_in_stop_ms(&mut self, now_ms: Millis) -> Millis {
-        let node = &self.edge.node;
-        let idle_before_ms = self.timer.stop_seen_ms.get_or_insert(now_ms).saturating_sub(self.timer.since_ms);
-        let timeout_ms = idle_before_ms + STOP_IDLE_MS;
-        if node.cluster.is_none() && self.late.is_none() {
-            return timeout_ms;
+        if self.late.is_some() {
+            return self.busy_client_ms();
         }
-        timeout_ms.max(BUSY_CLIENT_MS.min(node.config.shutdown_grace_ms / 2))
+        self.timer.stop_seen_ms.get_or_insert(now_ms).saturating_sub(self.timer.since_ms) + STOP_IDLE_MS
+    }
+
+    /// Whether a stop keeps this idle connection to refuse its next request. One that crosses the close gets no
+    /// response, which some clients do not retry. Without a cluster, nobody would serve during that wait.
+    fn becomes_late(&self, now_ms: Millis) -> bool {
+        let node = &self.edge.node;
+        let was_just_used = now_ms < self.timer.since_ms + self.busy_client_ms();
+        node.is_stopping() && node.cluster.is_some() && self.late.is_none() && was_just_used
+    }
+
+    fn busy_client_ms(&self) -> Millis {
+        BUSY_CLIENT_MS.min(self.edge.node.config.shutdown_grace_ms / 2)
     }
 
     /// Ends the connection if the client has read too little during the last timeout. The messages in its unsent
