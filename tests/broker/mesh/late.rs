@@ -11,9 +11,6 @@ use super::{
 };
 use crate::common::{Broker, Connection, eventually, request};
 
-/// How long a busy client takes to send its request.
-const BUSY_CLIENT_DELAY: Duration = Duration::from_millis(800);
-
 /// Starts a broker whose peer does not exist. Its stop waits for requests in flight without a time limit.
 fn start(start: impl FnOnce(&[(&str, &str)]) -> Broker) -> Broker {
     let own = node_settings(&MeshNode { id: "queen-1", port: free_port(), peers: &[free_port()] });
@@ -104,7 +101,7 @@ fn a_busy_client_that_connects_at_the_end_of_a_stop_gets_an_error_and_a_silent_o
         let (mut busy, mut silent) = (broker.connect(), broker.connect());
         early.send(b"\r\n");
         assert_eq!(early.response().status, 200);
-        std::thread::sleep(BUSY_CLIENT_DELAY);
+        std::thread::sleep(Duration::from_millis(800));
         busy.try_send(request("GET", "/status", &[], b"")).ok()?;
         assert_eq!(busy.try_response().ok()?.failure(), (503, "overloaded".to_owned()));
         assert_eq!(broker.wait().code(), Some(0));

@@ -18,12 +18,12 @@ use crate::{
 /// the time that this allows.
 const BODY_BYTES_PER_MS: u64 = 1;
 
-/// A stop leaves every idle connection open for this long: a client whose waiting pop it answers sends its next request
+/// A stop still serves idle connections for this long: a client whose waiting pop it answers sends its next request
 /// at once, on any connection that it has.
 const STOP_IDLE_MS: Millis = 250;
 
-/// How long a busy client may take from a response, or from connecting, to its next request.
-const BUSY_CLIENT_MS: Millis = 2000;
+/// How long a late connection waits for a request to refuse. That is enough for a busy client too.
+const LATE_IDLE_MS: Millis = 2000;
 
 /// What the connection is doing. Each activity has a timeout of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,8 +43,8 @@ pub(super) struct Timer {
     pub(super) activity: Activity,
     /// When the activity began.
     since_ms: Millis,
-    /// When the stop of the node first found the connection idle.
-    stop_seen_ms: Option<Millis>,
+    /// Whether the connection has been idle since the node began to stop.
+    has_idled_in_stop: bool,
     /// Bytes of buffered responses that the socket has accepted since then.
     pub(super) written_bytes: u64,
     /// Wakes the connection's task once the timeout has expired.
@@ -55,7 +55,14 @@ pub(super) struct Timer {
 impl Timer {
     pub(super) fn new(edge: &Edge) -> Self {
         let (slot_key, slot) = edge.timeouts.add_slot();
-        Self { activity: Activity::Idle, since_ms: edge.now_ms(), stop_seen_ms: None, written_bytes: 0, slot, slot_key }
+        Self {
+            activity: Activity::Idle,
+            since_ms: edge.now_ms(),
+            has_idled_in_stop: false,
+            written_bytes: 0,
+            slot,
+            slot_key,
+        }
     }
 
     /// Wakes the connection's task only if the node is stopping.
@@ -112,7 +119,7 @@ impl Connection {
             // The next request has arrived at the last moment.
             return self.poll_again(cx);
         }
-        if is_idle && self.becomes_late(now_ms) {
+        if is_idle && self.becomes_late() {
             self.late = Some(LateConnection::new(&self.edge));
             return self.poll_again(cx);
         }
@@ -128,24 +135,21 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// How long the connection may be idle while the node stops.
+    /// How long the connection may be idle while the node stops. The time before the stop does not count.
     fn idle_timeout_in_stop_ms(&mut self, now_ms: Millis) -> Millis {
         if self.late.is_some() {
-            return self.busy_client_ms();
+            return LATE_IDLE_MS.min(self.edge.node.config.shutdown_grace_ms / 2);
         }
-        self.timer.stop_seen_ms.get_or_insert(now_ms).saturating_sub(self.timer.since_ms) + STOP_IDLE_MS
+        if !std::mem::replace(&mut self.timer.has_idled_in_stop, true) {
+            self.timer.since_ms = now_ms;
+        }
+        STOP_IDLE_MS
     }
 
     /// Whether a stop keeps this idle connection to refuse its next request. One that crosses the close gets no
     /// response, which some clients do not retry. Without a cluster, nobody would serve during that wait.
-    fn becomes_late(&self, now_ms: Millis) -> bool {
-        let node = &self.edge.node;
-        let was_just_used = now_ms < self.timer.since_ms + self.busy_client_ms();
-        node.is_stopping() && node.cluster.is_some() && self.late.is_none() && was_just_used
-    }
-
-    fn busy_client_ms(&self) -> Millis {
-        BUSY_CLIENT_MS.min(self.edge.node.config.shutdown_grace_ms / 2)
+    fn becomes_late(&self) -> bool {
+        self.edge.node.is_stopping() && self.edge.node.cluster.is_some() && self.late.is_none()
     }
 
     /// Ends the connection if the client has read too little during the last timeout. The messages in its unsent
