@@ -23,6 +23,9 @@ from queen import Queen
 
 pytest_plugins = ["kafka_wire", "kafka_facade", "kafka_node", "kafka_groups", "kafka_consumers", "kafka_cluster"]
 pytest_plugins += ["kafka_group_servers", "kafka_applications", "kafka_members", "kafka_modes"]
+pytest.register_assert_rewrite(
+    "backups", "encrypted_queues", "kafka_compaction", "kafka_epochs", "outages", "spool_node", "tier_checks",
+)
 
 TIMEOUT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")

@@ -5,57 +5,12 @@ same queue.
 """
 
 import asyncio
-import socket
 import uuid
 
-import pytest
-from conftest import Broker, connect, eventually
+from conftest import connect
+from mesh_nodes import nodes  # noqa: F401
 
 ROOMS = [f"room-{number}" for number in range(1, 7)]
-IDS = ["queen-1", "queen-2", "queen-3"]
-
-
-def free_ports(count):
-    """Ports that are not in use."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [probe.getsockname()[1] for probe in sockets]
-    for probe in sockets:
-        probe.close()
-    return ports
-
-
-def is_connected(node):
-    """Whether every shard of a node sees all members and reaches them."""
-    status = node.get("/status")
-    shards = [shard for shard in status["shards"] if shard["role"] == "data"]
-    knows_all = [member["id"] for member in status["mesh"]["members"]] == IDS
-    if not knows_all or any(shard["membersVersion"] != status["mesh"]["membersVersion"] for shard in shards):
-        return False
-    # The kernel chooses the shard of a connection. 16 requests reach all shards.
-    return all(not node.get("/api/v1/ephemeral/queues?cluster=true")["failed"] for _ in range(16))
-
-
-@pytest.fixture
-def nodes(tmp_path):
-    """Three nodes without a database that are peers of each other."""
-    ports, started = free_ports(3), []
-    try:
-        for node_id, port in zip(IDS, ports):
-            peers = ",".join(f"127.0.0.1:{other}" for other in ports if other != port)
-            started.append(Broker(tmp_path / node_id, settings={
-                "QUEEN_SERVER_ID": node_id,
-                "QUEEN_MESH_PORT": str(port),
-                "QUEEN_MESH_BIND_ADDR": "127.0.0.1",
-                "QUEEN_MESH_PEERS": peers,
-                "QUEEN_SYNC_SECRET": "what all of them know",
-            }))
-        for node in started:
-            eventually("all members", lambda: is_connected(node))
-        yield started
-    finally:
-        for node in started:
-            node.kill()
-            print("".join(node.log))
 
 
 async def test_request_and_reply_from_the_guide_works_through_three_nodes(nodes):

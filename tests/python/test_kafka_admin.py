@@ -7,6 +7,7 @@ import pytest
 from confluent_kafka import KafkaException, Producer
 from conftest import TIMEOUT_S
 from kafka_batches import GZIP, batch
+from kafka_configs import change_config, replace_configs
 from kafka_groups import Group
 from kafka_node import WIDTH
 from kafka_wire import BROKER_RESOURCE, EARLIEST, GROUP, TOPIC, TOPIC_RESOURCE, VERSIONS, Code, ok, request
@@ -20,20 +21,6 @@ READ_ACL = {
 }
 # The source of a config that was set on its topic.
 TOPIC_SOURCE = 1
-
-
-def alter(wire, api, config, **options):
-    resources = [{"resource_type": TOPIC_RESOURCE, "resource_name": TOPIC, "configs": [config]}]
-    return wire.ask(request(api, resources=resources, **options)).responses[0]
-
-
-def replace_configs(wire, name, value, **options):
-    return alter(wire, "AlterConfigs", {"name": name, "value": value}, **options)
-
-
-def change_config(wire, operation, name, value=None, **options):
-    config = {"name": name, "config_operation": operation, "value": value}
-    return alter(wire, "IncrementalAlterConfigs", config, **options)
 
 
 def own_configs(wire, **options):

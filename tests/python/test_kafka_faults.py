@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import subprocess
 import threading
 import urllib.error
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +12,7 @@ from conftest import TIMEOUT_S, eventually
 from kafka_batches import GZIP, batch, envelope, values
 from kafka_node import WIDTH
 from kafka_wire import TOPIC, Code, fetched, ok, produce_request
+from outages import outage
 
 
 def test_c6_a_batch_whose_answer_was_lost_is_recognised_after_a_restart(store, start_node):
@@ -103,20 +103,6 @@ def test_after_kills_under_load_each_record_is_there_once_in_order_at_its_offset
     for load in loads:
         in_log_order = [(partition, value) for partition, _, value in sorted(load.acknowledged)]
         assert in_log_order == sorted(in_log_order)
-
-
-@contextlib.contextmanager
-def outage(database):
-    """Ends the connections to a database, and refuses new ones meanwhile."""
-    server, _, name = database.rpartition("/")
-
-    def run(statement):
-        subprocess.run(["psql", "-qX", f"{server}/template1", "-c", statement], check=True, timeout=TIMEOUT_S)
-
-    run(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
-    run(f"SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'")
-    yield
-    run(f"ALTER DATABASE {name} ALLOW_CONNECTIONS true")
 
 
 def test_without_its_database_a_broker_answers_with_codes_that_clients_retry(database, start_node):

@@ -12,12 +12,11 @@ from confluent_kafka import Producer
 from conftest import TIMEOUT_S, eventually
 from kafka_cluster import CLUSTER_WIDTH, TTL_S, wait_for_coordinator, without
 from kafka_consumers import QUICK_RECONNECT, addresses, wait_for_shares
+from kafka_group_servers import GROUPS
 from kafka_groups import Group, committed
 from kafka_members import MEMBER_PROGRAMS, check_one_owner_at_a_time, partitions_of, wait_for_balance
 from kafka_wire import TOPIC
 
-# Each node owns one of these.
-GROUPS = ("returns", "shipping", "billing")
 MEMBERS, PRODUCERS, RECORDS_PER_S = 10, 2, 2000
 
 

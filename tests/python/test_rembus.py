@@ -22,6 +22,7 @@ import rembus
 import websockets
 from conftest import Broker, connect, eventually_async, free_ports
 from credentials import SECRET, TENANTS, token
+from rembus_fixtures import home, start  # noqa: F401
 from rembus_link import (
     ACK, ACK2, ACKED, ATTESTATION, CALL, CHALLENGE, COMMAND, FAILED, FIRST_CHALLENGE, IDENTITY, NAME_TAKEN, OK, ONCE,
     ONLY_CALLER, PUBLICATION, REFUSED, REGISTER, RESPONSE, SLOT, TARGET_AWAY, UNAVAILABLE, UNKNOWN_COMMAND,
@@ -29,26 +30,6 @@ from rembus_link import (
 )
 
 from test_tls import tls_broker  # noqa: F401
-
-
-@pytest.fixture(autouse=True)
-def home(tmp_path, monkeypatch):
-    """The directory in which components keep what they remember."""
-    monkeypatch.setenv("REMBUS_DIR", str(tmp_path / "rembus"))
-
-
-@pytest.fixture
-def start(tmp_path):
-    """Starts brokers with other settings."""
-    started = []
-
-    def start_one(**settings):
-        started.append(Broker(tmp_path / f"data-{len(started)}", settings=settings))
-        return started[-1]
-
-    yield start_one
-    for broker in started:
-        broker.kill()
 
 
 async def add(x, y):

@@ -1,6 +1,6 @@
 //! What the routes answer, member by member, with a file for each family of routes. The reference is made from it.
 //!
-//! The handlers do not use these tables. `tests/python/test_openapi_answers.py` holds the two together: it fails for a
+//! The handlers do not use these tables. `tests/python/api/test_openapi_answers.py` holds the two together: it fails for a
 //! member that is sent and not described, and for one that is described and never sent.
 
 mod consuming;

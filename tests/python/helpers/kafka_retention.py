@@ -1,0 +1,73 @@
+"""Topics with configs, the deletion of their records, and two brokers of which one runs retention."""
+
+import contextlib
+import sqlite3
+import uuid
+
+import pytest
+from conftest import eventually, free_ports
+from kafka_cluster import query
+from kafka_wire import LATEST, TOPIC_RESOURCE, ok, request
+
+SET, DELETE = 0, 1
+HOUR_MS = "3600000"
+
+
+def delete_below(wire, topic, offsets, version=None):
+    """`offsets` are pairs of partition and offset. Returns the error code and the start of each partition."""
+    topics = [{"name": topic, "partitions": [{"partition_index": index, "offset": at} for index, at in offsets]}]
+    [answer] = wire.ask(request("DeleteRecords", version, topics=topics, timeout_ms=30_000)).topics
+    return {one.partition_index: (one.error_code, one.low_watermark) for one in answer.partitions}
+
+
+def alter(wire, topic, name, value, operation=SET):
+    configs = [{"name": name, "config_operation": operation, "value": value}]
+    resources = [{"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configs": configs}]
+    ok(wire.ask(request("IncrementalAlterConfigs", resources=resources)).responses[0])
+
+
+def create(wire, width=1, configs=None, name=None):
+    """Creates a topic, and returns its name once it can be used."""
+    topic = name or f"topic-{uuid.uuid4()}"
+    created = wire.ask(request("CreateTopics", timeout_ms=30_000, topics=[{
+        "name": topic, "num_partitions": width, "replication_factor": -1,
+        "configs": [{"name": key, "value": value} for key, value in (configs or {}).items()],
+    }]))
+    ok(created.topics[0])
+    eventually("leaders", lambda: not any(wire.offset(LATEST, at, topic=topic).error_code for at in range(width)))
+    return topic
+
+
+def run_sql(node, store, statement):
+    """Runs a statement on the node's database, and returns its first value as text. `@` stands for the schema."""
+    if store:
+        return query(store["DATABASE_URL"], statement.replace("@", "queen."))
+    with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file, file:
+        return "".join(str(row[0]) for row in file.execute(statement.replace("@", "")))
+
+
+@pytest.fixture
+def pair(database, start_node):
+    """Two brokers with a mesh. Only the first runs retention, and neither polls the database for long."""
+    ports = free_ports(2)
+
+    def start(at, retention_ms):
+        return start_node(
+            DATABASE_URL=database,
+            QUEEN_SERVER_ID=f"queen-{at}",
+            QUEEN_SYNC_SECRET="what both of them know",
+            QUEEN_MESH_BIND_ADDR="127.0.0.1",
+            QUEEN_MESH_PORT=str(ports[at]),
+            QUEEN_MESH_PEERS=f"127.0.0.1:{ports[1 - at]}",
+            QUEEN_CACHE_REFRESH_INTERVAL_MS=HOUR_MS,
+            POP_WAIT_MAX_INTERVAL_MS=HOUR_MS,
+            RETENTION_INTERVAL_MS=retention_ms,
+        )
+
+    def is_linked(node):
+        stats = node.get("/internal/api/shared-state/stats")
+        return stats["servers_alive"] == 1 and all(peer["connected"] for peer in stats["peers"])
+
+    nodes = start(0, "100"), start(1, HOUR_MS)
+    eventually("the mesh", lambda: all(map(is_linked, nodes)))
+    return nodes

@@ -1,0 +1,45 @@
+"""What the tests of a store's features share: their route and setting, a broker's log, and PgBouncer."""
+
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import urllib.parse
+from pathlib import Path
+
+import pytest
+from conftest import eventually, free_ports
+
+ROUTE = "system/features"
+OFF = {"QUEEN_STORE_FEATURES": "none"}
+
+
+def logged(node, text):
+    return eventually(f"{text!r} in the log", lambda: [line for line in node.log if text in line])
+
+
+@pytest.fixture
+def pooled(database):
+    """The URL of PgBouncer in transaction mode, in front of `database`."""
+    [port] = free_ports(1)
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        config = Path(directory, "pgbouncer.ini")
+        config.write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={urllib.parse.urlsplit(database).port} user=queen password=secret\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+            "pool_mode = transaction\nignore_startup_parameters = options\ndefault_pool_size = 1\n"
+        )
+        # PgBouncer refuses to run as root.
+        user = ["-u", "postgres"] if os.geteuid() == 0 else []
+        program = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
+        with subprocess.Popen([program, *user, config], stderr=subprocess.DEVNULL) as pooler:
+
+            def listens():
+                with socket.socket() as probe:
+                    return probe.connect_ex(("127.0.0.1", port)) == 0
+
+            eventually("the pooler", listens)
+            yield f"postgres://queen:secret@127.0.0.1:{port}/postgres"
+            pooler.kill()

@@ -1,0 +1,117 @@
+"""Retention under load, for minutes: Kafka Streams' purges, and a fast writer with `retention.bytes`.
+
+QUEEN_RETENTION_TEST_S shortens each test to that many seconds, and QUEEN_RETENTION_TEST_MB_PER_S slows the writer. The
+size limit shrinks with its rate.
+"""
+
+import os
+import random
+import subprocess
+import time
+
+import pytest
+from conftest import eventually
+from kafka_batches import batch
+from kafka_clients import BUILT, JARS, QUICK_START
+from kafka_cluster import query
+from kafka_retention import create, run_sql
+from kafka_wire import EARLIEST, LATEST, TOPIC, Wire, ok, produce_request, produced
+
+from perf.lib.apache_kafka import VERSION
+
+pytestmark = [pytest.mark.full, pytest.mark.early]
+
+MIB = 1 << 20
+VALUE_BYTES = 1000
+REPARTITION = "shuffle-by-value-repartition"
+
+
+def duration_s(full_s):
+    return int(os.getenv("QUEEN_RETENTION_TEST_S", full_s))
+
+
+def paced(per_s, seconds):
+    """Yields the share of the time that has passed, `per_s` times a second. A slow caller takes longer for as many."""
+    started, count = time.monotonic(), int(per_s * seconds)
+    for number in range(count):
+        time.sleep(max(0, started + number / per_s - time.monotonic()))
+        yield number / count
+
+
+def random_batch(records):
+    return batch(*[random.randbytes(VALUE_BYTES) for _ in range(records)])
+
+
+def run_streams(port, state_dir):
+    """Feeds Streams, and returns how many records it has written to its repartition topic and how many are left."""
+    wire, width, sent = Wire(port), 4, 0
+    topic = create(wire, width)
+
+    def total(time_ms):
+        return sum(max(0, wire.offset(time_ms, partition, topic=REPARTITION).offset) for partition in range(width))
+
+    classes = f"{BUILT}/kafka-streams-{VERSION}.jar:{JARS}/*:{BUILT}/java"
+    streams = subprocess.Popen(["java", QUICK_START, "-cp", classes, "Repartition", f"127.0.0.1:{port}", topic, state_dir])
+    try:
+        wire.append(random_batch(1), topic=topic)
+        eventually("the first repartitioned record", lambda: total(LATEST) == 1)
+        for _ in paced(10, duration_s(120)):
+            wire.append(random_batch(20), random.randrange(width), topic=topic)
+            sent += 20
+        eventually("all repartitioned records", lambda: total(LATEST) == 1 + sent)
+    finally:
+        streams.kill()
+        streams.wait()
+    return total(LATEST), total(LATEST) - total(EARLIEST)
+
+
+def test_streams_purges_its_repartition_topic(store, start_node, tmp_path, record_property):
+    node = start_node(**store)
+    written, left = run_streams(node.port, tmp_path / "state")
+    stored_bytes = int(run_sql(node, store, f"""
+        SELECT sum(coalesce(s.bytes, length(s.data))) FROM @segment s JOIN @partition p ON p.id = s.partition_id
+        JOIN @queue q ON q.id = p.queue_id WHERE q.name = '{REPARTITION}'"""))
+    record_property("records left", f"{left} of {written}, in {stored_bytes} bytes")
+    assert left < written / 10 and stored_bytes < written * VALUE_BYTES / 10
+
+
+def test_streams_purges_its_repartition_topic_in_apache_kafka(apache_kafka, tmp_path):
+    written, left = run_streams(apache_kafka.port, tmp_path / "state")
+    assert left < written / 10
+
+
+def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(store, start_node, record_property):
+    seconds, bytes_per_s = duration_s(300), float(os.getenv("QUEEN_RETENTION_TEST_MB_PER_S", "20")) * 1e6
+    limit_bytes = int(64 * MIB * bytes_per_s / 20e6)
+    node = start_node(**store)
+    wire = node.connect()
+    create(wire, configs={"retention.bytes": str(limit_bytes)}, name=TOPIC)
+    if store and seconds < 300:
+        # Vacuum has to run as often within the test as it does by default within five minutes.
+        query(store["DATABASE_URL"], f"ALTER SYSTEM SET autovacuum_naptime = {max(1, seconds // 5)}")
+        query(store["DATABASE_URL"], "SELECT pg_reload_conf()")
+
+    def store_bytes():
+        if store:
+            return int(query(store["DATABASE_URL"], "SELECT pg_database_size(current_database())"))
+        return int(node.metric("queen_store_size_bytes"))
+
+    records, in_flight = 100, 5
+    batches = [random_batch(records) for _ in range(10 * in_flight)]
+    distance_bytes, sizes, started = 0, [], time.monotonic()
+    for share in paced(bytes_per_s / len(batches[0]) / in_flight, seconds):
+        wire.send(*[produce_request({0: one}) for one in random.sample(batches, in_flight)])
+        for _ in range(in_flight):
+            answer = ok(produced(wire.receive())[0])
+            kept = answer.base_offset + records - answer.log_start_offset
+            distance_bytes = max(distance_bytes, kept * len(batches[0]) // records)
+        if share * 100 >= len(sizes):
+            sizes.append(store_bytes())
+    before, after = max(sizes[:60]), max(sizes[60:])
+    record_property("rate", f"{bytes_per_s * seconds / (time.monotonic() - started) / 1e6:.1f} MB/s")
+    record_property("largest distance from start to end", f"{distance_bytes / MIB:.1f} MiB")
+    record_property("largest store in the first three fifths and after", f"{before / MIB:.0f}, {after / MIB:.0f} MiB")
+    record_property("store in MiB", [size // MIB for size in sizes[::5]])
+    assert limit_bytes <= distance_bytes < 2 * limit_bytes
+    # A step or a vacuum that comes a little later than any before it raises the peak by what is written meanwhile.
+    assert after - before < limit_bytes
