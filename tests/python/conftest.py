@@ -5,10 +5,14 @@ and with a directory of its own. The broker has two data shards if the machine h
 """
 
 import asyncio
+import collections
+import contextlib
+import functools
 import inspect
+import itertools
 import json
+import math
 import os
-import random
 import re
 import socket
 import subprocess
@@ -30,10 +34,14 @@ pytest.register_assert_rewrite(
 TIMEOUT_S = 60
 LISTENING = re.compile(r"listening on \S*:(\d+)")
 
-# Outside the range for outgoing connections. Otherwise one of those could take the port of a broker during its restart.
-# For the same reason each of pytest's workers has ports of its own.
-WORKER, WORKERS = int(os.getenv("PYTEST_XDIST_WORKER", "gw0")[2:]), int(os.getenv("PYTEST_XDIST_WORKER_COUNT", "1"))
-PORTS = range(20_000 + WORKER, 32_000, WORKERS)
+POSTGRES = Path(__file__).parent.parent / "postgres"
+
+# The sockets that reserve the ports of `free_ports`. No test needs a port for as long as it takes to reserve 200 more.
+_reserved = collections.deque()
+_RESERVED_MAX = 200
+# Cleans up what the tests of this process share.
+_at_exit = contextlib.ExitStack()
+_database_numbers = itertools.count()
 
 
 class Broker:
@@ -112,14 +120,21 @@ class Broker:
 
 
 def free_ports(count):
-    """Ports that are not in use."""
-    found = []
-    while len(found) < count:
-        port = random.choice(PORTS)
-        with socket.socket() as probe:
-            if port not in found and probe.connect_ex(("127.0.0.1", port)) != 0:
-                found.append(port)
-    return found
+    """Ports for servers whose address must be known before they start, or must outlast a restart. Others use port 0.
+
+    The kernel chooses each, and gives it to no other process and no outgoing connection while a socket stays bound to
+    it. That socket never listens, so a server with SO_REUSEADDR can.
+    """
+    ports = []
+    for _ in range(count):
+        holder = socket.socket()
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        ports.append(holder.getsockname()[1])
+        _reserved.append(holder)
+        if len(_reserved) > _RESERVED_MAX:
+            _reserved.popleft().close()
+    return ports
 
 
 def eventually(what, probe):
@@ -148,27 +163,87 @@ def broker(tmp_path):
     print("".join(broker.log))
 
 
+@functools.cache
+def _servers_directory():
+    directory = Path(_at_exit.enter_context(tempfile.TemporaryDirectory(prefix="queen-")))
+    # The servers may run as another user.
+    directory.chmod(0o755)
+    return directory
+
+
+@contextlib.contextmanager
+def private_server():
+    """Starts a PostgreSQL server, and gives the URL of its database `postgres`. Its port stays reserved over restarts."""
+    [port] = free_ports(1)
+    directory, template = _servers_directory() / str(port), _servers_directory() / "template"
+    try:
+        yield subprocess.check_output([POSTGRES, "start", directory, str(port), template], text=True).strip()
+    finally:
+        subprocess.run([POSTGRES, "stop", directory], check=True)
+
+
+@functools.cache
+def _shared_server():
+    return _at_exit.enter_context(private_server())
+
+
+def assert_private(url):
+    """For helpers that stop or crash a server."""
+    assert url.endswith("/postgres"), "other tests share this server: use the fixture `own_server`"
+
+
+@contextlib.contextmanager
+def fresh_database():
+    """The URL of an empty database, on the server that the tests of this process share.
+
+    Roles, ALTER SYSTEM, the WAL and the log belong to the whole server, and pg_stat_activity and pg_locks show all of it.
+    """
+    server, name = _shared_server(), f"test_{next(_database_numbers)}"
+    psql = ["psql", "-qX", server, "-c"]
+    subprocess.run([*psql, f"CREATE DATABASE {name} TEMPLATE template0"], check=True)
+    try:
+        yield server.removesuffix("postgres") + name
+    finally:
+        # PostgreSQL gives up if the sessions take more than five seconds to end.
+        eventually(f"{name} to go", lambda: subprocess.run([*psql, f"DROP DATABASE {name} WITH (FORCE)"]).returncode == 0)
+
+
 @pytest.fixture
-def database():
-    """The URL of a PostgreSQL server for one test."""
-    script = str(Path(__file__).parent.parent / "postgres")
-    with tempfile.TemporaryDirectory() as parent:
-        # The server may run as another user.
-        Path(parent).chmod(0o755)
-        directory = f"{parent}/postgres"
-        started = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True)
-        yield started.stdout.strip()
-        subprocess.run([script, "stop", directory], check=True)
+def own_server():
+    """The URL of a PostgreSQL server for one test, which may stop, pause or reconfigure it."""
+    with private_server() as url:
+        yield url
 
 
-@pytest.fixture(params=[pytest.param(10, id="lenient"), pytest.param(1, id="strict", marks=pytest.mark.full)])
+@pytest.fixture
+def database(request):
+    """The URL of an empty database for one test. If the test uses `own_server`, it is that URL, also for other fixtures."""
+    if "own_server" in request.fixturenames:
+        yield request.getfixturevalue("own_server")
+    else:
+        with fresh_database() as url:
+            yield url
+
+
+@pytest.fixture(params=[pytest.param(math.inf, id="lenient"), pytest.param(1, id="strict", marks=pytest.mark.timed)])
 def time_factor(request):
-    """The factor for a promised time. Only `./test --full` judges it strictly, because `./test` runs on busy machines."""
+    """The factor for an upper bound on time: `assert took_s < LIMIT_S * time_factor`. Never for a sleep or a deadline.
+
+    It is infinite, because tests run on busy machines and unoptimised builds. Only perf/time-limits runs the variant with 1.
+    """
     return request.param
 
 
-def pytest_collection_modifyitems(items):
+def pytest_collection_modifyitems(config, items):
+    if "timed" not in re.findall(r"\w+", config.option.markexpr):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("timed")])
+        items[:] = [item for item in items if not item.get_closest_marker("timed")]
     items.sort(key=lambda item: not item.get_closest_marker("early"))
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish():
+    _at_exit.close()
 
 
 def pytest_terminal_summary(terminalreporter):

@@ -34,6 +34,7 @@ def description(broker):
 
 
 @pytest.mark.early
+@pytest.mark.usefixtures("own_server")
 def test_every_answer_is_described_and_everything_described_is_answered(start_node, database, tmp_path_factory):
     # With so little room for answers, a page of ten large traces ends early.
     alone = start_node(

@@ -16,9 +16,9 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, eventually, private_server
 from kafka_cluster import query
-from lock_clients import Api, Unavailable, brokers, postgres
+from lock_clients import Api, Unavailable, brokers
 
 PAUSED_HOLDER = """
 import json, os, signal, sys
@@ -39,7 +39,7 @@ def sizes(names, quick, full):
 
 @pytest.fixture(scope="module")
 def url():
-    with postgres() as url:
+    with private_server() as url:
         yield url
 
 

@@ -7,10 +7,10 @@ import uuid
 from datetime import datetime
 
 import pytest
-from conftest import eventually
+from conftest import eventually, fresh_database
 from credentials import SECRET, TENANTS, token
 from kafka_cluster import query
-from lock_clients import Api, brokers, postgres
+from lock_clients import Api, brokers
 
 LONG = {"ttlSeconds": 600}
 
@@ -18,7 +18,7 @@ LONG = {"ttlSeconds": 600}
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
 def shared(request):
     with contextlib.ExitStack() as stack:
-        settings = {"DATABASE_URL": stack.enter_context(postgres())} if request.param == "postgres" else {}
+        settings = {"DATABASE_URL": stack.enter_context(fresh_database())} if request.param == "postgres" else {}
         yield stack.enter_context(brokers(**settings))[0]
 
 

@@ -106,8 +106,8 @@ def spooling(start):
 
 
 @pytest.fixture
-def postgres(database):
-    return Postgres(database)
+def postgres(own_server):
+    return Postgres(own_server)
 
 
 def test_pushes_under_maintenance_are_stored_afterwards_as_they_would_have_been(start, store):

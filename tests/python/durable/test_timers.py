@@ -9,15 +9,12 @@ import random
 import shutil
 import socket
 import subprocess
-import tempfile
 import time
 from pathlib import Path
 
 import pytest
 from conftest import eventually
 from timer_site import QUEUE, Site, assert_as_promised, cancel, lateness_s, millisecond_of, now, schedule, time_of
-
-from perf.lib.place import ROOT
 
 HOUR_MS = 3_600_000
 # Without it, a timer that fired twice would look like one that fired once.
@@ -36,21 +33,9 @@ def sqlite(tmp_path):
         yield site
 
 
-@pytest.fixture(scope="module")
-def server():
-    """The URL of a PostgreSQL server for all of these tests."""
-    script = ROOT / "tests/postgres"
-    with tempfile.TemporaryDirectory() as parent:
-        # The server may run as another user.
-        Path(parent).chmod(0o755)
-        yield subprocess.run([script, "start", f"{parent}/pg"], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
-        subprocess.run([script, "stop", f"{parent}/pg"], check=True)
-
-
 @pytest.fixture
-def postgres(tmp_path, server):
-    with contextlib.closing(Site(tmp_path, server)) as site:
-        site.sql("DROP SCHEMA IF EXISTS queen CASCADE")
+def postgres(tmp_path, database):
+    with contextlib.closing(Site(tmp_path, database)) as site:
         yield site
 
 
@@ -151,6 +136,7 @@ def test_a_timer_is_either_cancelled_or_delivered(postgres, count, record_proper
 
 
 @sizes("count, away_s, factor", (300, 1, 10), (1000, 30, 1))
+@pytest.mark.usefixtures("own_server")
 def test_timers_that_came_due_without_the_database_fire_in_order_when_it_is_back(postgres, count, away_s, factor):
     node, _ = pair(postgres)
     promises = node.timers([schedule(f"t{n}", 1000 + n * (away_s - 0.5) * 1000 / count) for n in range(count)])

@@ -11,10 +11,8 @@ import threading
 import urllib.request
 from pathlib import Path
 
-from conftest import TIMEOUT_S, eventually, free_ports
+from conftest import TIMEOUT_S, eventually, free_ports, fresh_database
 from kafka_node import Node
-
-from perf.lib.place import ROOT
 
 IDS = ["a", "b", "c"]
 
@@ -82,12 +80,8 @@ def lines(values):
 @contextlib.contextmanager
 def three_brokers():
     """Three members of a cluster on one PostgreSQL."""
-    script = str(ROOT / "tests/postgres")
     with tempfile.TemporaryDirectory() as parent, contextlib.ExitStack() as stack:
-        # The server may run as another user.
-        Path(parent).chmod(0o755)
-        database = subprocess.check_output([script, "start", f"{parent}/postgres"], text=True).strip()
-        stack.callback(subprocess.run, [script, "stop", f"{parent}/postgres"], check=True)
+        database = stack.enter_context(fresh_database())
         ports, nodes = free_ports(3), []
         for number, (name, port) in enumerate(zip(IDS, ports, strict=True), 1):
             nodes.append(Node(

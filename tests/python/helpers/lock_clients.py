@@ -3,15 +3,12 @@
 import contextlib
 import http.client
 import json
-import subprocess
 import tempfile
 import urllib.parse
 from pathlib import Path
 
 from conftest import TIMEOUT_S
 from kafka_node import HttpNode
-
-from perf.lib.place import ROOT
 
 
 class Unavailable(Exception):
@@ -61,20 +58,6 @@ class Api:
 
     def payloads(self, queue, group="check"):
         return [message["data"] for message in self.messages(queue, group)]
-
-
-@contextlib.contextmanager
-def postgres():
-    """The URL of a PostgreSQL that several tests share."""
-    script = ROOT / "tests/postgres"
-    with tempfile.TemporaryDirectory() as parent:
-        # The server may run as another user.
-        Path(parent).chmod(0o755)
-        url = subprocess.check_output([script, "start", f"{parent}/postgres"], text=True).strip()
-        try:
-            yield url
-        finally:
-            subprocess.run([script, "stop", f"{parent}/postgres"], check=True)
 
 
 @contextlib.contextmanager

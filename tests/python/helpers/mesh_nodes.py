@@ -1,20 +1,9 @@
 """Three nodes that form a mesh without a database."""
 
-import socket
-
 import pytest
-from conftest import Broker, eventually
+from conftest import Broker, eventually, free_ports
 
 IDS = ["queen-1", "queen-2", "queen-3"]
-
-
-def free_ports(count):
-    """Ports that are not in use."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [probe.getsockname()[1] for probe in sockets]
-    for probe in sockets:
-        probe.close()
-    return ports
 
 
 def is_connected(node):

@@ -8,7 +8,7 @@ import urllib.parse
 from pathlib import Path
 
 from confluent_kafka import Producer
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, assert_private, eventually
 from kafka_node import WIDTH
 from kafka_wire import TOPIC
 
@@ -28,9 +28,10 @@ def outage(database):
 
 
 class Postgres:
-    """Stops and starts the server of the fixture `database`."""
+    """Stops and starts the server of the fixture `own_server`."""
 
     def __init__(self, url):
+        assert_private(url)
         self.url = url
         self._data = Path(self.run("SHOW data_directory"))
         self._control_program = Path((self._data / "postmaster.opts").read_text().split()[0]).with_name("pg_ctl")

@@ -22,12 +22,12 @@ def logged(node, text):
 @pytest.fixture
 def pooled(database):
     """The URL of PgBouncer in transaction mode, in front of `database`."""
-    [port] = free_ports(1)
+    [port], server = free_ports(1), urllib.parse.urlsplit(database)
     with tempfile.TemporaryDirectory() as directory:
         Path(directory).chmod(0o755)
         config = Path(directory, "pgbouncer.ini")
         config.write_text(
-            f"[databases]\npostgres = host=127.0.0.1 port={urllib.parse.urlsplit(database).port} user=queen password=secret\n"
+            f"[databases]\n{server.path[1:]} = host=127.0.0.1 port={server.port} user=queen password=secret\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
             "pool_mode = transaction\nignore_startup_parameters = options\ndefault_pool_size = 1\n"
         )
@@ -41,5 +41,5 @@ def pooled(database):
                     return probe.connect_ex(("127.0.0.1", port)) == 0
 
             eventually("the pooler", listens)
-            yield f"postgres://queen:secret@127.0.0.1:{port}/postgres"
+            yield f"postgres://queen:secret@127.0.0.1:{port}{server.path}"
             pooler.kill()

@@ -13,7 +13,7 @@ import urllib.parse
 import uuid
 from pathlib import Path
 
-from conftest import TIMEOUT_S, Broker, eventually, free_ports
+from conftest import TIMEOUT_S, Broker, assert_private, eventually, free_ports
 
 QUEUE = "later"
 MILLISECOND = datetime.timedelta(milliseconds=1)
@@ -124,6 +124,7 @@ class Site:
 
     @contextlib.contextmanager
     def database_stopped(self):
+        assert_private(self.url)
         data = Path(self.sql("SHOW data_directory"))
         control = [Path(self.sql("SELECT setting FROM pg_config WHERE name = 'BINDIR'")) / "pg_ctl", "-D", data]
         owner = {"user": "postgres", "group": "postgres"} if os.geteuid() == 0 else {}

@@ -201,7 +201,8 @@ def test_it_answers_with_what_it_has_while_the_database_is_frozen_or_away(databa
     node = start_node(DATABASE_URL=database)
     node.push(1, 2)
     before = wait_for_depths(node, **{TOPIC: 2})
-    backends = "SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'queen%'"
+    name, server = query(database, "SELECT current_database()"), database.rsplit("/", 1)[0] + "/template1"
+    backends = f"SELECT pid FROM pg_stat_activity WHERE datname = '{name}' AND application_name LIKE 'queen%'"
     with contextlib.ExitStack() as freeze, ThreadPoolExecutor(10) as readers:
         for pid in query(database, backends).split():
             freeze.enter_context(frozen(int(pid)))
@@ -210,7 +211,6 @@ def test_it_answers_with_what_it_has_while_the_database_is_frozen_or_away(databa
             assert depths(report) == {TOPIC: 2, "jobs": 5}
             assert report["queues"][0]["oldestAgeMs"] > before["queues"][0]["oldestAgeMs"]
 
-    name, server = query(database, "SELECT current_database()"), database.rsplit("/", 1)[0] + "/template1"
     query(server, f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')
     query(server, f"SELECT pg_terminate_backend(pid) FROM ({backends}) b")
     report = live_once(node, "the outage", lambda report: report["database"]["state"] == "disconnected")

@@ -1,14 +1,13 @@
 """The packages on a clean Debian, whose systemd runs the units as they are shipped."""
 
+import contextlib
 import json
-import os
 import shutil
-import tempfile
-from pathlib import Path
 
 import pytest
-from conftest import eventually
+from conftest import eventually, private_server
 from credentials import certify
+from kafka_cluster import query
 from package_machine import booted
 from package_release import check_readme, clean_debian, run, shared_release
 
@@ -146,22 +145,18 @@ def test_the_unit_of_the_facade_serves_kafka_and_follows_an_upgrade(machine):
 
 
 def test_the_sandbox_allows_the_unix_socket_of_postgresql(root):
-    with tempfile.TemporaryDirectory() as parent:
-        os.chmod(parent, 0o755)
-        server = Path(parent, "postgres")
-        port = run(ROOT / "tests/postgres", "start", server).split(":")[-1].split("/")[0]
-        try:
-            name = f".s.PGSQL.{port}"
-            with booted(root, f"--bind={server / name}:/run/postgresql/{name}") as machine:
-                machine.run(INSTALL)
-                machine.configure(DATABASE_URL=f"postgres:///postgres?host=/run/postgresql&user=queen&password=secret&port={port}")
-                machine.run("systemctl restart queen")
-                push(machine, "in PostgreSQL")
-                assert machine.show("StatusText") == "Serving on 127.0.0.1:6632"
-                run(ROOT / "tests/postgres", "stop", server)
-                eventually("the status to say so", lambda: "wait for the database" in machine.show("StatusText"))
-        finally:
-            run(ROOT / "tests/postgres", "stop", server)
+    with contextlib.ExitStack() as server:
+        url = server.enter_context(private_server())
+        port = url.split(":")[-1].split("/")[0]
+        sockets, name = query(url, "SHOW unix_socket_directories"), f".s.PGSQL.{port}"
+        with booted(root, f"--bind={sockets}/{name}:/run/postgresql/{name}") as machine:
+            machine.run(INSTALL)
+            machine.configure(DATABASE_URL=f"postgres:///postgres?host=/run/postgresql&user=queen&password=secret&port={port}")
+            machine.run("systemctl restart queen")
+            push(machine, "in PostgreSQL")
+            assert machine.show("StatusText") == "Serving on 127.0.0.1:6632"
+            server.close()
+            eventually("the status to say so", lambda: "wait for the database" in machine.show("StatusText"))
 
 
 def test_the_tar_file_becomes_a_service_by_the_commands_of_the_manual(root):

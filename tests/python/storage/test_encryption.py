@@ -94,7 +94,10 @@ def noise(size_bytes):
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
-def test_a_marker_rests_on_disk_only_without_encryption(start_node, store, tmp_path, is_encrypted):
+@pytest.mark.parametrize("kind", ["sqlite", "postgres"])
+def test_a_marker_rests_on_disk_only_without_encryption(request, start_node, kind, tmp_path, is_encrypted):
+    # All files of the server are searched, so it should have few.
+    store = {"DATABASE_URL": request.getfixturevalue("own_server")} if kind == "postgres" else {}
     spool = tmp_path / "spool"
     node = start_node(**store, FILE_BUFFER_DIR=str(spool), **{KEY: OLD_KEY} if is_encrypted else {})
     wire = node.connect()
@@ -409,8 +412,8 @@ def test_the_queues_that_had_the_option_in_a_release_are_encrypted_when_the_feat
 
 
 @pytest.mark.full
-def test_nothing_is_written_in_plain_around_an_outage_of_the_database(database, tmp_path):
-    node, server = SpoolNode(tmp_path, DATABASE_URL=database, **{KEY: OLD_KEY}), Postgres(database)
+def test_nothing_is_written_in_plain_around_an_outage_of_the_database(own_server, tmp_path):
+    node, server = SpoolNode(tmp_path, DATABASE_URL=own_server, **{KEY: OLD_KEY}), Postgres(own_server)
     try:
         configure(node)
         node.push("before")

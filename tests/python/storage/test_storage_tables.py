@@ -56,6 +56,7 @@ def test_the_bodies_of_a_small_commit_stay_in_their_rows(start_node, database, s
     assert node.connect().values() == values
 
 
+@pytest.mark.usefixtures("own_server")
 def test_the_log_names_the_grant_without_which_no_table_is_emptied(start_node, database):
     query(database, "CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE SCHEMA queen AUTHORIZATION app")
     node = start_node(DATABASE_URL=database.replace("//queen:", "//app:"))
@@ -71,6 +72,7 @@ def test_the_log_names_the_grant_without_which_no_table_is_emptied(start_node, d
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("own_server")
 def test_a_byte_that_retention_removes_has_passed_through_the_wal_once(start_node, database, record_property):
     query(database, "ALTER SYSTEM SET autovacuum_naptime = 1")
     query(database, "SELECT pg_reload_conf()")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, assert_private, eventually
 from kafka_batches import batch
 from kafka_clients import PROGRAMS, with_clients
 from kafka_cluster import query
@@ -130,9 +130,10 @@ def test_a_consumer_that_is_ahead_after_a_power_failure_goes_back(node, tmp_path
 
 
 class Server:
-    """The PostgreSQL of the fixture `database`."""
+    """The PostgreSQL of the fixture `own_server`."""
 
     def __init__(self, url):
+        assert_private(url)
         self.url = url
         self._data = Path(query(url, "SHOW data_directory"))
         self._bin = Path(query(url, "SELECT setting FROM pg_config WHERE name = 'BINDIR'"))
@@ -199,6 +200,7 @@ def lose_cached_commits(server, node, keeps_postmaster, stops_broker=False):
     pytest.fail("no commit was cached")
 
 
+@pytest.mark.usefixtures("own_server")
 def test_a_crash_of_postgresql_loses_only_cached_commits_and_begins_an_epoch(database, start_node):
     server, node = Server(database), start_node(DATABASE_URL=database)
     cached_topic(node)
@@ -210,6 +212,7 @@ def test_a_crash_of_postgresql_loses_only_cached_commits_and_begins_an_epoch(dat
 @pytest.mark.parametrize("stops_broker", [False, True])
 @pytest.mark.parametrize("keeps_postmaster", [False, True])
 @pytest.mark.parametrize("fixture", ["database", "pooled"])
+@pytest.mark.usefixtures("own_server")
 def test_that_holds_for_each_kind_of_crash_and_behind_a_pooler(
     request, database, start_node, fixture, keeps_postmaster, stops_broker
 ):
@@ -220,6 +223,7 @@ def test_that_holds_for_each_kind_of_crash_and_behind_a_pooler(
 
 @pytest.mark.full
 @with_clients("confluent-kafka", "kafka-clients", "franz-go")
+@pytest.mark.usefixtures("own_server")
 def test_a_consumer_at_another_broker_goes_back_after_an_immediate_stop(database, start_node, name):
     node, other = start_node(DATABASE_URL=database), start_node(DATABASE_URL=database)
     wire = cached_topic(node)
@@ -237,6 +241,7 @@ def test_a_consumer_at_another_broker_goes_back_after_an_immediate_stop(database
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("own_server")
 def test_a_broker_that_has_not_heard_that_the_option_is_off_waits_for_the_disk(database, start_node):
     node, other = start_node(DATABASE_URL=database), start_node(DATABASE_URL=database)
     node.configure(writeCaching=True)
@@ -249,6 +254,7 @@ def test_a_broker_that_has_not_heard_that_the_option_is_off_waits_for_the_disk(d
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("own_server")
 def test_a_group_gets_the_messages_that_take_the_place_of_lost_ones(database, start_node):
     node = start_node(DATABASE_URL=database)
     node.configure(writeCaching=True)
@@ -264,6 +270,7 @@ def test_a_group_gets_the_messages_that_take_the_place_of_lost_ones(database, st
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("own_server")
 def test_a_start_does_not_wait_for_the_epochs_of_100_000_partitions(store, start_node, tmp_path, record_property):
     node, width = start_node(**store), 100_000
     cached_topic(node, width)
