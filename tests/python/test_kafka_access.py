@@ -80,7 +80,8 @@ def test_c35_a_wrong_login_is_explained_and_closed_after_100_ms(node):
 
 def test_before_a_login_other_requests_and_large_frames_close_the_connection(node):
     curious, large = node.connect(), node.connect()
-    ok(curious.ask(request("ApiVersions", 0)))
+    for wire in curious, large:
+        ok(wire.ask(request("ApiVersions", 0)))
     curious.send(metadata_request(None))
     large.socket.sendall(struct.pack(">i", (64 << 10) + 1))
     assert curious.gets_closed() and large.gets_closed()
@@ -118,7 +119,9 @@ def expiring(seconds):
 def test_a_session_lasts_as_long_as_its_token(node):
     assert ok(node.connect().log_in(OPERATOR)).session_lifetime_ms == 0
     # Tokens are checked with 30 seconds of leeway.
-    assert 570_000 < ok(node.connect().log_in(expiring(600))).session_lifetime_ms <= 631_000
+    started = time.monotonic()
+    lifetime_s = ok(node.connect().log_in(expiring(600))).session_lifetime_ms / 1000
+    assert 570 - (time.monotonic() - started) < lifetime_s <= 631
 
 
 @pytest.mark.full
@@ -141,9 +144,9 @@ def test_a_second_login_changes_neither_tenant_nor_user(node):
 
 def test_metadata_and_init_producer_id_say_what_a_role_may_do(node):
     ok(node.connect(OPERATOR).create())
-    for role, allowed in OPERATIONS.items():
+    for role, allowed in reversed(OPERATIONS.items()):
         wire = node.connect(token(role=role))
-        assert ok(wire.describe(include_topic_authorized_operations=True)).authorized_operations == allowed
+        assert ok(wire.describe(include_topic_authorized_operations=True)).authorized_operations == allowed, role
         assert (wire.ask(request("InitProducerId", transactional_id=None)).error_code == 0) == (WRITE in allowed)
 
 

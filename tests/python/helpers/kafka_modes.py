@@ -6,11 +6,11 @@ A test gets the fixture `mode`, which `start_node` follows. kafka_facade_gaps.py
 from fnmatch import fnmatchcase
 
 import pytest
-from kafka_facade_gaps import REASONS
+from kafka_facade_gaps import LISTED, judge
 
 MODES = ("shards", "facade", "child")
 
-# Patterns of MODULE::TEST, where the file is test_kafka_MODULE.py. These run in all modes in `./test`.
+# Patterns of MODULE::TEST, where the file is test_kafka_MODULE.py. These run against the facade in `./test`.
 DEFAULT = (
     "produce::*", "fetch::*", "topics::*", "admin::*", "groups::*", "mapping::*",
     "clients::test_a_client_creates_a_topic_produces_and_reads*confluent-kafka*",
@@ -18,7 +18,7 @@ DEFAULT = (
     "consumer_protocol::test_a_group_is_listed_*",
     "consumers::test_c5_a_group_commits_stops_and_goes_on*confluent-kafka*",
 )
-# These run in all modes in `./test --full kafka`.
+# These run against the facade in `./test --full kafka`.
 FULL = (
     "access::*", "checks::*", "extremes::*", "fairness::*", "group_access::*", "group_inputs::*", "http::*",
     "many_topics::*", "races::*", "retention::*", "tools::*", "transaction_clients::*",
@@ -33,8 +33,14 @@ FULL = (
 )
 # These would be in DEFAULT, but take too long.
 SLOW = ("fetch::test_c12_*", "fetch::test_c10_*", "groups::test_c38_the_size_of_a_group_*")
-# The child is the same program as the facade. Of the tests that are `full` for the listener too, it runs only these.
-OF_CLIENTS = ("clients::*", "consumers::*", "transaction_clients::*", "tools::*")
+# The child is the same program as the facade, so a few of those do.
+CHILD = (
+    "fetch::test_a_fetch_waits_until_*", "groups::test_a_group_is_joined_*",
+    "groups::test_a_restart_keeps_offsets_*sqlite*", "consumers::test_c5_*confluent-kafka*",
+    "clients::test_a_client_creates_*confluent-kafka*", "clients::test_c35_a_client_with_the_right_*confluent-kafka*",
+    # These are `full`.
+    "clients::test_a_client_creates_*kafka-clients]", "transaction_clients::test_a_client_*confluent-kafka*",
+)
 MODULES = {pattern.partition("::")[0] for pattern in DEFAULT + FULL}
 
 # Parameters that put something else in the place of the node: Apache Kafka, or a cluster of listeners.
@@ -69,7 +75,7 @@ def uses_postgres(test):
 
 
 def is_wanted(test):
-    if parameters(test)["mode"] == "child" and test.get_closest_marker("full") and not matches(test, OF_CLIENTS):
+    if parameters(test)["mode"] == "child" and not matches(test, CHILD):
         return False
     return matches(test, DEFAULT + FULL) and not any(value in OTHER_SERVERS for value in parameters(test).values())
 
@@ -98,9 +104,7 @@ def pytest_collection_modifyitems(config, items):
 def pytest_runtest_makereport(item, call):
     """A listed test has to fail. Unlike with `xfail`, its fixtures must not: they notice a failed boot or a panic."""
     report = yield
-    reason = call.when == "call" and uses_facade(item) and "; ".join(map(REASONS.get, gap_names(item) & REASONS.keys()))
-    if reason and report.failed:
-        report.outcome, report.wasxfail = "skipped", reason
-    elif reason:
-        report.outcome, report.longrepr = "failed", f"This test passes, but kafka_facade_gaps.py says: {reason}"
+    if call.when == "call" and uses_facade(item):
+        for name in gap_names(item) & LISTED.keys():
+            judge(report, call.excinfo, *LISTED[name])
     return report
