@@ -2,6 +2,7 @@
 
 import asyncio
 
+import httpx
 import pytest
 from conftest import Broker, eventually, eventually_async, free_ports
 from queen import Queen
@@ -56,13 +57,36 @@ def cluster(tmp_path, database):
         print("".join(broker.log))
 
 
+class SlowNetwork(httpx.AsyncHTTPTransport):
+    """Holds a pop that the client is about to send on an open connection, from `is_armed` until `released`."""
+
+    def __init__(self):
+        super().__init__()
+        self.is_armed, self.is_holding, self.released = False, False, asyncio.Event()
+
+    async def handle_async_request(self, request):
+        events = []
+
+        async def trace(event, _):
+            events.append(event)
+            # On a new connection, other events come first.
+            if self.is_armed and request.method == "GET" and events == ["http11.send_request_headers.started"]:
+                self.is_armed, self.is_holding = False, True
+                await self.released.wait()
+
+        request.extensions["trace"] = trace
+        return await super().handle_async_request(request)
+
+
 async def test_fault_01_consumers_survive_a_rolling_restart(cluster):
-    """A stopping broker used to close late connections without an answer. The client did not take that for an error of
-    the broker, did not move on to the next one, and `consume()` ended.
+    """Consumers do what docs/operate/cluster.md says: they call `consume()` again if a request has crossed the close of
+    its connection. That may happen to any of them, and does happen to the first.
+
+    That a stopping broker answers late connections is tested in tests/broker/mesh/late.rs.
     """
     handled = {group: set() for group in GROUPS}
-    pushed = []
-    clients = [Queen(cluster.urls) for _ in GROUPS]
+    pushed, crossed, network = [], set(), SlowNetwork()
+    clients = [Queen(cluster.urls, transport=network), *(Queen(cluster.urls) for _ in GROUPS[1:])]
     producer = Queen(cluster.urls)
     await producer.queue("work").config({"lease_time": 5}).create()
 
@@ -70,7 +94,13 @@ async def test_fault_01_consumers_survive_a_rolling_restart(cluster):
         async def handle(message):
             handled[group].add(message["data"]["number"])
 
-        await client.queue("work").group(group).subscription_mode("all").each().consume(handle)
+        while True:
+            try:
+                return await client.queue("work").group(group).subscription_mode("all").each().consume(handle)
+            except httpx.RemoteProtocolError as error:
+                if "without sending a response" not in str(error):
+                    raise
+                crossed.add(group)
 
     async def produce():
         while True:
@@ -89,14 +119,20 @@ async def test_fault_01_consumers_survive_a_rolling_restart(cluster):
         return all(seen.issuperset(numbers) for seen in handled.values())
 
     await eventually_async("the first messages", lambda: len(pushed) > 10 and all_have(pushed[:10]))
+    network.is_armed = True
+    await eventually_async("a pop that is held", lambda: network.is_holding)
     # The first address is restarted last. Then the client has marked all other brokers as failed.
     for number in (2, 1, 0):
         await asyncio.to_thread(cluster.restart, number)
+    network.released.set()
     producing.cancel()
-    ended = [task.exception() for task in consumers if task.done()]
-    assert not ended, ended
-    await eventually_async("every message in every group", lambda: all_have(pushed))
-    assert not any(task.done() for task in consumers)
+
+    def ended():
+        return [task for task in consumers if task.done()]
+
+    await eventually_async("the pop that has crossed the close", lambda: GROUPS[0] in crossed or ended())
+    await eventually_async("every message in every group", lambda: all_have(pushed) or ended())
+    assert not ended()
     for task in consumers:
         task.cancel()
     await asyncio.gather(*consumers, return_exceptions=True)
