@@ -8,6 +8,8 @@ from kafka_groups import Group
 from kafka_wire import Code, ok
 
 TTL_S = 3
+# A node keeps this lease on a busy machine, and a test can still wait for its end.
+LONG_TTL_S = 30
 CLUSTER_WIDTH = 12
 # The node that rendezvous hashing chooses for GROUP.
 OWNER = 2
@@ -18,6 +20,11 @@ def cluster_settings(database, node_id):
         "DATABASE_URL": database, "QUEEN_KAFKA_NODE_ID": str(node_id),
         "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS": "500", "QUEEN_KAFKA_CLUSTER_TTL_MS": str(TTL_S * 1000),
     }
+
+
+def patient_settings(database, node_id):
+    """For a node whose lease is not meant to end."""
+    return cluster_settings(database, node_id) | {"QUEEN_KAFKA_CLUSTER_TTL_MS": str(LONG_TTL_S * 1000)}
 
 
 def query(database, statement):
@@ -42,9 +49,20 @@ def wait_for_coordinator(nodes):
     return eventually(f"a coordinator among the nodes {sorted(nodes)}", served_group)
 
 
+def kill_and_expire(nodes, node_id):
+    """Kills a node and ends its lease, without waiting for that."""
+    nodes[node_id].kill()
+    query(nodes[node_id]._settings["DATABASE_URL"], f"DELETE FROM queen.kafka_node WHERE id = {node_id}")
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "short_lease(*ids): these nodes of the fixture `cluster` have a lease of TTL_S")
+
+
 @pytest.fixture
-def cluster(database, start_node):
+def cluster(request, database, start_node):
     """The nodes by id. TOPIC exists with CLUSTER_WIDTH partitions."""
-    nodes = {node_id: start_node(**cluster_settings(database, node_id)) for node_id in (1, 2, 3)}
+    short = [node_id for mark in request.node.iter_markers("short_lease") for node_id in mark.args]
+    nodes = {n: start_node(**(cluster_settings if n in short else patient_settings)(database, n)) for n in (1, 2, 3)}
     ok(wait_for_coordinator(nodes).wire.create(width=CLUSTER_WIDTH))
     return nodes

@@ -13,7 +13,8 @@ from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
 from kafka_wire import GROUP, TOPIC
 
-SESSION_S, HEARTBEAT_S = 6, 0.3
+# The short session is for members that are meant to expire, or may.
+SESSION_S, SHORT_SESSION_S, HEARTBEAT_S = 45, 6, 0.3
 QUICK_RECONNECT = {"reconnect.backoff.max.ms": 200, "topic.metadata.refresh.interval.ms": 2000}
 MEMBER_CONFIG = {
     "auto.offset.reset": "earliest",
@@ -96,11 +97,19 @@ def append_numbers(wire):
         wire.append(batch(b"%d" % (end * len(ends) + partition)), partition)
 
 
-def check_progress(group, consumers):
-    """Adds records and waits for their commit. The consumers must then have read the whole topic exactly once."""
+def check_progress(group, consumers, may_repeat=False):
+    """Adds records and waits for their commit. The consumers must then have read the whole topic exactly once.
+
+    `may_repeat` forgives repeats up to now. A coordinator with a short lease may lose it between a read and its commit.
+    """
     append_numbers(group.wire)
     ends = group.wire.ends()
     eventually("commits up to the end", lambda: group.offsets() == ends)
+    if may_repeat:
+        seen = set()
+        for history in (consumer.history for consumer in consumers):
+            history.numbers = list(set(history.numbers) - seen)
+            seen.update(history.numbers)
     numbers = [number for consumer in consumers for number in consumer.history.numbers]
     assert sorted(numbers) == list(range(sum(ends.values())))
 

@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from kafka_wire import GROUP, TOPIC, VERSIONS, Code, ok, request
+from kafka_wire import GROUP, TOPIC, VERSIONS, Code, ok, request, retried
 
 # In the consumer protocol: a subscription to TOPIC, and the assignment of its partition 0.
 ONE_TOPIC, NO_USER_DATA = struct.pack(">hih", 0, 1, len(TOPIC)) + TOPIC.encode(), struct.pack(">i", -1)
@@ -76,8 +76,7 @@ class Group:
 
     def enter(self, **fields):
         """Becomes the only member of a stable group."""
-        ok(self.join(**fields))
-        ok(self.sync())
+        ok(retried(lambda: joined if (joined := self.join(**fields)).error_code else self.sync()))
         return self
 
     def heartbeat(self):
@@ -110,7 +109,7 @@ class Group:
         return answer.groups[0] if self._version >= 8 else answer
 
     def offsets(self, partitions=None):
-        return committed(ok(self.fetch_offsets(partitions)))
+        return committed(ok(retried(lambda: self.fetch_offsets(partitions))))
 
     def delete_offset(self, partition=0, topic=TOPIC):
         """The answer for the partition, or the whole answer if it has no topics."""

@@ -95,7 +95,7 @@ class Node(Broker):
         """Pops and acknowledges until it has `count` messages, and returns their data."""
         data = []
         while len(data) < count:
-            messages = self.pop("autoAck=true&wait=true&batch=1000")
+            messages = self.pop("autoAck=true&wait=true&timeout=3600000&batch=1000")
             assert messages, f"only {len(data)} of {count} messages arrived"
             data += [message["data"] for message in messages]
         return data

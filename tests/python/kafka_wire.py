@@ -8,6 +8,7 @@ import contextlib
 import select
 import socket
 import struct
+import time
 import uuid
 
 from conftest import TIMEOUT_S, eventually
@@ -17,6 +18,9 @@ from kafka_batches import batch, decode
 TOPIC, GROUP = "orders", "orders-consumer"
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED = -1, -2, -3, -4, -5
 TOPIC_RESOURCE, BROKER_RESOURCE = 2, 4
+# The broker ends every wait of a Fetch after 30 seconds, and closes a connection that sends nothing in its first 10.
+FETCH_WAIT_MAX_S, FIRST_FRAME_S = 30, 10
+
 MESSAGES = collections.ChainMap(*map(vars, (admin, consumer, metadata, producer, sasl)))
 
 # The versions that the broker serves.
@@ -109,6 +113,13 @@ class Code:
     STALE_MEMBER_EPOCH = 113
     TRANSACTION_ABORTABLE = 120
     INVALID_REGULAR_EXPRESSION = 128
+
+
+# The codes of a coordinator after which a client sends its request again.
+RETRIED = (
+    Code.COORDINATOR_LOAD_IN_PROGRESS, Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR,
+    Code.CONCURRENT_TRANSACTIONS,
+)
 
 
 def request(api, version=None, **fields):
@@ -204,19 +215,35 @@ def ok(answer):
     return answer
 
 
+def retried(ask):
+    """The first answer for which a client would not send its request again."""
+    return eventually("an answer", lambda: [answer] if (answer := ask()).error_code not in RETRIED else None)[0]
+
+
 class Wire:
     """One connection. `tls` is an SSL context."""
 
     def __init__(self, port, tls=None):
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if tls:
-            self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
+        self._port, self._tls = port, tls
+        self._connect()
         self._correlation_id = 0
         self._unanswered = collections.deque()
 
+    def _connect(self):
+        self._connected_s = time.monotonic()
+        self.socket = socket.create_connection(("127.0.0.1", self._port), TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._tls:
+            self.socket = self._tls.wrap_socket(self.socket, server_hostname="localhost")
+        self._unused_socket = self.socket
+
     def send(self, *messages):
         """Sends requests in one write, without waiting for their answers."""
+        # The broker may be about to close it for its silence. A client would connect again.
+        if self.socket is self._unused_socket and time.monotonic() - self._connected_s > FIRST_FRAME_S / 2:
+            self.socket.close()
+            self._connect()
+        self._unused_socket, self._sent_s = None, time.monotonic()
         frames = []
         for message in messages:
             self._correlation_id += 1
@@ -238,6 +265,7 @@ class Wire:
         return self._read(int.from_bytes(self._read(4), "big"))
 
     def _read(self, size):
+        self._unused_socket = None
         data = bytearray()
         while len(data) < size:
             part = self.socket.recv(min(size - len(data), 1 << 16))
@@ -254,17 +282,23 @@ class Wire:
         return not select.select([self.socket], [], [], seconds)[0]
 
     def start_waiting(self, offsets, **options):
-        """Sends a Fetch that may wait for 30 seconds, and checks that it does wait."""
-        self.send(fetch_request(offsets, max_wait_ms=30_000, **options))
+        """Sends a Fetch that may wait for as long as the broker allows, and checks that it does wait."""
+        # Both are read together, so the first answer shows that the Fetch has arrived.
+        self.send(request("ApiVersions", 0), fetch_request(offsets, max_wait_ms=FETCH_WAIT_MAX_S * 1000, **options))
+        ok(self.receive())
         assert self.stays_silent()
 
     def receive_soon(self):
-        """The answer to such a Fetch, which has to come well before its time is over."""
-        assert not self.stays_silent(15)
+        """The answer to such a Fetch, which must not come from the end of its wait."""
+        self.stays_silent(FETCH_WAIT_MAX_S)
+        assert time.monotonic() - self._sent_s < FETCH_WAIT_MAX_S - 0.5, "the Fetch has waited to its end"
         return self.receive()
 
-    def gets_closed(self, within_s=5):
-        """Whether the broker closes without sending more. The default is below its timeouts for silent clients."""
+    def gets_closed(self, within_s=25):
+        """Whether the broker closes without sending more. The default is below its timeouts for a frame and a login.
+
+        It is above FIRST_FRAME_S, so this says little of a connection that has never had an answer.
+        """
         self.socket.settimeout(within_s)
         with contextlib.suppress(ConnectionResetError):
             return self.socket.recv(1) == b""
@@ -315,13 +349,7 @@ class Wire:
         return ok(self.produce(records, partition, **options)).base_offset
 
     def new_producer(self):
-        """Apache Kafka has no ids to give for a moment after its start."""
-
-        def answer_after_loading():
-            answer = self.ask(request("InitProducerId", transactional_id=None))
-            return answer.error_code != Code.COORDINATOR_LOAD_IN_PROGRESS and answer
-
-        return ok(eventually("a producer id", answer_after_loading)).producer_id
+        return ok(retried(lambda: self.ask(request("InitProducerId", transactional_id=None)))).producer_id
 
     def topic_names(self, **options):
         return sorted(topic.name for topic in self.ask(metadata_request(None, **options)).topics)

@@ -82,9 +82,10 @@ def test_a_change_that_is_invalid_or_only_validated_has_no_effect(wire):
 
 def test_log_append_time_replaces_the_time_of_the_producer(wire):
     ok(change_config(wire, SET, "message.timestamp.type", "LogAppendTime"))
+    started_s = time.time()
     times_ms = [ok(wire.produce(batch(b"a", attributes=codec))).log_append_time_ms for codec in (0, GZIP)]
     assert [record.time_ms for record in wire.records()] == times_ms
-    assert abs(times_ms[0] / 1000 - time.time()) < TIMEOUT_S
+    assert started_s - 1 < times_ms[0] / 1000 < time.time() + 1
     assert ok(wire.offset(times_ms[0])).offset == 0
 
 

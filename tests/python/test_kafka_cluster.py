@@ -9,10 +9,10 @@ from statistics import median
 import pytest
 from conftest import eventually
 from kafka_batches import batch, values
-from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, cluster_settings, query, wait_for_coordinator, without
+from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, patient_settings, query, wait_for_coordinator, without
 from kafka_consumers import append_numbers, check_progress, wait_for_shares
 from kafka_groups import Group
-from kafka_wire import Code, metadata_request, ok
+from kafka_wire import Code, metadata_request, ok, retried
 
 
 def test_all_nodes_name_the_same_owners_and_only_the_coordinator_serves_a_group(cluster):
@@ -34,9 +34,9 @@ def test_a_node_without_an_id_does_not_register(database, start_node):
 
 
 def test_a_second_node_with_the_same_id_exits_and_the_first_serves_on(database, start_node, boot_error):
-    first = start_node(**cluster_settings(database, 1))
+    first = start_node(**patient_settings(database, 1))
     member = wait_for_coordinator({1: first}).enter()
-    log = boot_error(**cluster_settings(database, 1))
+    log = boot_error(**patient_settings(database, 1))
     assert [line for line in log.splitlines() if "QUEEN_KAFKA_NODE_ID" in line and "INFO" not in line]
     ok(member.heartbeat())
     assert query(database, "SELECT port FROM queen.kafka_node") == str(first.port)
@@ -53,13 +53,14 @@ def test_c23_members_at_three_nodes_form_one_group_whose_offsets_every_node_know
 
 
 @pytest.fixture
-def median_failover_s(cluster, start_consumer, record_property, time_factor):
+def median_failover_s(request, cluster, start_consumer, record_property, time_factor):
     """Ends and restarts the owner of a group that is being read, and times how soon the others take its place."""
     consumer, rounds = start_consumer(*cluster.values()), 10 if time_factor == 1 else 1
+    may_repeat = bool(request.node.get_closest_marker("short_lease"))
 
-    def check_reading(group):
+    def check_reading(group, may_repeat=False):
         eventually("the consumer at its new coordinator", lambda: group.describe().group_state == "Stable")
-        check_progress(group, [consumer])
+        check_progress(group, [consumer], may_repeat)
 
     def fail_over(end_owner):
         before, started = Group(cluster[OWNER].connect()).offsets(), time.monotonic()
@@ -70,11 +71,11 @@ def median_failover_s(cluster, start_consumer, record_property, time_factor):
         assert not ending.result() and group.offsets() == before
         check_reading(group)
         cluster[OWNER].restart()
-        check_reading(wait_for_coordinator(cluster))
+        check_reading(wait_for_coordinator(cluster), may_repeat)
         return elapsed_s
 
     def measure(end_owner):
-        check_reading(wait_for_coordinator(cluster))
+        check_reading(wait_for_coordinator(cluster), may_repeat)
         times_s = [fail_over(end_owner) for _ in range(rounds)]
         record_property("failover", f"median {median(times_s):.2f} s, from {min(times_s):.2f} to {max(times_s):.2f} s")
         return median(times_s)
@@ -82,18 +83,29 @@ def median_failover_s(cluster, start_consumer, record_property, time_factor):
     return measure
 
 
+@pytest.mark.short_lease(OWNER)
 def test_c24_the_group_of_a_killed_node_has_a_new_owner_within_four_seconds(cluster, median_failover_s, time_factor):
     assert median_failover_s(cluster[OWNER].kill) < 4 * time_factor
 
 
-def test_c25_a_stopped_node_leaves_metadata_within_2500_ms_and_its_successor_starts(cluster, median_failover_s, time_factor):
-    assert median_failover_s(cluster[OWNER].stop) < 2.5 * time_factor
+def test_c25_a_stopped_node_leaves_metadata_within_2500_ms_and_its_successor_starts(
+    database, cluster, median_failover_s, time_factor
+):
+    def stop():
+        status = cluster[OWNER].stop()
+        # It gives the registry two seconds.
+        if not any("could not leave" in line for line in cluster[OWNER].log):
+            assert query(database, f"SELECT count(*) FROM queen.kafka_node WHERE id = {OWNER}") == "0"
+        return status
+
+    assert median_failover_s(stop) < 2.5 * time_factor
 
 
+@pytest.mark.short_lease(OWNER)
 def test_an_owner_that_was_frozen_cannot_commit_over_its_successor(cluster):
     stale = wait_for_coordinator(cluster).enter()
     stale.wire.append(batch(*[b"a"] * 50))
-    ok(stale.commit({0: 10}))
+    ok(retried(lambda: stale.commit({0: 10})))
     with cluster[OWNER].frozen():
         successor = wait_for_coordinator(without(cluster, OWNER))
         successor.member_id = stale.member_id
@@ -115,10 +127,11 @@ def locked_registry(database):
         yield
 
 
+@pytest.mark.short_lease(1, 2, 3)
 @pytest.mark.parametrize("seconds", [2 * TTL_S, pytest.param(30, marks=pytest.mark.full)])
 def test_without_the_registry_data_flows_and_groups_wait_until_it_is_back(database, cluster, start_consumer, seconds):
     consumer, groups = start_consumer(*cluster.values()), [Group(node.connect()) for node in cluster.values()]
-    check_progress(groups[0], [consumer])
+    check_progress(groups[0], [consumer], may_repeat=True)
     ok(groups[0].wire.create("other"))
 
     def only_data_is_served():
@@ -138,4 +151,11 @@ def test_without_the_registry_data_flows_and_groups_wait_until_it_is_back(databa
     append_numbers(group.wire)
     eventually("new commits", lambda: group.offsets() == group.wire.ends())
     assert set(consumer.history.numbers) == set(range(2 * CLUSTER_WIDTH))
-    assert [sum("COORDINATOR_NOT_AVAILABLE" in line for line in node.log) for node in cluster.values()] == [1] * 3
+
+    def has_logged_each_outage_once(node):
+        texts = "COORDINATOR_NOT_AVAILABLE", "registry is reachable again"
+        lost, regained = (sum(text in line for line in node.log) for text in texts)
+        return lost == regained > 0
+
+    # A stall of the machine is an outage too.
+    eventually("one line for each outage", lambda: all(map(has_logged_each_outage_once, cluster.values())))

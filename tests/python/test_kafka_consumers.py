@@ -6,7 +6,7 @@ import pytest
 from conftest import eventually
 from credentials import TENANTS, token
 from kafka_clients import Client, with_clients
-from kafka_consumers import MEMBER_CONFIG, SESSION_S, append_numbers, check_progress, wait_for_shares
+from kafka_consumers import MEMBER_CONFIG, SHORT_SESSION_S, append_numbers, check_progress, wait_for_shares
 from kafka_groups import Group
 from kafka_node import WIDTH
 from kafka_wire import GROUP, TOPIC, ok
@@ -43,13 +43,16 @@ def test_c18_the_partitions_of_a_killed_member_move_within_session_timeout_and_j
     ok(group.wire.grow(12))
     survivors = [start_consumer(node) for _ in range(2)]
     config = [f"-X{name}={value}" for name, value in MEMBER_CONFIG.items()]
+    config.append(f"-Xsession.timeout.ms={SHORT_SESSION_S * 1000}")
+    started = time.monotonic()
     with Child("kcat", ["kcat", "-b", node.address, *config, "-G", GROUP, TOPIC]) as victim:
         eventually("three equal shares", lambda: [len(consumer.history.partitions) for consumer in survivors] == [4, 4])
         victim.process.kill()
     killed = time.monotonic()
     append_numbers(group.wire)
     wait_for_shares(survivors, 12)
-    assert SESSION_S / 2 < time.monotonic() - killed < SESSION_S + DEFAULT_JOIN_DELAY_S * time_factor
+    assert time.monotonic() - started > SHORT_SESSION_S, "the session ends it, and not the closed connection"
+    assert time.monotonic() - killed < SHORT_SESSION_S + DEFAULT_JOIN_DELAY_S * time_factor
     check_progress(group, survivors)
 
 

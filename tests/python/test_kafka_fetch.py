@@ -93,8 +93,9 @@ def test_c11_offsets_that_retention_has_removed_are_out_of_range(start_node):
 def test_a_fetch_that_finds_too_little_answers_when_its_time_is_over(wire):
     wire.append(batch(b"a"))
     started = time.monotonic()
-    assert values(wire.fetch(min_bytes=1000, max_wait_ms=300).records) == [b"a"]
-    assert 0.29 < time.monotonic() - started < 3
+    wire.send(fetch_request({0: 0}, min_bytes=1000, max_wait_ms=300))
+    assert values_by_partition(wire.receive_soon()) == {0: [b"a"]}
+    assert time.monotonic() - started > 0.29
 
 
 def test_a_fetch_waits_until_its_partitions_together_have_enough_bytes(node, wire):
@@ -262,12 +263,13 @@ def fill_with_unordered_times(wire):
     return times, [chance.randrange(min(times) - 100, max(times) + 100) for _ in range(1000)]
 
 
-def test_c12_a_time_finds_the_first_record_that_is_not_older(store, start_node):
+@pytest.mark.parametrize("count", [200, pytest.param(1000, marks=pytest.mark.full)])
+def test_c12_a_time_finds_the_first_record_that_is_not_older(store, start_node, count):
     node = start_node(**store)
     times, questions = fill_with_unordered_times(node.connect())
     node.restart()
     wire = node.connect()
-    for asked in questions:
+    for asked in questions[:count]:
         assert look_up(wire, asked) == next(((at, found) for at, found in enumerate(times) if found >= asked), (-1, -1))
     assert look_up(wire, LARGEST_TIME) == (times.index(max(times)), max(times))
 

@@ -15,7 +15,7 @@ from kafka_groups import SAMPLE_FIELDS
 from kafka_node import MEMORY_MAX_MIB
 from kafka_wire import (
     LATEST, MESSAGES, TOPIC, VERSIONS, Code, Wire, configs_request, delete_request, encode, fetch_request, frame,
-    header, metadata_request, new_topic, offset_request, ok, produce_request, request,
+    header, metadata_request, new_topic, offset_request, ok, produce_request, request, retried,
 )
 
 PRODUCE, FETCH, METADATA, API_VERSIONS = 0, 1, 3, 18
@@ -119,6 +119,7 @@ def test_c38_control_bytes_in_names_do_not_reach_the_log(start_node):
 def test_c38_a_declared_length_reserves_no_memory(node, wire):
     connections = [node.connect() for _ in range(50)]
     for connection in connections:
+        ok(connection.ask(request("ApiVersions", 0)))
         connection.socket.sendall(struct.pack(">i", 99 << 20) + header(PRODUCE, 7))
     check_unharmed(node)
     assert all(connection.stays_silent(0) for connection in connections)
@@ -153,14 +154,15 @@ def test_c38_silent_connections_count_against_the_maximum(start_node):
     node = start_node(QUEEN_KAFKA_MAX_CONNECTIONS="16")
     silent = [node.connect() for _ in range(16)]
     node.wait_for_connections(16)
-    assert node.connect().gets_closed()
+    with pytest.raises(ConnectionError):
+        node.connect().ask(request("ApiVersions"))
     silent.pop().socket.close()
     node.wait_for_connections(15)
     ok(node.connect().ask(request("ApiVersions")))
 
 
 @pytest.mark.full
-def test_c38_connections_that_stall_are_closed_and_idle_ones_are_not(node, wire, secure_node):
+def test_c38_connections_that_stall_are_closed_and_idle_ones_are_not(node, wire, secure_node, time_factor):
     started = time.monotonic()
     silent, without_tls, half_a_frame = node.connect(), Wire(secure_node.port), node.connect()
     without_login = secure_node.connect()
@@ -169,7 +171,7 @@ def test_c38_connections_that_stall_are_closed_and_idle_ones_are_not(node, wire,
     half_a_frame.socket.sendall(with_unknown_tags(0)[:-1])
     for connection, limit_s in (silent, 10), (without_tls, 10), (half_a_frame, 30), (without_login, 30):
         assert connection.gets_closed(TIMEOUT_S)
-        assert limit_s - 1 < time.monotonic() - started < limit_s + 15
+        assert limit_s - 1 < time.monotonic() - started < limit_s + 15 * time_factor
     ok(wire.describe())
 
 
@@ -240,7 +242,8 @@ def send_fuzzed_frames(node, corpus, count, seed):
 def test_c38_fuzzed_frames_leave_the_broker_alive_and_small(start_node, count):
     node, senders = start_node(QUEEN_KAFKA_DEFAULT_PARTITIONS="1"), 8
     init = request("InitProducerId", transactional_id="fuzzed", transaction_timeout_ms=60_000)
-    corpus = valid_requests(ok(node.connect().create(width=3)).topic_id, ok(node.connect().ask(init)).producer_id)
+    wire = node.connect()
+    corpus = valid_requests(ok(wire.create(width=3)).topic_id, ok(retried(lambda: wire.ask(init))).producer_id)
     with ThreadPoolExecutor(senders) as pool:
         list(pool.map(lambda seed: send_fuzzed_frames(node, corpus, count // senders, seed), range(senders)))
     check_unharmed(node)

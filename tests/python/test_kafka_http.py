@@ -103,10 +103,10 @@ def test_a_produce_wakes_a_waiting_pop(node, wire):
     wire.append(batch(b"first"))
     assert node.pop_data(1) == [envelope(b"first")]
     with ThreadPoolExecutor() as pool:
-        popping = pool.submit(node.pop_data, 1)
+        popping = pool.submit(node.pop, "autoAck=true&wait=true&timeout=3600000")
         eventually("the pop to wait", lambda: node.metric("queen_parked_long_polls") >= 1)
         wire.append(batch(b"a"))
-        assert popping.result(timeout=15) == [envelope(b"a")]
+        assert [message["data"] for message in popping.result()] == [envelope(b"a")]
 
 
 UNREADABLE_BATCHES = {

@@ -110,7 +110,7 @@ def test_http_neither_pops_nor_seeks_beside_kafka_members_unless_it_takes_over(n
 
 def test_a_waiting_pop_is_refused_when_its_group_gets_a_kafka_member(node, group):
     with ThreadPoolExecutor() as pool:
-        popping = pool.submit(pop, node, "wait=true")
+        popping = pool.submit(pop, node, "wait=true&timeout=3600000")
         eventually("the pop to wait", lambda: node.metric("queen_parked_long_polls") >= 1)
         group.enter()
         node.push(1)

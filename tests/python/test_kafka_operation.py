@@ -1,7 +1,6 @@
 """What an operator sees of the Kafka listener: settings, the log, /status, and a stop."""
 
 import contextlib
-import time
 
 import pytest
 from credentials import SECRET, certify, token
@@ -107,13 +106,12 @@ def test_status_shows_the_listener_and_counts_its_connections(node, wire):
 
 
 def test_a_stop_answers_waiting_fetches_and_does_not_wait_for_idle_clients(start_node):
-    node = start_node(QUEEN_SHUTDOWN_GRACE_MS="60000")
+    node = start_node(QUEEN_SHUTDOWN_GRACE_MS="3600000")
     idle, consumer = node.connect(), node.connect()
     ok(idle.create())
     consumer.start_waiting({0: 0})
-    started = time.monotonic()
-    assert node.stop() == 0 and time.monotonic() - started < 20
-    assert fetched(consumer.receive())[0].error_code in (0, Code.NOT_LEADER_OR_FOLLOWER)
+    assert node.stop() == 0
+    assert fetched(consumer.receive_soon())[0].error_code in (0, Code.NOT_LEADER_OR_FOLLOWER)
     assert idle.gets_closed() and consumer.gets_closed()
 
 

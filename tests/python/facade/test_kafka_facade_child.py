@@ -21,6 +21,7 @@ from kafka_facade import address_settings, facade_program, is_listening, peak_me
 from kafka_groups import Group
 from kafka_keys import keys
 from kafka_node import HttpNode
+from kafka_retention import HOUR_MS
 from kafka_wire import Code, Wire, ok, produce_request, produced
 
 STARTED = "queen-kafka facade started (embedded)"
@@ -292,7 +293,7 @@ def test_an_endless_line_takes_no_memory(start_script, tmp_path):
 
 def test_a_stop_signals_the_whole_group_after_the_broker_has_drained(start_script, tmp_path):
     grandchild = f"(trap '/bin/sleep 0.2; echo grandchild done; exit' TERM; echo 1 > ready; {STAY})"
-    node = start_script(f"{grandchild} & wait", QUEEN_KAFKA_SHUTDOWN_GRACE_MS="50000", QUEEN_DRAIN_MS="100")
+    node = start_script(f"{grandchild} & wait", QUEEN_KAFKA_SHUTDOWN_GRACE_MS=HOUR_MS, QUEEN_DRAIN_MS="100")
     number_in(tmp_path / "ready")
     assert node.stop() == 0
     lines = [logged(node, text) for text in ("drained: no new clients", "grandchild done", "facade stopped")]
@@ -308,16 +309,15 @@ def test_a_child_and_a_grandchild_that_ignore_the_stop_are_killed_after_the_grac
 
 
 def test_a_stop_does_not_wait_for_long_polls_and_keeps_what_was_acknowledged(start_node):
-    node = start_node(mode="child", QUEEN_SHUTDOWN_GRACE_MS="50000", QUEEN_KAFKA_SHUTDOWN_GRACE_MS="50000")
+    node = start_node(mode="child", QUEEN_SHUTDOWN_GRACE_MS=HOUR_MS, QUEEN_KAFKA_SHUTDOWN_GRACE_MS=HOUR_MS)
     consumer, producer = node.connect(), node.connect()
     ok(producer.create(width=2))
     consumer.start_waiting({1: 0})
     producer.append(batch(b"0"))
     values = [str(number).encode() for number in range(1, 10)]
     producer.send(*(produce_request({0: batch(value)}) for value in values))
-    began = time.monotonic()
     assert node.stop() == 0
-    assert time.monotonic() - began < 25, "a long poll takes 30 s"
+    consumer.receive_soon()
     assert 'exit="exit code 0"' in logged(node, "facade stopped")
     acknowledged = {b"0"}
     for value in values:
@@ -331,7 +331,8 @@ def test_a_stop_does_not_wait_for_long_polls_and_keeps_what_was_acknowledged(sta
 
 
 def test_a_child_in_a_cluster_hands_its_id_back_before_its_broker_stops(start_node):
-    node = start_node(mode="child", QUEEN_KAFKA_NODE_ID="1", QUEEN_TOKEN="any", QUEEN_KAFKA_CLUSTER_TTL_MS="120000")
+    cluster = {"QUEEN_KAFKA_NODE_ID": "1", "QUEEN_TOKEN": "any", "QUEEN_KAFKA_CLUSTER_TTL_MS": "120000"}
+    node = start_node(mode="child", QUEEN_KAFKA_SHUTDOWN_GRACE_MS=HOUR_MS, **cluster)
     group = Group(node.connect())
     eventually("its place in the cluster", lambda: group.coordinator().error_code == 0)
     assert keys(node, "qk:node:")

@@ -10,9 +10,9 @@ from kafka_batches import batch, values
 from kafka_cluster import CLUSTER_WIDTH, OWNER, TTL_S, wait_for_coordinator, without
 from kafka_consumers import check_progress, wait_for_shares
 from kafka_groups import Group
-from kafka_keys import keys, put
+from kafka_keys import NAMESPACE, keys, put
 from kafka_node import SASL
-from kafka_wire import GROUP, Code, metadata_request, ok
+from kafka_wire import GROUP, Code, metadata_request, ok, retried
 
 HEARTBEAT_S = 0.5
 # Such a node learns nothing new during a test.
@@ -39,8 +39,8 @@ def start(queen, start_facade):
     return lambda node_id, **options: start_facade(queen.url, **node_settings(node_id) | options)
 
 
-def form_cluster(start, **settings):
-    nodes = {node_id: start(node_id, **settings) for node_id in (1, 2, 3)}
+def form_cluster(start, short_leases=()):
+    nodes = {node_id: start(node_id, **({} if node_id in short_leases else PATIENT)) for node_id in (1, 2, 3)}
     ok(wait_for_coordinator(nodes).wire.create(width=CLUSTER_WIDTH))
     return nodes
 
@@ -50,7 +50,7 @@ def row_key(node_id):
 
 
 def test_all_facades_serve_data_and_offsets_and_only_the_owner_serves_the_group(queen, start):
-    nodes = form_cluster(start, **PATIENT)
+    nodes = form_cluster(start)
     rows = {key: (row["value"]["nodeId"], row["value"]["port"]) for key, row in keys(queen, "qk:node:").items()}
     assert rows == {row_key(node_id): (node_id, node.port) for node_id, node in nodes.items()}
     ok(Group(nodes[OWNER].connect()).enter().commit({0: 1}))
@@ -92,7 +92,7 @@ def test_an_owner_whose_view_is_stale_writes_nothing_and_does_not_take_the_fence
 
 
 def test_an_owner_that_was_frozen_cannot_commit_16_over_50(start):
-    nodes = form_cluster(start)
+    nodes = form_cluster(start, [OWNER])
     stale = wait_for_coordinator(nodes)
     eventually("a member's commit", lambda: commit_as_member(stale, 10))
     with nodes[OWNER].frozen():
@@ -120,19 +120,19 @@ def stable_members(group):
 
 
 def test_the_group_of_a_killed_facade_has_a_new_owner_within_four_seconds(start, start_consumer, record_property, time_factor):
-    nodes, times_s = form_cluster(start), []
+    nodes, times_s = form_cluster(start, [OWNER]), []
     consumers = [start_consumer(*nodes.values()) for _ in range(2 if time_factor == 1 else 1)]
 
-    def check_reading(group):
+    def check_reading(group, may_repeat=False):
         eventually("all members at the coordinator", lambda: stable_members(group) == len(consumers))
         wait_for_shares(consumers, CLUSTER_WIDTH)
-        check_progress(group, consumers)
+        check_progress(group, consumers, may_repeat)
 
     for _ in range(10 if time_factor == 1 else 1):
         if times_s:
             nodes[OWNER].restart()
         group = wait_for_coordinator(nodes)
-        check_reading(group)
+        check_reading(group, may_repeat=True)
         before, started = group.offsets(), time.monotonic()
         nodes[OWNER].kill()
         group = wait_for_coordinator(without(nodes, OWNER))
@@ -163,13 +163,13 @@ def test_a_stop_leaves_the_row_of_a_successor_alone(queen, start):
 
 
 @pytest.mark.full
-def test_a_stop_gives_up_on_the_registry_after_two_seconds(queen, start):
-    node = start(1, **STALE)
+def test_a_stop_gives_up_on_the_registry_after_two_seconds(queen, start, time_factor):
+    node = start(1, **STALE, QUEEN_SHUTDOWN_GRACE_MS="3600000")
     wait_for_coordinator({1: node})
     with queen.frozen():
         started = time.monotonic()
         assert node.stop() == 0
-        assert time.monotonic() - started < 4
+        assert time.monotonic() - started < 4 * time_factor
     node.wait_for_log("could not leave the Kafka registry")
 
 
@@ -195,12 +195,13 @@ def test_a_replacement_adopts_a_row_that_stands_still_for_a_ttl_and_a_heartbeat(
 
 
 @pytest.mark.full
-def test_a_replacement_of_a_killed_facade_waits_and_serves_data_meanwhile(start):
-    node = start(1)
+def test_a_replacement_of_a_killed_facade_waits_and_serves_data_meanwhile(queen, start):
+    node = start(1, **PATIENT)
     ok(wait_for_coordinator({1: node}).wire.create())
     node.restart()
     node.wait_for_log("still registered")
     node.connect().append(batch(b"a"))
+    queen.call("POST", "kv", [{"op": "delete", "ns": NAMESPACE, "key": row_key(1)}])
     wait_for_coordinator({1: node}).enter()
 
 
@@ -217,17 +218,19 @@ def test_without_the_registry_data_flows_and_groups_wait(start_node, start_facad
 
 @pytest.mark.full
 def test_members_outlive_an_outage_that_costs_all_facades_their_leases(queen, start):
-    nodes = form_cluster(start)
+    nodes = form_cluster(start, [1, 2, 3])
     member = wait_for_coordinator(nodes).enter()
-    ok(member.commit({0: 1}))
+    ok(retried(lambda: member.commit({0: 1})))
+    logged = {node: len(node.log) for node in nodes.values()}
     queen.kill()
-    for node in nodes.values():
-        node.wait_for_log("cannot reach the Kafka registry")
+    eventually("the end of the leases", lambda: all(
+        "cannot reach the Kafka registry" in "".join(node.log[lines:]) for node, lines in logged.items()
+    ))
     assert member.heartbeat().error_code == member.commit({0: 2}).error_code == Code.COORDINATOR_NOT_AVAILABLE
     queen.restart()
     wait_for_coordinator(nodes)
-    ok(member.heartbeat())
-    ok(member.commit({0: 2}))
+    ok(retried(member.heartbeat))
+    ok(retried(lambda: member.commit({0: 2})))
 
 
 @pytest.mark.full

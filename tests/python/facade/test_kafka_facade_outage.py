@@ -9,6 +9,7 @@ import pytest
 from conftest import eventually
 from kafka_batches import batch
 from kafka_clients import Client
+from kafka_consumers import SHORT_SESSION_S
 from kafka_groups import Group
 from kafka_node import WIDTH
 from kafka_wire import encode, frame, ok, produce_request
@@ -65,7 +66,8 @@ def test_clients_wait_for_queen_and_lose_nothing(start_node, start_consumer, cap
     ok(group.wire.create(width=WIDTH))
     ok(group.wire.create("flood"))
     ok(group.commit(dict.fromkeys(range(WIDTH), 0)))
-    consumers = [start_consumer(node, auto_offset_reset="error") for _ in range(2)]
+    config = {"auto_offset_reset": "error", "session_timeout_ms": SHORT_SESSION_S * 1000}
+    consumers = [start_consumer(node, **config) for _ in range(2)]
     loads = [Load(node, 0, is_idempotent=True), Load(node, 10**6, is_idempotent=False)]
     late = {name: range(first * 10**6, first * 10**6 + 100) for first, name in enumerate(newcomers, 2)}
 

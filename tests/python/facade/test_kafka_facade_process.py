@@ -7,6 +7,7 @@ import shutil
 import signal
 import struct
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -131,11 +132,9 @@ def test_a_stop_answers_waiting_fetches_and_does_not_wait_for_idle_clients(queen
     idle = facade.connect()
     ok(idle.create())
     consumer = facade.connect()
-    # Both are read together, so the first answer shows that the fetch has arrived.
-    consumer.send(request("ApiVersions"), fetch_request({0: 0}, max_wait_ms=30_000))
-    ok(consumer.receive())
+    consumer.start_waiting({0: 0})
     assert facade.stop() == 0
-    assert fetched(consumer.receive())[0].error_code in (0, Code.NOT_LEADER_OR_FOLLOWER)
+    assert fetched(consumer.receive_soon())[0].error_code in (0, Code.NOT_LEADER_OR_FOLLOWER)
     assert idle.gets_closed() and consumer.gets_closed()
 
 
@@ -201,7 +200,7 @@ def test_a_frame_above_its_ceiling_closes_the_connection(queen, start_facade, sa
     wire = start_facade(queen.url, QUEEN_KAFKA_SASL=sasl).connect()
     ok(wire.ask(request("ApiVersions")))
     wire.socket.sendall(struct.pack(">i", size))
-    assert wire.gets_closed(20)
+    assert wire.gets_closed()
 
 
 def test_one_metadata_request_creates_at_most_100_topics(queen, start_facade):
@@ -270,8 +269,9 @@ def test_half_a_frame_is_given_30_seconds_and_an_idle_connection_more(queen, sta
     facade = start_facade(queen.url)
     idle, stalled = facade.connect(), facade.connect()
     assert idle.broker_ids() == stalled.broker_ids()
+    started = time.monotonic()
     stalled.socket.sendall(struct.pack(">i", 100) + b"half")
-    assert stalled.stays_silent(25) and stalled.gets_closed(TIMEOUT_S)
+    assert stalled.gets_closed(TIMEOUT_S) and time.monotonic() - started > 25
     assert idle.broker_ids() == [0]
 
 

@@ -1,22 +1,18 @@
 """What the broker's public routes offer a facade. On PostgreSQL, `one` and `other` are two brokers."""
 
+import contextlib
 import json
-import subprocess
-import tempfile
 import urllib.error
 import urllib.request
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, eventually, fresh_database
 from credentials import SECRET, TENANTS, token
 from kafka_node import OPERATOR, HttpNode
 from kafka_transactions import Brokers, Producer
 from kafka_wire import TOPIC, ok
-
-from perf.lib.place import ROOT
 
 SECURE = {"JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true"}
 UNKNOWN, OUT_OF_RANGE = "UNKNOWN_TOPIC_OR_PARTITION", "OFFSET_OUT_OF_RANGE"
@@ -115,24 +111,15 @@ def envelope(time_ms):
 
 
 @pytest.fixture(scope="module", params=["sqlite", "postgres"])
-def nodes(request):
+def nodes(request, tmp_path_factory):
     """Two brokers on PostgreSQL, or twice the same one on SQLite."""
-    script = str(ROOT / "tests/postgres")
-    with tempfile.TemporaryDirectory() as parent:
-        started, directory = [], f"{parent}/postgres"
-        try:
-            if request.param == "sqlite":
-                started.append(HttpNode(parent, **SECURE))
-            else:
-                Path(parent).chmod(0o755)
-                url = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True).stdout
-                started.extend(HttpNode(f"{parent}/{n}", DATABASE_URL=url.strip(), **SECURE) for n in range(2))
-            yield started[0], started[-1]
-        finally:
-            for node in started:
-                node.kill()
-            if request.param == "postgres":
-                subprocess.run([script, "stop", directory], check=True)
+    with contextlib.ExitStack() as stack:
+        store = {"DATABASE_URL": stack.enter_context(fresh_database())} if request.param == "postgres" else {}
+        started = []
+        for _ in range(2 if store else 1):
+            started.append(HttpNode(tmp_path_factory.mktemp("node"), **store, **SECURE))
+            stack.callback(started[-1].kill)
+        yield started[0], started[-1]
     assert not [line for node in started for line in node.log if "panicked" in line]
 
 

@@ -1,41 +1,30 @@
 """What the broker makes of a facade's keys: in its views, on its listener, for HTTP's consumers and for retention."""
 
+import contextlib
 import os
-import subprocess
-import tempfile
 import urllib.error
 import urllib.request
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, eventually, fresh_database
 from kafka_facade import Facade
 from kafka_groups import Group
 from kafka_keys import NAMESPACE, keys, put
 from kafka_node import Node, new_name
 from kafka_wire import Code, ok
 
-from perf.lib.place import ROOT
-
 
 @pytest.fixture(scope="module", params=["sqlite", pytest.param("postgres", marks=pytest.mark.full)])
-def shared(request):
+def shared(request, tmp_path_factory):
     """A broker with a listener and a facade in front of it. Each test has a topic and a group of its own there."""
-    script, settings = ROOT / "tests/postgres", {"RETENTION_INTERVAL_MS": "200"}
-    parent = tempfile.TemporaryDirectory()
-    request.addfinalizer(parent.cleanup)
-    if request.param == "postgres":
-        Path(parent.name).chmod(0o755)
-        directory = f"{parent.name}/postgres"
-        started = subprocess.run([script, "start", directory], check=True, stdout=subprocess.PIPE, text=True)
-        request.addfinalizer(lambda: subprocess.run([script, "stop", directory], check=True))
-        settings["DATABASE_URL"] = started.stdout.strip()
-    node = Node(Path(parent.name) / "node", **settings)
-    request.addfinalizer(node.kill)
-    facade = Facade(node.url)
-    request.addfinalizer(facade.kill)
-    yield node, facade
+    with contextlib.ExitStack() as stack:
+        store = {"DATABASE_URL": stack.enter_context(fresh_database())} if request.param == "postgres" else {}
+        node = Node(tmp_path_factory.mktemp("node"), RETENTION_INTERVAL_MS="200", **store)
+        stack.callback(node.kill)
+        facade = Facade(node.url)
+        stack.callback(facade.kill)
+        yield node, facade
     assert not [line for line in node.log if "panicked" in line or "ERROR" in line]
 
 
@@ -264,7 +253,7 @@ def test_retention_of_consumed_messages_waits_for_the_later_of_key_and_cursor(sh
     team.commit(team.listener, {3: 3})
     options = {"retentionEnabled": True, "completedRetentionSeconds": 1}
     team.node.call("POST", "configure", {"queue": team.topic, "options": options})
-    eventually("retention", lambda: team.starts()["2"] == 2)
+    eventually("retention", lambda: sum(team.starts().values()) >= 5)
     assert team.starts() == {"0": 2, "1": 1, "2": 2, "3": 0}
     put(team.node, f"qk:group:only-keys:{team.topic}:3", {"offset": 3})
     eventually("retention", lambda: team.starts()["3"] == 3)

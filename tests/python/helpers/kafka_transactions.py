@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import time
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from conftest import eventually
@@ -10,7 +11,7 @@ from kafka.record import MemoryRecords
 from kafka_batches import batch
 from kafka_groups import Group
 from kafka_node import new_name
-from kafka_wire import Code, Wire, ok, produce_request, produced, request
+from kafka_wire import RETRIED, Wire, ok, produce_request, produced, request, retried
 
 # An attribute of a batch, a type of key in FindCoordinator, and the isolation levels.
 TRANSACTIONAL, TRANSACTION_KEY = 16, 1
@@ -19,16 +20,6 @@ UNCOMMITTED, COMMITTED = 0, 1
 # The newest versions of the older protocol, and of the one that raises the epoch with every end (KIP-890).
 V1 = {"Produce": 11, "EndTxn": 4, "TxnOffsetCommit": 4}
 V2 = {"Produce": 12, "EndTxn": 5, "TxnOffsetCommit": 5}
-
-RETRIED = (
-    Code.COORDINATOR_LOAD_IN_PROGRESS, Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR,
-    Code.CONCURRENT_TRANSACTIONS,
-)
-
-
-def retried(ask: Callable[[], Any]) -> Any:
-    """The first answer for which a client would not send its request again."""
-    return eventually("an answer", lambda: [answer] if (answer := ask()).error_code not in RETRIED else None)[0]
 
 
 class Brokers:
@@ -185,11 +176,28 @@ class Producer:
 
     def send(self, *values: bytes, partition: int = 0) -> int:
         """Writes a batch in the transaction, and returns its offset."""
+        offset: int = ok(self._add_and_produce(values, partition)).base_offset
+        return offset
+
+    def _add_and_produce(self, values: Sequence[bytes], partition: int) -> Any:
         if self.versions["Produce"] < V2["Produce"] and partition not in self._added:
             eventually("the partition", lambda: self.add_partitions(partition)[0] not in RETRIED)
             self._added.add(partition)
-        offset: int = ok(retried(lambda: self.produce(*values, partition=partition))).base_offset
-        return offset
+        return retried(lambda: self.produce(*values, partition=partition))
+
+    def abandon(self, value: bytes, timeout_ms: int, partition: int = 0) -> tuple[int, float]:
+        """Writes a batch in a transaction that times out soon. Returns its offset, and the earliest time of the abort.
+
+        If the timeout runs out before the batch is written, the next transaction gets a longer one.
+        """
+        while True:
+            self.id, self.epoch = -1, -1
+            self.start(timeout_ms)
+            due_s = time.monotonic() + timeout_ms / 1000
+            answer = self._add_and_produce([value], partition)
+            if answer.error_code == 0 or time.monotonic() < due_s:
+                return ok(answer).base_offset, due_s
+            timeout_ms *= 4
 
     def send_offset(self, group: Group, offset: int, **options: Any) -> None:
         if self.versions["TxnOffsetCommit"] < V2["TxnOffsetCommit"]:

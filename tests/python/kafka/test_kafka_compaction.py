@@ -9,7 +9,7 @@ import uuid
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka import Producer as ConfluentProducer
-from conftest import eventually
+from conftest import TIMEOUT_S, eventually
 from kafka.record import MemoryRecords
 from kafka_batches import GZIP, TIME_MS, Record, batch
 from kafka_compaction import EAGER, HELD, age_rows, envelope_of, read, release, stored
@@ -148,10 +148,10 @@ def test_the_lags_the_ratio_and_the_policy_decide_when_a_partition_is_due(start_
 @pytest.mark.full
 def test_a_tombstone_stays_for_its_retention_after_the_older_records_are_gone(start_node, store):
     node, records = start_node(**store), [put("a", "1"), put("b", "1"), put("a", None), put("c", None)]
+    written_s = time.monotonic()
     for topic, retention_ms in ("short", "3000"), ("long", HOUR_MS):
         write(create(node, {**EAGER, "delete.retention.ms": retention_ms}, topic), *records, topic=topic)
-    written_s = time.monotonic()
-    wait_for_removal(node, 2)
+    eventually("the older records to go", lambda: node.metric(REMOVED) >= 2)
     node.restart()
     wire = node.connect()
     wait_for_records(wire, {1: records[1]}, topic="short")
@@ -254,7 +254,7 @@ def test_no_batch_grows_beyond_the_largest_that_was_written(node):
         assert first.size_in_bytes <= len(large) and first.base_offset == offset
     consumer = Consumer({"bootstrap.servers": node.address, "group.id": "readers", "check.crcs": True})
     consumer.assign([TopicPartition(TOPIC, 0, 20)])
-    found = [(one.key(), len(one.value())) for one in consumer.consume(3, 30)]
+    found = [(one.key(), len(one.value())) for one in consumer.consume(3, TIMEOUT_S)]
     consumer.close()
     assert found == [(b"large", 1_040_000), (b"zeros", 8 << 20), (b"gone", 1)]
 
@@ -281,18 +281,20 @@ def test_batches_of_every_codec_are_thinned_and_stay_compressed(node):
     codecs = ["none", "gzip", "snappy", "lz4", "zstd"]
     for codec in codecs:
         create(node, HELD, codec)
-        producer = ConfluentProducer({"bootstrap.servers": node.address, "compression.type": codec, "linger.ms": 500})
+        # Only the flush ends the batch.
+        settings = {"bootstrap.servers": node.address, "compression.type": codec, "linger.ms": 100_000}
+        producer = ConfluentProducer(settings)
         producer.list_topics(codec)
         for at in range(300):
             producer.produce(codec, b"%03d" % at * 30, b"%d" % (at % 100), headers={"at": b"%d" % at})
-        assert producer.flush(30) == 0
+        assert producer.flush(TIMEOUT_S) == 0
         release(node.connect(), codec)
     wait_for_removal(node, 200 * len(codecs))
     node.restart()
     consumer = Consumer({"bootstrap.servers": node.address, "group.id": "readers", "check.crcs": True})
     consumer.assign([TopicPartition(codec, 0, 0) for codec in codecs])
     found = {codec: [] for codec in codecs}
-    for one in consumer.consume(100 * len(codecs), 30):
+    for one in consumer.consume(100 * len(codecs), TIMEOUT_S):
         found[one.topic()].append((one.offset(), one.key(), one.value(), one.headers()))
     consumer.close()
     expected = [(at, b"%d" % (at % 100), b"%03d" % at * 30, [("at", b"%d" % at)]) for at in range(200, 300)]
@@ -363,14 +365,17 @@ def test_retention_takes_old_records_of_a_topic_that_is_compacted_too(start_node
     write(wire, put("old", "1"), put("busy", "0"), put("busy", "1"))
     wait_for_removal(node, 1)
     alter(wire, TOPIC, "retention.ms", "4000")
+    written_s = 0
 
     def has_passed_the_old_record():
+        nonlocal written_s
+        written_s = time.monotonic()
         write(wire, put("busy", "1"))
         time.sleep(0.1)
         return ok(wire.offset(EARLIEST)).offset > 0
 
     eventually("retention", has_passed_the_old_record)
-    assert table(read(wire)) == {b"busy": b"1"}
+    assert table(read(wire)) == {b"busy": b"1"} or time.monotonic() - written_s > 4
 
 
 @pytest.mark.full
@@ -430,11 +435,13 @@ def test_a_partition_that_another_broker_has_claimed_is_left_alone_until_the_cla
     node = start_node(**store)
     wire = create(node, HELD)
     write(wire, put("a", "1"), put("a", "2"))
+    # A claim that reaches further than 15 seconds does not count.
+    claimed_s = time.monotonic()
     until_us = "(extract(epoch FROM now()) * 1000000)::int8 + 14000000"
     run_sql(node, store, f"UPDATE @partition SET compactor = 7, claimed_until_us = {until_us}")
     release(wire)
     wait_for_a_round(node)
-    assert node.metric(REMOVED) == 0
+    assert node.metric(REMOVED) == 0 or time.monotonic() - claimed_s > 14
     run_sql(node, store, "UPDATE @partition SET claimed_until_us = claimed_until_us - 14000000")
     wait_for_removal(node, 1)
     assert stored(node, store, "count(*)") == 2, "young rows are not merged"

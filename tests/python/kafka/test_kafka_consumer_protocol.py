@@ -7,12 +7,12 @@ import time
 import pytest
 from conftest import eventually
 from credentials import TENANTS, token
-from kafka_cluster import CLUSTER_WIDTH, OWNER, cluster_settings, wait_for_coordinator, without
+from kafka_cluster import CLUSTER_WIDTH, OWNER, kill_and_expire, patient_settings, wait_for_coordinator, without
 from kafka_consumer_protocol import AWAY, Member, describe, pairs, settle
 from kafka_groups import Group
 from kafka_members import QUICK_HEARTBEATS
 from kafka_node import NODES, OPERATOR, SASL, WIDTH, new_name
-from kafka_wire import GROUP, TOPIC, Code, ok, request
+from kafka_wire import GROUP, TOPIC, Code, ok, request, retried
 
 
 @pytest.fixture(scope="module")
@@ -199,7 +199,7 @@ def test_a_transaction_commits_offsets_with_the_current_epoch_only(either):
 
     eventually("staged offsets", lambda: stage(member.epoch) == 0)
     assert stage(member.epoch - 1) == Code.ILLEGAL_GENERATION
-    ok(either.ask(request("EndTxn", **producer, committed=True)))
+    ok(retried(lambda: either.ask(request("EndTxn", **producer, committed=True))))
     eventually("the offsets", lambda: member.offsets() == {0: member.epoch})
 
 
@@ -288,8 +288,18 @@ def test_a_member_is_told_the_interval_and_a_silent_one_loses_its_partitions(sta
     wire = start_node(**QUICK_HEARTBEATS, QUEEN_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS="1500").connect()
     ok(wire.create(width=WIDTH))
     silent, member = Member(wire).enter(), Member(wire)
+    last_sent_s = time.monotonic()
     assert ok(member.join()).heartbeat_interval_ms == 200
-    settle(member, partitions=WIDTH)
+
+    def has_all_partitions():
+        nonlocal last_sent_s
+        sent_s, answer = time.monotonic(), member.confirm()
+        # A stall of the machine has made it silent too.
+        ok(member.join() if answer.error_code and time.monotonic() - last_sent_s > 1.5 else answer)
+        last_sent_s = sent_s
+        return len(member.assigned) == WIDTH
+
+    eventually("the partitions of the silent member", has_all_partitions)
     assert silent.beat().error_code == Code.UNKNOWN_MEMBER_ID
 
 
@@ -378,7 +388,7 @@ def test_members_follow_their_group_to_another_broker(cluster):
     settle(*members, partitions=CLUSTER_WIDTH)
     assert Member(cluster[1].connect()).join().error_code == Code.NOT_COORDINATOR
     before = members[0].describe()
-    cluster[OWNER].kill()
+    kill_and_expire(cluster, OWNER)
     wire = wait_for_coordinator(without(cluster, OWNER)).wire
     for member in members:
         member.wire = wire
@@ -388,7 +398,7 @@ def test_members_follow_their_group_to_another_broker(cluster):
 
 @pytest.mark.full
 def test_an_older_broker_forgets_the_members_and_keeps_the_offsets(database, start_node):
-    settings = cluster_settings(database, 1) | {"QUEEN_STORE_FEATURES": "none"}
+    settings = patient_settings(database, 1) | {"QUEEN_STORE_FEATURES": "none"}
     node = start_node(**settings)
     wire = wait_for_coordinator({1: node}).wire
     ok(wire.create(width=WIDTH))

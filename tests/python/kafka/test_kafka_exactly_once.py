@@ -22,7 +22,7 @@ from kafka_node import WIDTH, new_name
 
 from perf.lib.apache_kafka import VERSION
 
-pytestmark = [pytest.mark.full, pytest.mark.early]
+pytestmark = [pytest.mark.full, pytest.mark.early, pytest.mark.short_lease(1, 2, 3)]
 
 WORDS = [f"word-{number}" for number in range(10)]
 KILL_INTERVAL_S = 10

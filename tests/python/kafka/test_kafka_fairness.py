@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from conftest import TIMEOUT_S
 from kafka_batches import batch, decode
 from kafka_node import create_ready
 from kafka_wire import TOPIC, Wire, fetch_request, ok, request
@@ -103,7 +104,7 @@ def test_partitions_take_turns_in_what_a_client_that_does_not_read_leaves_of_the
     # The sockets cannot take all of this response.
     stuck = Wire(node.port)
     stuck.send(fetch_request({3: 0}, partition_max_bytes=UNLIMITED))
-    assert not stuck.stays_silent(15)
+    assert not stuck.stays_silent(TIMEOUT_S)
     assert [consumer.fetch() for _ in range(3)] == [{(TOPIC, index)} for index in range(3)]
 
 

@@ -14,7 +14,7 @@ from confluent_kafka import Producer
 from conftest import TIMEOUT_S, Broker, eventually
 from kafka_cluster import query
 from kafka_node import Node
-from kafka_wire import TOPIC, Code, ok, request
+from kafka_wire import TOPIC, Code, ok, request, retried
 from store_features import OFF, ROUTE, logged, pooled  # noqa: F401
 
 FEATURE = "kafka-transactions"
@@ -37,7 +37,7 @@ def put(node, body=ENABLE):
 
 def init_producer(node):
     init = request("InitProducerId", 0, transactional_id="t", transaction_timeout_ms=60_000)
-    return node.connect().ask(init).error_code
+    return retried(lambda: node.connect().ask(init)).error_code
 
 
 def test_a_feature_is_turned_on_once_for_good_and_works_at_once(start_node, store):
@@ -173,6 +173,7 @@ def test_an_older_broker_that_was_never_used_is_seen(start_node, start_older, da
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("own_server")
 def test_an_older_broker_with_another_role_is_seen_and_refuses_the_store_afterwards(start_node, start_older, database):
     older = start_older(database)
     query(database, "CREATE ROLE app LOGIN PASSWORD 'secret'; GRANT USAGE ON SCHEMA queen TO app")
@@ -209,6 +210,7 @@ def test_behind_a_pooler_an_older_broker_is_seen_and_newer_ones_do_not_count(sta
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("own_server")
 def test_an_older_broker_that_was_cut_off_stops_at_its_first_pop(start_node, start_older, database):
     older = start_older(database)
     assert pop(older)

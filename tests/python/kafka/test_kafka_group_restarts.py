@@ -2,10 +2,11 @@
 
 import copy
 import os
+import time
 
 import pytest
 from conftest import eventually
-from kafka_cluster import CLUSTER_WIDTH, OWNER, cluster_settings, query, wait_for_coordinator, without
+from kafka_cluster import CLUSTER_WIDTH, OWNER, patient_settings, query, wait_for_coordinator, without
 from kafka_consumers import append_numbers, wait_for_shares
 from kafka_group_servers import GROUPS, new_group, servers, terminate
 from kafka_groups import ASSIGNMENT, Group
@@ -33,6 +34,17 @@ def add_follower(leader, server, **fields):
     ok(leader.sync())
     ok(follower.sync())
     return follower
+
+
+def enter_briefly(server, session_ms):
+    """The member of a new group. If its session ends before it has synced, the next one gets a longer session."""
+    group, due_s = new_group(server), time.monotonic() + session_ms / 1000
+    ok(group.join(session_timeout_ms=session_ms))
+    synced = group.sync()
+    if synced.error_code == UNKNOWN and time.monotonic() >= due_s:
+        return enter_briefly(server, 4 * session_ms)
+    ok(synced)
+    return group
 
 
 def restart(server, *clients):
@@ -83,7 +95,7 @@ def test_a_restart_brings_back_no_member_that_was_replaced_or_left_last_and_one_
         ok(member.commit({0: 1}))
         ok(member.leave())
     ok(deleted.delete())
-    gone = new_group(server).enter(session_timeout_ms=1500)
+    gone = enter_briefly(server, 1500)
     restart(server, replaced, successor, emptied, deleted, gone)
 
     assert [member.heartbeat().error_code for member in (successor, replaced)] == [0, Code.FENCED_INSTANCE_ID]
@@ -172,7 +184,7 @@ def test_brokers_without_node_ids_leave_each_others_members_alone_and_both_serve
     member, fence = Group(one.connect()).enter(), "SELECT fence FROM queen.kafka_group WHERE members > 0"
     ok(member.wire.create())
     before, other = query(database, fence), start_node(DATABASE_URL=database)
-    gone = Group(other.connect(), "gone").enter(session_timeout_ms=6000)
+    gone = enter_briefly(other, 6000)
     other.restart()
     wire = other.connect()
     eventually("the search for groups", lambda: gone.name in wire.group_names(states_filter=["Empty"]))
@@ -182,10 +194,10 @@ def test_brokers_without_node_ids_leave_each_others_members_alone_and_both_serve
 
 
 def test_a_group_moves_to_a_new_broker_and_back_and_no_old_copy_of_it_counts(database, start_node):
-    home = start_node(**cluster_settings(database, 1))
+    home = start_node(**patient_settings(database, 1))
     leader = wait_for_coordinator({1: home}).enter()
     ok(leader.wire.create())
-    added = start_node(**cluster_settings(database, OWNER))
+    added = start_node(**patient_settings(database, OWNER))
     wait_for_coordinator({1: home, OWNER: added})
     stale, leader = leader, at(added, leader)
     ok(leader.commit({0: 1}))
@@ -202,8 +214,7 @@ def test_a_group_moves_to_a_new_broker_and_back_and_no_old_copy_of_it_counts(dat
 def test_a_rolling_restart_changes_no_generation_and_repeats_no_record(database, cluster, start_consumer, members):
     consumers = {}
     for name in GROUPS:
-        config = {"group_id": name, "session_timeout_ms": 45_000}
-        consumers[name] = [start_consumer(*cluster.values(), **config) for _ in range(members)]
+        consumers[name] = [start_consumer(*cluster.values(), group_id=name) for _ in range(members)]
         wait_for_shares(consumers[name], CLUSTER_WIDTH)
     histories = [consumer.history for group in consumers.values() for consumer in group]
 

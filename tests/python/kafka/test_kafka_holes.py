@@ -5,17 +5,15 @@ The tests run on one broker with SQLite, and on two with PostgreSQL, of which on
 
 import base64
 import contextlib
-import inspect
 import struct
 import time
 import urllib.error
 from datetime import datetime
 
-import conftest
 import pytest
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka import Producer as ConfluentProducer
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, eventually, eventually_async, fresh_database
 from kafka.record import MemoryRecords
 from kafka_batches import CONTROL, TIME_MS, Record, batch
 from kafka_clients import Client, with_clients
@@ -126,7 +124,7 @@ def servers(request, tmp_path_factory):
     with contextlib.ExitStack() as stack:
         store, nodes = {}, []
         if request.param == "postgres":
-            store["DATABASE_URL"] = stack.enter_context(contextlib.contextmanager(inspect.unwrap(conftest.database))())
+            store["DATABASE_URL"] = stack.enter_context(fresh_database())
         for _ in range(2 if store else 1):
             nodes.append(Node(tmp_path_factory.mktemp("node"), **store))
             stack.callback(nodes[-1].kill)
@@ -223,7 +221,7 @@ async def test_a_durable_subscriber_gets_and_acknowledges_what_is_left(thinned):
         frame = await link.receive_kind(PUBLICATION)
         assert frame[-1][0] == message["data"]
         await link.send(ACK, frame[1])
-    await conftest.eventually_async("the acks", lambda: thinned.depth(name) == 0)
+    await eventually_async("the acks", lambda: thinned.depth(name) == 0)
     await link.socket.close()
 
 
@@ -286,8 +284,9 @@ def of_every_codec(servers):
     topic = Topic(servers)
     topic.left = {}
     for number, codec in enumerate(CODECS):
-        settings = {"bootstrap.servers": topic.writer.address, "compression.type": codec, "linger.ms": 1000}
+        settings = {"bootstrap.servers": topic.writer.address, "compression.type": codec, "linger.ms": 100_000}
         producer = ConfluentProducer(settings)
+        producer.list_topics(topic.name, TIMEOUT_S)
         for offset in range(20 * number, 20 * number + 20):
             value = f"{offset}-{codec * 50}"
             producer.produce(topic.name, value, str(offset // 2), partition=0, headers={"origin": "test"})

@@ -25,7 +25,6 @@ from kafka_wire import (
     VERSIONS,
     Code,
     ok,
-    request,
 )
 from rembus_link import OK, PUBLICATION, Link
 
@@ -121,15 +120,10 @@ def test_the_largest_time_is_not_that_of_a_deleted_record(wire):
 
 
 def test_a_producer_keeps_its_sequence_when_its_records_are_deleted(any_wire):
-    topic, producer = create(any_wire), eventually("a producer id", lambda: new_producer(any_wire))
-    any_wire.append(batch(b"a", b"b", producer=producer.producer_id, sequence=0), topic=topic)
+    topic, producer = create(any_wire), any_wire.new_producer()
+    any_wire.append(batch(b"a", b"b", producer=producer, sequence=0), topic=topic)
     delete_below(any_wire, topic, [(0, LATEST)])
-    assert any_wire.append(batch(b"c", producer=producer.producer_id, sequence=2), topic=topic) == 2
-
-
-def new_producer(wire):
-    answer = wire.ask(request("InitProducerId", transactional_id=None))
-    return answer.error_code == 0 and answer
+    assert any_wire.append(batch(b"c", producer=producer, sequence=2), topic=topic) == 2
 
 
 def test_a_partition_keeps_its_newest_bytes(any_wire):

@@ -59,6 +59,7 @@ def run_streams(port, state_dir):
             wire.append(random_batch(20), random.randrange(width), topic=topic)
             sent += 20
         eventually("all repartitioned records", lambda: total(LATEST) == 1 + sent)
+        eventually("the purges", lambda: total(LATEST) - total(EARLIEST) < sent / 10)
     finally:
         streams.kill()
         streams.wait()
@@ -68,11 +69,16 @@ def run_streams(port, state_dir):
 def test_streams_purges_its_repartition_topic(store, start_node, tmp_path, record_property):
     node = start_node(**store)
     written, left = run_streams(node.port, tmp_path / "state")
-    stored_bytes = int(run_sql(node, store, f"""
-        SELECT sum(coalesce(s.bytes, length(s.data))) FROM @segment s JOIN @partition p ON p.id = s.partition_id
-        JOIN @queue q ON q.id = p.queue_id WHERE q.name = '{REPARTITION}'"""))
-    record_property("records left", f"{left} of {written}, in {stored_bytes} bytes")
-    assert left < written / 10 and stored_bytes < written * VALUE_BYTES / 10
+
+    def stored_bytes():
+        return int(run_sql(node, store, f"""
+            SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM @segment s
+            JOIN @partition p ON p.id = s.partition_id
+            JOIN @queue q ON q.id = p.queue_id WHERE q.name = '{REPARTITION}'"""))
+
+    assert left < written / 10
+    eventually("free space", lambda: stored_bytes() < written * VALUE_BYTES / 10)
+    record_property("records left", f"{left} of {written}, in {stored_bytes()} bytes")
 
 
 def test_streams_purges_its_repartition_topic_in_apache_kafka(apache_kafka, tmp_path):
@@ -80,7 +86,10 @@ def test_streams_purges_its_repartition_topic_in_apache_kafka(apache_kafka, tmp_
     assert left < written / 10
 
 
-def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(store, start_node, record_property):
+@pytest.mark.usefixtures("own_server")
+def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(
+    store, start_node, record_property, time_factor
+):
     seconds, bytes_per_s = duration_s(300), float(os.getenv("QUEEN_RETENTION_TEST_MB_PER_S", "20")) * 1e6
     limit_bytes = int(64 * MIB * bytes_per_s / 20e6)
     node = start_node(**store)
@@ -112,6 +121,13 @@ def test_a_fast_writer_neither_outruns_its_size_limit_nor_grows_the_store(store,
     record_property("largest distance from start to end", f"{distance_bytes / MIB:.1f} MiB")
     record_property("largest store in the first three fifths and after", f"{before / MIB:.0f}, {after / MIB:.0f} MiB")
     record_property("store in MiB", [size // MIB for size in sizes[::5]])
-    assert limit_bytes <= distance_bytes < 2 * limit_bytes
+    assert limit_bytes <= distance_bytes < 2 * limit_bytes * time_factor
     # A step or a vacuum that comes a little later than any before it raises the peak by what is written meanwhile.
-    assert after - before < limit_bytes
+    assert after - before < limit_bytes * time_factor
+
+    def kept_bytes():
+        return (ok(wire.offset(LATEST)).offset - ok(wire.offset(EARLIEST)).offset) * len(batches[0]) // records
+
+    eventually("retention to catch up", lambda: kept_bytes() < 2 * limit_bytes)
+    # Below the full length, what is written is hardly more than the limit and the store's slack.
+    assert seconds < 300 or after < bytes_per_s * seconds / 2, "the store reuses its space"

@@ -100,7 +100,9 @@ def test_a_batch_above_the_burst_is_stored_and_then_paid_for(node):
     started = time.monotonic()
     wire.append(batch(b"first"))
     answer = wire.ask(large)
-    assert produced(answer)[0].base_offset == 1 and 0 < answer.throttle_time_ms <= 810
+    assert produced(answer)[0].base_offset == 1
+    # The debt takes 0.8 s to pay, from the start on.
+    assert 790 - 1000 * (time.monotonic() - started) < answer.throttle_time_ms <= 810
     assert wire.append(batch(b"last")) == 1401
     check_rate(started, 1400)
 

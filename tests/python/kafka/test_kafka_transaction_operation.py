@@ -10,10 +10,10 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from credentials import TENANTS, token
 from kafka_batches import batch
-from kafka_cluster import cluster_settings, query, wait_for_coordinator
+from kafka_cluster import patient_settings, query, wait_for_coordinator
 from kafka_node import OPERATOR, SASL, WIDTH
-from kafka_transactions import COMMITTED, RETRIED, TRANSACTION_KEY, V1, V2, Brokers, Producer, retried
-from kafka_wire import BROKER_RESOURCE, LATEST, TOPIC, Code, ok, produced, request
+from kafka_transactions import COMMITTED, TRANSACTION_KEY, V1, V2, Brokers, Producer
+from kafka_wire import BROKER_RESOURCE, LATEST, RETRIED, TOPIC, Code, ok, produced, request, retried
 from outages import outage
 
 from perf.lib.apache_kafka import java
@@ -78,11 +78,12 @@ def test_after_a_crash_the_next_producer_or_the_timeout_aborts_what_is_open(brok
     replaced, group = Producer(brokers).start(), brokers.new_group()
     replaced.send(b"replaced")
     replaced.send_offset(group, 5)
-    Producer(brokers, V2).start(500).send(b"abandoned", partition=1)
+    offset, _ = Producer(brokers, V2).abandon(b"abandoned", 500, partition=1)
     crash(brokers)
     Producer(brokers, name=replaced.name).start()
     assert ok(brokers.stable_offset(group)).committed_offset == -1
-    eventually("the timeout", lambda: brokers.wires[0].offset(LATEST, 1, isolation_level=COMMITTED).offset == 2)
+    wire = brokers.wires[0]
+    eventually("the timeout", lambda: wire.offset(LATEST, 1, isolation_level=COMMITTED).offset == offset + 2)
     crash(brokers)
     assert brokers.values(0) == brokers.values(1) == []
 
@@ -118,13 +119,13 @@ def test_a_commit_that_is_only_decided_is_finished_without_any_client(brokers, s
     crash_and_change_rows(brokers, settings, "state = 'committing', marker_epoch = epoch, due_us = written_us")
     producer.wait_for("CompleteCommit")
     assert (brokers.values(), ok(brokers.stable_offset(group)).committed_offset) == ([b"a"], 5)
-    ok(producer.end(commits=True))
+    ok(retried(lambda: producer.end(commits=True)))
 
 
 def test_an_init_whose_answer_is_lost_in_a_crash_gets_the_same_answer_again(brokers):
     producer = Producer(brokers).start()
     producer.send(b"aborted")
-    assert ok(producer.init()).producer_epoch == 1
+    assert ok(retried(producer.init)).producer_epoch == 1
     crash(brokers)
     assert producer.start().epoch == 1 and brokers.values() == []
 
@@ -211,7 +212,7 @@ def test_transactions_are_refused_until_the_feature_is_on_and_then_work_on_the_s
 
 @pytest.mark.full
 def test_every_broker_serves_transactions_from_the_moment_that_one_has_turned_them_on(database, start_node):
-    nodes = {n: start_node(**cluster_settings(database, n), QUEEN_STORE_FEATURES="none") for n in (1, 2, 3)}
+    nodes = {n: start_node(**patient_settings(database, n), QUEEN_STORE_FEATURES="none") for n in (1, 2, 3)}
     wait_for_coordinator(nodes)
     wires = [node.connect() for node in nodes.values()]
     find = request("FindCoordinator", key_type=TRANSACTION_KEY, coordinator_keys=["a"])
@@ -280,7 +281,7 @@ def test_a_role_may_do_in_a_transaction_what_it_may_do_outside(start_node):
     reader.brokers = Brokers([node], TOPIC, token(role="read-only"))
     assert {reader.init().error_code, reader.end(False).error_code, *reader.add_partitions(1)} == {FORBIDDEN}
     assert ok(reader.describe()).transaction_state == "Ongoing"
-    ok(writer.end(commits=True))
+    ok(retried(lambda: writer.end(commits=True)))
 
 
 def test_tenants_have_transactional_ids_of_their_own(start_node):

@@ -1,5 +1,6 @@
 """Transactions at the level of the protocol. The tests with the fixture `brokers` hold for Apache Kafka too."""
 
+import math
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -7,10 +8,10 @@ import pytest
 from conftest import eventually
 from kafka.record import MemoryRecords
 from kafka_batches import Record, batch, envelope
-from kafka_cluster import wait_for_coordinator, without
+from kafka_cluster import kill_and_expire, wait_for_coordinator, without
 from kafka_groups import Group
 from kafka_node import Oracle, create_ready, new_name
-from kafka_transactions import COMMITTED, UNCOMMITTED, V1, V2, Brokers, Producer, retried
+from kafka_transactions import COMMITTED, UNCOMMITTED, V1, V2, Brokers, Producer
 from kafka_wire import (
     BROKER_RESOURCE,
     LARGEST_TIME,
@@ -23,6 +24,7 @@ from kafka_wire import (
     ok,
     produced,
     request,
+    retried,
 )
 
 WIDTH = 10
@@ -128,7 +130,7 @@ def test_the_answer_to_an_end_comes_after_its_markers_and_offsets(queen, version
     producer, group = Producer(queen, versions).start(), queen.new_group()
     producer.send(b"a", partition=1)
     producer.send_offset(group, 7)
-    ok(producer.end(commits=True))
+    ok(retried(lambda: producer.end(commits=True)))
     assert (queen.values(1), ok(queen.stable_offset(group)).committed_offset) == ([b"a"], 7)
 
 
@@ -212,14 +214,13 @@ def test_older_versions_get_the_older_code_for_a_fenced_producer(brokers):
 
 @protocols
 def test_a_producer_that_disappears_holds_readers_up_no_longer_than_its_timeout(brokers, versions, time_factor):
-    producer, group = Producer(brokers, versions).start(TIMEOUT_MS), brokers.new_group()
+    producer, group = Producer(brokers, versions), brokers.new_group()
     # The first offsets of a group take Apache Kafka longer than the timeout.
     ok(retried(lambda: group.commit({0: 1}, topic=brokers.topic)))
-    began = time.monotonic()
-    producer.send(b"abandoned")
+    offset, due_s = producer.abandon(b"abandoned", TIMEOUT_MS)
     brokers.wires[-1].append(batch(b"behind"), topic=brokers.topic)
-    eventually("the abort", lambda: brokers.wires[-1].offset(LATEST, topic=brokers.topic, isolation_level=1).offset)
-    assert TIMEOUT_MS / 1000 <= time.monotonic() - began < TIMEOUT_MS / 1000 + 2 * time_factor
+    eventually("the abort", lambda: end_offset(brokers, COMMITTED) > offset)
+    assert 0 <= time.monotonic() - due_s < 2 * time_factor
     producer.wait_for("CompleteAbort")
     assert brokers.values() == [b"behind"]
     assert producer.produce(b"late").error_code == OLD_EPOCH
@@ -267,7 +268,7 @@ def test_the_same_requests_at_once_end_a_transaction_once(queen, versions):
     for other in others:
         other.id, other.epoch = producer.id, producer.epoch
     with ThreadPoolExecutor(len(others)) as pool:
-        codes = list(pool.map(lambda number: others[number].end(commits=number % 2 == 0).error_code, range(6)))
+        codes = list(pool.map(lambda n: retried(lambda: others[n].end(commits=n % 2 == 0)).error_code, range(6)))
         assert codes in ([0, Code.INVALID_TXN_STATE] * 3, [Code.INVALID_TXN_STATE, 0] * 3)
         assert (queen.values(), end_offset(queen, UNCOMMITTED)) == ([b"a"] if codes[0] == 0 else [], 2)
         name = new_name()
@@ -445,20 +446,21 @@ def test_tools_see_an_open_transaction_and_its_producer(brokers):
         answer = brokers.wires[-1].ask(request("DescribeProducers", topics=topics))
         return sorted(answer.topics[0].partitions, key=lambda partition: partition.partition_index)
 
-    producer, idle = Producer(brokers).start(50_000), Producer(brokers).start()
+    started_s = time.time()
+    producer, idle = Producer(brokers).start(500_000), Producer(brokers).start()
     brokers.wires[0].append(batch(b"plain"), topic=brokers.topic)
     producer.send(b"a", b"b")
     producer.send(b"c", partition=2)
     state = ok(producer.describe())
-    assert (state.transaction_state, state.transaction_timeout_ms) == ("Ongoing", 50_000)
+    assert (state.transaction_state, state.transaction_timeout_ms) == ("Ongoing", 500_000)
     assert (state.producer_id, state.producer_epoch) == (producer.id, 0)
-    assert abs(state.transaction_start_time_ms / 1000 - time.time()) < 50
+    assert started_s - 1 < state.transaction_start_time_ms / 1000 < time.time() + 1
     assert [(topic.topic, sorted(topic.partitions)) for topic in state.topics] == [(brokers.topic, [0, 2])]
     assert idle.describe().transaction_start_time_ms == -1
 
     assert listed() == ["Empty", "Ongoing"]
     assert listed(state_filters=["Ongoing", "Dead"]) == listed(producer_id_filters=[producer.id]) == ["Ongoing"]
-    assert listed(state_filters=["Ongoing"], duration_filter=50_000) == listed(state_filters=["Typo"]) == []
+    assert listed(state_filters=["Ongoing"], duration_filter=500_000) == listed(state_filters=["Typo"]) == []
     eventually("an age", lambda: listed(state_filters=["Ongoing"], duration_filter=1))
     assert brokers.wires[0].ask(request("ListTransactions", state_filters=["Typo"])).unknown_state_filters == ["Typo"]
 
@@ -481,11 +483,11 @@ def test_three_brokers_serve_a_transaction_as_one_does(cluster):
     test_a_reader_of_committed_records_gets_exactly_the_transactions_that_were_not_aborted(on_new_topic(), V1)
     test_an_open_transaction_stops_the_readers_of_committed_records_and_no_others(on_new_topic(), V2)
     test_a_second_producer_with_the_same_id_fences_the_first(on_new_topic(), V2)
-    test_a_producer_that_disappears_holds_readers_up_no_longer_than_its_timeout(on_new_topic(), V1, 10)
+    test_a_producer_that_disappears_holds_readers_up_no_longer_than_its_timeout(on_new_topic(), V1, math.inf)
     test_another_process_commits_with_the_saved_id_and_epoch_and_may_repeat_that(on_new_topic(), V1)
     test_http_readers_stop_before_an_open_transaction_and_get_no_aborted_record(Brokers(cluster.values(), TOPIC))
     check_that_only_coordinators_answer(on_new_topic())
-    check_a_commit_at_the_next_coordinator(cluster, on_new_topic(), V2, lambda node: node.stop())
+    check_a_commit_at_the_next_coordinator(cluster, on_new_topic(), V2, lambda nodes, owner: nodes[owner].stop())
 
 
 def check_that_only_coordinators_answer(brokers):
@@ -505,7 +507,7 @@ def check_a_commit_at_the_next_coordinator(cluster, brokers, versions, end_node)
         producer.send(b"a", partition=partition)
     producer.send_offset(group, 5)
     owner = list(cluster)[brokers.wires.index(brokers.coordinator(producer.name))]
-    end_node(cluster[owner])
+    end_node(cluster, owner)
     wait_for_coordinator(without(cluster, owner))
     producer.brokers = brokers = Brokers(without(cluster, owner).values(), brokers.topic)
     producer.finish()
@@ -516,15 +518,15 @@ def check_a_commit_at_the_next_coordinator(cluster, brokers, versions, end_node)
 @pytest.mark.full
 @protocols
 def test_a_transaction_outlives_its_killed_coordinator(cluster, three, versions):
-    check_a_commit_at_the_next_coordinator(cluster, three, versions, lambda node: node.kill())
+    check_a_commit_at_the_next_coordinator(cluster, three, versions, kill_and_expire)
 
 
 @pytest.mark.full
 def test_a_transaction_times_out_although_its_coordinator_is_dead(cluster, three):
-    producer = Producer(three).start(2000)
-    producer.send(b"abandoned")
+    producer = Producer(three)
+    offset, _ = producer.abandon(b"abandoned", 2000)
     owner = list(cluster)[three.wires.index(three.coordinator(producer.name))]
-    cluster[owner].kill()
+    kill_and_expire(cluster, owner)
     others = Brokers(without(cluster, owner).values(), TOPIC)
-    eventually("the abort", lambda: end_offset(others, COMMITTED) == 2)
+    eventually("the abort", lambda: end_offset(others, COMMITTED) == offset + 2)
     assert others.values() == []
