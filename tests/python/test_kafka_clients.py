@@ -40,8 +40,9 @@ def test_c1_kcat_lists_one_broker_at_the_advertised_address_and_no_topic(node):
     assert (listed["topics"], listed["brokers"]) == ([], [{"id": 0, "name": node.address}])
 
 
-def test_c2_a_default_producer_fills_a_new_topic_and_a_consumer_gets_each_record_once(node):
-    check_round_trip(Client("confluent-kafka", node), node.connect(), sample(100_000))
+@pytest.mark.parametrize("count", [3000, pytest.param(100_000, marks=pytest.mark.full)])
+def test_c2_a_default_producer_fills_a_new_topic_and_a_consumer_gets_each_record_once(node, count):
+    check_round_trip(Client("confluent-kafka", node), node.connect(), sample(count))
 
 
 @with_clients("kcat", "confluent-kafka", "kafka-clients")

@@ -169,10 +169,25 @@ def test_c38_a_group_id_has_1_to_255_characters(wire):
     ok(Group(wire, "a" * 255).enter().commit({0: 1}))
 
 
-def test_c38_the_size_of_a_group_and_the_number_of_groups_are_bounded(node, wire, group):
+def test_c38_the_size_of_a_group_is_bounded(node, wire, group):
     assert group.join(protocols=[{"name": "range", "metadata": bytes(17 << 20)}]).error_code
-    codes = (Group(wire, f"group-{number}", version=3).join().error_code for number in range(10_001))
-    assert next(filter(None, codes), 0) == Code.COORDINATOR_NOT_AVAILABLE
+    wire.append(batch(b"alive"))
+    assert node.peak_memory_mib() < MEMORY_MAX_MIB
+
+
+def test_c38_the_number_of_groups_is_bounded(start_node):
+    node = start_node(QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS="3600000")
+    wire, wires = node.connect(), [node.connect() for _ in range(100)]
+    ok(wire.create())
+
+    def join_together(turn):
+        groups = [Group(one, f"group-{turn}-{number}", version=3) for number, one in enumerate(wires)]
+        for group in groups:
+            group.send_join(session_timeout_ms=3_600_000, rebalance_timeout_ms=3_600_000)
+        return {group.receive_join().error_code for group in groups} - {0}
+
+    # The last turn begins with the 10,001st group.
+    assert next(filter(None, map(join_together, range(101))), None) == {Code.COORDINATOR_NOT_AVAILABLE}
     wire.append(batch(b"alive"))
     assert node.peak_memory_mib() < MEMORY_MAX_MIB
 

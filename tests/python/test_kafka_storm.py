@@ -11,13 +11,15 @@ import pytest
 from confluent_kafka import Producer
 from conftest import TIMEOUT_S, eventually
 from kafka_cluster import CLUSTER_WIDTH, TTL_S, wait_for_coordinator, without
-from kafka_consumers import QUICK_RECONNECT, addresses, wait_for_shares
+from kafka_consumers import QUICK_RECONNECT, SHORT_SESSION_S, addresses, wait_for_shares
 from kafka_group_servers import GROUPS
 from kafka_groups import Group, committed
 from kafka_members import MEMBER_PROGRAMS, check_one_owner_at_a_time, partitions_of, wait_for_balance
 from kafka_wire import TOPIC
 
-MEMBERS, PRODUCERS, RECORDS_PER_S = 10, 2, 2000
+pytestmark = pytest.mark.short_lease(1, 2, 3)
+
+PRODUCERS, RECORDS_PER_S = 2, 2000
 
 
 @contextlib.contextmanager
@@ -38,7 +40,7 @@ def paused(node):
     return node.frozen()
 
 
-def produce(nodes, numbers):
+def produce(nodes, numbers, per_s=RECORDS_PER_S):
     """Sends each number when it is due. All have to be acknowledged."""
     errors, started = [], time.monotonic()
     producer = Producer({
@@ -46,7 +48,7 @@ def produce(nodes, numbers):
         "delivery.report.only.error": True, "on_delivery": lambda error, _: errors.append(error), "log_level": 2,
     })
     for number in numbers:
-        while time.monotonic() < started + number / RECORDS_PER_S:
+        while time.monotonic() < started + number / per_s:
             producer.poll(0.05)
         producer.produce(TOPIC, str(number), partition=number % CLUSTER_WIDTH)
     assert (producer.flush(TIMEOUT_S), errors) == (0, [])
@@ -93,19 +95,38 @@ def check_one_owner_per_generation(consumers):
     assert set(owners.values()) == {1}, owners.most_common(3)
 
 
-@pytest.mark.parametrize("seconds", [
-    pytest.param(600, id="ten_minutes", marks=pytest.mark.full), pytest.param(60, id="one_minute"),
+def disturb_once_in_each_way(cluster, monitor, _deadline):
+    """Each node has one fault, which lasts until the others have taken over."""
+    for fault, node_id in zip([stopped, killed, paused], random.sample(list(cluster), 3)):
+        print(f"{time.strftime('%X')} node {node_id} is {fault.__name__}")
+        with fault(cluster[node_id]):
+            others = without(cluster, node_id)
+            wires = [node.connect() for node in others.values()]
+            eventually("the others to take over", lambda: all(
+                monitor.check(wire) and wire.broker_ids() == sorted(others) for wire in wires
+            ) or time.sleep(0.05))
+            monitor.watch(others, 1)
+        wait_for_coordinator(cluster)
+        monitor.watch(cluster, 0.5)
+
+
+@pytest.mark.parametrize("seconds, members, per_s, faults", [
+    pytest.param(600, 10, RECORDS_PER_S, disturb, id="ten_minutes", marks=pytest.mark.full),
+    pytest.param(12, 2, 500, disturb_once_in_each_way, id="three_faults"),
 ])
 @pytest.mark.early
-def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(cluster, start_consumer, seconds):
-    nodes, monitor, numbers = cluster.values(), OffsetMonitor(), range(seconds * RECORDS_PER_S)
+def test_in_a_storm_every_record_is_processed_and_no_offset_goes_back(
+    cluster, start_consumer, seconds, members, per_s, faults
+):
+    nodes, monitor, numbers = cluster.values(), OffsetMonitor(), range(seconds * per_s)
+    config = {"session_timeout_ms": SHORT_SESSION_S * 1000}
     groups = []
     for name in GROUPS:
-        groups.append([start_consumer(*nodes, group_id=name) for _ in range(MEMBERS)])
+        groups.append([start_consumer(*nodes, group_id=name, **config) for _ in range(members)])
         wait_for_shares(groups[-1], CLUSTER_WIDTH)
     with ThreadPoolExecutor() as pool:
-        producers = [pool.submit(produce, nodes, numbers[first::PRODUCERS]) for first in range(PRODUCERS)]
-        disturb(cluster, monitor, time.monotonic() + seconds)
+        producers = [pool.submit(produce, nodes, numbers[first::PRODUCERS], per_s) for first in range(PRODUCERS)]
+        faults(cluster, monitor, time.monotonic() + seconds)
     for producer in producers:
         producer.result()
     wire = wait_for_coordinator(cluster).wire
