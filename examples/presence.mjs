@@ -24,7 +24,7 @@ async function stay(person) {
 
 // Looks into the room until exactly these are there. Looking takes no message away.
 async function waitFor(...expected) {
-  const deadline = Date.now() + 10_000;
+  const deadline = Date.now() + 30_000;
   for (;;) {
     const { partitions } = await call("GET", `queues/${ROOM}/depth`);
     const present = partitions.map(({ partition }) => partition).sort().join(", ");

@@ -22,7 +22,7 @@ async def stay(queen, name):
 
 async def wait_for(queen, expected):
     """Looks into the room until exactly these are there. Looking takes no message away."""
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 30
     while True:
         depth = await queen.ephemeral.depth(ROOM)
         present = {row["partition"] for row in depth["partitions"]}

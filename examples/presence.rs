@@ -31,7 +31,7 @@ async fn wait_for(queues: &Ephemeral, expected: &[&str]) -> Result<()> {
             println!("present: {present:?}");
             return Ok(());
         }
-        assert!(started.elapsed() < Duration::from_secs(10), "{present:?} are there instead of {expected:?}");
+        assert!(started.elapsed() < Duration::from_secs(30), "{present:?} are there instead of {expected:?}");
         sleep(Duration::from_millis(100)).await;
     }
 }

@@ -31,7 +31,7 @@ async function serve(signal) {
 }
 
 async function ask(item, count) {
-  const { reply } = await post("request", { queue: QUEUE, payload: { item, count }, timeout: 10_000 });
+  const { reply } = await post("request", { queue: QUEUE, payload: { item, count }, timeout: 30_000 });
   return reply;
 }
 

@@ -31,7 +31,7 @@ async def ask(queen, item, count):
     """Sends a request and waits for its answer, which comes to a queue that only this request names."""
     inbox = f"{REQUESTS}-{uuid.uuid4()}"
     await queen.ephemeral.push(REQUESTS, [{"item": item, "count": count, "replyTo": inbox}])
-    popped = await queen.ephemeral.pop(inbox, wait=True, timeout=10_000, auto_ack=True)
+    popped = await queen.ephemeral.pop(inbox, wait=True, timeout=30_000, auto_ack=True)
     if not popped["messages"]:
         raise TimeoutError(f"no answer about {item}")
     return popped["messages"][0]["payload"]

@@ -43,7 +43,7 @@ async fn ask(queues: &Ephemeral, item: &str, count: u64) -> Result<Value> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_nanos();
     let inbox = format!("{REQUESTS}-{item}-{now}");
     queues.push(REQUESTS, json!({ "item": item, "count": count, "replyTo": inbox })).send().await?;
-    let timeout = Duration::from_secs(10);
+    let timeout = Duration::from_secs(30);
     let popped = queues.pop(&inbox).wait(true).poll_timeout(timeout).commit_on_delivery(true).send().await?;
     Ok(popped.messages.into_iter().next().expect("an answer within 10 s").payload)
 }

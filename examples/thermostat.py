@@ -34,7 +34,7 @@ async def main():
     assert await sensor.rpc(f"{ROOM}/set_target", 19) == 21
     for celsius, expected in ((18.5, "on"), (19.5, "off")):
         await sensor.publish("temperature", celsius)
-        state = await asyncio.wait_for(heating.get(), 10)
+        state = await asyncio.wait_for(heating.get(), 30)
         print(f"{celsius} degrees: heating {state}")
         assert state == expected
     await sensor.close()

@@ -35,7 +35,7 @@ fn main() -> Result<(), Error> {
     assert_eq!(sensor.call("example-cellar/set_target", &[json!(19)])?, json!(21));
     for (celsius, expected) in [(18, "on"), (20, "off")] {
         sensor.publish("example-cellar/temperature", &[json!(celsius)], Quality::AtLeastOnce)?;
-        let state = heard.recv_timeout(Duration::from_secs(10)).expect("the thermostat has heard it");
+        let state = heard.recv_timeout(Duration::from_secs(30)).expect("the thermostat has heard it");
         println!("{celsius} degrees: heating {state}");
         assert_eq!(state, expected);
     }
