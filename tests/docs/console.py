@@ -219,6 +219,7 @@ class Session:
     def _start(self, command):
         self._count += 1
         script, printed = (self._private / f"{self._count}.{kind}" for kind in ("sh", "out"))
+        printed.touch()
         script.write_text(self._here(command.text) + "\n")
         self._shell.stdin.write(f". '{script}' >'{printed}' 2>&1 </dev/null; echo \"${{!-}}\"\n".encode())
         self._shell.stdin.flush()

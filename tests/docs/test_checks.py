@@ -2,9 +2,12 @@
 """The checks of test_pages.py find what is wrong, shown with small pages."""
 
 import pathlib
+import select
 import tempfile
 import textwrap
+import time
 import unittest
+from unittest import mock
 
 import console
 import prose
@@ -13,12 +16,12 @@ import prose
 PORT = 1
 
 
-def run(page, limit_s=10):
+def run(page, limit_s=console.LIMIT_S):
     console.run(textwrap.dedent(page), PORT, limit_s)
 
 
 class Console(unittest.TestCase):
-    def assert_differs(self, page, *parts, limit_s=10):
+    def assert_differs(self, page, *parts, limit_s=console.LIMIT_S):
         with self.assertRaises(console.Difference) as difference:
             run(page, limit_s)
         for part in parts:
@@ -100,8 +103,23 @@ class Console(unittest.TestCase):
         self.assert_differs("```console\n$ echo one &\ntwo\n```", "line 3:", "expected  two", "actual    one")
 
     def test_output_that_never_comes_ends_with_the_time_limit(self):
-        self.assert_differs("```console\n$ sleep 60 &\nready\n```", "line 3:", "expected  ready", limit_s=0.2)
-        self.assert_differs("```console\n$ echo begun; sleep 60\n```", "line 2:", "0.2 s", "actual    begun", limit_s=0.2)
+        self.assert_differs("```console\n$ sleep 3600\n```", "line 2:", "0.2 s", limit_s=0.2)
+        # The shell may take any time to start the command. Only the wait for its output is limited.
+        wait = select.select
+        with mock.patch("select.select", lambda *files_and_limit: wait(*files_and_limit[:3])):
+            self.assert_differs("```console\n$ sleep 3600 &\nready\n```", "line 3:", "expected  ready", limit_s=0.2)
+
+    def test_a_command_that_does_not_end_is_shown_with_its_output(self):
+        with tempfile.TemporaryDirectory() as folder:
+            printed = pathlib.Path(folder, "printed")
+
+            def time_out_after_the_output(*_):
+                while not printed.exists():
+                    time.sleep(0.01)
+                return [], [], []
+
+            with mock.patch("select.select", time_out_after_the_output):
+                self.assert_differs(f"```console\n$ echo begun; touch {printed}; sleep 3600\n```", "actual    begun")
 
     def test_a_command_without_its_end_is_named(self):
         self.assert_differs("```console\n$ echo 'open\n```", "line 2: the command has no end")
