@@ -153,6 +153,15 @@ async def eventually_async(what, probe):
     return await asyncio.to_thread(eventually, what, probe)
 
 
+async def eventually_awaited(what, probe):
+    """Like `eventually`, for a probe that is a coroutine function."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (found := await probe()):
+        assert time.monotonic() < deadline, f"timed out after {TIMEOUT_S} s waiting for {what}"
+        await asyncio.sleep(0.02)
+    return found
+
+
 @pytest.fixture
 def broker(tmp_path):
     """A broker that is killed after the test. Its log is shown if the test fails."""

@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import time
 
 import cbor2
 import websockets
+from conftest import TIMEOUT_S
 
 IDENTITY, PUBLICATION, CALL, COMMAND, RESPONSE, ACK, ACK2 = range(7)
 UNREGISTER, REGISTER, ATTESTATION = 9, 10, 11
@@ -19,7 +21,9 @@ NAME_TAKEN = 60
 # The id of the challenge with which a broker begins if keys are required.
 FIRST_CHALLENGE = bytes([0xEF, 0xBE, 0xAD, 0xDE, 0x78, 0x56, 0x34, 0x12])
 
-WAIT_S = 10
+WAIT_S = TIMEOUT_S
+# After this time without an ack, brokers and components send a publication again.
+RESEND_S = 2
 
 
 def url(broker, name=None):
@@ -29,6 +33,13 @@ def url(broker, name=None):
 
 def new_id():
     return os.urandom(8)
+
+
+def without_resends(heard, since):
+    """What was heard of publications that were sent after `since`. Copies count until it is late enough for a resend."""
+    if time.monotonic() - since < RESEND_S:
+        return list(heard)
+    return [value for at, value in enumerate(heard) if value not in heard[:at]]
 
 
 class Link:
@@ -88,6 +99,12 @@ class Link:
 
     async def call(self, topic, *args, target=None):
         return await self.ask(CALL, topic, target, list(args))
+
+    async def ack(self, publication):
+        """Acks a publication, and drops the copies that the broker has sent before it had the ack."""
+        await self.send(ACK, publication[1])
+        await self.call("rid")
+        self.frames = [frame for frame in self.frames if frame != publication]
 
     async def close_code(self):
         """Waits until the broker closes the link."""

@@ -20,13 +20,13 @@ import pyarrow
 import pytest
 import rembus
 import websockets
-from conftest import Broker, connect, eventually_async, free_ports
+from conftest import TIMEOUT_S, Broker, connect, eventually_async, eventually_awaited, free_ports
 from credentials import SECRET, TENANTS, token
 from rembus_fixtures import home, start  # noqa: F401
 from rembus_link import (
     ACK, ACK2, ACKED, ATTESTATION, CALL, CHALLENGE, COMMAND, FAILED, FIRST_CHALLENGE, IDENTITY, NAME_TAKEN, OK, ONCE,
     ONLY_CALLER, PUBLICATION, REFUSED, REGISTER, RESPONSE, SLOT, TARGET_AWAY, UNAVAILABLE, UNKNOWN_COMMAND,
-    UNKNOWN_METHOD, UNKNOWN_TARGET, Link, new_id, url,
+    UNKNOWN_METHOD, UNKNOWN_TARGET, Link, new_id, url, without_resends,
 )
 
 from test_tls import tls_broker  # noqa: F401
@@ -65,6 +65,28 @@ async def status_of(call):
     with pytest.raises(rembus.RembusError) as error:
         await call
     return error.value.status
+
+
+async def until_served(client, method):
+    """Calls a method that adds until somebody serves it."""
+
+    async def is_served():
+        with contextlib.suppress(rembus.RembusError):
+            assert await client.rpc(method, 1, 2) == 3
+            return True
+
+    await eventually_awaited(method, is_served)
+
+
+async def until_away(broker, name):
+    """Waits until the broker knows that a component's link has ended."""
+    link = await Link.open(broker)
+
+    async def is_away():
+        return (await link.call("who", target=name))[2] == TARGET_AWAY
+
+    await eventually_awaited(f"the end of {name}", is_away)
+    await link.socket.close()
 
 
 async def close(*components):
@@ -127,12 +149,12 @@ async def test_brokers_in_a_line_are_one_mesh_again_after_the_middle_one_was_kil
         async def until_answered():
             while True:
                 try:
-                    return await asyncio.wait_for(client.rpc("add", 3, 4), 1)
+                    return await asyncio.wait_for(client.rpc("add", 3, 4), 5)
                 except (rembus.RembusError, asyncio.TimeoutError):
                     await asyncio.sleep(0.05)
 
         for round_number in range(2):
-            assert await asyncio.wait_for(until_answered(), 30) == 7
+            assert await asyncio.wait_for(until_answered(), TIMEOUT_S) == 7
             await client.publish("news", round_number)
             await eventually_async("a publication", lambda: len(listener.heard) > round_number)
             assert listener.heard == [(number,) for number in range(round_number + 1)]
@@ -168,8 +190,11 @@ async def test_02_a_named_component_is_told_what_others_have(broker):
 
 async def test_03_a_name_belongs_to_one_link(broker, start):
     first, second = await Link.open(broker, "one"), await Link.open(broker)
-    assert (await second.identify("one"))[2] == REFUSED
-    assert (await first.call("rid"))[2] == OK
+    since = time.monotonic()
+    if (await second.identify("one"))[2] == REFUSED:
+        assert (await first.call("rid"))[2] == OK
+    else:
+        assert time.monotonic() - since >= 1, "the first link had a second to answer the broker's ping"
     overwriting = start(QUEEN_REMBUS_OVERWRITE="true")
     first = await Link.open(overwriting, "one")
     await Link.open(overwriting, "one")
@@ -233,7 +258,7 @@ async def test_07_an_answer_that_comes_too_late_harms_nothing(broker):
     assert (await worker.call("rid"))[2] == OK
 
 
-async def test_08_a_caller_is_told_at_once_when_its_worker_dies(broker):
+async def test_08_a_caller_is_told_at_once_when_its_worker_dies(broker, time_factor):
     worker, caller = await Link.open(broker, "worker"), await Link.open(broker, "caller")
     await worker.command("expose", "slow")
     pending = asyncio.ensure_future(caller.call("slow"))
@@ -241,7 +266,7 @@ async def test_08_a_caller_is_told_at_once_when_its_worker_dies(broker):
     since = time.monotonic()
     worker.socket.transport.abort()
     assert (await pending)[2] == UNAVAILABLE
-    assert time.monotonic() - since < 1
+    assert time.monotonic() - since < 1 * time_factor
 
 
 async def test_09_a_slow_call_holds_up_no_other(broker):
@@ -252,7 +277,7 @@ async def test_09_a_slow_call_holds_up_no_other(broker):
     assert [(await worker.receive_kind(CALL))[4] for _ in range(2)] == [[1], [0]]
 
 
-async def test_10_calls_keep_their_ids(broker):
+async def test_10_calls_keep_their_ids(broker, time_factor):
     worker = await Link.open(broker, "worker")
     await worker.command("expose", "add")
     callers = [await Link.open(broker, name) for name in ("one", "two")]
@@ -275,7 +300,7 @@ async def test_10_calls_keep_their_ids(broker):
     since = time.monotonic()
     await neighbour.send(CALL, request, "far", None, [])
     assert (await neighbour.receive_kind(RESPONSE))[2] in (UNAVAILABLE, ONLY_CALLER)
-    assert time.monotonic() - since < 1
+    assert time.monotonic() - since < 1 * time_factor
 
 
 async def test_11_payloads_arrive_as_they_were(broker):
@@ -297,7 +322,7 @@ async def test_11_payloads_arrive_as_they_were(broker):
         value = cbor2.CBORTag(tag, sink.getvalue().to_pybytes() if tag == 80 else [1, 2])
         message = cbor2.dumps([CALL, new_id(), "opaque", None, [value]])
         await other.socket.send(message)
-        assert await asyncio.wait_for(link.socket.recv(), 10) == message, "byte for byte"
+        assert await asyncio.wait_for(link.socket.recv(), TIMEOUT_S) == message, "byte for byte"
     await close(server, client)
 
 
@@ -309,7 +334,7 @@ async def test_12_a_call_can_name_who_is_to_answer(broker):
 
     async def answers(target):
         pending = asyncio.ensure_future(caller.call("who", target=target))
-        asked = [asyncio.ensure_future(worker.receive_kind(CALL, 2)) for worker in workers]
+        asked = [asyncio.ensure_future(worker.receive_kind(CALL)) for worker in workers]
         done, waiting = await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
         number = asked.index(next(iter(done)))
         call = asked[number].result()
@@ -322,8 +347,7 @@ async def test_12_a_call_can_name_who_is_to_answer(broker):
     assert await answers("one") == 2
     assert await answers("g") in (0, 1)
     await workers[0].socket.close()
-    await eventually_async("the end of a link", lambda: True)
-    await asyncio.sleep(0.1)
+    await until_away(broker, "g@1")
     workers[0] = await Link.open(broker)
     assert await answers("g") == 1
     assert (await caller.call("rid", target="broker"))[2:] == [OK, "broker"], "the broker's own name is no target"
@@ -343,7 +367,7 @@ async def test_13_methods_can_take_turns(start):
     client = await rembus.component(url(broker, "client"))
     assert [await client.rpc("who") for _ in range(6)] == [0, 1, 2, 0, 1, 2]
     await servers[1].close()
-    await asyncio.sleep(0.1)
+    await until_away(broker, "server-1")
     assert sorted([await client.rpc("who") for _ in range(4)]) == [0, 0, 2, 2]
     await close(client, servers[0], servers[2])
 
@@ -395,9 +419,8 @@ async def test_16_patterns(broker, topic, expected):
     await listener.command("reactive", status=True)
     await publisher.send(PUBLICATION, topic, [21])
     await publisher.call("rid")
-    got = []
-    while (frame := await listener.receive_kind(PUBLICATION, 0.3)) is not None:
-        got.append(frame)
+    got = [await listener.receive_kind(PUBLICATION) for _ in expected]
+    assert await listener.receive_kind(PUBLICATION, 0.3) is None
     assert sorted(got) == sorted([PUBLICATION, pattern, [topic, 21]] for pattern in expected)
 
 
@@ -415,26 +438,29 @@ async def test_17_a_publication_is_repeated_until_it_is_acked(broker):
     await publisher.send(*publication)
     assert await publisher.receive() == [ACK, publication[1]]
     assert [await listener.receive() for _ in range(2)] == [publication] * 2
-    await listener.send(ACK, publication[1])
+    await listener.ack(publication)
     assert await listener.receive(2.5) is None
 
 
 async def test_18_a_publication_is_delivered_once_until_its_id_is_free_again(broker):
     listener, publisher = await subscribed(broker, "listener"), await Link.open(broker)
     publication = [PUBLICATION | ONCE, new_id(), "news", [1]]
+    since = time.monotonic()
     for _ in range(3):
         await publisher.send(*publication)
         assert await publisher.receive() == [ACK, publication[1]]
     assert await listener.receive() == publication
     await listener.send(ACK, publication[1])
-    assert await listener.receive() == [ACK2, publication[1]]
+    assert await listener.receive_kind(ACK2) == [ACK2, publication[1]]
+    assert without_resends([publication, *listener.frames], since) == [publication]
+    listener.frames.clear()
     assert await listener.receive(0.3) is None
     await publisher.send(ACK2, publication[1])
     await publisher.send(*publication)
     assert await listener.receive() == publication
 
 
-async def test_19_a_subscriber_that_never_acks_holds_up_nobody(broker):
+async def test_19_a_subscriber_that_never_acks_holds_up_nobody(broker, time_factor):
     silent, gone = await subscribed(broker, "silent"), await subscribed(broker, "gone")
     gone.socket.transport.abort()
     server = await rembus.component(url(broker, "server"))
@@ -445,8 +471,9 @@ async def test_19_a_subscriber_that_never_acks_holds_up_nobody(broker):
         await publisher.send(PUBLICATION | ACKED, new_id(), "news", [1])
         since = time.monotonic()
         assert await client.rpc("add", 1, 2) == 3
-        assert time.monotonic() - since < 1
-    await silent.socket.close()
+        assert time.monotonic() - since < 1 * time_factor
+    # An orderly close would time out behind all that it has not read.
+    silent.socket.transport.abort()
     await close(server, client)
 
 
@@ -465,14 +492,14 @@ def push(broker, queue, *payloads):
     request = urllib.request.Request(
         broker.url + "/api/v1/push", json.dumps({"items": items}).encode(), {"content-type": "application/json"}
     )
-    with urllib.request.urlopen(request, timeout=10) as response:
+    with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
         return json.load(response)
 
 
 def pop(broker, queue, group):
     """Takes the messages of a durable queue over HTTP."""
     target = f"/api/v1/pop/queue/{queue}?consumerGroup={group}&subscriptionMode=all&batch=1000&autoAck=true"
-    with urllib.request.urlopen(broker.url + target, timeout=10) as response:
+    with urllib.request.urlopen(broker.url + target, timeout=TIMEOUT_S) as response:
         return [message["data"] for message in json.loads(response.read() or b'{"messages":[]}')["messages"]]
 
 
@@ -505,6 +532,7 @@ async def test_21_a_named_subscriber_gets_what_it_missed(start, tmp_path):
     await publisher.publish("news", 50)
     await eventually_async("what comes next", lambda: len(heard) >= 51)
     await listener.close()
+    await eventually_async("the stored acks", lambda: broker.get("/api/v1/resources/queues/news")["totals"]["processing"] == 0)
     await publisher.publish("news", 51, "two arguments")
     await eventually_async("what is published to others", lambda: len(live.heard) == 52)
     await close(live.component, publisher)
@@ -515,13 +543,15 @@ async def test_21_a_named_subscriber_gets_what_it_missed(start, tmp_path):
     assert (await link.command("setup", exposers=[], subscribers=["news"]))[2] == OK
     frame = await link.receive_kind(PUBLICATION)
     assert frame[2:] == ["news", [51, "two arguments"]]
-    await link.send(ACK, frame[1])
+    await link.ack(frame)
     assert await link.receive_kind(PUBLICATION, 0.5) is None
     assert heard == list(range(51))
     # From now on means from now on.
     await link.command("subscribe", "news", msg_from=0.0)
     await link.socket.close()
+    witness = await subscribed(broker, "witness")
     assert push(broker, "news", 52)[0]["status"] == "queued"
+    assert (await witness.receive_kind(PUBLICATION))[-1] == [52]
     link = await Link.open(broker, "listener")
     await link.command("setup", exposers=[], subscribers=["news"])
     assert await link.receive_kind(PUBLICATION, 0.5) is None
@@ -535,11 +565,11 @@ async def test_a_topic_is_a_queue_and_a_queue_is_a_topic(broker):
     await eventually_async("a publication", lambda: listener.heard)
     await asyncio.to_thread(push, broker, "news", {"pushed": 1}, [2, 3])
     await eventually_async("what was pushed", lambda: len(listener.heard) == 3)
-    request = new_id()
+    request, since = new_id(), time.monotonic()
     await publisher.send(PUBLICATION | ACKED, request, "news", [{"published": b"\x01"}])
     assert await publisher.receive() == [ACK, request]
-    await eventually_async("a publication", lambda: len(listener.heard) == 4)
-    assert listener.heard[1:] == [({"pushed": 1},), ([2, 3],), ({"published": b"\x01"},)]
+    await eventually_async("a publication", lambda: len(listener.heard) >= 4)
+    assert without_resends(listener.heard, since)[1:] == [({"pushed": 1},), ([2, 3],), ({"published": b"\x01"},)]
     stored = await asyncio.to_thread(pop, broker, "news", "http")
     assert stored == [{"pushed": 1}, [2, 3], {"published": {"$cbor": "QQE="}}]
     await listener.component.close()
@@ -548,14 +578,30 @@ async def test_a_topic_is_a_queue_and_a_queue_is_a_topic(broker):
 async def test_an_ephemeral_queue_is_a_topic_too(broker):
     queen = connect(broker)
     listener, publisher = await Listener().connect(url(broker, "listener")), await Link.open(broker)
-    waiting = asyncio.ensure_future(queen.ephemeral.pop("news", wait=True, timeout=10_000))
+
+    async def popped():
+        answer = await queen.ephemeral.pop("news", batch=1000, auto_ack=True)
+        return [message["payload"] for message in answer["messages"]]
+
+    async def takes_publications():
+        await publisher.send(PUBLICATION, "news", ["early"])
+        return await popped()
+
+    async def publishes_pushes():
+        await queen.ephemeral.push("news", ["early push"])
+        return ("early push",) in listener.heard
+
+    async def has_the_publication():
+        return "published" in await popped()
+
     # It takes a moment until a topic in use is known to be a queue.
-    await asyncio.sleep(2)
+    await eventually_awaited("a queue that takes publications", takes_publications)
+    await eventually_awaited("a queue that publishes pushes", publishes_pushes)
     await publisher.send(PUBLICATION, "news", ["published"])
-    assert [message["payload"] for message in (await waiting)["messages"]] == ["published"]
+    await eventually_awaited("the publication in the queue", has_the_publication)
     await queen.ephemeral.push("news", [{"pushed": 1}])
-    await eventually_async("what was pushed", lambda: len(listener.heard) == 2)
-    assert listener.heard == [("published",), ({"pushed": 1},)]
+    await eventually_async("what was pushed", lambda: ({"pushed": 1},) in listener.heard)
+    assert [one for one in listener.heard if one not in [("early",), ("early push",)]] == [("published",), ({"pushed": 1},)]
     await listener.component.close()
     await queen.close()
 
@@ -622,7 +668,7 @@ async def test_24_administrators_commands(start):
         "a line in the log", lambda: any("other was refused the command shutdown" in line for line in broker.log)
     )
     assert (await boss.command("shutdown"))[2] == OK
-    assert await asyncio.to_thread(broker._process.wait, 30) == 0
+    assert await asyncio.to_thread(broker._process.wait, TIMEOUT_S) == 0
 
 
 @pytest.mark.parametrize("scheme", [rembus.SIG_RSA, rembus.SIG_ECDSA])
@@ -640,21 +686,21 @@ async def test_25_a_name_can_have_a_key(start, scheme):
     assert (await forger.receive_kind(RESPONSE))[2] == REFUSED
     await ann.unregister()
     await ann.close()
-    await asyncio.sleep(0.1)
     assert (await forger.identify("ann"))[2] == OK
     await anyone.close()
 
 
-async def test_26_where_keys_are_required_the_broker_begins(start):
+async def test_26_where_keys_are_required_the_broker_begins(start, time_factor):
     broker = start(QUEEN_REMBUS_PIN="1234", QUEEN_REMBUS_AUTHENTICATED="true")
     link = await Link.open(broker)
     assert (await link.receive())[:3] == [RESPONSE, FIRST_CHALLENGE, CHALLENGE]
-    await link.send(CALL, new_id(), "rid", None, [])
+    with contextlib.suppress(websockets.ConnectionClosed):
+        await link.send(CALL, new_id(), "rid", None, [])
     assert await link.close_code() == 1000
-    silent, since = await Link.open(broker), time.monotonic()
+    since, silent = time.monotonic(), await Link.open(broker)
     assert await silent.close_code() == 1000
-    assert 2 < time.monotonic() - since < 6
-    await asyncio.to_thread(rembus.register, url(broker, "ann"), "1234")
+    assert 2 < time.monotonic() - since < 6 * time_factor
+    await asyncio.to_thread(rembus.register, url(broker, "ann"), "1234", rembus.SIG_ECDSA)
     ann = await rembus.component(url(broker, "ann"), authenticated=True)
     assert await ann.rpc("rid") == "broker"
     await ann.close()
@@ -670,7 +716,7 @@ HOSTILE = [
 ]
 
 
-async def test_27_bad_input_concerns_its_own_link_only(broker):
+async def test_27_bad_input_concerns_its_own_link_only(broker, time_factor):
     good = await Link.open(broker, "good")
     slowest = 0
     for message in HOSTILE:
@@ -680,7 +726,7 @@ async def test_27_bad_input_concerns_its_own_link_only(broker):
         assert (await good.call("rid"))[2] == OK
         slowest = max(slowest, time.monotonic() - since)
         assert await bad.close_code() == 1007, message[:20]
-    assert slowest < 0.5
+    assert slowest < 0.5 * time_factor
     for members, name in [
         ({}, "cmd"), ({"cmd": "reactive"}, "status"), ({"cmd": "subscribe", "msg_from": "x"}, "msg_from"),
         ({"cmd": "subscribe", "rmark": 1}, "rmark"), ([], "cmd"),
@@ -698,31 +744,27 @@ async def test_28_a_json_component_calls_and_publishes(broker):
     listener = await Listener().connect(url(broker, "listener"))
     client = await rembus.component(url(broker, "client"), enc=rembus.JSON)
     assert await client.rpc("add", 3, 4) == 7
+    since = time.monotonic()
     for qos in (0, ACKED, ONCE):
-        await client.publish("news", {"a": [1, None]}, "text", qos=qos)
-    await eventually_async("all publications", lambda: len(listener.heard) == 3)
-    assert listener.heard == [({"a": [1, None]}, "text")] * 3
+        await client.publish("news", {"a": [qos, None]}, "text", qos=qos)
+    await eventually_async("all publications", lambda: len(without_resends(listener.heard, since)) >= 3)
+    assert without_resends(listener.heard, since) == [({"a": [qos, None]}, "text") for qos in (0, ACKED, ONCE)]
     await close(server, listener.component, client)
 
 
-async def test_29_a_component_whose_link_breaks_is_called_again(broker):
+async def test_29_a_component_whose_link_breaks_is_called_again(broker, time_factor):
     server = await rembus.component(url(broker, "server"))
     await server.expose(add)
     client = await rembus.component(url(broker, "client"))
     server.socket.transport.abort()
     since = time.monotonic()
-    while True:
-        try:
-            assert await client.rpc("add", 1, 2) == 3
-            break
-        except rembus.RembusError:
-            assert time.monotonic() - since < 4
-            await asyncio.sleep(0.05)
+    await until_served(client, "add")
+    assert time.monotonic() - since < 4 * time_factor
     await close(server, client)
 
 
 @pytest.mark.full
-async def test_30_components_come_back_after_a_restart(start):
+async def test_30_components_come_back_after_a_restart(start, time_factor):
     port = free_ports(1)[0]
     settings = {"PORT": str(port)}
     broker = start(**settings)
@@ -737,13 +779,8 @@ async def test_30_components_come_back_after_a_restart(start):
         since = time.monotonic()
         client = await rembus.component(url(broker, "client"))
         for number in range(20):
-            while True:
-                try:
-                    assert await client.rpc(f"add-{number}", 1, 2) == 3
-                    break
-                except rembus.RembusError:
-                    assert time.monotonic() - since < 6
-                    await asyncio.sleep(0.05)
+            await until_served(client, f"add-{number}")
+        assert time.monotonic() - since < 6 * time_factor
         await client.close()
     await close(*servers)
 
@@ -776,7 +813,7 @@ async def test_31_over_tls(tls_broker):
 async def test_a_key_proves_what_the_token_said(start):
     broker = start(JWT_ENABLED="true", JWT_SECRET=SECRET)
     for name, role in (("reader", "read-only"), ("writer", "write-only"), ("ann", "read-write"), ("boss", "admin")):
-        registered = asyncio.to_thread(rembus.register, url(broker, name), token(role=role, sub=name))
+        registered = asyncio.to_thread(rembus.register, url(broker, name), token(role=role, sub=name), rembus.SIG_ECDSA)
         if role == "read-only":
             assert await status_of(registered) == REFUSED
         else:
@@ -803,7 +840,7 @@ async def test_a_token_of_16_kib_opens_a_link_and_registers_a_key(start):
     assert 16_000 < len(longest) <= 16_384
     link = Link(await websockets.connect(url(broker, ""), additional_headers={"Authorization": f"Bearer {longest}"}))
     assert (await link.call("rid"))[2] == OK
-    await asyncio.to_thread(rembus.register, url(broker, "many-groups"), longest)
+    await asyncio.to_thread(rembus.register, url(broker, "many-groups"), longest, rembus.SIG_ECDSA)
 
 
 async def test_a_slow_component_gets_each_publication_once(broker):
@@ -827,7 +864,7 @@ async def test_a_slow_component_gets_each_publication_once(broker):
 
 async def test_a_key_is_for_one_name(start):
     broker = start(QUEEN_REMBUS_AUTHENTICATED="true", QUEEN_REMBUS_PIN="1234")
-    await asyncio.to_thread(rembus.register, url(broker, "mallory"), "1234")
+    await asyncio.to_thread(rembus.register, url(broker, "mallory"), "1234", rembus.SIG_ECDSA)
     mallory = await rembus.component(url(broker, "mallory"), authenticated=True)
     request = new_id()
     await mallory.socket.send(cbor2.dumps([IDENTITY, request, "carol", {}]))

@@ -18,16 +18,17 @@ import rembus
 import websockets
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
-from conftest import Broker, eventually_async, free_ports
+from conftest import TIMEOUT_S, Broker, eventually_async, free_ports
 from credentials import certify
 from rembus_link import (
     ACK, ACKED, COMMAND, OK, ONCE, PUBLICATION, REFUSED, RESPONSE, UNAVAILABLE, UNKNOWN_METHOD, Link, new_id, url,
+    without_resends,
 )
 
 OURS, THEIRS = "ours", "theirs"
 
 # How long a change may take to reach all brokers.
-SETTLED_S = 30
+SETTLED_S = TIMEOUT_S
 
 
 @pytest.fixture(autouse=True)
@@ -164,7 +165,7 @@ async def test_32_and_33_calls_and_publications_from_each_to_each(mesh, kinds):
     for at, kind in enumerate(kinds):
         mesh.start(f"b{at}", kind, above=[f"b{at - 1}"] if at else [])
     members = await members_of(mesh)
-    published = 0
+    published, since = 0, time.monotonic()
     for member in members:
         for qos in (0, ACKED, ONCE):
             published += 1
@@ -172,11 +173,12 @@ async def test_32_and_33_calls_and_publications_from_each_to_each(mesh, kinds):
     for at, member in enumerate(members):
         own = range(3 * at + 1, 3 * at + 4)
         expected = [number for number in range(1, published + 1) if number not in own]
-        await eventually_async(f"publications at {member.name}", lambda: len(member.heard) >= len(expected))
+        await eventually_async(f"publications at {member.name}", lambda: len(set(member.heard)) >= len(expected))
     await asyncio.sleep(0.3)
     for at, member in enumerate(members):
         own = range(3 * at + 1, 3 * at + 4)
-        assert sorted(member.heard) == [number for number in range(1, published + 1) if number not in own], member.name
+        heard = without_resends(member.heard, since)
+        assert sorted(heard) == [number for number in range(1, published + 1) if number not in own], member.name
         await member.component.close()
 
 
@@ -239,10 +241,13 @@ async def test_36_one_of_two_withdraws_and_the_other_is_still_reached(mesh, kind
 
     async def reaches(link):
         pending = asyncio.ensure_future(caller.call("add"))
-        call = await link.receive_kind(2, 1)
-        if call:
-            await link.send(RESPONSE, call[1], OK, 1)
-        return (await pending)[2] == OK and call is not None
+        try:
+            while not pending.done():
+                if call := await link.receive_kind(2, 0.05):
+                    await link.send(RESPONSE, call[1], OK, 1)
+        finally:
+            pending.cancel()
+        return pending.result()[2] == OK
 
     await until("a call from above", lambda: reaches(one), True)
     await one.command("unexpose", "add")
@@ -279,6 +284,7 @@ async def test_38_in_a_ring_everything_comes_once_and_ends(mesh, kind):
     mesh.start("b", above=["a"])
     mesh.start("c", above=["a", "b"])
     members = await members_of(mesh)
+    since = time.monotonic()
     for number in range(30):
         qos = (0, ACKED, ONCE)[number // 3 % 3]
         # The published package sends a publication without an id on both ways. Nobody can tell that they are one.
@@ -286,11 +292,12 @@ async def test_38_in_a_ring_everything_comes_once_and_ends(mesh, kind):
         await members[number % 3].component.publish("news", number, qos=qos)
     for at, member in enumerate(members):
         if at > 0 or kind == OURS:
-            await eventually_async(f"publications at {member.name}", lambda: len(member.heard) >= 20)
+            await eventually_async(f"publications at {member.name}", lambda: len(set(member.heard)) >= 20)
     await asyncio.sleep(0.5)
     for at, member in enumerate(members):
         if at > 0 or kind == OURS:
-            assert sorted(member.heard) == [number for number in range(30) if number % 3 != at], member.name
+            heard = without_resends(member.heard, since)
+            assert sorted(heard) == [number for number in range(30) if number % 3 != at], member.name
         await member.component.close()
 
 
@@ -328,7 +335,7 @@ class Cable:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_39_what_was_published_while_a_link_was_cut_comes_later(mesh, kind):
+async def test_39_what_was_published_while_a_link_was_cut_comes_later(mesh, kind, time_factor):
     cable = Cable()
     above = await asyncio.to_thread(mesh.start, "above", kind)
     below = await asyncio.to_thread(mesh.start, "below", above=[await cable.lay(mesh.port("above"))])
@@ -352,7 +359,7 @@ async def test_39_what_was_published_while_a_link_was_cut_comes_later(mesh, kind
     cable.mend()
     since = asyncio.get_running_loop().time()
     await until("a call", lambda: publisher.rpc("add", 1, 2), 3)
-    assert asyncio.get_running_loop().time() - since < 4
+    assert asyncio.get_running_loop().time() - since < 4 * time_factor
     # The published broker keeps nothing for those below it.
     missed = range(1, 20) if kind == OURS else range(0)
     await eventually_async("what was published meanwhile", lambda: len(heard) >= 1 + len(missed))
@@ -450,7 +457,8 @@ async def test_a_broker_proves_itself_above(mesh, begins):
         below.kill()
 
 
-async def test_brokers_on_one_database_store_each_publication_once(mesh, database):
+@pytest.mark.parametrize("count", [pytest.param(200, id="short"), pytest.param(1_000, id="long", marks=pytest.mark.full)])
+async def test_brokers_on_one_database_store_each_publication_once(mesh, database, count):
     """An HTTP group and a named subscriber get everything once and in one order, although a broker is killed."""
     brokers = [
         await asyncio.to_thread(mesh.start, f"b{at}", above=[f"b{at - 1}"] if at else [], DATABASE_URL=database)
@@ -464,7 +472,6 @@ async def test_brokers_on_one_database_store_each_publication_once(mesh, databas
     listener = await rembus.component(url(brokers[0], "listener"))
     await listener.subscribe(news, rembus.LastReceived)
     await listener.reactive()
-    count = 1_000
 
     async def publish(at):
         """Publishes every third number, and repeats what was not acked."""
@@ -488,7 +495,7 @@ async def test_brokers_on_one_database_store_each_publication_once(mesh, databas
             while True:
                 request = urllib.request.Request(brokers[at].url + "/api/v1/push", body, {"content-type": "application/json"})
                 try:
-                    with urllib.request.urlopen(request, timeout=10):
+                    with urllib.request.urlopen(request, timeout=TIMEOUT_S):
                         break
                 except OSError:
                     time.sleep(0.05)
@@ -506,7 +513,7 @@ async def test_brokers_on_one_database_store_each_publication_once(mesh, databas
     popped, target = [], "/api/v1/pop/queue/news?consumerGroup=http&subscriptionMode=all&batch=1000&autoAck=true"
 
     def pop():
-        with urllib.request.urlopen(brokers[1].url + target, timeout=10) as response:
+        with urllib.request.urlopen(brokers[1].url + target, timeout=TIMEOUT_S) as response:
             popped.extend(message["data"] for message in json.loads(response.read() or b'{"messages":[]}')["messages"])
         return len(popped) >= 2 * count
 

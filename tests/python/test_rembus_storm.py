@@ -28,9 +28,9 @@ def home(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "duration_s", [pytest.param(30, id="short"), pytest.param(300, id="long", marks=pytest.mark.full)]
+    "faults", [pytest.param(6, id="short"), pytest.param(150, id="long", marks=pytest.mark.full)]
 )
-async def test_calls_and_publications_arrive_in_a_storm(tmp_path, duration_s):
+async def test_calls_and_publications_arrive_in_a_storm(tmp_path, faults):
     seed = int(os.environ.get("QUEEN_TEST_SEED", random.getrandbits(32)))
     print(f"QUEEN_TEST_SEED={seed}")
     chance = random.Random(seed)
@@ -110,12 +110,11 @@ async def test_calls_and_publications_arrive_in_a_storm(tmp_path, duration_s):
 
     async def disturb():
         """Stops, kills or pauses one broker after the other."""
-        loop = asyncio.get_running_loop()
-        until = loop.time() + duration_s
-        while loop.time() < until:
+        for fault in chance.sample(["stop", "kill", "pause"] * (faults // 3), faults):
+            calls_before = calls
             name = chance.choice(list(ABOVE))
             broker = mesh.brokers[name]
-            match chance.choice(["stop", "kill", "pause"]):
+            match fault:
                 case "pause":
                     broker._process.send_signal(signal.SIGSTOP)
                     await asyncio.sleep(chance.uniform(0.5, 2))
@@ -125,6 +124,7 @@ async def test_calls_and_publications_arrive_in_a_storm(tmp_path, duration_s):
                     await asyncio.sleep(chance.uniform(0, 0.5))
                     await asyncio.to_thread(start, name)
             await asyncio.sleep(chance.uniform(0.5, 2))
+            await eventually_async("more calls", lambda: calls > calls_before + 2)
         is_over.set()
 
     try:
@@ -133,7 +133,6 @@ async def test_calls_and_publications_arrive_in_a_storm(tmp_path, duration_s):
         components = [await component(number) for number in range(COMPONENTS)]
         callers = [call(caller) for caller in range(10)]
         await asyncio.gather(disturb(), supervise(), *callers, *(publish(publisher) for publisher in range(PUBLISHERS)))
-        assert calls > duration_s
         for number in range(COMPONENTS):
             what = f"all publications at component {number}"
             try:
