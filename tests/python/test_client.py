@@ -3,11 +3,10 @@ ephemeral verb that the client has.
 """
 
 import asyncio
-import time
 import uuid
 
 import pytest
-from conftest import connect, eventually_async
+from conftest import TIMEOUT_S, connect, eventually_async
 from queen.errors import EphemeralError, EphemeralQueueNotFoundError
 
 
@@ -149,13 +148,14 @@ async def test_a_waiting_pop_gets_a_message_whose_lease_expires(broker):
         await ephemeral.configure("q", lease_seconds=1)
         await ephemeral.push("q", ["slow work"])
         first = await ephemeral.pop("q")
-        started = time.monotonic()
-        second = await ephemeral.pop("q", wait=True, timeout=120_000)
+        second = await asyncio.wait_for(ephemeral.pop("q", wait=True, timeout=3_600_000), TIMEOUT_S)
         assert payloads(second) == ["slow work"]
         assert second["messages"][0]["attempts"] == 2
-        assert time.monotonic() - started < 60, "the pop waited until its own timeout"
         assert outcomes(await ephemeral.ack("q", first["messages"])) == ["unknown"]
-        assert outcomes(await ephemeral.ack("q", second["messages"])) == ["acked"]
+        # This lengthens the second lease. If that has expired already, there is a third.
+        await ephemeral.configure("q", lease_seconds=3_600)
+        leased = (await ephemeral.pop("q"))["messages"] or second["messages"]
+        assert outcomes(await ephemeral.ack("q", leased)) == ["acked"]
 
 
 async def test_a_message_past_its_ttl_is_dropped(broker):

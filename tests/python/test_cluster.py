@@ -45,10 +45,10 @@ async def test_request_and_reply_from_the_guide_works_through_three_nodes(nodes)
 
 async def test_clients_that_change_nodes_see_one_queue(nodes):
     queue = f"presence-{uuid.uuid4()}"
+    clients = [connect(node) for node in nodes]
 
     async def with_node(number, act):
-        async with connect(nodes[number % 3]) as queen:
-            return await act(queen.ephemeral)
+        return await act(clients[number % 3].ephemeral)
 
     # Each push, pop and ack uses another node than the one before.
     for n in range(10):
@@ -72,6 +72,8 @@ async def test_clients_that_change_nodes_see_one_queue(nodes):
             assert [result["outcome"] for result in acked["results"]] == ["acked"]
         empty = await with_node(place, lambda queues: queues.pop(queue, partition=room, group="g"))
         assert empty["messages"] == []
+    for queen in clients:
+        await queen.close()
 
 
 async def test_queue_operations_through_one_node_apply_to_all_nodes(nodes):

@@ -4,6 +4,7 @@ The test uses raw sockets, since the published client cannot disconnect on reque
 QUEEN_CHAOS_SEED repeats a run as far as threads allow, and QUEEN_CHAOS_S makes it longer.
 """
 
+import contextlib
 import json
 import os
 import random
@@ -19,6 +20,7 @@ from conftest import eventually
 EPHEMERAL = "/api/v1/ephemeral"
 QUEUES = [f"q{index}" for index in range(6)]
 PRODUCERS, CONSUMERS = 4, 24
+PUSHES_PER_S = 150
 TIMEOUT_S = 60
 
 
@@ -90,9 +92,9 @@ class Ledger:
             return all(len(self.acked[queue]) == self.pushed[queue] for queue in QUEUES)
 
 
-def produce(url, ledger, rng, until):
+def produce(url, ledger, rng, pushes):
     connection = Connection(url)
-    while time.monotonic() < until:
+    for _ in range(pushes):
         queue = rng.choice(QUEUES)
         messages = [{"payload": number} for number in ledger.reserve(queue, rng.randint(1, 5))]
         push = {"queue": queue, "partition": f"p{rng.randint(0, 3)}", "messages": messages}
@@ -102,9 +104,9 @@ def produce(url, ledger, rng, until):
         time.sleep(rng.random() * 0.01)  # limits the rate, does not wait for anything
 
 
-def consume(url, ledger, rng, until, give_up):
+def consume(url, ledger, rng, produced, ended):
     connection = Connection(url)
-    while time.monotonic() < give_up and not (time.monotonic() > until and ledger.all_acked()):
+    while not ended.is_set():
         queue = rng.choice(QUEUES)
         wait_ms = rng.choice([50, 300, 1000])
         target = f"{EPHEMERAL}/pop?queue={queue}&batch={rng.randint(1, 7)}&wait=true&timeout={wait_ms}"
@@ -112,7 +114,7 @@ def consume(url, ledger, rng, until, give_up):
             target += f"&partition=p{rng.randint(0, 3)}"
         connection.send("GET", target)
         chance = rng.random()
-        if chance < 0.25 and time.monotonic() < until:
+        if chance < 0.25 and not produced.is_set():
             time.sleep(rng.random() * 0.02)  # disconnects while parked or while the response is on its way
             connection.die(rng)
             connection = Connection(url)
@@ -151,21 +153,29 @@ def test_clients_that_disconnect_lose_and_duplicate_nothing(broker):
             options["windowBuffer"] = {"ms": 20, "count": 5}
         assert control.call("POST", f"{EPHEMERAL}/configure", {"queue": queue, "options": options})[0] == 201
     ledger = Ledger()
-    until = time.monotonic() + float(os.environ.get("QUEEN_CHAOS_S", "5"))
-    give_up = until + TIMEOUT_S
+    pushes = int(float(os.environ.get("QUEEN_CHAOS_S", "4")) * PUSHES_PER_S)
+    produced, ended = threading.Event(), threading.Event()
 
     def rng(number):
         return random.Random(seed * 1000 + number)
 
-    workers = [
-        threading.Thread(target=produce, args=(broker.url, ledger, rng(number), until)) for number in range(PRODUCERS)
-    ] + [
-        threading.Thread(target=consume, args=(broker.url, ledger, rng(100 + number), until, give_up))
+    producers = [
+        threading.Thread(target=produce, args=(broker.url, ledger, rng(number), pushes)) for number in range(PRODUCERS)
+    ]
+    consumers = [
+        threading.Thread(target=consume, args=(broker.url, ledger, rng(100 + number), produced, ended))
         for number in range(CONSUMERS)
     ]
-    for worker in workers:
+    for worker in producers + consumers:
         worker.start()
-    for worker in workers:
+    for worker in producers:
+        worker.join()
+    produced.set()
+    # What is missing then is reported below.
+    with contextlib.suppress(AssertionError):
+        eventually("all acks", ledger.all_acked)
+    ended.set()
+    for worker in consumers:
         worker.join()
     assert not ledger.errors, ledger.errors[:5]
     lost = {queue: ledger.pushed[queue] - len(ledger.acked[queue]) for queue in QUEUES}

@@ -7,6 +7,7 @@ fail until they are dead letters. An operator corrects these and puts them back.
 
 import asyncio
 import random
+import time
 
 import httpx
 import pytest
@@ -18,6 +19,8 @@ INVOICES = "invoices"
 GROUP = "billing"
 
 KILLS = 10
+# Enough for every kind of fault.
+ORDERS_MIN = 60
 WORKERS = 4
 CUSTOMERS = 8
 RETRY_LIMIT = 2
@@ -78,9 +81,9 @@ class Pipeline:
         return self.count is not None and len(self.invoiced) >= self.count
 
     async def push_orders(self, killing):
-        """Pushes orders until the broker has been killed often enough."""
+        """Pushes orders until the broker has been killed often enough, and there are enough of them."""
         number = 0
-        while not killing.done():
+        while not killing.done() or number < ORDERS_MIN:
             order = {"transactionId": f"order-{number}", "data": {"order": number}}
             customer = self.queen.queue(ORDERS).partition(f"customer-{number % CUSTOMERS}")
             await answered(customer.push, order)
@@ -155,10 +158,10 @@ async def test_each_order_becomes_one_invoice_while_the_broker_is_killed(mortal)
 
         invoices = queen.queue(INVOICES).group("audit").subscription_mode("all").batch(1000)
         invoices = invoices.commit_on_delivery().timeout_millis(1000)
-        found = []
+        found, deadline = [], time.monotonic() + TIMEOUT_S
         while True:
             messages = await invoices.pop()
-            if not messages:
+            if not messages and (len(found) >= pipeline.count or time.monotonic() > deadline):
                 break
             found += [message["data"]["order"] for message in messages]
         assert sorted(found) == list(range(pipeline.count))

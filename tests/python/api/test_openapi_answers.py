@@ -10,6 +10,7 @@ import pytest
 from conftest import eventually, free_ports
 from credentials import SECRET, TENANTS, token
 from kafka_cluster import query
+from mesh_nodes import PATIENT
 from openapi_client import JSON, Client, Description
 
 # The members that no tour brings about, and why.
@@ -76,7 +77,7 @@ def start_cluster(start_node, database):
         "DATABASE_URL": database, "JWT_ENABLED": "true", "JWT_SECRET": SECRET, "QUEEN_TENANCY_HEADER": "true",
         "QUEEN_MESH_BIND_ADDR": "127.0.0.1", "QUEEN_SYNC_SECRET": SECRET, "QUEEN_HEALTH_NEEDS_STORE": "true",
         # A broker that is killed stays a member for the rest of the test.
-        "QUEEN_EPHEMERAL_MEMBER_TTL_MS": "60000",
+        **PATIENT,
     }
     first, second = (
         shared | {"QUEEN_SERVER_ID": name, "QUEEN_MESH_PORT": str(own), "QUEEN_MESH_PEERS": f"127.0.0.1:{other}"}

@@ -108,7 +108,7 @@ def test_a_holder_that_was_paused_commits_nothing(nodes, apis, name, pause_s):
 
 
 @sizes(["rounds"], [1], [25])
-def test_a_broker_that_is_paused_under_guarded_steps_keeps_nobody_from_the_lock(nodes, apis, name, rounds):
+def test_a_broker_that_is_paused_under_guarded_steps_keeps_nobody_from_the_lock(nodes, apis, name, rounds, time_factor):
     a, b = apis
     committed, pauses = [], random.Random(13)
 
@@ -124,7 +124,7 @@ def test_a_broker_that_is_paused_under_guarded_steps_keeps_nobody_from_the_lock(
             with nodes[0].frozen():
                 started = time.monotonic()
                 permit = acquire_when_free(b, name, owner="b", ttlSeconds=600)
-                assert time.monotonic() - started < 10 and b.step(permit, name, permit["token"])["success"]
+                assert time.monotonic() - started < 10 * time_factor and b.step(permit, name, permit["token"])["success"]
             b.lock("release", name, token=permit["token"])
     tokens = b.payloads(name)
     assert tokens == sorted(tokens) and len(set(tokens)) >= 2 * rounds
@@ -163,7 +163,7 @@ class Stall:
 
 
 @pytest.mark.full
-def test_a_broker_that_is_paused_in_the_middle_of_a_guarded_commit_loses_its_session(url, apis, start_node, name):
+def test_a_broker_that_is_paused_in_the_middle_of_a_guarded_commit_loses_its_session(url, apis, start_node, name, time_factor):
     with ThreadPoolExecutor() as pool, contextlib.closing(Stall(url)) as stall:
         node = start_node("http", DATABASE_URL=stall.url)
         a = Api(node.url)
@@ -176,7 +176,7 @@ def test_a_broker_that_is_paused_in_the_middle_of_a_guarded_commit_loses_its_ses
             eventually("its lock on the key", lambda: query(url, "SELECT 1 FROM pg_stat_activity WHERE state = 'idle in transaction'"))
             started = time.monotonic()
             successor = acquire_when_free(apis[1], name, ttlSeconds=600)
-            assert time.monotonic() - started < 10 and apis[1].step(successor, name, "next")["success"]
+            assert time.monotonic() - started < 10 * time_factor and apis[1].step(successor, name, "next")["success"]
         node.kill()
     assert apis[1].payloads(name) == ["first", "next"]
 
@@ -197,7 +197,7 @@ def crash(url):
 @sizes(["count", "seconds"], [4, 0], [32, 30])
 def test_tokens_only_rise_while_brokers_and_the_database_are_killed(url, nodes, apis, name, count, seconds):
     # For each permit: when it was asked for, when it was there, and its token.
-    holdings = []
+    holdings, committed = [], []
 
     def hold(number, own):
         api, asked = own.choice(apis), time.monotonic()
@@ -205,14 +205,15 @@ def test_tokens_only_rise_while_brokers_and_the_database_are_killed(url, nodes, 
         if not permit["acquired"]:
             return time.sleep(own.random() / 100)
         holdings.append((asked, time.monotonic(), permit["token"]))
-        own.choice(apis).step(permit, name, permit["token"])
+        if own.choice(apis).step(permit, name, permit["token"])["success"]:
+            committed.append(permit["token"])
         return own.choice(apis).lock("release", name, token=permit["token"])
 
     faults = [nodes[0].restart, lambda: crash(url), nodes[0].restart] if seconds else [nodes[0].restart]
     with clients(count, hold):
         for fault in *faults, lambda: None:
             time.sleep(seconds / 4)
-            grows(holdings, 10)
+            grows(committed, 10)
             fault()
     for node in nodes:
         eventually("a connected broker", lambda node=node: node.get("/health")["status"] == "healthy")
@@ -245,6 +246,7 @@ def test_a_semaphore_never_has_more_holders_than_its_limit(apis, name, count, pe
     with clients(count, hold):
         while len(holdings) < permits:
             grows(holdings, 20)
+        eventually("a holder in every slot", lambda: len({slot for slot, _, _ in list(holdings)}) >= 5)
     assert {slot for slot, _, _ in holdings} == set(range(5))
     relied_on = sorted(held for held in holdings if held[1] < held[2])
     for one, following in itertools.pairwise(relied_on):

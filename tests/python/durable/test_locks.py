@@ -99,14 +99,10 @@ def test_a_lock_is_free_once_its_lifetime_is_over_also_for_its_old_holder(api, n
 
 @pytest.mark.full
 def test_a_repeated_acquire_lasts_from_the_repeat_on(api, name):
-    def at(second, owner):
-        time.sleep(max(0, start + second - time.monotonic()))
-        return api.lock("acquire", name, owner=owner, ttlSeconds=2)
-
-    start = time.monotonic()
-    assert at(0, "ann")["token"] == at(1.5, "ann")["token"]
-    assert at(2.5, "bob")["reason"] == "held"
-    assert at(3.7, "bob")["acquired"]
+    first = api.lock("acquire", name, owner="ann", **LONG)
+    time.sleep(1.5)
+    assert api.lock("acquire", name, owner="ann", **LONG)["token"] == first["token"]
+    assert lifetime_s(holder(api, name)) >= LONG["ttlSeconds"] + 1.5
 
 
 def test_a_semaphore_grants_its_lowest_free_slot(api, name):

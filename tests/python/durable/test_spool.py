@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 from conftest import eventually
 from kafka_batches import batch
+from kafka_cluster import query
 from kafka_facade import Facade
 from kafka_node import WIDTH
 from kafka_wire import TOPIC, ok
@@ -340,10 +341,10 @@ def test_a_spool_whose_key_is_lost_is_given_up_by_moving_its_file_away(start, tm
     assert (node.offer(item(1)), node.payloads(), node.get("/health")["status"]) == ("queued", [1], "healthy")
 
 
-def test_a_push_that_the_database_refuses_is_set_aside_and_can_be_put_back(start, postgres):
-    node = start(DATABASE_URL=postgres.url)
+def test_a_push_that_the_database_refuses_is_set_aside_and_can_be_put_back(start, database):
+    node = start(DATABASE_URL=database)
     without_deduplication(node)
-    postgres.run("ALTER TABLE queen.queue ADD CONSTRAINT picky CHECK (name <> 'unwanted')")
+    query(database, "ALTER TABLE queen.queue ADD CONSTRAINT picky CHECK (name <> 'unwanted')")
     node.maintenance(True)
     node.buffer(1, 2, 3)
     assert node.offer(item("with it"), item("refused", "unwanted")) == "buffered"
@@ -352,7 +353,7 @@ def test_a_push_that_the_database_refuses_is_set_aside_and_can_be_put_back(start
     assert node.payloads() == [1, 2, 3, 4, 5] and "picky" in node.logged("the database refuses it")[0]
     assert node.metric('queen_spool_set_aside_records_total{reason="refused"}') == 1
 
-    postgres.run("ALTER TABLE queen.queue DROP CONSTRAINT picky")
+    query(database, "ALTER TABLE queen.queue DROP CONSTRAINT picky")
     [file] = node.files("failed")
     file.rename(node.spool / file.name)
     node.restart()

@@ -45,7 +45,8 @@ def site(request):
 
 
 def pair(site):
-    one, other = site.start(), site.start()
+    # What one broker does reaches the other without the periodic reload.
+    one, other = (site.start(QUEEN_CACHE_REFRESH_INTERVAL_MS=str(HOUR_MS)) for _ in range(2))
     one.call("POST", "/api/v1/configure", NO_DEDUPLICATION)
     return one, other
 
@@ -79,13 +80,13 @@ def test_two_brokers_fire_each_timer_once(postgres, count):
 
 
 @sizes("delay_ms, late_max_s", (1000, 20), (5000, 1))
-def test_another_broker_fires_for_one_that_is_gone(postgres, delay_ms, late_max_s):
+def test_another_broker_fires_for_one_that_is_gone(postgres, delay_ms, late_max_s, time_factor):
     one, other = pair(postgres)
     promises = one.timers([schedule("a", delay_ms)])
     one.kill()
     messages = other.delivered()
     assert_as_promised(messages, promises)
-    assert lateness_s(messages, promises) < late_max_s
+    assert lateness_s(messages, promises) < late_max_s * time_factor
 
 
 @sizes("count, span_ms", (400, 500), (1000, 3000))
@@ -135,26 +136,26 @@ def test_a_timer_is_either_cancelled_or_delivered(postgres, count, record_proper
     record_property("cancelled", f"{statuses.count('cancelled')} of {count}")
 
 
-@sizes("count, away_s, factor", (300, 1, 10), (1000, 30, 1))
+@sizes("count, away_s", (300, 1), (1000, 30))
 @pytest.mark.usefixtures("own_server")
-def test_timers_that_came_due_without_the_database_fire_in_order_when_it_is_back(postgres, count, away_s, factor):
+def test_timers_that_came_due_without_the_database_fire_in_order_when_it_is_back(postgres, count, away_s, time_factor):
     node, _ = pair(postgres)
     promises = node.timers([schedule(f"t{n}", 1000 + n * (away_s - 0.5) * 1000 / count) for n in range(count)])
     with postgres.database_stopped():
         asked = time.monotonic()
         status, answer = node.send("POST", "/api/v1/timers", [schedule("refused", 0)])
         assert (status, json.loads(answer)["error"]) == (503, "timers_unavailable")
-        assert time.monotonic() - asked < 10 * factor
+        assert time.monotonic() - asked < 10 * time_factor
         sleep_until(time_of(promises[-1]["deliverAt"]))
     back = now()
     eventually("the broker to be back", lambda: node.send("GET", f"/api/v1/timers/{QUEUE}")[0] == 200)
     messages = node.delivered()
     assert_as_promised(messages, promises)
     assert [message["id"] for message in messages] == sorted(promise["messageId"] for promise in promises)
-    assert (time_of(messages[-1]["createdAt"]) - back).total_seconds() < 5 * factor
+    assert (time_of(messages[-1]["createdAt"]) - back).total_seconds() < 5 * time_factor
     asked = time.monotonic()
     assert node.push(1)["status"] == "queued"
-    assert time.monotonic() - asked < factor
+    assert time.monotonic() - asked < 1 * time_factor
 
 
 def test_only_the_clock_of_the_database_counts(postgres, time_factor):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from conftest import TIMEOUT_S, eventually, free_ports, fresh_database
 from kafka_node import Node
+from mesh_nodes import PATIENT
 
 IDS = ["a", "b", "c"]
 
@@ -89,6 +90,8 @@ def three_brokers():
                 QUEEN_MESH_PORT=str(port), QUEEN_MESH_BIND_ADDR="127.0.0.1", QUEEN_SYNC_SECRET="what all of them know",
                 # As in Kubernetes, each finds itself among its peers.
                 QUEEN_MESH_PEERS=",".join(f"127.0.0.1:{peer}" for peer in ports),
+                # So a switch reaches the others through the mesh, or not at all.
+                QUEEN_CACHE_REFRESH_INTERVAL_MS="3600000", **PATIENT,
             ))
             stack.callback(nodes[-1].kill)
         eventually("all members", lambda: all(map(reaches_all, nodes)))

@@ -4,6 +4,8 @@ import pytest
 from conftest import Broker, eventually, free_ports
 
 IDS = ["queen-1", "queen-2", "queen-3"]
+# No member counts as dead because the machine has stalled.
+PATIENT = {"QUEEN_EPHEMERAL_MEMBER_TTL_MS": "600000", "QUEEN_SYNC_DEAD_THRESHOLD_MS": "600000"}
 
 
 def is_connected(node):
@@ -30,6 +32,7 @@ def nodes(tmp_path):
                 "QUEEN_MESH_BIND_ADDR": "127.0.0.1",
                 "QUEEN_MESH_PEERS": peers,
                 "QUEEN_SYNC_SECRET": "what all of them know",
+                **PATIENT,
             }))
         for node in started:
             eventually("all members", lambda node=node: is_connected(node))

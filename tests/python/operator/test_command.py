@@ -5,7 +5,6 @@ import json
 import re
 import signal
 import subprocess
-import time
 import unicodedata
 import uuid
 
@@ -333,6 +332,8 @@ def test_maintenance_holds_for_all_brokers_and_is_a_warning(clis, queue):
     finally:
         assert c.json("maintenance", "off") == {"push": False, "pop": False}
         eventually("its end everywhere", lambda: not any(any(cli.json("status")["maintenance"].values()) for cli in clis))
+        # Until then, the pushes of the next test would be spooled too.
+        eventually("an empty spool", lambda: a.json("status")["spool"]["pendingMessages"] == 0)
 
 
 @covers("timer ls", "timer show", "timer cancel")
@@ -375,9 +376,7 @@ def test_paused_timers_are_a_warning(clis):
     a, b, _ = clis
     try:
         assert a.json("timer", "pause") == {"firing": False}
-        started = time.monotonic()
         eventually("the switch at another broker", lambda: not b.json("status")["timers"]["firing"])
-        assert time.monotonic() - started < 20, "it has waited for its next reload"
         assert "timers are paused" in b.run("check", "health", code=1)[0]
     finally:
         assert a.json("timer", "resume") == {"firing": True}

@@ -243,4 +243,4 @@ def test_with_tenants_only_admins_see_names_and_each_row_has_its_tenant(start_no
 def test_without_tokens_the_rows_of_all_tenants_are_shown(start_node):
     node = start_node(QUEEN_TENANCY_HEADER="true", **NO_GRANTS)
     send(node, "ephemeral/push", {"queue": "jobs", "messages": [{"payload": 1}]}, {"x-queen-tenant": TENANTS[0]})
-    assert [row["tenant"] for row in live(node)["queues"]] == [TENANTS[0]]
+    assert [row["tenant"] for row in wait_for_depths(node, jobs=1)["queues"]] == [TENANTS[0]]

@@ -37,9 +37,9 @@ class Tab:
         page.on("pageerror", lambda error: self.errors.append(error.stack))
         page.on("console", lambda line: line.type in ("error", "warning") and self.errors.append(line.text))
 
-    def sees(self, selector, text="", timeout_s=TIMEOUT_S):
+    def sees(self, selector, text=""):
         found = self.page.locator(selector, has_text=text).locator("visible=true").first
-        found.wait_for(timeout=timeout_s * 1000)
+        found.wait_for()
         return found
 
     def open_queue(self, name):
@@ -133,13 +133,15 @@ def fail(node, queue, group, error):
 
 
 @pytest.mark.parametrize("kind", ["ephemeral", "durable"])
-def test_a_hundred_pushed_messages_show_within_two_seconds(node, open_tab, kind):
+def test_a_hundred_pushed_messages_show_within_two_seconds(node, open_tab, kind, time_factor):
     tab = open_tab(node.url)
     tab.sees("#first-steps", f"curl -X POST '{node.url}/api/v1/ephemeral/push'")
     # The worst moment is just after a poll.
     tab.wait_for_polls(1)
     push(node, kind, "jobs", range(100))
-    tab.sees("#queues tr", f"jobs{kind}100", timeout_s=2)
+    pushed_s = time.monotonic()
+    tab.sees("#queues tr", f"jobs{kind}100")
+    assert time.monotonic() - pushed_s < 2 * time_factor
     tab.sees("#totals", "Pushed100")
     assert tab.page.locator("#first-steps").is_hidden()
     tab.sees("#requests .peak", "Peak: p99")

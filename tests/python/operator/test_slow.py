@@ -214,8 +214,8 @@ def test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn(start, cause):
 
 def test_a_body_that_trickles_shows_as_socket(start):
     node = start()
-    body = message("large").ljust(64 << 20)
-    listed(node, lambda: trickle(node, body, pause_s=1), 0.9e6, cause="socket", queue="large", bytes=64 << 20)
+    body = message("large").ljust(8 << 20)
+    listed(node, lambda: trickle(node, body, pause_s=1), 0.9e6, cause="socket", queue="large", bytes=8 << 20)
 
 
 def test_a_kafka_frame_that_trickles_shows_as_socket(start):
@@ -238,11 +238,12 @@ def test_a_request_for_a_shard_that_is_busy_shows_as_lane(start):
 
     def pushes():
         # The kernel chooses the shard of each connection, and the hash of its name that of each queue.
-        with (
-            connect(node) as sender,
-            connect(node) as victim,
-            running(lambda: [call(victim, "POST", PUSH, message(f"jobs-{number}")) for number in range(8)]),
-        ):
+        with connect(node) as sender, contextlib.ExitStack() as victims:
+            for _ in range(6):
+                victim = victims.enter_context(connect(node))
+                victims.enter_context(running(
+                    lambda victim=victim: [call(victim, "POST", PUSH, message(f"jobs-{number}")) for number in range(8)]
+                ))
             sender.request("POST", PUSH, body)
             sender.getresponse().read()
 
@@ -306,7 +307,7 @@ def test_a_broker_that_stands_still_shows_as_peer(nodes):  # noqa: F811
 
 
 def test_a_wish_to_wait_is_not_slowness(start):
-    node, wait_ms = start(), 1500
+    node, wait_ms = start(), 1000
     wire = node.connect()
     ok(wire.create())
     pop = {"queue": "empty", "wait": True, "timeout": wait_ms}
@@ -327,6 +328,7 @@ def test_a_wish_to_wait_is_not_slowness(start):
             node.call(*arguments)
         return time.monotonic() - started
 
+    began_s = time.monotonic()
     # The second request stands behind the one that waits.
     wire.send(fetch_request({0: 1}, max_wait_ms=wait_ms), metadata_request([]))
     with ThreadPoolExecutor(len(calls)) as pool:
@@ -334,8 +336,9 @@ def test_a_wish_to_wait_is_not_slowness(start):
     wire.receive()
     wire.receive()
     waiting = {"pop_wait", "durable_pop_wait", "exchange_wait", "request", "fetch_wait", "Fetch", "Metadata"}
-    # A busy machine may still have delayed one of them.
-    assert not [each for each in slow(node) if each["route"] in waiting and each["totalUs"] > 900 * wait_ms]
+    # A busy machine may have delayed them, but only for the time that was not spent waiting.
+    rest_us = (time.monotonic() - began_s) * 1e6 - 900 * wait_ms
+    assert not [each for each in slow(node) if each["route"] in waiting and each["totalUs"] > rest_us]
 
 
 def test_with_tenants_the_list_is_for_operators_and_keeps_odd_names(start):
@@ -358,17 +361,20 @@ def test_with_tenants_the_list_is_for_operators_and_keeps_odd_names(start):
 
 def test_the_page_and_its_requests_stay_out_of_the_list(start):
     node = start()
-    for target in ["/", "/page/main.js", "/page/uPlot.iife.min.js", "/api/v1/live", "/api/v1/slow", "/livez"]:
-        with connect(node) as connection:
-            connection.putrequest("GET", target)
-            connection.putheader("Content-Length", "1")
-            connection.endheaders()
-            time.sleep(0.1)
-            connection.send(b" ")
-            assert connection.getresponse().status == 200
-    routes = {request["route"] for request in slow(node)}
-    # The probe was as slow as the others.
-    assert "livez" in routes and routes.isdisjoint({"page", "page_file", "live", "slow"})
+
+    def requests():
+        for target in ["/", "/page/main.js", "/page/uPlot.iife.min.js", "/api/v1/live", "/api/v1/slow", "/livez"]:
+            with connect(node) as connection:
+                connection.putrequest("GET", target)
+                connection.putheader("Content-Length", "1")
+                connection.endheaders()
+                time.sleep(0.1)
+                connection.send(b" ")
+                assert connection.getresponse().status == 200
+
+    # The probe is as slow as the others.
+    listed(node, requests, route="livez")
+    assert {request["route"] for request in slow(node)}.isdisjoint({"page", "page_file", "live", "slow"})
 
 
 def test_requests_below_the_threshold_are_not_listed(start):

@@ -23,6 +23,7 @@ from kafka_wire import TOPIC, ok
 from outages import Postgres
 from rembus_link import ACK, ACKED, PUBLICATION, Link, new_id
 from spool_node import SpoolNode
+from store_features import logged
 
 # Enough for a body to leave its row.
 LARGE_BYTES = 300_000
@@ -80,12 +81,13 @@ def forms(marker):
 
 def found_in(directory, markers):
     """The names of the markers that any file below a directory has."""
-    found = set()
+    contents = set()
     for path in Path(directory).rglob("*"):
         with contextlib.suppress(FileNotFoundError):
-            content = path.read_bytes() if path.is_file() else b""
-            found |= {name for name, marker in markers.items() if any(form in content for form in forms(marker))}
-    return found
+            # Most of a database's files are zeros, which no marker has.
+            contents.add(path.read_bytes().translate(None, b"\0") if path.is_file() else b"")
+    content = b"\0".join(contents)
+    return {name for name, marker in markers.items() if any(form in content for form in forms(marker))}
 
 
 def noise(size_bytes):
@@ -179,7 +181,8 @@ def test_a_broker_without_the_key_refuses_and_loses_nothing(start_node, store):
     for key in (None, NEW_KEY):
         restart(node, key)
         missing = [(it["id"], it["queues"]) for it in keys(node)["keysInUse"] if it["missing"]]
-        assert missing == [(OLD_ID, 1)] and OLD_ID in "".join(node.log)
+        assert missing == [(OLD_ID, 1)]
+        logged(node, OLD_ID)
         for call in (
             lambda: node.push("refused"),
             lambda: node.call("POST", "transaction", {"operations": [push]}),
@@ -300,7 +303,8 @@ def test_old_payloads_are_encrypted_once_there_is_a_key_and_follow_it_when_it_ch
     bury(node, TOPIC)
     schedule(node, TOPIC, "pending", "later")
     restart(node, OLD_KEY)
-    assert configure(node)["encryptionActive"] is False and "the store feature encryption is off" in "".join(node.log)
+    assert configure(node)["encryptionActive"] is False
+    logged(node, "the store feature encryption is off")
     node.push(payloads[0])
     payloads.append(payloads[0])
     assert messages(node) == [(payload, False) for payload in payloads] and keys(node)["queuesWithPlaintext"] == 1

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from backups import back_up, backed_up, files, serving, value
 from confluent_kafka import Consumer, TopicPartition
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S, eventually, fresh_database
 from kafka_batches import batch
 from kafka_epochs import end_of
 from kafka_groups import Group
@@ -88,7 +88,14 @@ def postgres_tool(name, *arguments):
     subprocess.run([shutil.which(name) or newest, *arguments], check=True, timeout=TIMEOUT_S)
 
 
-def test_all_that_was_acknowledged_before_a_backup_under_load_is_restored_elsewhere(store, tmp_path):
+@pytest.fixture
+def other_store(store):
+    """The settings for an empty store of the same kind."""
+    with fresh_database() if store else contextlib.nullcontext() as url:
+        yield {"DATABASE_URL": url} if url else {}
+
+
+def test_all_that_was_acknowledged_before_a_backup_under_load_is_restored_elsewhere(store, other_store, tmp_path):
     archive, acknowledged, is_over = tmp_path / "archive", {"kafka": 0, "http": 0}, threading.Event()
 
     def kafka_value(number):
@@ -122,12 +129,10 @@ def test_all_that_was_acknowledged_before_a_backup_under_load_is_restored_elsewh
             is_over.set()
 
     if store:
-        postgres_tool("createdb", f"--maintenance-db={store['DATABASE_URL']}", "restored")
-        store = {"DATABASE_URL": store["DATABASE_URL"].rsplit("/", 1)[0] + "/restored"}
-        postgres_tool("pg_restore", "--single-transaction", "--no-owner", f"--dbname={store['DATABASE_URL']}", archive)
+        postgres_tool("pg_restore", "--single-transaction", "--no-owner", f"--dbname={other_store['DATABASE_URL']}", archive)
     else:
         assert restored(archive, tmp_path / "elsewhere")["messages"] >= sum(before.values())
-    with serving(tmp_path / "elsewhere", **store) as node:
+    with serving(tmp_path / "elsewhere", **other_store) as node:
 
         def drain(group):
             route = f"pop/queue/jobs?consumerGroup={group}&subscriptionMode=all&autoAck=true&batch=1000"

@@ -115,16 +115,20 @@ def test_retention_and_the_deletion_of_a_queue_reach_the_bucket_after_the_delay(
     for topic, value in written.items():
         wire = node.fill([value], topic)
     site.wait_until_moved()
-    everything, kept, began_s = site.objects(), site.holding(written[TOPIC]), time.monotonic()
+    everything, kept, began_s = site.objects(), site.holding(written[TOPIC]), time.time()
     alter(wire, "expired", "retention.ms", "1")
     ok(wire.delete("deleted"))
-    eventually("a condemned object", lambda: "condemned" in site.index().values())
-    condemned_s = time.monotonic()
-    assert site.objects() == everything
-    eventually("a deletion", lambda: site.objects() != everything)
-    # The test may have been late to see that it is condemned.
-    assert time.monotonic() - began_s >= delay_s and time.monotonic() - condemned_s >= delay_s / 2
-    eventually("the other one", lambda: site.objects() == {kept})
+    # When objects were condemned, by the store's clock. A slow test may miss that.
+    condemned_s = set()
+
+    def has_deleted():
+        condemned_s.update(int(us) / 1e6 for (us,) in site.rows("SELECT changed_us FROM @object WHERE state = 'condemned'"))
+        return site.objects() != everything
+
+    eventually("a deletion", has_deleted)
+    assert time.time() - began_s >= delay_s
+    eventually("the other one", lambda: has_deleted() and site.objects() == {kept})
+    assert time.time() - max(condemned_s, default=began_s) >= delay_s
     node.wait_for(objects=1, condemnedObjects=0)
     assert (node.metric("queen_tier_deleted_objects_total"), site.index()) == (2, {kept: "sealed"})
     assert ok(wire.offset(EARLIEST, topic="expired")).offset == 1

@@ -390,7 +390,9 @@ def old_readers(node, consumer):
 
 @pytest.mark.timeout(OUTAGE_S + 300)
 @pytest.mark.parametrize("fault", ["stopped", "frozen", "refusing"])
-def test_in_an_outage_the_tail_is_served_and_old_readers_retry_and_skip_nothing(site, proxy, fault, record_property):
+def test_in_an_outage_the_tail_is_served_and_old_readers_retry_and_skip_nothing(
+    site, proxy, fault, record_property, time_factor
+):
     outage = proxy.refusing if fault == "refusing" else getattr(site.bucket.server, fault)
     settings = SMALL_OBJECTS | QUICK_ORPHANS | (proxy.settings if fault == "refusing" else {})
     writer, old = site.start(**settings), noise(12)
@@ -423,7 +425,7 @@ def test_in_an_outage_the_tail_is_served_and_old_readers_retry_and_skip_nothing(
         results = {name: call.result(TIMEOUT_S) for name, call in calls.items()}
     assert results == {name: (digests(old), errors) for name, (_, errors) in readers.items()}
     record_property("turns at the tail, and seconds of the slowest", (len(tail.written) // 2, round(tail.slowest_s, 2)))
-    assert tail.slowest_s < 3
+    assert tail.slowest_s < 3 * time_factor
     assert reader.metric("queen_tier_read_errors_total") == reader.metric('queen_tier_read_errors_total{reason="unav')
 
     eventually("all large bodies to move", lambda: not site.number("SELECT count(*) FROM @segment WHERE holder > 0"))
