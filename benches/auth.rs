@@ -7,8 +7,8 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use queen_auth::{Authenticator, Refusal, Secret, Verifier, VerifierConfig};
+use queen_testing::jwt::Key;
 use serde_json::json;
 
 const RSA: &str = include_str!("../shards/lib/auth/tests/keys/rsa.pem");
@@ -20,24 +20,24 @@ const SECRET: &str = "thirty-two bytes that sign tokens";
 const NOW_S: u64 = 1_764_478_051;
 
 /// A token with the usual claims, padded by a claim of `filler` letters.
-fn token(algorithm: Algorithm, key: &EncodingKey, filler: usize) -> String {
+fn token(key: &Key, filler: usize) -> String {
     let claims = json!({
         "sub": "ada", "role": "read-write", "iss": "https://issuer.example", "aud": "queen",
         "exp": NOW_S + 3600, "tenant_id": "6ba7b810-9dad-11d1-80b4-00c04fd430c8", "scope": "x".repeat(filler),
     });
-    encode(&Header::new(algorithm), &claims, key).expect("the claims can be signed")
+    key.token(None, &claims)
 }
 
 fn hs256(filler: usize) -> String {
-    token(Algorithm::HS256, &EncodingKey::from_secret(SECRET.as_bytes()).expect("a secret"), filler)
+    token(&Key::secret(SECRET), filler)
 }
 
 fn rs256(pem: &str) -> String {
-    token(Algorithm::RS256, &EncodingKey::from_rsa_pem(pem.as_bytes()).expect("an RSA key"), 0)
+    token(&Key::from_pem(pem), 0)
 }
 
 fn es256() -> String {
-    token(Algorithm::ES256, &EncodingKey::from_ec_pem(P256.as_bytes()).expect("a P-256 key"), 0)
+    token(&Key::from_pem(P256), 0)
 }
 
 fn verifier(public_key: Option<&str>) -> Verifier {

@@ -3,11 +3,18 @@
 
 failed_stages=()
 
+say() { printf '\n== %s\n' "$*"; }
+
+fail() {
+    printf 'test: %s\n' "$*" >&2
+    exit 1
+}
+
 # stage TITLE COMMAND...: runs a command, and prints how long it took. A failure ends the script.
 stage() {
     local title=$1 began=$SECONDS
     shift
-    printf '\n== %s\n' "$title"
+    say "$title"
     "$@"
     printf -- '-- %s: %d s\n' "$title" $((SECONDS - began))
 }
@@ -33,32 +40,4 @@ verdict() {
     ((${#failed_stages[@]} > 0)) || return 0
     printf 'FAILED: %s\n' "${failed_stages[@]}" >&2
     return 1
-}
-
-# start_aside COMMAND...: starts a command beside the stages that follow, one at a time. It ends with this shell.
-start_aside() {
-    aside_log=$(mktemp)
-    # A process group of its own, to end it whole.
-    set -m
-    run_aside "$@" >"$aside_log" 2>&1 </dev/null &
-    aside=$!
-    set +m
-    trap 'kill -- "-$aside" 2>/dev/null || true; rm -f "$aside_log"' EXIT
-}
-
-run_aside() {
-    set +m
-    failed_stages=()
-    "$@"
-    verdict
-}
-
-# wait_for_aside TITLE: waits for that command and prints its output. A failure waits for `verdict`.
-wait_for_aside() {
-    local began=$SECONDS
-    wait "$aside" || failed_stages+=("$1")
-    trap - EXIT
-    cat "$aside_log"
-    rm -f "$aside_log"
-    printf -- '-- waiting for %s: %d s\n' "$1" $((SECONDS - began))
 }

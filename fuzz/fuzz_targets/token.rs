@@ -1,4 +1,4 @@
-//! cargo-fuzz target: bytes as a token, as signed claims and as an issuer's keys, compared with jsonwebtoken.
+//! cargo-fuzz target: bytes as a token, as signed claims and as an issuer's keys.
 
 #![no_main]
 

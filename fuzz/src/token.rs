@@ -3,8 +3,9 @@
 
 use std::sync::LazyLock;
 
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation, crypto, decode};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use queen_auth::{KEYS_MAX, KeySet, LEEWAY_S, Refusal, Secret, Verifier, VerifierConfig};
+use queen_testing::jwt::Key;
 use serde_json::{Map, Value};
 
 const SECRET: &str = "a secret that the seeds are signed with";
@@ -22,7 +23,7 @@ static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| {
     Verifier::new(config).expect("the keys are valid")
 });
 
-/// Checks the bytes in three roles. As a token they are accepted only if they are signed; jsonwebtoken is the oracle.
+/// Checks the bytes in three roles. As a token they are accepted only if they are signed.
 /// As signed claims they are accepted only if they are a JSON object that is valid now. As an issuer's keys they are
 /// accepted only up to the limit.
 pub fn token(data: &[u8]) {
@@ -36,23 +37,17 @@ pub fn token(data: &[u8]) {
     check_claims(data);
 }
 
-/// Whether jsonwebtoken accepts a token, of any time and for any audience. No private key exists here, so an accepted
-/// token must be signed with the secret.
+/// No private key exists here, so an accepted token must be what signing its parts with the secret gives.
 fn is_signed(token: &[u8]) -> bool {
-    let mut validation = Validation::new(Algorithm::HS256);
-    validation.required_spec_claims.clear();
-    validation.validate_exp = false;
-    validation.validate_aud = false;
-    let key = DecodingKey::from_secret(SECRET.as_bytes()).expect("a secret");
-    decode::<Map<String, Value>>(token, &key, &validation).is_ok()
+    let parts: Result<Vec<_>, _> = token.split(|&byte| byte == b'.').map(|part| URL_SAFE_NO_PAD.decode(part)).collect();
+    let Ok([header, claims, _]) = parts.as_deref() else { return false };
+    let is_hs256 = serde_json::from_slice::<Value>(header).is_ok_and(|header| header["alg"] == "HS256");
+    is_hs256 && Key::secret(SECRET).sign("HS256", header, claims).as_bytes() == token
 }
 
 fn check_claims(data: &[u8]) {
-    // {"alg":"HS256"}
-    let message = format!("eyJhbGciOiJIUzI1NiJ9.{}", base64(data));
-    let key = EncodingKey::from_secret(SECRET.as_bytes()).expect("a secret");
-    let signature = crypto::sign(message.as_bytes(), &key, Algorithm::HS256).expect("the claims can be signed");
-    let outcome = VERIFIER.verify(format!("{message}.{signature}").as_bytes(), None, NOW_S);
+    let token = Key::secret(SECRET).sign("HS256", br#"{"alg":"HS256"}"#, data);
+    let outcome = VERIFIER.verify(token.as_bytes(), None, NOW_S);
     let read: Option<Map<String, Value>> = serde_json::from_slice(data).ok();
     match (outcome, read) {
         (Err(Refusal::TooLong), _) | (Err(Refusal::Claims), None) => {}
@@ -69,16 +64,4 @@ fn check_claims(data: &[u8]) {
         (Err(Refusal::NotYetValid), Some(claims)) => assert!(claims.contains_key("nbf")),
         (outcome, read) => panic!("{outcome:?}: {read:?}"),
     }
-}
-
-/// Base64 as tokens use it: URL-safe and without padding. jsonwebtoken's own is not public.
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().fold(0_u32, |group, byte| group << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        let letters = (0..=chunk.len()).map(|place| ALPHABET[(group >> (18 - 6 * place)) as usize & 63]);
-        text.extend(letters.map(char::from));
-    }
-    text
 }

@@ -98,6 +98,7 @@ fn an_unknown_scenario_lists_the_known_ones() {
 }
 
 #[test]
+#[ignore = "needs Python: ./test --all"]
 fn where_io_uring_is_forbidden_a_run_follows_queen_io() {
     let (loadgen, target) = (Loadgen::new(), stub());
     let run = |io: &str| {

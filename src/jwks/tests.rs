@@ -4,9 +4,8 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, encode};
 use queen_auth::{Authenticator, Denial, UNKNOWN_KEY_COOLDOWN_S, Verifier, VerifierConfig};
+use queen_testing::jwt::Key;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -15,7 +14,6 @@ use serde_json::json;
 use super::*;
 
 const P256: &str = include_str!("../../shards/lib/auth/tests/keys/p256.pem");
-const P256_PUBLIC: &str = include_str!("../../shards/lib/auth/tests/keys/p256-public.pem");
 
 /// Only what a test asks for is due, and a failure is followed by a retry at once.
 const LONG_TIMEOUTS: Timing = Timing {
@@ -72,17 +70,11 @@ fn answer(stream: &mut (impl Read + Write), status: &str, headers: &str, body: &
 }
 
 fn key_set(id: &str) -> String {
-    let key = DecodingKey::from_ec_pem(P256_PUBLIC.as_bytes()).expect("a key");
-    let mut jwk = Jwk::from_decoding_key(&key, Some(Algorithm::ES256)).expect("a key");
-    jwk.common.key_id = Some(id.to_owned());
-    json!({ "keys": [jwk] }).to_string()
+    json!({ "keys": [Key::from_pem(P256).jwk(Some(id))] }).to_string()
 }
 
 fn token(id: &str) -> String {
-    let mut header = Header::new(Algorithm::ES256);
-    header.kid = Some(id.to_owned());
-    let key = EncodingKey::from_ec_pem(P256.as_bytes()).expect("a key");
-    encode(&header, &json!({"role": "admin"}), &key).expect("it can be signed")
+    Key::from_pem(P256).token(Some(id), &json!({"role": "admin"}))
 }
 
 fn shard(shared: &Arc<SharedKeys>) -> Authenticator {

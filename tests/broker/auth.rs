@@ -3,10 +3,10 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::common::{self, Broker, Connection, Issuer, Response, SECRET, eventually, in_s, signing_key, token};
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use crate::common::{self, Broker, Connection, Issuer, Response, SECRET, eventually, in_s, new_key, token};
 use queen_auth::{Access, Roles};
 use queen_data::route_lines;
+use queen_testing::jwt::Key;
 use rcgen::{KeyPair, PublicKeyData};
 use serde_json::{Value, json};
 
@@ -168,9 +168,8 @@ fn an_invalid_token_is_rejected_with_its_reason() {
     assert_eq!(listing(&mut client, &expired), rejected(401, "token_expired"));
     let not_yet_valid = token(&json!({ "role": "admin", "nbf": in_s(60) }));
     assert_eq!(listing(&mut client, &not_yet_valid), rejected(401, "invalid_token"));
-    let sign = |header: &Header, key: &[u8]| jsonwebtoken::encode(header, &good, &signing_key(key)).expect("a token");
-    assert_eq!(listing(&mut client, &sign(&Header::default(), b"another")), rejected(401, "invalid_token"));
-    let longer = sign(&Header::new(Algorithm::HS512), SECRET.as_bytes());
+    assert_eq!(listing(&mut client, &Key::secret("another").token(None, &good)), rejected(401, "invalid_token"));
+    let longer = Key::secret(SECRET).token_with(&json!({ "alg": "HS512" }), &good);
     assert_eq!(listing(&mut client, &longer), rejected(401, "invalid_token"));
     let (_, rest) = token(&good).split_once('.').map(|(head, rest)| (head.to_owned(), rest.to_owned())).expect("parts");
     let (claims, _) = rest.split_once('.').expect("three parts");
@@ -206,16 +205,13 @@ fn a_public_key_is_not_accepted_as_a_shared_secret() {
     let broker = Broker::start(&[("JWT_ENABLED", "true"), ("JWT_PUBLIC_KEY", &pem)]);
     let mut client = broker.connect();
     let claims = json!({ "role": "admin" });
-    let es256 = Header::new(Algorithm::ES256);
-    let good = jsonwebtoken::encode(&es256, &claims, &EncodingKey::from_ec_der(&key.serialize_der())).expect("a token");
+    let good = Key::from_pem(&key.serialize_pem()).token(None, &claims);
     assert_eq!(listing(&mut client, &good), Ok(()));
     for secret in [pem.as_bytes(), pem.trim_end().as_bytes(), key.der_bytes()] {
-        let forged = jsonwebtoken::encode(&Header::default(), &claims, &signing_key(secret)).expect("a token");
+        let forged = Key::secret(secret).token(None, &claims);
         assert_eq!(listing(&mut client, &forged), rejected(401, "invalid_token"));
     }
-    let other = KeyPair::generate().expect("a key");
-    let other =
-        jsonwebtoken::encode(&es256, &claims, &EncodingKey::from_ec_der(&other.serialize_der())).expect("a token");
+    let other = new_key().token(None, &claims);
     assert_eq!(listing(&mut client, &other), rejected(401, "invalid_token"));
 }
 
@@ -255,10 +251,7 @@ fn unknown_key_ids_do_not_flood_the_issuer_with_fetches() {
     let claims = json!({ "role": "admin" });
     assert_eq!(listing(&mut client, &issuer.token("first", &claims)), Ok(()));
     for n in 0..300 {
-        let header = Header { kid: Some(format!("made-up-{n}")), ..Header::new(Algorithm::ES256) };
-        let key = KeyPair::generate().expect("a key");
-        let key = EncodingKey::from_ec_der(&key.serialize_der());
-        let forged = jsonwebtoken::encode(&header, &claims, &key).expect("a token");
+        let forged = new_key().token(Some(&format!("made-up-{n}")), &claims);
         assert_eq!(listing(&mut client, &forged), rejected(401, "invalid_token"));
     }
     assert!(issuer.fetch_count() <= 10, "{} fetches for 300 made-up keys", issuer.fetch_count());

@@ -34,6 +34,7 @@ fn serve(command: Command, io: &str) -> (Value, Vec<String>) {
 }
 
 #[test]
+#[ignore = "needs Python: ./test --all"]
 fn where_io_uring_is_forbidden_the_broker_serves_on_epoll_and_warns_once_with_the_remedy() {
     for how in [&[][..], &["--answer", "ENOSYS"], &["--only", "enter"]] {
         let (driver, warnings) = serve(filtered(how), "");
@@ -44,6 +45,7 @@ fn where_io_uring_is_forbidden_the_broker_serves_on_epoll_and_warns_once_with_th
 }
 
 #[test]
+#[ignore = "needs Python: ./test --all"]
 fn a_broker_that_is_set_to_epoll_never_tries_io_uring_and_does_not_warn() {
     assert_eq!(serve(filtered(&["--answer", "KILL"]), "epoll"), ("epoll".into(), Vec::new()));
 }
@@ -66,6 +68,7 @@ fn refused(mut command: Command, io: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Python: ./test --all"]
 fn a_broker_that_is_set_to_io_uring_does_not_start_without_it() {
     let remedy = if RUNTIME.has_epoll() { "QUEEN_IO=auto" } else { "the default build" };
     for how in [&[][..], &["--only", "enter"]] {

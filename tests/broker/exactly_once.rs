@@ -79,6 +79,7 @@ fn sum(responses: &[Response], member: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn simultaneous_redrives_put_each_letter_back_once() {
     everywhere(|clients, queue| {
         dead(&mut clients[0], queue, 3);
@@ -89,6 +90,7 @@ fn simultaneous_redrives_put_each_letter_back_once() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn of_simultaneous_redrives_and_deletions_one_gets_each_letter() {
     everywhere(|clients, queue| {
         dead(&mut clients[0], queue, 3);
@@ -103,6 +105,7 @@ fn of_simultaneous_redrives_and_deletions_one_gets_each_letter() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn of_simultaneous_retries_and_deletions_of_a_letter_one_succeeds() {
     everywhere(|clients, queue| {
         let message = dead(&mut clients[0], queue, 1).remove(0);
@@ -119,6 +122,7 @@ fn of_simultaneous_retries_and_deletions_of_a_letter_one_succeeds() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn simultaneous_acks_make_one_dead_letter() {
     everywhere(|clients, queue| {
         let body = ack(&leased(&mut clients[0], queue, 1)[0], "dlq").to_string();
@@ -129,6 +133,7 @@ fn simultaneous_acks_make_one_dead_letter() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn simultaneous_copies_of_a_transaction_are_committed_once() {
     everywhere(|clients, queue| {
         let mut ack = ack(&leased(&mut clients[0], queue, 1)[0], "completed");

@@ -1,12 +1,6 @@
 //! Durable queues on a full disk: what fails, what still works, and how the broker recovers.
 
-use std::{
-    env,
-    fs::File,
-    io::Write,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{env, fs::File, io::Write, path::Path, process::Command};
 
 use crate::common::{Broker, Connection, Random, Response, eventually, only_this_test};
 use serde_json::json;
@@ -17,11 +11,6 @@ const MAY_MOUNT: &str = "QUEEN_TEST_MAY_MOUNT";
 /// Runs a test on a private disk of 48 MiB. Mounting it takes a namespace, so the test runs itself again in a process
 /// of its own.
 fn on_a_small_disk(run: impl FnOnce(&Path)) {
-    let unshare = |command: &Path| {
-        let mut unshare = Command::new("unshare");
-        unshare.args(["--user", "--map-root-user", "--mount"]).arg(command).env(MAY_MOUNT, "1");
-        unshare
-    };
     if env::var_os(MAY_MOUNT).is_some() {
         let disk = tempfile::tempdir().expect("a directory");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(disk.path()).status();
@@ -30,13 +19,14 @@ fn on_a_small_disk(run: impl FnOnce(&Path)) {
         // The directory cannot be removed while the disk is mounted. The disk disappears with this process.
         let unmounted = Command::new("umount").args(["--lazy"]).arg(disk.path()).status();
         assert!(unmounted.expect("umount runs").success());
-    } else if unshare(Path::new("true")).stderr(Stdio::null()).status().expect("unshare, of util-linux").success() {
-        let this = env::current_exe().expect("the path of this test");
-        let output = unshare(&this).args(only_this_test()).output().expect("it starts");
-        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && text.contains(" 1 passed"), "on the small disk: {text}");
     } else {
-        eprintln!("skipped: this system does not let the test mount a disk");
+        let this = env::current_exe().expect("the path of this test");
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--user", "--map-root-user", "--mount"]).arg(this).args(only_this_test()).env(MAY_MOUNT, "1");
+        let output = unshare.output().expect("unshare, of util-linux");
+        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        assert!(text.contains("running 1 test"), "this system has to allow user namespaces, to mount a disk: {text}");
+        assert!(output.status.success(), "on the small disk: {text}");
     }
 }
 
@@ -64,6 +54,7 @@ fn push_until_full(client: &mut Connection, queues: [&str; 2]) {
 }
 
 #[test]
+#[ignore = "needs user namespaces: ./test --all"]
 fn a_full_disk_is_reported_as_full_and_the_broker_stays_ready_for_consumers() {
     on_a_small_disk(|disk| {
         const MIB: u64 = 1 << 20;
@@ -91,6 +82,7 @@ fn a_full_disk_is_reported_as_full_and_the_broker_stays_ready_for_consumers() {
 }
 
 #[test]
+#[ignore = "needs user namespaces: ./test --all"]
 fn a_broker_whose_disk_is_too_full_for_pops_is_not_ready() {
     on_a_small_disk(|disk| {
         let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
@@ -112,6 +104,7 @@ fn a_broker_whose_disk_is_too_full_for_pops_is_not_ready() {
 
 /// The DELETE that would have made room used to fail for lack of room.
 #[test]
+#[ignore = "needs user namespaces: ./test --all"]
 fn deleting_a_queue_on_a_full_disk_makes_room_for_pushes() {
     on_a_small_disk(|disk| {
         delete_and_push_again(disk, false);
@@ -119,6 +112,7 @@ fn deleting_a_queue_on_a_full_disk_makes_room_for_pushes() {
 }
 
 #[test]
+#[ignore = "needs user namespaces: ./test --all"]
 fn queues_can_be_deleted_after_another_program_has_filled_the_disk() {
     on_a_small_disk(|disk| {
         delete_and_push_again(disk, true);
@@ -127,6 +121,7 @@ fn queues_can_be_deleted_after_another_program_has_filled_the_disk() {
 
 /// The space reserved for deletions used to be taken by other programs, or by the positions of new groups.
 #[test]
+#[ignore = "needs user namespaces: ./test --all"]
 fn other_programs_and_new_groups_cannot_use_the_space_reserved_for_deletions() {
     on_a_small_disk(|disk| {
         let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
@@ -147,6 +142,7 @@ fn other_programs_and_new_groups_cannot_use_the_space_reserved_for_deletions() {
 
 /// The broker has not noticed the full disk yet, so it removes the messages after it has answered.
 #[test]
+#[ignore = "needs user namespaces: ./test --all"]
 fn a_queue_that_is_deleted_before_any_write_has_failed_makes_room_too() {
     on_a_small_disk(|disk| {
         let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);

@@ -45,6 +45,7 @@ fn probes_need_no_token_whatever_the_settings_say() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_broker_without_its_database_is_degraded_but_ready_for_ephemeral_queues() {
     let server = Server::start();
     let broker = Broker::start_ready(&[("DATABASE_URL", server.url()), LOOKS_OFTEN]);
@@ -63,6 +64,7 @@ fn a_broker_without_its_database_is_degraded_but_ready_for_ephemeral_queues() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_setting_makes_a_broker_without_its_database_unhealthy() {
     let server = Server::start();
     let broker =

@@ -1,14 +1,13 @@
 //! End-to-end tests: each starts this build's broker as a process, and uses it as clients and operators do.
 //!
 //! They are one program, so that they are compiled once and their waits overlap. `cargo test --test broker mesh::` runs
-//! one module. Tests that take long are marked `ignore`, and `./test --full faults` runs them.
+//! one module. A test that takes long, or needs more than Cargo and a C compiler, is marked `ignore`. The reason ends with
+//! the command that runs it, and `./test` selects by that.
 
 mod common;
 
 mod auth;
 mod boot;
-mod client_rust;
-mod client_tls;
 mod consumer_groups;
 mod database;
 mod dead_letters;
@@ -21,6 +20,7 @@ mod first_attempts;
 mod full_disk;
 mod health;
 mod hostile;
+mod kafka;
 mod limits;
 mod links;
 mod memory;
@@ -29,6 +29,7 @@ mod observability;
 mod old_snapshot;
 mod operators;
 mod parked;
+mod readme;
 mod reference;
 mod rembus;
 mod request_reply;

@@ -317,7 +317,7 @@ fn an_idle_broker_does_not_show_up_as_iowait() {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("a kernel");
     let mut numbers = release.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
     if (numbers.next(), numbers.next()) < (Some(6), Some(15)) {
-        return eprintln!("skipped: Linux {} counts every sleep in io_uring as iowait", release.trim());
+        return queen_testing::leave_out("Linux before 6.15 counts every sleep in io_uring as iowait");
     }
     let broker = Broker::start(&[]);
     let cpu = common::cpus(1);

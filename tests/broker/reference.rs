@@ -32,7 +32,7 @@ fn the_reference_is_up_to_date() {
         let written = fs::read_to_string(&path).unwrap_or_default();
         assert!(
             written == page,
-            "docs/reference/{name} is out of date; run: QUEEN_UPDATE_REFERENCE=1 cargo test --profile quick --test broker reference::"
+            "docs/reference/{name} is out of date; run: QUEEN_UPDATE_REFERENCE=1 cargo test --test broker reference::"
         );
     }
 }

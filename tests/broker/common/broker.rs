@@ -1,6 +1,8 @@
 //! This build's broker, as a child process with a data directory of its own. Tests observe it through its log, its API
 //! and `/proc`.
 
+use std::env;
+use std::ffi::OsString;
 use std::ops::{Deref, DerefMut};
 use std::process::Command;
 use std::sync::Arc;
@@ -77,8 +79,7 @@ impl Broker {
         let data_dir = TempDir::with_prefix("queen-test-").expect("a temporary directory");
         let cpus = cpus(2);
         let settings = [("QUEEN_DATA_CPUS", &*cpus)].into_iter().chain(settings.iter().copied());
-        let program = Command::new(env!("CARGO_BIN_EXE_queen"));
-        let mut broker = queen_testing::Broker::start(program, data_dir.path(), settings);
+        let mut broker = queen_testing::Broker::start(Command::new(program()), data_dir.path(), settings);
         if let Some(certificates) = certificates.clone() {
             broker.set_connect(move |address| certificates.connect(address));
         }
@@ -176,6 +177,12 @@ impl Broker {
     fn proc(&self, file: &str) -> String {
         std::fs::read_to_string(format!("/proc/{}/{file}", self.pid())).expect("its /proc")
     }
+}
+
+/// The broker of this build. Cargo names it to the tests of its own package, and `./test` to the others.
+fn program() -> OsString {
+    let built = option_env!("CARGO_BIN_EXE_queen").map(OsString::from);
+    built.or_else(|| env::var_os("QUEEN_BIN")).expect("QUEEN_BIN names the broker")
 }
 
 /// The first `count` cores that this process may use, or all of them if there are fewer, in the format of

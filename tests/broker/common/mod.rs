@@ -11,7 +11,7 @@ pub use queen_testing::{
     postgres::{Database, Server},
     request, unique,
 };
-pub use tokens::{Issuer, SECRET, in_s, signing_key, token, token_by};
+pub use tokens::{Issuer, SECRET, in_s, new_key, token, token_by};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -28,6 +28,8 @@ pub fn allow_open_files(count: u64) -> (u64, MutexGuard<'static, ()>) {
 }
 
 /// The arguments with which this program runs only the calling test.
-pub fn only_this_test() -> [String; 3] {
-    ["--exact", std::thread::current().name().expect("a test's thread has its name"), "--nocapture"].map(str::to_owned)
+pub fn only_this_test() -> [String; 4] {
+    let thread = std::thread::current();
+    let name = thread.name().expect("a test's thread has its name");
+    ["--exact", name, "--include-ignored", "--nocapture"].map(str::to_owned)
 }

@@ -7,17 +7,16 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use queen_testing::jwt::Key;
 use rcgen::KeyPair;
 use serde_json::{Value, json};
 
 /// The tests' `JWT_SECRET`.
 pub const SECRET: &str = "a-secret-that-no-log-may-ever-show-0123456789";
 
-/// The signing key for a shared secret.
-pub fn signing_key(secret: &[u8]) -> EncodingKey {
-    EncodingKey::from_secret(secret).expect("any secret will do")
+/// A new P-256 key.
+pub fn new_key() -> Key {
+    Key::from_pem(&KeyPair::generate().expect("a key").serialize_pem())
 }
 
 /// A token with these claims, signed with [`SECRET`].
@@ -27,7 +26,7 @@ pub fn token(claims: &Value) -> String {
 
 /// A token with these claims, signed with `secret`.
 pub fn token_by(secret: &str, claims: &Value) -> String {
-    jsonwebtoken::encode(&Header::default(), claims, &signing_key(secret.as_bytes())).expect("a token")
+    Key::secret(secret).token(None, claims)
 }
 
 /// The time `seconds` from now, in seconds since 1970, as in the claims of a token.
@@ -43,8 +42,8 @@ pub struct Issuer {
 
 #[derive(Default)]
 struct Shared {
-    /// Each key's name, private key and public key.
-    keys: Mutex<Vec<(String, EncodingKey, Value)>>,
+    /// The keys with their names.
+    keys: Mutex<Vec<(String, Key)>>,
     /// Whether responses are held back.
     is_held: Mutex<bool>,
     released: Condvar,
@@ -69,7 +68,7 @@ impl Issuer {
                     let held = shared.is_held.lock().expect("not poisoned");
                     drop(shared.released.wait_while(held, |held| *held).expect("not poisoned"));
                     let keys: Vec<Value> =
-                        shared.keys.lock().expect("the keys").iter().map(|(_, _, jwk)| jwk.clone()).collect();
+                        shared.keys.lock().expect("the keys").iter().map(|(name, key)| key.jwk(Some(name))).collect();
                     let body = json!({ "keys": keys }).to_string();
                     let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close";
                     let _disconnected = write!(&stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -86,17 +85,12 @@ impl Issuer {
 
     /// Creates a P-256 key with this name and serves it from now on.
     pub fn add_key(&self, name: &str) {
-        let key = KeyPair::generate().expect("a key");
-        let key = EncodingKey::from_ec_der(&key.serialize_der());
-        let mut jwk = Jwk::from_encoding_key(&key, Algorithm::ES256).expect("its public half");
-        jwk.common.key_id = Some(name.to_owned());
-        let jwk = serde_json::to_value(jwk).expect("JSON");
-        self.shared.keys.lock().expect("the keys").push((name.to_owned(), key, jwk));
+        self.shared.keys.lock().expect("the keys").push((name.to_owned(), new_key()));
     }
 
     /// Removes a key from the key set.
     pub fn remove_key(&self, name: &str) {
-        self.shared.keys.lock().expect("the keys").retain(|(known, _, _)| known != name);
+        self.shared.keys.lock().expect("the keys").retain(|(known, _)| known != name);
     }
 
     /// Holds back all responses until [`release`](Self::release).
@@ -118,8 +112,7 @@ impl Issuer {
     /// A token with these claims, signed with the key of this name.
     pub fn token(&self, name: &str, claims: &Value) -> String {
         let keys = self.shared.keys.lock().expect("the keys");
-        let (_, key, _) = keys.iter().find(|(known, _, _)| known == name).expect("a key of that name");
-        let header = Header { kid: Some(name.to_owned()), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(&header, claims, key).expect("a token")
+        let (_, key) = keys.iter().find(|(known, _)| known == name).expect("a key of that name");
+        key.token(Some(name), claims)
     }
 }

@@ -12,6 +12,7 @@ pub const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity JOIN pg_sta
 /// Nearly all requests used to wait 5 s for connections that the server refused, and were answered 503. So was
 /// `/health`.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn requests_share_the_only_connection_that_the_role_may_open() {
     let database = Database::new();
     let app = database.as_new_role();

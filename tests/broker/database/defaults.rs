@@ -38,6 +38,7 @@ fn seen_by_a_commit(database: &Database, url: &str, names: &[&str]) -> (String, 
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn one_of_two_brokers_wins_a_new_key_whatever_the_default_isolation_level_is() {
     let database = Database::new();
     set_defaults(&database, &["default_transaction_isolation = 'repeatable read'"]);
@@ -59,6 +60,7 @@ fn one_of_two_brokers_wins_a_new_key_whatever_the_default_isolation_level_is() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn synchronous_commit_is_raised_from_off_unless_the_url_turns_it_off() {
     let database = Database::new();
     let seen = |url: &str| seen_by_a_commit(&database, url, &["synchronous_commit"]);
@@ -74,6 +76,7 @@ fn synchronous_commit_is_raised_from_off_unless_the_url_turns_it_off() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn options_of_the_url_hold_unless_the_broker_needs_another_value() {
     let database = Database::new();
     however_connected(&database, |url| {
@@ -86,6 +89,7 @@ fn options_of_the_url_hold_unless_the_broker_needs_another_value() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn other_defaults_of_the_database_do_not_reach_the_statements() {
     let database = Database::new();
     database.sql("CREATE FUNCTION public.clock_timestamp() RETURNS timestamptz LANGUAGE sql AS 'SELECT now() + (1 / (random() * 0)::int) * interval ''1 s'''");
@@ -129,6 +133,7 @@ fn in_latin1(database: &Database) -> Database {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_new_database_in_latin1_is_refused_at_the_start() {
     let latin1 = in_latin1(&Database::new());
     let output = super::refused_start(&[("DATABASE_URL", &latin1.url)]);
@@ -137,6 +142,7 @@ fn a_new_database_in_latin1_is_refused_at_the_start() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_database_in_latin1_that_has_the_schema_goes_on_and_names_outside_it_get_400() {
     let database = Database::new();
     drop(start(&database));

@@ -8,6 +8,7 @@ use crate::common::{Database, Random, eventually};
 /// The broker used to answer such an error with 400, as if it were the client's fault. Clients never retry those, so
 /// the message was lost. Nothing was logged, and `/health` reported nothing.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_revoked_privilege_is_a_store_error_until_it_is_granted_again() {
     let database = Database::new();
     let app = database.as_new_role();
@@ -31,6 +32,7 @@ fn a_revoked_privilege_is_a_store_error_until_it_is_granted_again() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_transaction_and_a_call_on_keys_say_in_their_own_form_that_the_store_is_unavailable() {
     let database = Database::new();
     let app = database.as_new_role();
@@ -53,6 +55,7 @@ fn a_transaction_and_a_call_on_keys_say_in_their_own_form_that_the_store_is_unav
 
 /// The schema is dropped and restored while a broker runs, as by `pg_restore --clean`.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_restored_schema_is_used_once_it_is_complete() {
     let database = Database::new();
     let broker = start(&database);
@@ -81,6 +84,7 @@ fn a_restored_schema_is_used_once_it_is_complete() {
 /// A full disk still accepts small rows, and a missing column affects only the statements that write it. `/health` used
 /// to report nothing while every push failed.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn the_broker_is_degraded_while_the_server_rejects_messages() {
     const NO_ROOM: &str = "CREATE FUNCTION queen.no_room() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             IF octet_length(NEW.data) > 10000 THEN
@@ -121,6 +125,7 @@ fn the_broker_is_degraded_while_the_server_rejects_messages() {
 
 /// The pop used to try again at once to create its group's cursor, without end, and was never answered.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_pop_fails_if_its_cursor_cannot_be_created() {
     let database = Database::new();
     let broker = start(&database);

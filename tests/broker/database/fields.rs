@@ -165,6 +165,7 @@ fn encoded(text: &str) -> String {
 /// Input that the database rejected used to be reported as the client's fault, and other requests failed with it. Now
 /// it is rejected before it reaches the database.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn no_client_input_makes_a_statement_fail() {
     let wide = |characters: usize| "\u{1f41d}".repeat(characters);
     let mut requests = Requests::default();

@@ -83,6 +83,7 @@ fn all_pushes_succeed(settings: &str) {
 
 /// By default PgBouncer rejects a connection that sets options at startup. The broker used to answer 503 for ever.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn brokers_work_through_a_pooler_that_rejects_startup_options() {
     all_pushes_succeed("");
 }
@@ -90,6 +91,7 @@ fn brokers_work_through_a_pooler_that_rejects_startup_options() {
 /// PgBouncer can be configured to ignore them. Then brokers used to execute each other's prepared statements, and most
 /// pushes failed.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn brokers_work_through_a_pooler_that_ignores_startup_options() {
     all_pushes_succeed("ignore_startup_parameters = options");
 }

@@ -8,6 +8,7 @@ use super::{
 use crate::common::{Broker, Database, eventually};
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_database_that_is_read_only_for_a_while_is_used_again_afterwards() {
     let database = Database::new();
     let broker = start(&database);
@@ -32,6 +33,7 @@ fn a_database_that_is_read_only_for_a_while_is_used_again_afterwards() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn the_log_says_what_keeps_the_database_away_also_if_the_outage_began_for_another_reason() {
     let database = Database::new();
     let relay = Relay::silent();
@@ -44,6 +46,7 @@ fn the_log_says_what_keeps_the_database_away_also_if_the_outage_began_for_anothe
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_server_that_becomes_read_only_behind_a_pooler_is_noticed_without_a_request() {
     let database = Database::new();
     let pooler = Pooler::start(&database, "server_lifetime = 0");
@@ -59,6 +62,7 @@ fn a_server_that_becomes_read_only_behind_a_pooler_is_noticed_without_a_request(
 
 /// The broker would wait a minute for the first host, and no request waits that long.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_silent_first_host_does_not_delay_the_second() {
     let database = Database::new();
     let silent = Relay::silent();
@@ -68,11 +72,13 @@ fn a_silent_first_host_does_not_delay_the_second() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn connections_that_fall_silent_are_replaced_by_ones_through_another_host() {
     fall_silent_after(|_| {});
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn silent_connections_are_replaced_also_if_the_one_that_checks_the_server_was_closed() {
     fall_silent_after(|database| {
         database.sql(

@@ -6,6 +6,7 @@ use crate::common::{Broker, Database, eventually};
 /// The broker used to be unable to start with such a role: PostgreSQL checks the right to create schemas before it sees
 /// that the schema exists.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_role_that_owns_the_schema_does_not_need_the_right_to_create_schemas() {
     let database = Database::new();
     let app = database.as_new_role();
@@ -16,6 +17,7 @@ fn a_role_that_owns_the_schema_does_not_need_the_right_to_create_schemas() {
 
 /// A role may also be granted access to the tables of another role.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_role_that_may_only_read_and_write_uses_the_schema_of_another_role() {
     let database = Database::new();
     drop(start(&database));
@@ -29,6 +31,7 @@ fn a_role_that_may_only_read_and_write_uses_the_schema_of_another_role() {
 
 /// The log used to say only "permission denied" and left the remedy to the reader.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn the_log_names_the_statement_that_grants_the_missing_rights() {
     let database = Database::new();
     let app = database.as_new_role();
@@ -40,6 +43,7 @@ fn the_log_names_the_statement_that_grants_the_missing_rights() {
 
 /// Each retry used to log PostgreSQL's notice that the schema already exists.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn notices_about_the_brokers_own_statements_are_not_logged() {
     let database = Database::new();
     let app = database.as_new_role();

@@ -23,6 +23,7 @@ fn duration() -> Duration {
 /// Each transaction adds to two counters and pushes to two partitions. Half of the workers name them in the opposite
 /// order.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn transactions_in_opposite_orders_neither_deadlock_nor_lose_an_update() {
     let database = Database::new();
     let brokers = [start(&database), start(&database)];

@@ -38,6 +38,7 @@ fn assert_fails_with(url: &str, reason: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn forms_and_parameters_of_libpq_work() {
     let database = Database::new();
     let (port, name) = (port_of(&database), &database.name);
@@ -51,6 +52,7 @@ fn forms_and_parameters_of_libpq_work() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_password_may_have_at_signs() {
     let database = Database::new();
     let app = database.as_new_role();
@@ -98,6 +100,7 @@ fn a_refusal_names_the_parameter_and_shows_no_secret() {
 
 /// PostgreSQL 15 does not take a handshake without its own request, so a proxy ends TLS here, as those of clouds do.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_direct_handshake_asks_for_the_protocol_of_postgresql() {
     let (database, certificates) = (Database::new(), Certificates::new());
     let [(_, chain), (_, key)] = certificates.settings();
@@ -188,6 +191,7 @@ impl Encrypted {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn logins_follow_the_rules_of_the_server() {
     let tls = Encrypted::start();
     tls.serve("root", "hostssl", "scram-sha-256");
@@ -206,6 +210,7 @@ fn logins_follow_the_rules_of_the_server() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn certificates_that_psql_takes_work_or_the_log_says_how_to_make_one_that_does() {
     let tls = Encrypted::start();
     let verified = |host, root: &str| tls.url(host, &format!("sslmode=verify-full&sslrootcert={}", tls.file(root)));

@@ -70,6 +70,7 @@ fn under_a_data_limit_little_is_mapped_beyond_what_is_in_use() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn connections_to_postgresql_do_not_keep_the_memory_of_a_large_push() {
     let broker = Limited::start(&[("DATABASE_URL", &Database::new().url), ("QUEEN_LOG_CACHE_BYTES", "1048576")]);
     assert_eq!(broker.client().post(PUSH, push_of(1)).status, 201);
@@ -112,6 +113,7 @@ fn a_body_as_large_as_the_budget_is_served() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_push_counts_until_it_is_stored() {
     let database = Database::new();
     let broker = Broker::start(&[SMALL_BUDGET[0], SMALL_BUDGET[1], ("DATABASE_URL", &database.url)]);
@@ -220,6 +222,7 @@ fn an_error_does_not_repeat_a_long_name() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn long_errors_count_towards_the_size_of_a_page_of_dead_letters() {
     let database = Database::new();
     for settings in [&[][..], &[("DATABASE_URL", &*database.url)]] {

@@ -51,6 +51,7 @@ fn a_reset_or_a_deletion_from_a_peer_is_applied_only_with_a_tenant() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_declaration_announced_by_a_peer_is_read_from_the_store() {
     let (database, port) = (database(), free_port());
     let store = [("DATABASE_URL", &*database)];

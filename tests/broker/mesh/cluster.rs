@@ -1,10 +1,14 @@
 //! Clusters of brokers, and a PostgreSQL database for them.
 
 pub use queen_testing::free_port;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{SECRET, members, wait_for_stats};
-use crate::common::{Broker, Connection, Database, Response};
+use crate::common::{Broker, Connection, Database, Response, eventually};
+
+pub const SECRET: &str = "what all of them know";
+
+/// Partitions of which each of [`three_nodes`] owns two in the queue `presence`.
+pub const ROOMS: [&str; 6] = ["room-1", "room-2", "room-3", "room-4", "room-5", "room-6"];
 
 /// A broker's identity and peers in the mesh.
 pub struct MeshNode<'s> {
@@ -46,7 +50,7 @@ impl Cluster {
         let cluster = Self::start_without_waiting(count, &[&[("QUEEN_SYNC_SECRET", SECRET)], settings].concat());
         let ids: Vec<_> = (1..=count).map(|number| format!("queen-{number}")).collect();
         for broker in &cluster.brokers {
-            crate::mesh::eventually("all members", || (members(broker) == ids).then_some(()));
+            eventually("all members", || (members(broker) == ids).then_some(()));
             wait_for_stats(broker, "peers", |stats| {
                 let peers = stats["peers"].as_array().expect("peers");
                 peers.iter().all(|peer| peer["connected"] == true) && stats["servers_alive"] == count - 1
@@ -67,6 +71,52 @@ impl Cluster {
     }
 }
 
+/// Three nodes whose shards can all reach each other.
+pub fn three_nodes(settings: &[(&str, &str)]) -> Cluster {
+    let cluster = Cluster::start(3, settings);
+    wait_for_links(&cluster.brokers);
+    cluster
+}
+
+/// Waits until every shard of every node can reach all other nodes.
+pub fn wait_for_links(brokers: &[Broker]) {
+    for broker in brokers {
+        for _ in 0..8 {
+            let mut client = broker.connect();
+            for room in ROOMS {
+                let push = || {
+                    let body = json!({ "queue": "warm-up", "partition": room, "messages": [{ "payload": 1 }] });
+                    client.post("/api/v1/ephemeral/push", body.to_string()).status == 201
+                };
+                let mut push = push;
+                eventually("links", || push().then_some(()));
+            }
+        }
+    }
+}
+
+/// The mesh statistics of a broker.
+pub fn stats(broker: &Broker) -> Value {
+    broker.connect().get("/internal/api/shared-state/stats").json()
+}
+
+/// Waits until the statistics of a broker satisfy `condition`, and returns them.
+pub fn wait_for_stats(broker: &Broker, what: &str, mut condition: impl FnMut(&Value) -> bool) -> Value {
+    eventually(what, || Some(stats(broker)).filter(|stats| condition(stats)))
+}
+
+/// The ids of the members that a broker sees, once all its shards agree.
+pub fn members(broker: &Broker) -> Vec<String> {
+    let status = eventually("all shards to agree", || {
+        let status = broker.connect().get("/status").json();
+        let version = &status["mesh"]["membersVersion"];
+        let mut shards = status["shards"].as_array().expect("shards").iter().filter(|shard| shard["role"] == "data");
+        shards.all(|shard| shard["membersVersion"] == *version).then_some(status)
+    });
+    let members = status["mesh"]["members"].as_array().expect("members");
+    members.iter().map(|member| member["id"].as_str().expect("an id").to_owned()).collect()
+}
+
 /// The URL of an empty database.
 pub fn database() -> String {
     Database::new().url
@@ -82,7 +132,7 @@ pub trait Durable {
 
 impl Durable for Connection {
     fn durable_push(&mut self, queue: &str, payload: Value) -> Response {
-        let body = serde_json::json!({ "items": [{ "queue": queue, "payload": payload }] });
+        let body = json!({ "items": [{ "queue": queue, "payload": payload }] });
         self.post("/api/v1/push", body.to_string())
     }
 

@@ -51,6 +51,7 @@ fn blocked_sessions(database: &str) -> usize {
 /// A stop ends waiting pops. It used to answer a pop with no messages while one was being claimed for it. The claim had
 /// already acked the message, so it was lost.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_pop_gets_the_message_being_claimed_for_it_when_its_broker_stops() {
     let database = database();
     let mut broker = Broker::start(&[("DATABASE_URL", &database)]);

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, database},
+    cluster::{Cluster, ROOMS, database, three_nodes},
     eventually,
-    forwarding::{ROOMS, owned_partitions, three_nodes},
+    forwarding::owned_partitions,
     members,
 };
 use crate::common::{Broker, payloads, unique};
@@ -35,10 +35,11 @@ fn wait_for_three_members(cluster: &Cluster) {
     for broker in &cluster.brokers {
         eventually("all members", || (members(broker) == ["queen-1", "queen-2", "queen-3"]).then_some(()));
     }
-    crate::mesh::forwarding::wait_for_links(&cluster.brokers);
+    crate::mesh::cluster::wait_for_links(&cluster.brokers);
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_confirmed_declaration_or_deletion_applies_on_every_node() {
     for (url, store) in stores() {
         let cluster = three_nodes(&settings(&url));
@@ -103,6 +104,7 @@ fn a_group_is_deleted_on_every_node_or_the_error_names_the_one_that_was_not_reac
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_node_that_was_down_learns_of_declarations_and_deletions() {
     for (url, store) in stores() {
         let mut cluster = three_nodes(&settings(&url));

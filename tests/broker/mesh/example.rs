@@ -4,10 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{
-    cluster::database,
-    forwarding::{ROOMS, three_nodes},
-};
+use super::cluster::{ROOMS, database, three_nodes};
 use crate::common::Broker;
 
 /// Runs curl and parses its output.
@@ -26,6 +23,7 @@ fn rooms(broker: &Broker) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn the_example_with_six_rooms_works_as_the_page_shows_it() {
     for database in [None, Some(database())] {
         let settings: Vec<_> = database.iter().map(|url| ("DATABASE_URL", &**url)).collect();

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 
 use super::{
     SECRET,
-    cluster::{MeshNode, free_port, start},
+    cluster::{MeshNode, ROOMS, free_port, start, three_nodes, wait_for_links},
     eventually,
-    forwarding::{ROOMS, owned_partitions, three_nodes, wait_for_links},
+    forwarding::owned_partitions,
     handover::drain,
     members,
 };

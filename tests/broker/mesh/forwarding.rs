@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{cluster::Cluster, eventually, members};
+use super::{
+    cluster::{ROOMS, three_nodes},
+    eventually, members,
+};
 use crate::common::{Broker, Connection, outcomes, payloads, unique};
-
-pub const ROOMS: [&str; 6] = ["room-1", "room-2", "room-3", "room-4", "room-5", "room-6"];
 
 /// The partitions of a queue that a node owns.
 pub fn owned_partitions(broker: &Broker, queue: &str) -> Vec<String> {
@@ -18,30 +19,6 @@ pub fn owned_partitions(broker: &Broker, queue: &str) -> Vec<String> {
     let mut names: Vec<_> = partitions.map(|row| row["partition"].as_str().expect("a name").to_owned()).collect();
     names.sort();
     names
-}
-
-/// Three nodes whose shards can all reach each other.
-pub fn three_nodes(settings: &[(&str, &str)]) -> Cluster {
-    let cluster = Cluster::start(3, settings);
-    wait_for_links(&cluster.brokers);
-    cluster
-}
-
-/// Waits until every shard of every node can reach all other nodes.
-pub fn wait_for_links(brokers: &[Broker]) {
-    for broker in brokers {
-        for _ in 0..8 {
-            let mut client = broker.connect();
-            for room in ROOMS {
-                let push = || {
-                    let body = json!({ "queue": "warm-up", "partition": room, "messages": [{ "payload": 1 }] });
-                    client.post("/api/v1/ephemeral/push", body.to_string()).status == 201
-                };
-                let mut push = push;
-                eventually("links", || push().then_some(()));
-            }
-        }
-    }
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{
-    cluster::Cluster,
+    cluster::{Cluster, ROOMS, three_nodes},
     eventually,
-    forwarding::{ROOMS, owned_partitions, three_nodes},
+    forwarding::owned_partitions,
     members,
 };
 use crate::common::{Broker, Connection, payloads, unique};
@@ -130,7 +130,7 @@ fn a_waiting_pop_follows_its_partition_to_the_new_owner() {
         cluster.brokers[2].start_again();
         let all: Vec<_> = cluster.brokers.iter().collect();
         wait_for_members(&all, &["queen-1", "queen-2", "queen-3"]);
-        crate::mesh::forwarding::wait_for_links(&cluster.brokers);
+        crate::mesh::cluster::wait_for_links(&cluster.brokers);
         let mut client = cluster.brokers[2].connect();
         for room in ROOMS {
             let partition = if with_partition { room } else { "Default" };

@@ -3,7 +3,6 @@
 
 mod administration;
 mod balancer;
-mod client;
 mod cluster;
 mod committing;
 mod declarations;
@@ -28,22 +27,11 @@ mod switches;
 mod wakes;
 
 use crate::common::{Broker, eventually, unique};
-use serde_json::{Value, json};
-
-const SECRET: &str = "what all of them know";
+use cluster::{SECRET, members, stats, wait_for_stats};
+use serde_json::json;
 
 /// Makes a pop wait longer than any test runs.
 const WAIT: &str = "wait=true&timeout=300000&autoAck=true";
-
-/// The mesh statistics of a broker.
-fn stats(broker: &Broker) -> Value {
-    broker.connect().get("/internal/api/shared-state/stats").json()
-}
-
-/// Waits until the statistics of a broker satisfy `condition`, and returns them.
-fn wait_for_stats(broker: &Broker, what: &str, mut condition: impl FnMut(&Value) -> bool) -> Value {
-    eventually(what, || Some(stats(broker)).filter(|stats| condition(stats)))
-}
 
 /// Waits until at least `least` handshakes have failed for this reason.
 fn wait_for_handshake_failures(broker: &Broker, reason: &str, least: u64) {
@@ -53,18 +41,6 @@ fn wait_for_handshake_failures(broker: &Broker, reason: &str, least: u64) {
 /// Waits until a fault of this kind has been counted.
 fn wait_for_fault(broker: &Broker, reason: &str) {
     wait_for_stats(broker, reason, |stats| stats["faults_by_reason"][reason].as_u64() >= Some(1));
-}
-
-/// The ids of the members that a broker sees, once all its shards agree.
-fn members(broker: &Broker) -> Vec<String> {
-    let status = eventually("all shards to agree", || {
-        let status = broker.connect().get("/status").json();
-        let version = &status["mesh"]["membersVersion"];
-        let mut shards = status["shards"].as_array().expect("shards").iter().filter(|shard| shard["role"] == "data");
-        shards.all(|shard| shard["membersVersion"] == *version).then_some(status)
-    });
-    let members = status["mesh"]["members"].as_array().expect("members");
-    members.iter().map(|member| member["id"].as_str().expect("an id").to_owned()).collect()
 }
 
 /// Asserts that a broker serves clients on every shard, whatever its peers do.

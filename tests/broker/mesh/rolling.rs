@@ -75,6 +75,7 @@ impl Drop for EndOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_rolling_restart_behind_a_load_balancer_fails_no_request() {
     let url = database();
     let mut cluster = Cluster::start(3, &[("DATABASE_URL", &url), DRAIN]);
@@ -126,6 +127,7 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_request() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn ephemeral_queues_are_served_through_a_load_balancer_while_postgresql_is_away() {
     let server = Server::start();
     let cluster = Cluster::start(3, &[("DATABASE_URL", server.url()), ("QUEEN_CACHE_REFRESH_INTERVAL_MS", "200")]);

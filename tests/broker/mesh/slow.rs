@@ -50,6 +50,7 @@ fn authenticate(stream: &mut TcpStream) -> Option<()> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn frames_for_a_peer_that_does_not_read_are_dropped_and_its_connection_is_reopened() {
     let (peer, kept) = listen_without_reading();
     let settings = [

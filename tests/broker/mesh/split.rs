@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use super::{
     SECRET, WAIT,
-    cluster::{MeshNode, free_port, start},
+    cluster::{MeshNode, free_port, start, wait_for_links},
     eventually,
-    forwarding::{owned_partitions, wait_for_links},
+    forwarding::owned_partitions,
     members,
     proxy::{Cut, Proxy},
 };

@@ -31,6 +31,7 @@ fn wait_until_pushes(broker: &Broker, status: u16) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn maintenance_mode_applies_to_every_broker() {
     let cluster = Cluster::start(3, &[("DATABASE_URL", &database()), NO_SPOOL]);
     let [one, other, third] = &cluster.brokers[..] else { unreachable!("three") };
@@ -54,6 +55,7 @@ fn maintenance_mode_applies_to_every_broker() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn conflicting_switches_at_two_brokers_converge() {
     let cluster = Cluster::start(3, &[("DATABASE_URL", &database())]);
     let [one, other, third] = &cluster.brokers[..] else { unreachable!("three") };
@@ -79,6 +81,7 @@ fn conflicting_switches_at_two_brokers_converge() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn pop_maintenance_ends_waiting_pops_at_every_broker_and_loses_nothing() {
     let cluster = Cluster::start(2, &[("DATABASE_URL", &database())]);
     let [one, other] = &cluster.brokers[..] else { unreachable!("two") };
@@ -127,6 +130,7 @@ fn pop_maintenance_ends_waiting_pops_at_every_broker_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_queue_configuration_applies_to_every_broker() {
     let cluster = Cluster::start(2, &[("DATABASE_URL", &database())]);
     let [one, other] = &cluster.brokers[..] else { unreachable!("two") };
@@ -149,6 +153,7 @@ fn a_queue_configuration_applies_to_every_broker() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn without_the_mesh_a_switch_is_read_from_the_store() {
     let database = database();
     let settings = [
@@ -190,6 +195,7 @@ fn a_maintenance_switch_survives_a_restart_and_accepts_only_a_boolean() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn the_store_overrides_the_switches_that_a_peer_announces() {
     let (database, port) = (database(), free_port());
     let broker = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[("DATABASE_URL", &database), NO_SPOOL]);

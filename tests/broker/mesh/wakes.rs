@@ -34,6 +34,7 @@ fn delay(pushed_to: &Broker, waits_at: &Broker) -> Duration {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_push_at_one_broker_immediately_wakes_a_pop_at_another() {
     let cluster = Cluster::start(3, &[("DATABASE_URL", &database()), ("POP_WAIT_MAX_INTERVAL_MS", "60000")]);
     let [one, other, _] = &cluster.brokers[..] else { unreachable!("three") };
@@ -45,6 +46,7 @@ fn a_push_at_one_broker_immediately_wakes_a_pop_at_another() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn without_the_mesh_a_waiting_pop_finds_its_message_by_polling_the_store() {
     let database = database();
     let settings = [("DATABASE_URL", &*database), ("QUEEN_SYNC_ENABLED", "0"), ("POP_WAIT_MAX_INTERVAL_MS", "2000")];
@@ -55,6 +57,7 @@ fn without_the_mesh_a_waiting_pop_finds_its_message_by_polling_the_store() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_message_returned_at_one_broker_wakes_a_pop_at_another() {
     let cluster = Cluster::start(2, &[("DATABASE_URL", &database()), ("POP_WAIT_MAX_INTERVAL_MS", "60000")]);
     let [one, other] = &cluster.brokers[..] else { unreachable!("two") };
@@ -90,6 +93,7 @@ fn with_manual_peer(settings: &[(&str, &str)]) -> (Broker, Broker, Peer) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_wake_without_a_tenant_applies_to_every_tenant_with_that_queue() {
     let (notified, silent, mut peer) = with_manual_peer(&[]);
     let tenants = ["6f2c1f0a-3a5e-4a8c-9d2e-0123456789ab", "7f2c1f0a-3a5e-4a8c-9d2e-0123456789ab"];
@@ -121,6 +125,7 @@ fn a_wake_without_a_tenant_applies_to_every_tenant_with_that_queue() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn batches_and_hints_with_a_group_are_accepted_and_unknown_frames_are_ignored() {
     let (notified, silent, mut peer) = with_manual_peer(&[]);
     let queue = unique("hinted");

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::thread;
 
 use common::{
-    NOW_S, P256_PUBLIC, RSA, RSA_OTHER, claims, es256, hs256, key_set, p256_jwk, rs256, rsa_jwk, secret_key, signed,
-    verifier, with_jwks, with_secret,
+    NOW_S, P256_PUBLIC, RSA, RSA_OTHER, claims, es256, hs256, key_set, p256_jwk, rs256, rsa_jwk, verifier, with_jwks,
+    with_secret,
 };
-use jsonwebtoken::Algorithm;
 use queen_auth::{
     Authenticator, Denial, LEEWAY_S, Refusal, Secret, SharedKeys, TOKEN_BYTES_MAX, UNKNOWN_KEY_COOLDOWN_S,
     VerifierConfig,
 };
+use queen_testing::jwt::Key;
 use serde_json::json;
 
 /// When the cooldown after a fetch at `NOW_S` is over.
@@ -53,7 +53,7 @@ fn requests_by_the_previous_secret_are_counted() {
     let config =
         VerifierConfig { secret: Some(Secret::new("new")), previous_secret: with_secret().secret, ..with_secret() };
     let mut shard = Authenticator::new(verifier(config), None);
-    let new = signed(Algorithm::HS256, None, &secret_key("new"), &claims());
+    let new = Key::secret("new").token(None, &claims());
     for (token, counted) in [(hs256(&claims()), 1), (hs256(&claims()), 2), (new, 2)] {
         shard.authenticate(Some(token.as_bytes()), NOW_S).expect("a good token");
         assert_eq!(shard.by_previous_secret(), counted);

@@ -2,16 +2,14 @@
 
 mod common;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use common::{
     NOW_S, P256_PUBLIC, RSA, RSA_OTHER, RSA_PUBLIC, SECRET, claims, es256, hs256, key_set, p256_jwk, rs256, rsa_jwk,
-    secret_key, signed, verifier, verify, with_jwks, with_public_key, with_secret,
+    verifier, verify, with_jwks, with_public_key, with_secret,
 };
-use jsonwebtoken::{Algorithm, EncodingKey};
 use queen_auth::{
     Access, LEEWAY_S, Refusal, Secret, TOKEN_BYTES_MAX, TenantClaim, Verifier, VerifierConfig, VerifierError,
 };
+use queen_testing::jwt::Key;
 use serde_json::{Value, json};
 
 /// The result of verifying an HS256 token with these claims.
@@ -21,10 +19,7 @@ fn outcome(claims: &Value) -> Result<(), Refusal> {
 
 /// A token with exactly these parts, signed with the secret.
 fn token_of(header: &str, body: &[u8]) -> String {
-    let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(body));
-    let key = secret_key(SECRET);
-    let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, Algorithm::HS256).expect("it can be signed");
-    format!("{message}.{signature}")
+    Key::secret(SECRET).sign("HS256", header.as_bytes(), body)
 }
 
 #[test]
@@ -64,10 +59,20 @@ fn a_token_that_is_not_valid_yet_is_refused_until_the_leeway_reaches_it() {
     assert_eq!(outcome(&json!({"nbf": (NOW_S + LEEWAY_S) as f64 + 0.5})), Err(Refusal::NotYetValid));
 }
 
+/// Their signatures are from `openssl dgst -sha256`, whose cryptography is not the broker's.
+#[test]
+fn tokens_that_openssl_has_signed_are_valid() {
+    let tokens: Vec<_> = include_str!("keys/tokens.txt").lines().collect();
+    let configs = [with_secret(), with_public_key(RSA_PUBLIC), with_public_key(P256_PUBLIC)];
+    assert_eq!(tokens.len(), configs.len());
+    for (token, config) in tokens.into_iter().zip(configs) {
+        assert_eq!(verify(config, token, None).expect(token).identity.subject.as_deref(), Some("ada"));
+    }
+}
+
 #[test]
 fn a_token_signed_with_another_key_is_refused() {
-    let other = secret_key("guessed");
-    let token = signed(Algorithm::HS256, None, &other, &claims());
+    let token = Key::secret("guessed").token(None, &claims());
     assert_eq!(verify(with_secret(), &token, None), Err(Refusal::Signature));
     let token = rs256(RSA_OTHER, None, &claims());
     assert_eq!(verify(with_public_key(RSA_PUBLIC), &token, None), Err(Refusal::Signature));
@@ -113,8 +118,7 @@ fn the_text_of_a_public_key_does_not_work_as_a_secret() {
     let keys = key_set(&[rsa_jwk(RSA, Some("a"))]);
     let modulus = rsa_jwk(RSA, None)["n"].as_str().expect("a modulus").to_owned();
     for text in [RSA_PUBLIC, RSA_PUBLIC.trim_end(), &modulus] {
-        let key = secret_key(text);
-        let token = signed(Algorithm::HS256, Some("a"), &key, &claims());
+        let token = Key::secret(text).token(Some("a"), &claims());
         assert_eq!(verify(with_public_key(RSA_PUBLIC), &token, None), Err(Refusal::Algorithm));
         assert_eq!(verify(with_jwks(), &token, Some(&keys)), Err(Refusal::Algorithm));
         let both = VerifierConfig { public_key_pem: Some(RSA_PUBLIC.into()), ..with_secret() };
@@ -124,18 +128,13 @@ fn the_text_of_a_public_key_does_not_work_as_a_secret() {
 
 #[test]
 fn a_key_verifies_only_its_own_algorithm() {
-    let rsa = EncodingKey::from_rsa_pem(RSA.as_bytes()).expect("an RSA key");
-    for algorithm in [Algorithm::RS384, Algorithm::RS512, Algorithm::PS256] {
-        let token = signed(algorithm, None, &rsa, &claims());
-        assert_eq!(verify(with_public_key(RSA_PUBLIC), &token, None), Err(Refusal::Algorithm), "{algorithm:?}");
+    for algorithm in ["RS384", "RS512", "PS256"] {
+        let token = Key::from_pem(RSA).token_with(&json!({ "alg": algorithm }), &claims());
+        assert_eq!(verify(with_public_key(RSA_PUBLIC), &token, None), Err(Refusal::Algorithm), "{algorithm}");
     }
-    let secret = secret_key(SECRET);
-    for algorithm in [Algorithm::HS384, Algorithm::HS512] {
-        assert_eq!(
-            verify(with_secret(), &signed(algorithm, None, &secret, &claims()), None),
-            Err(Refusal::Algorithm),
-            "{algorithm:?}"
-        );
+    for algorithm in ["HS384", "HS512"] {
+        let token = Key::secret(SECRET).token_with(&json!({ "alg": algorithm }), &claims());
+        assert_eq!(verify(with_secret(), &token, None), Err(Refusal::Algorithm), "{algorithm}");
     }
     assert_eq!(verify(with_public_key(RSA_PUBLIC), &es256(None, &claims()), None), Err(Refusal::Algorithm));
     assert_eq!(verify(with_public_key(P256_PUBLIC), &rs256(RSA, None, &claims()), None), Err(Refusal::Algorithm));
@@ -144,11 +143,8 @@ fn a_key_verifies_only_its_own_algorithm() {
 
 #[test]
 fn a_key_in_the_token_itself_is_ignored() {
-    let mut header = jsonwebtoken::Header::new(Algorithm::RS256);
-    header.jwk = Some(serde_json::from_value(rsa_jwk(RSA_OTHER, None)).expect("a key"));
-    header.jku = Some("http://127.0.0.1/keys".into());
-    let key = EncodingKey::from_rsa_pem(RSA_OTHER.as_bytes()).expect("an RSA key");
-    let token = jsonwebtoken::encode(&header, &claims(), &key).expect("it can be signed");
+    let header = json!({ "alg": "RS256", "jwk": rsa_jwk(RSA_OTHER, None), "jku": "http://127.0.0.1/keys" });
+    let token = Key::from_pem(RSA_OTHER).token_with(&header, &claims());
     assert_eq!(verify(with_public_key(RSA_PUBLIC), &token, None), Err(Refusal::Signature));
 }
 
@@ -258,7 +254,7 @@ fn a_configuration_without_a_key_or_with_an_empty_secret_is_refused() {
 #[test]
 fn tokens_signed_with_the_current_or_the_previous_secret_are_valid() {
     let config = || VerifierConfig { previous_secret: Some(Secret::new("the one before")), ..with_secret() };
-    let signed_with = |secret| signed(Algorithm::HS256, None, &secret_key(secret), &claims());
+    let signed_with = |secret: &str| Key::secret(secret).token(None, &claims());
     for (secret, by_previous_secret) in [(SECRET, false), ("the one before", true)] {
         let verified = verify(config(), &signed_with(secret), None).expect("a good token");
         assert_eq!(verified.by_previous_secret, by_previous_secret, "{secret}");

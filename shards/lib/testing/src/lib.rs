@@ -8,13 +8,19 @@
 //! | `server` | an HTTP server, to stand in for a broker |
 //! | `postgres` | a private PostgreSQL server |
 //! | `values` | random values, each in all its ways of JSON and CBOR |
+//! | `jwt` | keys that sign tokens |
+//! | `forms` | sizes and seeds for the short and the long form of a test |
+//! | `left_out` | the note of a test that this machine cannot run |
 //! | `wait`, `names` | waiting for a condition; names and ports that no other test uses |
 
+pub mod jwt;
 pub mod postgres;
 pub mod values;
 
 mod broker;
 mod connection;
+mod forms;
+mod left_out;
 mod names;
 mod process;
 mod random;
@@ -24,6 +30,8 @@ mod wait;
 
 pub use broker::Broker;
 pub use connection::{Connection, Response, request};
+pub use forms::{is_one_seed, seeds, short_or_long};
+pub use left_out::leave_out;
 pub use names::{free_port, unique};
 pub use process::Process;
 pub use random::Random;

@@ -1,14 +1,13 @@
 //! Names and ports that no other test uses.
 
 use std::{
-    net::{Ipv4Addr, TcpListener},
-    ops::Range,
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    cell::RefCell,
+    net::{Ipv4Addr, SocketAddr},
+    os::fd::OwnedFd,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
-/// Ports for servers. They are outside the range that the system uses for outgoing connections. Otherwise one of those
-/// could take a port before its server listens, or while the server is down.
-const PORTS: Range<u16> = 20_000..32_000;
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
 /// A name that starts with `stem` and that this process has not used before.
 pub fn unique(stem: &str) -> String {
@@ -16,17 +15,38 @@ pub fn unique(stem: &str) -> String {
     format!("{stem}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// A port that is not in use. This process does not return it again until it has tried all others.
+/// A port for a server whose address must be known before it starts, or must outlast a restart. Other servers choose
+/// their own.
+///
+/// The kernel chooses it, and gives it to no other test and no outgoing connection until the calling thread ends: a socket
+/// stays bound to it. That socket never listens, so a server with `SO_REUSEADDR` can.
 ///
 /// # Panics
-/// If every port is in use.
+/// If no port is free.
 pub fn free_port() -> u16 {
-    static TRIED: AtomicUsize = AtomicUsize::new(0);
-    // Each process begins at another port.
-    let first = std::process::id() as usize * 131;
-    let mut candidates = PORTS.map(|_| {
-        let next = first + TRIED.fetch_add(1, Ordering::Relaxed);
-        PORTS.start + (next % PORTS.len()) as u16
-    });
-    candidates.find(|&port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()).expect("a free port")
+    thread_local!(static HELD: RefCell<Vec<OwnedFd>> = RefCell::default());
+    let socket =
+        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
+    sockopt::set_socket_reuseaddr(&socket, true).expect("SO_REUSEADDR");
+    net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("a free port");
+    let address = SocketAddr::try_from(net::getsockname(&socket).expect("its address")).expect("an IP address");
+    HELD.with_borrow_mut(|held| held.push(socket));
+    address.port()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn a_free_port_is_held_but_refuses_connections_until_a_server_listens() {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let other = net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        assert_eq!(net::bind(&other, &address), Err(rustix::io::Errno::ADDRINUSE));
+        assert!(TcpStream::connect(address).is_err());
+        let _server = TcpListener::bind(address).unwrap();
+        TcpStream::connect(address).unwrap();
+    }
 }

@@ -28,6 +28,7 @@ pub struct Server {
 impl Server {
     /// Starts one that no other test uses.
     pub fn start() -> Self {
+        assert_ignored();
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/postgres");
         let dir: PathBuf = std::env::temp_dir().join(unique(&format!("queen-test-{}", std::process::id())));
         let started =
@@ -65,6 +66,7 @@ impl Database {
     /// Creates an empty database. The role is the server's administrator.
     #[expect(clippy::new_without_default, reason = "no database is a default value")]
     pub fn new() -> Self {
+        assert_ignored();
         let name = unique("test").replace('-', "_");
         run(&SERVER.url, &format!("CREATE DATABASE {name}"));
         let server = SERVER.url.strip_suffix("postgres").expect("a URL that ends in /postgres");
@@ -105,6 +107,12 @@ impl Database {
     pub fn sql(&self, sql: &str) -> String {
         run(&self.url, sql)
     }
+}
+
+/// Fails a test that plain `cargo test` runs, also on a machine that has PostgreSQL.
+fn assert_ignored() {
+    let runs_ignored = std::env::args().any(|argument| argument == "--ignored" || argument == "--include-ignored");
+    assert!(runs_ignored, r#"mark this test with #[ignore = "needs PostgreSQL: ./test --all"]"#);
 }
 
 fn run(url: &str, sql: &str) -> String {

@@ -57,6 +57,7 @@ fn sqlite_keeps_switches_and_grants() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn postgres_keeps_switches_and_grants() {
     switches_and_grants_survive_a_restart(&on_server(&TestDatabase::new()), Path::new("/nonexistent"));
 }
@@ -80,6 +81,7 @@ async fn next_control(store: &StoreClient, seen: u64) -> (Control, u64) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn watchers_see_another_brokers_writes_after_the_next_reload() {
     let database = TestDatabase::new();
     let other = database.clone();
@@ -94,6 +96,7 @@ fn watchers_see_another_brokers_writes_after_the_next_reload() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
     let database = TestDatabase::new();
     let handle = database.clone();
@@ -140,6 +143,7 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn writes_fail_while_the_server_is_unavailable_and_watchers_are_answered_afterwards() {
     let database = TestDatabase::new();
     let name = database.sql("SELECT current_database()");

@@ -72,6 +72,7 @@ pub fn on_postgres(test: impl AsyncFnOnce(&Rig, &TestDatabase) + Send + 'static)
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn commits_take_few_locks_and_only_one_of_them_creates_a_key() {
     on_postgres(async |rig, database| {
         // Each connection prepares its statements first.
@@ -96,6 +97,7 @@ fn commits_take_few_locks_and_only_one_of_them_creates_a_key() {
 
 /// The statements are those with which released brokers begin a commit of keys.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn commits_of_any_size_wait_for_an_older_broker_that_has_locked_a_key() {
     on_postgres(async |rig, database| {
         let lock = hash_of_id(&[&TENANT.0[..], b"n\0", b"0"].concat()).cast_signed();

@@ -17,7 +17,6 @@ mod tables;
 mod transactions;
 
 /// Runs each function of the suite on both databases, and those that store bodies in each [mode](mode::Mode).
-/// `./test --full storage` also runs the combinations that are ignored.
 macro_rules! on_both {
     (
         with_bodies { $($module:ident::{$($name:ident),+ $(,)?};)+ }
@@ -26,7 +25,7 @@ macro_rules! on_both {
         on_both!(@ sqlite, on_sqlite_with, On, test, $($($module::$name)+)+ $($($other_module::$other)+)+);
         on_both!(@ sqlite_off, on_sqlite_with, Off, test, $($($module::$name)+)+);
         on_both!(@ sqlite_switched, on_sqlite_with, Switched, full, $($($module::$name)+)+);
-        on_both!(@ postgres, on_postgres_with, On, test, $($($module::$name)+)+ $($($other_module::$other)+)+);
+        on_both!(@ postgres, on_postgres_with, On, all, $($($module::$name)+)+ $($($other_module::$other)+)+);
         on_both!(@ postgres_off, on_postgres_with, Off, full, $($($module::$name)+)+);
         on_both!(@ postgres_switched, on_postgres_with, Switched, full, $($($module::$name)+)+);
     };
@@ -38,7 +37,8 @@ macro_rules! on_both {
         }
     };
     (@ test $function:item) => { #[test] $function };
-    (@ full $function:item) => { #[test] #[ignore = "./test --full storage"] $function };
+    (@ all $function:item) => { #[test] #[ignore = "needs PostgreSQL: ./test --all"] $function };
+    (@ full $function:item) => { #[test] #[ignore = "slow: ./test --full storage"] $function };
 }
 
 #[test]
@@ -47,6 +47,7 @@ fn on_sqlite_the_feature_goes_off_and_on_under_load() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn on_postgres_the_feature_goes_off_and_on_under_load() {
     rig::Rig::on_postgres(suite::bodies::the_feature_goes_off_and_on_under_load);
 }

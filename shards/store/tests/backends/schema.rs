@@ -16,6 +16,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_schema_is_migrated_only_if_allowed_and_never_downgraded() {
     let database = TestDatabase::new();
     let config = |apply_schema| {
@@ -57,6 +58,7 @@ fn older_schema(database: &TestDatabase) {
 
 /// An older broker refuses a higher version, both at its start and after it has lost its connection.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn additive_migrations_keep_the_version_of_the_schema() {
     let database = TestDatabase::new();
     older_schema(&database);
@@ -75,6 +77,7 @@ fn features_at_boot(database: &TestDatabase, of_new: Features) -> Features {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_schema_with_a_feature_is_migrated_and_keeps_the_version_that_older_brokers_refuse() {
     let database = TestDatabase::new();
     older_schema(&database);
@@ -90,6 +93,7 @@ fn a_schema_with_a_feature_is_migrated_and_keeps_the_version_that_older_brokers_
 
 /// `pg_dump` locks all tables in one transaction until it is done.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_migration_blocked_by_a_dump_delays_nobody_and_names_the_dump() {
     let database = TestDatabase::new();
     older_schema(&database);
@@ -119,6 +123,7 @@ fn a_migration_blocked_by_a_dump_delays_nobody_and_names_the_dump() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_migration_that_waits_for_a_vacuum_has_locked_no_table() {
     let database = TestDatabase::new();
     older_schema(&database);

@@ -96,6 +96,7 @@ impl ConnectionKiller {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn outcomes_of_batches_are_right_when_connections_are_cut() {
     const CUTS: u32 = 100;
     let database = TestDatabase::new();
@@ -162,6 +163,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn pipelined_segments_are_written_once_when_connections_are_cut() {
     const CUTS: u32 = 100;
     let database = TestDatabase::new();
@@ -195,6 +197,7 @@ fn pipelined_segments_are_written_once_when_connections_are_cut() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
     const ROUNDS: u64 = 150;
     let database = TestDatabase::new();
@@ -270,6 +273,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn an_open_transaction_holds_back_the_safe_time() {
     let database = TestDatabase::new();
     // The server lists sessions by the user who has logged in, whatever role they act as.
@@ -304,6 +308,7 @@ fn an_open_transaction_holds_back_the_safe_time() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
     let database = TestDatabase::new();
     let OpenDatabase { init, .. } = open(config_for(&database));
@@ -345,6 +350,7 @@ pub fn psql(database: &TestDatabase) -> Child {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn connections_work_over_tcp_and_sockets_with_and_without_tls_and_prepared_statements() {
     let database = TestDatabase::new();
     let certificate = database.dir.join("tls/server.crt");
@@ -407,6 +413,7 @@ fn other_certificate(dir: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_server_that_is_unavailable_at_boot_is_used_once_it_is_available() {
     let database = TestDatabase::new();
     // The database exists but accepts no connections.
@@ -448,6 +455,7 @@ fn a_server_that_is_unavailable_at_boot_is_used_once_it_is_available() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn declarations_from_the_data_directory_are_imported_once() {
     let database = TestDatabase::new();
     let dir = tempfile::tempdir().expect("a directory");

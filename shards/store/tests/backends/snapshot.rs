@@ -54,6 +54,7 @@ impl Writer<'_> {
 
 /// Each write used to read all versions of the cursor and of the lane since the snapshot.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn writes_stay_cheap_beside_an_old_snapshot() {
     let database = TestDatabase::new();
     // Durability does not matter here.

@@ -116,6 +116,7 @@ fn slow_append_writes(PartitionRow { id, .. }: &PartitionRow) -> String {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn only_the_large_bodies_of_written_appends_go_to_the_open_table_which_is_never_vacuumed() {
     with_broker(async |rig, _| {
         let [large, small, stale] = [rig.partition("a").await, rig.partition("b").await, rig.partition("c").await];
@@ -136,6 +137,7 @@ fn only_the_large_bodies_of_written_appends_go_to_the_open_table_which_is_never_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_small_batch_stays_behind_a_large_one_that_is_being_packed() {
     with_broker(async |rig, _| {
         let partition = rig.partition("q").await;
@@ -152,6 +154,7 @@ fn a_small_batch_stays_behind_a_large_one_that_is_being_packed() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_role_that_may_only_read_and_write_gets_the_space_of_removed_messages_back() {
     let database = TestDatabase::new();
     drop(open(&database, Feature::BodiesApart.into()));
@@ -179,6 +182,7 @@ fn a_role_that_may_only_read_and_write_gets_the_space_of_removed_messages_back()
 
 /// As on a full disk.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_dead_open_table_is_emptied_and_opened_again_if_no_other_can_be_made() {
     with_broker(async |rig, _| {
         rig.sql("ALTER TABLE @holder ADD CHECK (number = 1)");
@@ -189,6 +193,7 @@ fn a_dead_open_table_is_emptied_and_opened_again_if_no_other_can_be_made() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_table_is_not_emptied_under_an_append_and_appends_to_another_do_not_wait() {
     with_broker(async |rig, database| {
         let (partition, slow) = (rig.partition("q").await, rig.partition("slow").await);
@@ -208,6 +213,7 @@ fn a_table_is_not_emptied_under_an_append_and_appends_to_another_do_not_wait() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_snapshot_keeps_the_bodies_that_it_sees_even_before_it_has_locked_their_table() {
     with_broker(async |rig, database| {
         let partition = rig.partition("q").await;
@@ -227,6 +233,7 @@ fn a_snapshot_keeps_the_bodies_that_it_sees_even_before_it_has_locked_their_tabl
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_load_finds_a_body_that_moves_while_it_is_read() {
     with_broker(async |rig, database| {
         let partition = rig.partition("q").await;
@@ -249,6 +256,7 @@ fn a_load_finds_a_body_that_moves_while_it_is_read() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_missing_or_changed_body_leaves_its_row_with_the_reference_even_when_the_feature_is_off() {
     with_broker(async |rig, _| {
         let partition = rig.partition("q").await;
@@ -265,6 +273,7 @@ fn a_missing_or_changed_body_leaves_its_row_with_the_reference_even_when_the_fea
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn the_feature_ends_after_the_appends_under_way_and_a_broker_that_has_not_heard_writes_no_reference() {
     with_brokers(Feature::BodiesApart.into(), async |rig, unaware, database| {
         let (partition, slow) = (rig.partition("q").await, rig.partition("slow").await);
@@ -293,6 +302,7 @@ fn the_feature_ends_after_the_appends_under_way_and_a_broker_that_has_not_heard_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn turning_on_is_answered_before_the_index_is_built_and_replaces_an_invalid_one() {
     with_brokers(Features::NONE, async |rig, other, database| {
         let partition = rig.partition("q").await;
@@ -319,6 +329,7 @@ fn turning_on_is_answered_before_the_index_is_built_and_replaces_an_invalid_one(
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_role_that_may_not_build_the_index_is_told_the_statement() {
     let database = TestDatabase::new();
     drop(open(&database, Features::NONE));
@@ -337,6 +348,7 @@ fn a_role_that_may_not_build_the_index_is_told_the_statement() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_restored_dump_has_all_bodies_and_empties_its_tables() {
     let (sender, dumped) = std::sync::mpsc::channel();
     with_broker(async move |rig, database| {
@@ -358,6 +370,7 @@ fn a_restored_dump_has_all_bodies_and_empties_its_tables() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn when_all_tables_are_in_use_the_thinnest_is_cleared_and_opened() {
     with_broker(async |rig, _| {
         let partition = rig.partition("q").await;
@@ -377,7 +390,7 @@ fn when_all_tables_are_in_use_the_thinnest_is_cleared_and_opened() {
 }
 
 #[test]
-#[ignore = "./test --full storage"]
+#[ignore = "slow: ./test --full storage"]
 fn the_survivors_of_a_deleted_queue_move_to_another_table_in_an_idle_store() {
     with_brokers(Feature::BodiesApart.into(), async |rig, other, _| {
         let kept = rig.partition("kept").await;

@@ -38,6 +38,7 @@ fn with_two_brokers(test: impl AsyncFnOnce([&Rig; 2], &TestDatabase) + Send + 's
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_coordinator_with_a_lower_fence_neither_stages_nor_overtakes() {
     Rig::on_postgres(async |rig| {
         let partition = rig.partition("q").await;
@@ -55,6 +56,7 @@ fn a_coordinator_with_a_lower_fence_neither_stages_nor_overtakes() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_decision_waits_for_offsets_and_offsets_for_a_decision() {
     on_postgres(async |rig, database| {
         let partition = rig.partition("q").await;
@@ -86,6 +88,7 @@ fn a_decision_waits_for_offsets_and_offsets_for_a_decision() {
 
 /// All three have read before any of them writes.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn two_finishers_and_a_coordinator_lose_none_of_each_others_offsets() {
     with_two_brokers(async |[one, other], database| {
         let partition = one.partition("q").await;
@@ -105,6 +108,7 @@ fn two_finishers_and_a_coordinator_lose_none_of_each_others_offsets() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn of_two_brokers_exactly_one_writes_each_row() {
     with_two_brokers(async |[one, other], database| {
         let names: BTreeSet<_> = (0..50).map(|number: u32| number.to_string()).collect();
@@ -122,6 +126,7 @@ fn of_two_brokers_exactly_one_writes_each_row() {
 
 /// The standby never answers. So each commit is visible but unanswered when its connection is cut.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn what_the_standby_lacks_is_not_read_and_commits_that_are_sent_again_find_themselves() {
     const STALLED: &str = "wait_event = 'SyncRep' AND application_name";
     let server = Server::start();

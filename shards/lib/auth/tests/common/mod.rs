@@ -5,9 +5,8 @@
 
 use std::sync::Arc;
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use queen_auth::{KeySet, Refusal, Secret, VerifiedToken, Verifier, VerifierConfig};
+use queen_testing::jwt::Key;
 use serde_json::{Value, json};
 
 pub const RSA: &str = include_str!("../keys/rsa.pem");
@@ -25,43 +24,25 @@ pub fn claims() -> Value {
 }
 
 pub fn hs256(claims: &Value) -> String {
-    signed(Algorithm::HS256, None, &secret_key(SECRET), claims)
+    Key::secret(SECRET).token(None, claims)
 }
 
 pub fn rs256(pem: &str, id: Option<&str>, claims: &Value) -> String {
-    signed(Algorithm::RS256, id, &EncodingKey::from_rsa_pem(pem.as_bytes()).expect("an RSA key"), claims)
+    Key::from_pem(pem).token(id, claims)
 }
 
 pub fn es256(id: Option<&str>, claims: &Value) -> String {
-    signed(Algorithm::ES256, id, &EncodingKey::from_ec_pem(P256.as_bytes()).expect("an EC key"), claims)
-}
-
-/// A key that signs HS256 tokens with this text.
-pub fn secret_key(text: &str) -> EncodingKey {
-    EncodingKey::from_secret(text.as_bytes()).expect("it is not empty")
-}
-
-pub fn signed(algorithm: Algorithm, id: Option<&str>, key: &EncodingKey, claims: &Value) -> String {
-    let mut header = Header::new(algorithm);
-    header.kid = id.map(str::to_owned);
-    encode(&header, claims, key).expect("it can be signed")
+    Key::from_pem(P256).token(id, claims)
 }
 
 /// The public half of an RSA key as a JSON Web Key, without an `alg`.
 pub fn rsa_jwk(pem: &str, id: Option<&str>) -> Value {
-    jwk(&EncodingKey::from_rsa_pem(pem.as_bytes()).expect("an RSA key"), Algorithm::RS256, id)
+    Key::from_pem(pem).jwk(id)
 }
 
 /// The public half of the P-256 key as a JSON Web Key, without an `alg`.
 pub fn p256_jwk(id: Option<&str>) -> Value {
-    jwk(&EncodingKey::from_ec_pem(P256.as_bytes()).expect("an EC key"), Algorithm::ES256, id)
-}
-
-fn jwk(key: &EncodingKey, algorithm: Algorithm, id: Option<&str>) -> Value {
-    let mut jwk = Jwk::from_encoding_key(key, algorithm).expect("a public half");
-    jwk.common.key_id = id.map(str::to_owned);
-    jwk.common.key_algorithm = None;
-    serde_json::to_value(jwk).expect("JSON")
+    Key::from_pem(P256).jwk(id)
 }
 
 /// A key with additional or replaced members.

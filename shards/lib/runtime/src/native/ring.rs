@@ -216,7 +216,7 @@ mod tests {
     fn new_ring(form: RingForm) -> Option<(Ring, Watches)> {
         match Ring::new(form, false) {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::PERM | Errno::NOSYS)) => {
-                eprintln!("skipped: io_uring is forbidden here");
+                queen_testing::leave_out("io_uring is forbidden here");
                 None
             }
             made => Some((made.expect("a ring"), Watches::default())),

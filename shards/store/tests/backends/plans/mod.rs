@@ -54,26 +54,31 @@ fn check_jobs_after(history: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn plans_are_good_without_statistics() {
     check_jobs_after("");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn plans_are_good_with_statistics_of_empty_tables() {
     check_jobs_after("VACUUM ANALYZE");
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn plans_are_good_with_statistics_of_tables_whose_rows_were_deleted() {
     check_jobs_after(&[other_rows(3), on_all_tables("DELETE FROM %s"), "ANALYZE".into()].concat());
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn plans_are_good_with_statistics_of_tiny_tables() {
     check_jobs_after(&[other_rows(1), "ANALYZE;\n".into(), on_all_tables("DELETE FROM %s")].concat());
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn plans_are_good_with_statistics_of_large_tables() {
     check_jobs_after(&[other_rows(OTHERS), "ANALYZE;\n".into()].concat());
 }

@@ -91,6 +91,7 @@ pub async fn a_group_that_has_moved_to_a_facade_is_not_idle(rig: &Rig) {
 
 /// A commit that was on its way when its coordinator lost the group.
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_commit_with_a_lower_fence_is_refused() {
     Rig::on_postgres(async |rig| {
         let partition = rig.partition("q").await;

@@ -89,6 +89,7 @@ pub async fn groups_with_snapshots_are_listed_for_their_own_broker_or_once_they_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn a_deposed_coordinator_neither_writes_its_members_nor_takes_the_group_back() {
     Rig::on_postgres(async |rig| {
         try_to_take(rig, "g", Some(10)).await;

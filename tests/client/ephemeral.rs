@@ -129,8 +129,12 @@ async fn a_waiting_pop_is_woken_by_a_push() -> Result<()> {
 
 #[tokio::test]
 async fn a_waiting_pop_returns_no_messages_at_its_timeout() -> Result<()> {
+    const WAIT: Duration = Duration::from_secs(1);
     let fixture = Fixture::new();
-    let batch = fixture.ephemeral().pop("q").wait(true).poll_timeout(Duration::from_millis(200)).send().await?;
+    let started = Instant::now();
+    let batch = fixture.ephemeral().pop("q").wait(true).poll_timeout(WAIT).send().await?;
+    // The broker's clock counts whole milliseconds.
+    assert!(started.elapsed() >= WAIT - Duration::from_millis(1), "it waited only {:?}", started.elapsed());
     assert!(batch.is_empty());
     assert_eq!(batch.queue, "q");
     Ok(())

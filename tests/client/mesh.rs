@@ -7,10 +7,7 @@ use queen_mq::{Config, EphemeralOutcome, EphemeralStatus, Queen, Result, Strateg
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{
-    cluster::Cluster,
-    forwarding::{ROOMS, three_nodes},
-};
+use crate::cluster::{Cluster, ROOMS, three_nodes};
 use crate::common::{Broker, TIMEOUT, unique};
 
 /// One client for each node.

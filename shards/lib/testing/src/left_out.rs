@@ -1,0 +1,16 @@
+//! Tests that this machine cannot run.
+
+use std::{
+    io::{self, Write},
+    thread,
+};
+
+/// Says that the calling test checks nothing on this machine. The test harness can only report it as passed, so `./test`
+/// looks for this line and counts the test as left out.
+///
+/// This is for what nobody can install, such as a feature of the kernel. A test that needs a program is marked `ignore`.
+pub fn leave_out(reason: &str) {
+    let line = format!("\nleft out: {}: {reason}\n", thread::current().name().unwrap_or("a test"));
+    // The harness would hide what `eprintln!` writes.
+    io::stderr().write_all(line.as_bytes()).expect("the standard error takes a line");
+}

@@ -1,0 +1,12 @@
+//! The published Rust client, unmodified, against the broker that `QUEEN_BIN` names. `./test clients` runs this.
+
+#[path = "../broker/mesh/cluster.rs"]
+#[expect(dead_code, reason = "most of it is for the tests of the mesh")]
+mod cluster;
+#[path = "../broker/common/mod.rs"]
+#[expect(dead_code, unused_imports, reason = "most of it is for the tests of the broker")]
+mod common;
+
+mod ephemeral;
+mod mesh;
+mod tls;

@@ -1,0 +1,307 @@
+# shellcheck shell=bash
+# The long forms: ./test --full. Each part is a function `full_NAME`, and runs the profile `quick`, which is optimised.
+
+readonly FULL_PARTS=(
+    long simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults api
+    answers operator page boards package rembus glommio kafka
+)
+
+# The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
+readonly RELEASES=(5841d96 38239ad)
+
+# The tests that --full glommio leaves out, as "SUITE NAME: REASON".
+readonly NOT_ON_GLOMMIO=(
+    "runtime rt_epoll: glommio has no driver for epoll"
+    "runtime rt_interrupting: glommio has only one form of the ring"
+    "broker boot::a_low_limit_of_locked_memory_does_not_stop_the_start_by_default: needs epoll"
+    "broker drivers::a_broker_that_is_set_to_epoll_never_tries_io_uring_and_does_not_warn: needs epoll"
+    "broker drivers::where_io_uring_is_forbidden_the_broker_serves_on_epoll_and_warns_once_with_the_remedy: needs epoll"
+    "broker observability::an_idle_broker_does_not_show_up_as_iowait: glommio does not ask the kernel for that"
+    "python facade/test_kafka_facade_process.py::test_an_executor_is_pinned_to_each_named_core_and_no_file_is_written[epoll]: needs epoll"
+    "python operator/test_slow.py::test_a_busy_loop_on_a_data_core_shows_as_kernel: glommio does not tell when it polls"
+    "python operator/test_slow.py::test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel: the same"
+    "python operator/test_slow.py::test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn: the same"
+)
+
+list_parts() {
+    cat <<'LIST'
+long        the Rust tests of --all with their long sizes, counts and numbers of seeds (twenty minutes)
+simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
+            four brokers over one store, 500 of timers and of compaction, 50 million steps of Kafka's transactions, and 1,600
+            runs of clusters (within an hour)
+fuzz        every fuzz target for two minutes (QUEEN_FUZZ_S: seconds each)
+client      the published Rust client's own tests, on SQLite and on PostgreSQL
+kill        the broker killed under load, 200 times on each database, and what it promised checked
+cuts        its connections to PostgreSQL cut under load, 500 times, and two brokers over one PostgreSQL, with transactions
+            that contend for the same rows for five minutes
+standby     three brokers under load on a PostgreSQL primary with a synchronous standby, through ten switchovers and ten
+            failovers (three minutes)
+upgrade     three brokers replaced by this build under load, one after the other, and back, and one with SQLite; from each
+            release, which is built below target/ once (twenty minutes)
+storage     thousands of simulated power failures of the embedded store, the store's suite with bodiesApart on, off and switched
+            on both databases, and the long tests of files, space and write caching; needs Go 1.21 or newer (half an hour)
+tier        old messages in SeaweedFS: 10 GB through three brokers, a kill at every step of an upload and a deletion, outages
+            of a minute, and the way back; needs micromamba, and 35 GB of disk (half an hour)
+spool       PostgreSQL stopped under load 20 times, with a broker that is killed while it spools and drains (seven minutes)
+encryption  all tests of encryption at rest, and a change of the key on three brokers under load (three minutes, and some to
+            build a release once)
+timers      timers and locks at two brokers, through kills, pauses, outages and wrong clocks (six minutes)
+engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
+cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way
+faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
+            every kind under a memory limit, and 1,000 times a limit that is put in force while it is drawn on
+answers     the same 4,000 generated requests to a published queen-engine and to this broker: every difference between the
+            answers is listed with its reason (four minutes, and some to install queen-engine once)
+api         thousands of generated requests, valid and not: every answer is one that /openapi.json describes (two minutes)
+operator    all tests of the commands of queen: also completions in their shells, the man page, and restores of a release's
+            directory (five minutes, and some to build that release once)
+page        the live page in Chromium (two minutes)
+boards      the alerts under promtool, and every query of the Grafana board in a real Prometheus (a minute)
+package     ./release, and its deb and tar file in a clean Debian, under systemd and under runc; and cargo install --git of the
+            last commit. Needs root and Debian (within an hour)
+rembus      everything that a broker for Rembus components has to pass, with the published package as component and as
+            broker, and eight brokers of which some are always being stopped, killed or paused (ten minutes)
+glommio     the broker built on glommio, below target/glommio: Clippy, the runtime's own tests, and the end-to-end tests in Rust
+            and in Python (half an hour the first time)
+kafka       all tests of the Kafka port, with 14 published clients against the listener, the facade and the child; Apache Kafka
+            as oracle with the same seeded requests, compaction, a million fuzzed frames, both releases as older brokers, and
+            brokers that are stopped, killed and paused under load;
+            needs Go 1.21 or newer (within an hour, and some more to install the clients and build the releases once)
+LIST
+}
+
+# The broker and the program that breaks it.
+build_broker() {
+    cargo build -p queen -p durability --features queen/tier --profile quick
+}
+
+build_all() {
+    cargo build --workspace --bins --examples --profile quick
+}
+
+# run_ignored COMMAND CARGO_FLAGS...: the end-to-end tests that are ignored for a reason which ends with this command.
+# The caller may have `--skip` flags in `skip`.
+run_ignored() {
+    local tests=(cargo test "${@:2}" --test broker --) names
+    mapfile -t names < <(list_ignored "${tests[@]}" | sed -n "s| .*$1\$||p")
+    ((${#names[@]} > 0)) || fail "no test is ignored for $1"
+    "${tests[@]}" --ignored --exact "${names[@]}" "${skip[@]}"
+}
+
+full_long() {
+    export QUEEN_TEST_LONG=1
+    cargo test --workspace --profile quick --no-fail-fast --tests
+    run_ignored "./test --all" --workspace --profile quick
+    unset QUEEN_TEST_LONG
+}
+
+full_simulation() {
+    QUEEN_SIM_OPS=50000000 cargo test -p queen-ephemeral --profile quick --test simulation -- --nocapture
+    QUEEN_LOG_SIM_RUNS=10000 cargo test -p queen-log --profile quick --test simulation -- --skip compaction:: --skip timers::
+    QUEEN_LOG_SIM_RUNS=500 cargo test -p queen-log --profile quick --test simulation -- compaction:: timers::
+    QUEEN_GROUP_SIM_RUNS=20000 cargo test -p queen-kafka --profile quick --test group simulation
+    QUEEN_CLUSTER_FACTOR=20 cargo test -p queen-cluster --profile quick --test simulation -- --nocapture
+}
+
+# The published queen-engine, installed where perf/compare has it too.
+engine() {
+    local engine="$TARGET/peers/bin/queen"
+    [[ -x $engine ]] || cargo install --quiet --root "$TARGET/peers" --version 1.3.0 queen-engine >&2
+    echo "$engine"
+}
+
+full_engine() {
+    QUEEN_ENGINE="$(engine)" cargo test --profile quick --features engine-peer --test broker -- --include-ignored mesh::engine::
+}
+
+full_faults() {
+    run_ignored "./test --full faults" --profile quick
+    QUEEN_TEST_ROUNDS=1000 cargo test --profile quick --test broker -- --include-ignored operators::a_new_limit_counts
+}
+
+full_cluster() {
+    QUEEN_STOPS_ROUNDS=50 cargo test --profile quick --test broker -- --include-ignored mesh::stops::
+}
+
+full_client() {
+    build_all
+    tests/live_client "$TARGET/quick/queen" --store sqlite
+    tests/live_client "$TARGET/quick/queen" --store postgres
+}
+
+full_kill() {
+    build_broker
+    local store
+    for store in sqlite postgres; do
+        "$TARGET/quick/durability" kill --broker "$TARGET/quick/queen" --store "$store" --rounds 200
+    done
+}
+
+full_cuts() {
+    build_broker
+    "$TARGET/quick/durability" terminate --broker "$TARGET/quick/queen" --cuts 500
+    "$TARGET/quick/durability" two-brokers --broker "$TARGET/quick/queen"
+    QUEEN_TEST_CONTENTION_S=300 cargo test --profile quick --test broker -- --include-ignored database::transactions::
+}
+
+full_standby() {
+    build_broker
+    "$TARGET/quick/durability" standby --broker "$TARGET/quick/queen"
+}
+
+# Builds the broker of a release from its commit, unless it is there.
+build_older() {
+    local commit=$1 directory="$TARGET/older/$1"
+    [[ -x $directory/queen ]] && return
+    git cat-file -e "$commit^{commit}" 2>/dev/null ||
+        fail "this copy has no commit $commit, which the older broker is built from; in a shallow clone: git fetch --unshallow"
+    say "building the broker of $commit"
+    rm -rf "$directory"
+    mkdir -p "$directory/source"
+    git archive "$commit" | tar -x -C "$directory/source"
+    cargo build --manifest-path "$directory/source/Cargo.toml" --target-dir "$directory/target" -p queen --profile quick --locked
+    mv "$directory/target/quick/queen" "$directory/queen"
+    rm -rf "$directory/source" "$directory/target"
+}
+
+full_upgrade() {
+    build_broker
+    local release store
+    for release in "${RELEASES[@]}"; do
+        build_older "$release"
+        say "upgrade from $release"
+        for store in postgres sqlite; do
+            "$TARGET/quick/durability" upgrade --older "$TARGET/older/$release/queen" --broker "$TARGET/quick/queen" --store "$store"
+        done
+    done
+}
+
+full_storage() {
+    need_kafka_clients
+    build_older "${RELEASES[1]}"
+    build_broker
+    cargo test -p queen-store --profile quick --test backends -- --include-ignored
+    QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" \
+        python_tests --timeout 0 -n 2 --dist worksteal tests/python/storage/test_{storage_*,write_caching}.py
+}
+
+full_tier() {
+    need_seaweedfs
+    build_all
+    shorten_path
+    python_tests tests/python/storage/test_tier*.py
+}
+
+full_spool() {
+    build_all
+    python_tests --timeout $((2 * HANGS_AFTER_S)) tests/python/durable/test_spool.py
+}
+
+full_encryption() {
+    build_older "${RELEASES[1]}"
+    build_all
+    QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" python_tests tests/python/storage/test_encryption.py
+}
+
+full_timers() {
+    build_all
+    python_tests tests/python/durable/test_{timer*,lock*}.py
+}
+
+full_answers() {
+    build_broker
+    "$PYTHON" -m tests.answers --broker "$TARGET/quick/queen" --queen-engine "$(engine)"
+}
+
+full_api() {
+    build_broker
+    [[ -x "$TARGET/python/bin/schemathesis" ]] || "$PYTHON" -m pip install --quiet "schemathesis==4.*"
+    (
+        start_broker
+        PYTHONPATH=. SCHEMATHESIS_HOOKS=tests.api.hooks "$TARGET/python/bin/schemathesis" run "http://$address/openapi.json" \
+            --checks status_code_conformance,content_type_conformance,response_schema_conformance \
+            --phases examples,coverage,fuzzing --max-examples 50 --generation-database none --warnings off
+    )
+}
+
+full_operator() {
+    need_packages man-db zsh fish
+    build_older "${RELEASES[0]}"
+    build_all
+    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" python_tests -n 2 tests/python/operator/test_{command*,loadgen,slow}.py \
+        tests/python/storage/test_restore.py
+}
+
+full_page() {
+    need_packages chromium
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check "playwright==1.*"
+    build_all
+    python_tests tests/python/operator/test_{live,page*}.py
+}
+
+full_boards() {
+    need_packages prometheus
+    build_all
+    python_tests tests/python/operator/test_boards.py
+}
+
+full_package() {
+    need_packages binutils debhelper debootstrap git iproute2 lintian runc strace systemd-container
+    ./release
+    QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/dist/queen" \
+        python_tests --timeout 0 tests/python/operator/test_{package*,notify}.py
+}
+
+full_rembus() {
+    build_broker
+    # Brokers of the published package keep their tables in a DuckLake, and would download its extension.
+    "$PYTHON" -m pip install --quiet --disable-pip-version-check duckdb==1.5.5 duckdb-extension-ducklake==1.5.5
+    python_tests --timeout 0 -n 4 tests/python/{,rembus/}test_rembus*.py
+}
+
+# A directory of its own, so that the default build's programs stay as they are.
+full_glommio() {
+    local directory="$TARGET/glommio" entry name skip=() deselect=()
+    local flags=(--features glommio --profile quick --target-dir "$directory")
+    need_debian git
+    shorten_path
+    for entry in "${NOT_ON_GLOMMIO[@]}"; do
+        echo "left out: $entry"
+        name=${entry#* } name=${name%%: *}
+        case $entry in
+        broker*) skip+=(--skip "$name") ;;
+        python*) deselect+=(--deselect "$name") ;;
+        esac
+    done
+    cargo clippy -p queen-runtime --all-targets "${flags[@]}" -- -D warnings
+    cargo test -p queen-runtime "${flags[@]}" --lib --test rt
+    cargo test "${flags[@]}" --test broker -- "${skip[@]}"
+    run_ignored "./test --all" "${flags[@]}"
+    run_ignored "./test --full glommio" "${flags[@]}"
+    QUEEN_BIN="$directory/quick/queen" python_tests -n 4 -m "not full" "${deselect[@]}" tests/python
+}
+
+full_kafka() {
+    need_kafka_clients
+    build_older "${RELEASES[0]}"
+    build_older "${RELEASES[1]}"
+    build_broker
+    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" \
+        QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" \
+        python_tests --timeout 0 -n 4 --dist worksteal tests/python/{,kafka/,facade/}test_kafka*.py
+}
+
+full_fuzz() {
+    export PATH="$TARGET/tools/bin:$PATH"
+    if ! command -v cargo-fuzz >/dev/null; then
+        say "installing cargo-fuzz below target/"
+        cargo install cargo-fuzz --locked --root "$TARGET/tools"
+    fi
+    # libFuzzer's instrumentation is a nightly flag of the same compiler; with LTO it does not link.
+    export RUSTC_BOOTSTRAP=1 CARGO_PROFILE_RELEASE_LTO=off
+    local target
+    for target in $(cargo fuzz list); do
+        say "fuzz $target"
+        cargo fuzz run --features libfuzzer "$target" -- -max_total_time="${QUEEN_FUZZ_S:-120}" -rss_limit_mb=4096
+    done
+}

@@ -1,0 +1,96 @@
+# shellcheck shell=bash
+# What tests need beyond Cargo and a C compiler: Debian's packages, and Python's below target/. Plain ./test installs nothing.
+
+readonly PYTHON="$TARGET/python/bin/python"
+readonly PYTHON_PACKAGES=(
+    "queen-mq==2.6.*" "rembus==0.8.*" "pytest==8.*" "pytest-xdist==3.*" "pytest-timeout==2.*" "openapi-spec-validator==0.*"
+    "confluent-kafka==2.16.*" "kafka-python==3.0.*" "aiokafka==0.15.*" "crc32c==2.*" "pyyaml==6.*"
+)
+# The package rembus needs it.
+readonly PYTHON_MINOR_MIN=11
+
+# Installs Debian packages, or says how.
+install_debian() {
+    local command=(apt-get install -y --no-install-recommends "$@") as_root=()
+    command -v apt-get >/dev/null || fail "missing: $*; install them the way your system does"
+    if [[ $(id -u) != 0 ]]; then
+        sudo -n true 2>/dev/null || fail "missing: $*; run: sudo ${command[*]}"
+        as_root=(sudo -n)
+    fi
+    say "installing $*"
+    export DEBIAN_FRONTEND=noninteractive
+    # The lists may be old or, in an image, not there at all.
+    "${as_root[@]}" "${command[@]}" || {
+        "${as_root[@]}" apt-get update
+        "${as_root[@]}" "${command[@]}"
+    } || fail "could not install $*; run: ${command[*]}"
+}
+
+# need_packages PACKAGE...: installs those of Debian's packages that are missing.
+need_packages() {
+    local missing=() package
+    for package; do
+        [[ $(dpkg-query --show --showformat '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] || missing+=("$package")
+    done
+    ((${#missing[@]} == 0)) || install_debian "${missing[@]}"
+}
+
+# need_debian TOOL...: the programs that ./test --all needs, and these.
+need_debian() {
+    local missing=() tool
+    for tool; do command -v "$tool" >/dev/null || missing+=("$tool"); done
+    command -v python3 >/dev/null || missing+=(python3)
+    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
+    command -v openssl >/dev/null || missing+=(openssl)
+    command -v pgrep >/dev/null || missing+=(procps)
+    command -v curl >/dev/null || missing+=(curl)
+    command -v kcat >/dev/null || missing+=(kcat)
+    command -v node >/dev/null || missing+=(nodejs)
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(faketime)
+    PATH="$PATH:/usr/sbin" command -v pgbouncer >/dev/null || missing+=(pgbouncer)
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || command -v initdb >/dev/null || missing+=(postgresql)
+    ((${#missing[@]} == 0)) || install_debian "${missing[@]}"
+}
+
+# The published Python clients in an environment of their own, made once.
+need_python() {
+    python3 -c "import sys; sys.exit(sys.version_info < (3, $PYTHON_MINOR_MIN))" ||
+        fail "$(python3 --version) is too old for the published clients: python3 has to be 3.$PYTHON_MINOR_MIN or newer"
+    local works='import aiokafka, confluent_kafka, crc32c, kafka, openapi_spec_validator, pytest, pytest_timeout, queen, rembus, xdist, yaml; queen.Queen'
+    "$PYTHON" -c "$works" 2>/dev/null && return
+    say "installing ${PYTHON_PACKAGES[*]} below target/"
+    rm -rf "$TARGET/python"
+    python3 -m venv "$TARGET/python"
+    "$PYTHON" -m pip install --quiet --no-compile --disable-pip-version-check "${PYTHON_PACKAGES[@]}" ||
+        fail "pip could not install ${PYTHON_PACKAGES[*]}"
+    "$PYTHON" -c "$works" || fail "the published client does not import"
+}
+
+need_seaweedfs() {
+    local prefix="$TARGET/seaweedfs"
+    local command=(micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "seaweedfs=4")
+    [[ -x $prefix/bin/weed ]] && return
+    command -v micromamba >/dev/null ||
+        fail "micromamba is missing, which installs SeaweedFS: install it as https://mamba.readthedocs.io says, or put" \
+            "the program weed of SeaweedFS 4 at $prefix/bin/weed"
+    say "installing SeaweedFS below target/"
+    "${command[@]}" || fail "could not install SeaweedFS; run: ${command[*]}"
+}
+
+need_kafka_clients() {
+    # From 1.21 on, Go fetches the newer toolchain that franz-go needs. Debian 12 has an older one.
+    command -v go >/dev/null || fail "go is missing: install Go 1.21 or newer from https://go.dev/dl"
+    command -v npm >/dev/null || install_debian npm
+    tests/kafka/install || fail "could not install the Kafka clients"
+}
+
+# Tests call psql and python3 thousands of times. Debian's psql and pyenv's python3 are scripts that take longer to find
+# the program than that takes to run.
+shorten_path() {
+    local initdb programs="$TARGET/tools/path"
+    initdb=$(command -v initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' | sort -V | tail -n 1)
+    initdb=$(readlink -f "$initdb")
+    mkdir -p "$programs"
+    if [[ -x ${initdb%/*}/psql ]]; then ln -sf "${initdb%/*}/psql" "$programs/psql"; fi
+    PATH="$programs:$TARGET/python/bin:$PATH"
+}

@@ -1,0 +1,115 @@
+# shellcheck shell=bash
+# Runs commands side by side, shows their progress, and counts their tests. Call `begin_jobs`, `job` for each, and `end_jobs`.
+
+# Each job runs several tests at once.
+readonly JOBS_MAX=2
+readonly PROGRESS_EVERY_S=20
+# A job that prints nothing for this long hangs, and is ended. Rust's and Python's tests have named the culprit by then.
+readonly SILENCE_MAX_S=${QUEEN_TEST_SILENCE_MAX_S:-600}
+
+# The running jobs, by process id.
+declare -A job_titles=() job_logs=() job_starts_s=()
+passed=0 failed=0 failures=() left_out=()
+
+begin_jobs() {
+    logs=$(mktemp -d -t queen-test-logs.XXXXXX)
+    progress_at_s=$SECONDS
+    trap stop_jobs EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
+}
+
+# job TITLE COMMAND...: starts a command as soon as there is room for it. Its output is shown if it fails.
+job() {
+    while ((${#job_titles[@]} >= JOBS_MAX)); do watch_jobs; done
+    local log
+    log=$(mktemp -p "$logs" "${1//[^a-zA-Z0-9]/-}.XXX")
+    # A process group of its own, to end it whole.
+    set -m
+    (
+        set +m
+        "${@:2}"
+    ) >"$log" 2>&1 &
+    set +m
+    job_titles[$!]=$1 job_logs[$!]=$log job_starts_s[$!]=$SECONDS
+}
+
+# Waits for all jobs and prints the result. Fails if a test has, or if none ran.
+end_jobs() {
+    while ((${#job_titles[@]} > 0)); do watch_jobs; done
+    if ((${#left_out[@]} > 0)); then
+        say "left out"
+        printf '%s\n' "${left_out[@]}"
+    fi
+    if ((failed > 0)); then
+        say "failed; the logs are in $logs"
+        printf '%s\n' "${failures[@]}"
+    fi
+    say "done in $SECONDS s"
+    echo "$passed passed, $failed failed"
+    ((failed == 0 && passed > 0))
+}
+
+stop_jobs() {
+    local pid
+    for pid in "${!job_titles[@]}"; do kill -TERM -- "-$pid" 2>/dev/null || true; done
+    ((failed > 0)) || rm -rf "$logs"
+}
+
+watch_jobs() {
+    local pid
+    sleep 0.05
+    for pid in "${!job_titles[@]}"; do
+        kill -0 "$pid" 2>/dev/null || finish_job "$pid"
+    done
+    ((SECONDS - progress_at_s >= PROGRESS_EVERY_S || SECONDS - progress_at_s > SILENCE_MAX_S)) || return 0
+    progress_at_s=$SECONDS
+    for pid in "${!job_titles[@]}"; do
+        local log=${job_logs[$pid]} finished
+        if (($(date +%s) - $(stat -c %Y "$log") > SILENCE_MAX_S)); then
+            echo "ended, because it has printed nothing for $SILENCE_MAX_S s" >>"$log"
+            kill -KILL -- "-$pid" 2>/dev/null || true
+        fi
+        finished=$(grep -cE '^test .* \.\.\. (ok|FAILED)|\] (PASSED|FAILED|XFAIL) ' "$log") || finished=""
+        printf '...    %s: %s%d s\n' "${job_titles[$pid]}" "${finished:+$finished tests so far, }" $((SECONDS - job_starts_s[$pid]))
+    done
+}
+
+# count WORD LOG: the sum of the numbers before this word in the closing lines of Rust's harness, pytest and live_client.
+count() {
+    local number sum=0
+    for number in $(grep -aE '^(test result: |live client: |=+ [0-9])' "$2" | grep -oE "[0-9]+ $1" | cut -d ' ' -f 1); do
+        sum=$((sum + number))
+    done
+    echo "$sum"
+}
+
+finish_job() {
+    local title=${job_titles[$1]} log=${job_logs[$1]} took_s=$((SECONDS - job_starts_s[$1])) status=0
+    wait "$1" 2>/dev/null || status=$?
+    # What it has left behind.
+    kill -KILL -- "-$1" 2>/dev/null || true
+    unset "job_titles[$1]" "job_logs[$1]" "job_starts_s[$1]"
+
+    local good bad unable skipped
+    good=$(count passed "$log")
+    # A command that counts no tests is one.
+    if ((status == 0 && good == 0)); then good=1; fi
+    # The lines of queen_testing::leave_out, whose tests pass, and of pytest, whose tests do not.
+    mapfile -t unable < <(sed -n 's/^left out: //p' "$log" | sort -u)
+    mapfile -t skipped < <(sed -n 's/^SKIPPED //p' "$log")
+    left_out+=("${unable[@]}" "${skipped[@]}")
+    good=$((good - ${#unable[@]}))
+    passed=$((passed + good))
+    if ((status == 0)); then
+        printf 'ok     %s: %d passed, %d s\n' "$title" "$good" "$took_s"
+        return
+    fi
+
+    bad=$(count '(failed|error)' "$log")
+    failed=$((failed + (bad > 0 ? bad : 1)))
+    printf 'FAILED %s: exit status %d, %d s\n' "$title" "$status" "$took_s"
+    grep -avE '^test .* \.\.\. ok$|\] (PASSED|XFAIL) |^$' "$log" || true
+    failures+=("$title")
+    mapfile -t -O "${#failures[@]}" failures < <(sed -En 's/^test (.*) \.\.\. FAILED$/  \1/p; s/^(FAILED|ERROR) (tests.*)/  \2/p' "$log")
+}

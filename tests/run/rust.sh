@@ -1,0 +1,78 @@
+# shellcheck shell=bash
+# The Rust tests: builds their programs, and runs of each what is wanted.
+#
+# A test that is not ignored is `basic`. An ignored one names the command that runs it at the end of its reason, and belongs to
+# the `rest` if that is `./test --all`.
+
+# For each program: the path of its source, its package's directory and its file, between tabs.
+programs=()
+# The numbers of ignored tests that do not run, by their reasons.
+declare -A ignored_counts=()
+
+# build_rust TARGETS...: always for the whole workspace, or Cargo would choose other features and build everything again.
+build_rust() {
+    local messages root
+    root=$(pwd -P)
+    messages=$(cargo build --workspace --locked --message-format json-render-diagnostics "$@")
+    local pattern='.*"manifest_path":"([^"]*)/Cargo.toml".*"src_path":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*'
+    local source package program
+    # In reverse, the end-to-end tests come first, which take longest.
+    while IFS=$'\t' read -r source package program; do
+        source=${source#"$root/"}
+        source=${source%.rs} source=${source%/main} source=${source%/lib}
+        programs+=("$source"$'\t'"$package"$'\t'"$program")
+    done < <(sed -En "s#$pattern#\\2\\t\\1\\t\\3#p" <<<"$messages" | LC_ALL=C sort -r)
+}
+
+list_tests() {
+    "$@" --list --format terse | sed -n 's/: test$//p'
+}
+
+# list_ignored COMMAND...: a line for each ignored test of a program, with its name and its reason. Only a run prints those.
+list_ignored() {
+    local names
+    mapfile -t names < <(list_tests "$@" --ignored)
+    ((${#names[@]} == 0)) || "$@" --exact "${names[@]}" | sed -En 's/^test ([^ ]*) .*\.\.\. ignored,? ?/\1 /p'
+}
+
+# rust_jobs TIER: starts a job for each program that has wanted tests of this tier.
+rust_jobs() {
+    local tier=$1 entry source package program
+    for entry in "${programs[@]}"; do
+        IFS=$'\t' read -r source package program <<<"$entry"
+        local listed names name reason its_tier chosen=() flags=()
+        local -A reasons=()
+        listed=$(list_tests "$program")
+        mapfile -t names < <(printf %s "$listed")
+        listed=$(list_ignored "$program")
+        while read -r name reason; do
+            [[ -z $name ]] || reasons[$name]=${reason:-"ignored without a reason"}
+        done <<<"$listed"
+        for name in "${names[@]}"; do
+            reason=${reasons[$name]-}
+            case $reason in
+            *"./test --all") its_tier=rest ;;
+            ?*) its_tier=full ;;
+            *) if [[ $source == tests/client ]]; then its_tier=rest; else its_tier=basic; fi ;;
+            esac
+            local path="$source/${name//:://}"
+            is_wanted "${path%/*}/" || continue
+            if [[ $its_tier == "$tier" ]]; then
+                chosen+=("$name")
+            elif [[ -n $reason && $tier == "${tiers[0]}" ]] && ! has_tier "$its_tier"; then
+                ignored_counts[$reason]=$((${ignored_counts[$reason]-0} + 1))
+            fi
+        done
+        ((${#chosen[@]} > 0)) || continue
+        if [[ $tier == rest ]]; then flags=(--include-ignored); fi
+        job "$source${flags:+ (--all)}" env -C "$package" "$program" "${flags[@]}" --test-threads 4 --exact "${chosen[@]}"
+    done
+}
+
+# Adds the ignored tests that did not run to what was left out.
+note_ignored() {
+    local reason
+    mapfile -t -O "${#left_out[@]}" left_out < <(
+        for reason in "${!ignored_counts[@]}"; do printf '%4d in Rust, %s\n' "${ignored_counts[$reason]}" "$reason"; done | sort -rn
+    )
+}

@@ -1,0 +1,53 @@
+# shellcheck shell=bash
+# The subjects of ./test SUBJECT. Every test of --all has exactly one, which follows from its path.
+
+readonly SUBJECTS="\
+ephemeral  ephemeral queues, request and reply
+durable    durable queues, groups, dead letters, keys, timers, locks and the spool
+storage    the store on SQLite and PostgreSQL, files, backup, encryption and tiering
+mesh       several brokers
+rembus     Rembus components
+kafka      the Kafka port, with the cases that also run against the facade
+facade     queen-kafka, alone and as the broker's child
+access     tokens, roles, tenants and TLS
+clients    the published clients of the HTTP API, and the examples
+operator   the command, the doctor, the live page, health, metrics and deployment files
+http       the HTTP API as a whole: parsers, hostile input, limits and memory
+runtime    executors, drivers and lanes
+tools      loadgen, the benchmarks' scripts and the helpers of tests
+docs       the pages, the reference and the examples in comments"
+
+# All, if this is empty.
+wanted_subjects=()
+
+choose_subjects() {
+    local name
+    for name; do
+        [[ $name =~ ^[a-z]+$ && $'\n'$SUBJECTS == *$'\n'"$name "* ]] ||
+            wrong_usage "there is no subject '$name'; the subjects are: $(cut -d ' ' -f 1 <<<"$SUBJECTS" | xargs)"
+    done
+    wanted_subjects=("$@")
+}
+
+# is_wanted PATH: whether the tests in this file or Rust module have one of the wanted subjects.
+is_wanted() {
+    ((${#wanted_subjects[@]} > 0)) || return 0
+    local subject
+    case $1 in
+    loadgen/* | perf/* | */testing/* | tests/runner/* | tests/layers/*) subject=tools ;;
+    docs/* | tests/docs/* | */readme/* | */reference/*) subject=docs ;;
+    *facade* | src/child/*) subject=facade ;;
+    *rembus* | */links/* | */values/* | */component/*) subject=rembus ;;
+    *kafka*) subject=kafka ;;
+    examples/* | tests/client/* | tests/live_client | */test_client.py | */test_dying_clients.py | */test_pipeline.py) subject=clients ;;
+    */mesh/* | */cluster/* | */peer/* | */peers/* | */test_cluster.py | */test_rolling_restart.py) subject=mesh ;;
+    shards/store/* | */bucket/* | */storage/* | */database/* | */full_disk/* | */failed_sync/* | */old_snapshot/*) subject=storage ;;
+    */log/* | */durab* | */consumer_groups/* | */dead_letters/* | */exactly_once/* | */restart/* | */shared_lists/*) subject=durable ;;
+    */ephemeral/* | */request_reply/* | */parked/* | */round_trips/*) subject=ephemeral ;;
+    */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;
+    src/* | */operator* | */doctor/* | */boot/* | */health/* | */observability/* | */slow/*) subject=operator ;;
+    */runtime/* | */fabric/* | */drivers/*) subject=runtime ;;
+    *) subject=http ;;
+    esac
+    [[ " ${wanted_subjects[*]} " == *" $subject "* ]]
+}

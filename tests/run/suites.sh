@@ -1,0 +1,120 @@
+# shellcheck shell=bash
+# What ./test runs, in two tiers: `basic` needs only Cargo and a C compiler, and the `rest` completes --all.
+
+readonly LINT_TOOLS=(git npm shellcheck)
+
+# A Python test that is not in --full and runs for this long hangs. It is ended and named.
+readonly HANGS_AFTER_S=420
+
+has_tier() { [[ " ${tiers[*]} " == *" $1 "* ]]; }
+
+# run_tests TIER...: `lints` counts as a tier too.
+run_tests() {
+    tiers=("$@")
+    export QUEEN_BIN="$TARGET/debug/queen"
+    need_compilers
+    local targets=(--bins --tests)
+    if has_tier rest; then
+        if has_tier lints; then need_debian "${LINT_TOOLS[@]}"; else need_debian; fi
+        need_python
+        shorten_path
+        targets+=(--examples --test client)
+    fi
+    stage "build" build_rust "${targets[@]}"
+
+    say "tests"
+    begin_jobs
+    if has_tier rest; then rest_jobs; fi
+    if has_tier basic; then basic_jobs; fi
+    # Last, because it holds Cargo's lock. At a low priority, it takes the time in which tests wait.
+    if has_tier lints; then job "lints" nice -n 19 .ci/lint; fi
+    note_ignored
+    has_tier rest || left_out+=("the published clients of HTTP, Rembus and Kafka, the examples, the other pages, and loom: ./test --all")
+    left_out+=("the long forms of fuzzing, simulations, faults and upgrades: ./test --full PART; ./test --list has the parts")
+    end_jobs
+}
+
+# wanted_job PATH TITLE COMMAND...: a job that has the subject of this path.
+wanted_job() {
+    if is_wanted "$1"; then job "${@:2}"; fi
+}
+
+basic_jobs() {
+    rust_jobs basic
+    wanted_job tests/durability/ "durable queues on SQLite, killed under load" durability kill --store sqlite --rounds 10
+    wanted_job tests/ephemeral/ "no loss, doubling or reordering in the scenarios of perf/sla" check_scenarios
+    wanted_job docs/ "examples in comments" cargo test --workspace --locked --doc --no-fail-fast
+}
+
+rest_jobs() {
+    local file files=()
+    for file in tests/python/test_*.py tests/python/*/test_*.py; do
+        if is_wanted "$file"; then files+=("$file"); fi
+    done
+    if ((${#files[@]} > 0)); then job "tests/python" python_tests -vv -rfEs -n 4 -m "not full" "${files[@]}"; fi
+    wanted_job tests/live_client "the published Rust client's own tests, on SQLite" tests/live_client "$QUEEN_BIN" --store sqlite
+    rust_jobs rest
+    wanted_job tests/durability/ "durable queues on PostgreSQL, killed under load" durability kill --store postgres --rounds 10
+    wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50
+    wanted_job tests/durability/ "durable queues at two brokers" durability two-brokers --seconds 10 --clocks-apart 3600
+    wanted_job docs/ "tests/docs" python_tests -vv -rfEs tests/docs
+    wanted_job examples/ "examples: Python, JavaScript and Rust" run_examples
+    wanted_job perf/ "the arithmetic of the comparisons" python3 -m unittest discover -q -s perf
+    wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
+}
+
+python_tests() {
+    "$PYTHON" -m pytest -q -p no:cacheprovider --timeout "$HANGS_AFTER_S" "$@"
+}
+
+durability() {
+    "${QUEEN_BIN%/*}/durability" "$@" --broker "$QUEEN_BIN"
+}
+
+# Flags of its own, so a directory of its own: nothing else is built twice.
+check_with_loom() {
+    RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR="$TARGET/loom" cargo test -p queen-fabric --test loom --profile quick --locked
+}
+
+# Starts the broker, and sets `address` and `directory`. Both end with the shell that calls this.
+start_broker() {
+    local broker
+    address=""
+    directory=$(mktemp -d)
+    env -i PORT=0 QUEEN_BIND_ADDR=127.0.0.1 QUEEN_DATA_DIR="$directory/data" "$QUEEN_BIN" >"$directory/log" 2>&1 &
+    broker=$!
+    # shellcheck disable=SC2064 # as they are now
+    trap "kill $broker; wait $broker; rm -rf '$directory'" EXIT
+    until address=$(sed -n 's/.*listening on \([0-9.:]*\).*/\1/p' "$directory/log" 2>/dev/null) && [[ -n $address ]]; do
+        kill -0 "$broker" 2>/dev/null || fail "the broker did not start: $(<"$directory/log")"
+        sleep 0.1
+    done
+}
+
+# Runs every example against one broker. Each checks its own results.
+run_examples() {
+    local example command
+    start_broker
+    export QUEEN_URL="http://$address" REMBUS_BASE_URL="ws://$address"
+    for example in examples/*.*; do
+        case $example in
+        *.py) command=("$PYTHON" "$example") ;;
+        *.mjs) command=(node "$example") ;;
+        *.rs) command=("${QUEEN_BIN%/*}/${example%.rs}") ;;
+        *) continue ;;
+        esac
+        say "$example"
+        "${command[@]}"
+    done
+}
+
+# Runs the scenarios without their limits on speed, which only a quiet machine and an optimised build can keep. The limits on
+# errors and memory stay, and loadgen checks that every message arrives once, in order and unchanged.
+check_scenarios() {
+    local file
+    start_broker
+    for file in perf/sla/*.toml; do
+        sed -E '/^\[limits\]/,${/^(p[0-9]+|max|rate|server_cpu_us_per_message) /d}' "$file" >"$directory/${file##*/}"
+    done
+    "${QUEEN_BIN%/*}/loadgen" sla "$directory"/*.toml --target "http://$address" --quiet --duration 2s --warmup 500ms
+}
