@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs a command under a seccomp filter that forbids io_uring, as Docker's default filter does.
 
-`tests/without_io_uring.py ./test` runs all tests on the epoll driver.
+`tests/without_io_uring.py ./test` runs the tests on the epoll driver.
 """
 
 from __future__ import annotations

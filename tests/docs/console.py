@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of Markdown pages and compares what they print with what the pages show.
 
-usage: QUEEN_BIN=target/quick/queen tests/docs/console.py PAGE...
+usage: QUEEN_BIN=target/debug/queen tests/docs/console.py PAGE...
 
 Each page has a fresh broker, an empty folder and one bash session. Only ```console blocks are run:
 

@@ -15,7 +15,7 @@ from perf.lib.place import ROOT
     pytest.param(LISTED, lambda entry, test: entry in gap_names(test), id="gaps"),
 ])
 def test_each_entry_names_a_test_that_runs_against_the_facade(pytestconfig, entries, names):
-    """Only the files of this run are looked into. Both `./test` and `--full kafka` have all."""
+    """Only the files of this run are looked into. Both `./test --all` and `--full kafka` have all."""
     collected = pytestconfig.stash[COLLECTED]
     modules = {short_name(test).partition("::")[0] for test in collected}
     tests = list(filter(uses_facade, collected))

@@ -10,7 +10,7 @@ from kafka_facade_gaps import LISTED, judge
 
 MODES = ("shards", "facade", "child")
 
-# Patterns of MODULE::TEST, where the file is test_kafka_MODULE.py. These run against the facade in `./test`.
+# Patterns of MODULE::TEST, where the file is test_kafka_MODULE.py. These also run against the facade in `--all`.
 DEFAULT = (
     "produce::*", "fetch::*", "topics::*", "admin::*", "groups::*", "mapping::*",
     "clients::test_a_client_creates_a_topic_produces_and_reads*confluent-kafka*",
