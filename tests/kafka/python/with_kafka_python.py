@@ -3,7 +3,7 @@
 from contextlib import closing
 from itertools import islice
 
-from command_line import HEADERS, connection_options, input_records, print_record, run
+from command_line import HEADERS, PASSWORD, connection_options, input_records, print_record, run
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 
 
@@ -14,7 +14,8 @@ def create(topic, partitions):
 
 def produce(topic):
     # The client logs a refused login at once, but by default it retries for 30 seconds.
-    with closing(KafkaProducer(**connection_options(), bootstrap_timeout_ms=3500)) as producer:
+    impatient = {"bootstrap_timeout_ms": 3500} if PASSWORD == "wrong" else {}
+    with closing(KafkaProducer(**connection_options(), **impatient)) as producer:
         for delivery in [producer.send(topic, value, key, HEADERS) for key, value in input_records()]:
             delivery.get()
 
