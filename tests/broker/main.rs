@@ -14,6 +14,7 @@ mod dead_letters;
 mod drivers;
 mod durable_http;
 mod durable_quotas;
+mod ephemeral;
 mod exactly_once;
 mod failed_sync;
 mod first_attempts;
