@@ -9,6 +9,7 @@ use std::{
     collections::HashMap,
     fs,
     path::{Path, PathBuf},
+    sync::{LazyLock, Mutex},
 };
 
 use proc_macro2::{TokenStream, TokenTree};
@@ -79,10 +80,7 @@ impl Layers {
 
     /// The paths that a file names, with their lines. Those within the crate begin with `crate` and a module.
     fn paths(&self, module: &[&str], source: &str) -> Vec<(usize, Vec<String>)> {
-        let file = syn::parse_file(source).expect("the file is Rust");
-        let module = ["crate"].iter().chain(module).map(|name| name.to_string()).collect();
-        let mut imports = Imports { module, paths: Vec::new() };
-        imports.visit_file(&file);
+        let mut imports = Imports::of(module, source);
         for (_, path) in &mut imports.paths {
             if let [root, first, ..] = &path[..]
                 && let Some(module) =
@@ -118,6 +116,7 @@ impl Layers {
 }
 
 /// The paths that a file names, and their lines.
+#[derive(Clone)]
 struct Imports {
     /// The module that is visited.
     module: Vec<String>,
@@ -125,6 +124,19 @@ struct Imports {
 }
 
 impl Imports {
+    /// Parsing is slow, so the tests share its results.
+    fn of(module: &[&str], source: &str) -> Self {
+        static PARSED: LazyLock<Mutex<HashMap<(String, String), Imports>>> = LazyLock::new(Mutex::default);
+        let parse = || {
+            let module = ["crate"].iter().chain(module).map(|name| name.to_string()).collect();
+            let mut imports = Self { module, paths: Vec::new() };
+            imports.visit_file(&syn::parse_file(source).expect("the file is Rust"));
+            imports
+        };
+        let mut parsed = PARSED.lock().expect("all files are Rust");
+        parsed.entry((module.join("::"), source.to_owned())).or_insert_with(parse).clone()
+    }
+
     fn note(&mut self, path: &[(String, usize)]) {
         let Some((first, line)) = path.first() else { return };
         let mut whole = match &**first {
