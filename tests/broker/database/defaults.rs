@@ -2,10 +2,11 @@
 
 use std::thread;
 
+use queen_testing::short_or_long;
 use serde_json::json;
 
 use super::{pooler::Pooler, push, start};
-use crate::common::{Broker, Database};
+use crate::common::{Broker, Database, eventually};
 
 /// Runs a check with the URL of each way to connect: directly, and through a pooler that refuses or ignores options.
 fn however_connected(database: &Database, check: impl Fn(&str)) {
@@ -20,8 +21,8 @@ fn set_defaults(database: &Database, settings: &[&str]) {
     database.sql(&settings.iter().map(alter).collect::<String>());
 }
 
-/// The settings in the transaction of a push by a new broker, and its log.
-fn seen_by_a_commit(database: &Database, url: &str, names: &[&str]) -> (String, String) {
+/// The settings in the transaction of a push by a new broker, and that broker.
+fn seen_by_a_commit(database: &Database, url: &str, names: &[&str]) -> (String, Broker) {
     let broker = Broker::start(&[("DATABASE_URL", url)]);
     let values: Vec<_> = names.iter().map(|name| format!("current_setting('{name}')")).collect();
     database.sql(&format!(
@@ -34,18 +35,18 @@ fn seen_by_a_commit(database: &Database, url: &str, names: &[&str]) -> (String, 
         values.join(", ")
     ));
     assert_eq!(push(&mut broker.connect(), "q").status, 201);
-    (database.sql("SELECT DISTINCT settings FROM public.seen"), broker.log())
+    (database.sql("SELECT DISTINCT settings FROM public.seen"), broker)
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn one_of_two_brokers_wins_a_new_key_whatever_the_default_isolation_level_is() {
     let database = Database::new();
     set_defaults(&database, &["default_transaction_isolation = 'repeatable read'"]);
     however_connected(&database, |url| {
         let brokers = [(); 2].map(|()| Broker::start(&[("DATABASE_URL", url)]));
         let mut clients = brokers.each_ref().map(|broker| broker.connect());
-        for round in 0..30 {
+        for round in 0..short_or_long(10, 30) {
             let key = format!("{}-{round}", brokers[0].pid().as_raw_nonzero());
             let put = json!({ "kv": [{ "op": "putIfAbsent", "ns": "n", "key": key, "value": 1, "forever": true }] });
             let answers = thread::scope(|scope| {
@@ -60,7 +61,7 @@ fn one_of_two_brokers_wins_a_new_key_whatever_the_default_isolation_level_is() {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn synchronous_commit_is_raised_from_off_unless_the_url_turns_it_off() {
     let database = Database::new();
     let seen = |url: &str| seen_by_a_commit(&database, url, &["synchronous_commit"]);
@@ -69,14 +70,15 @@ fn synchronous_commit_is_raised_from_off_unless_the_url_turns_it_off() {
     set_defaults(&database, &["synchronous_commit = remote_apply"]);
     however_connected(&database, |url| {
         assert_eq!(seen(url).0, "remote_apply");
-        let (value, log) = seen(&format!("{url}?options=-c%20synchronous_commit%3Doff"));
+        let (value, broker) = seen(&format!("{url}?options=-c%20synchronous_commit%3Doff"));
         assert_eq!(value, "off");
-        assert!(log.lines().any(|line| line.contains("WARN") && line.contains("synchronous_commit")), "{log}");
+        let warns = |line: &str| line.contains("WARN") && line.contains("synchronous_commit");
+        eventually("a warning", || broker.log().lines().any(warns).then_some(()));
     });
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn options_of_the_url_hold_unless_the_broker_needs_another_value() {
     let database = Database::new();
     however_connected(&database, |url| {
@@ -89,7 +91,7 @@ fn options_of_the_url_hold_unless_the_broker_needs_another_value() {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn other_defaults_of_the_database_do_not_reach_the_statements() {
     let database = Database::new();
     database.sql("CREATE FUNCTION public.clock_timestamp() RETURNS timestamptz LANGUAGE sql AS 'SELECT now() + (1 / (random() * 0)::int) * interval ''1 s'''");

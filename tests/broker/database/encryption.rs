@@ -7,7 +7,7 @@ use crate::common::{Broker, Certificates, Database, eventually};
 
 /// `openssl x509 -req` makes certificates of X.509 version 1, which the TLS library cannot parse.
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and OpenSSL: ./test --all"]
 fn any_server_certificate_is_accepted_without_a_root_certificate_in_the_settings() {
     let database = Database::new();
     let certificate = database.sql("SHOW ssl_cert_file");

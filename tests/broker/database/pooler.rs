@@ -2,11 +2,12 @@
 
 use std::{
     fs,
-    net::{Ipv4Addr, TcpListener, TcpStream},
+    net::{Ipv4Addr, TcpStream},
     process::{Child, Command, Stdio},
     thread,
 };
 
+use queen_testing::{free_port, short_or_long};
 use tempfile::TempDir;
 
 use super::{push, start};
@@ -23,8 +24,7 @@ pub struct Pooler {
 impl Pooler {
     pub fn start(database: &Database, settings: &str) -> Self {
         let dir = TempDir::with_prefix("queen-pooler-").expect("a directory");
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-        let port = port.expect("a port").port();
+        let port = free_port();
         let (user, server) =
             database.url.strip_prefix("postgres://").and_then(|url| url.split_once('@')).expect("a URL");
         let (user, password) = user.split_once(':').expect("a password");
@@ -64,11 +64,12 @@ fn all_pushes_succeed(settings: &str) {
     let database = Database::new();
     let pooler = Pooler::start(&database, settings);
     let brokers = [start(&pooler.database), start(&pooler.database)];
+    let each = short_or_long(15, 50);
     thread::scope(|scope| {
         for client in 0..8 {
             let mut connection = brokers[client % 2].connect();
             scope.spawn(move || {
-                for number in 0..50 {
+                for number in 0..each {
                     let queue = format!("q{}", (client + number) % 5);
                     let pushed = push(&mut connection, &queue);
                     assert_eq!(pushed.status, 201, "{pushed:?}");
@@ -78,12 +79,12 @@ fn all_pushes_succeed(settings: &str) {
             });
         }
     });
-    assert_eq!(database.sql("SELECT sum(next - base) FROM queen.segment"), "400");
+    assert_eq!(database.sql("SELECT sum(next - base) FROM queen.segment"), (8 * each).to_string());
 }
 
 /// By default PgBouncer rejects a connection that sets options at startup. The broker used to answer 503 for ever.
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn brokers_work_through_a_pooler_that_rejects_startup_options() {
     all_pushes_succeed("");
 }
@@ -91,7 +92,7 @@ fn brokers_work_through_a_pooler_that_rejects_startup_options() {
 /// PgBouncer can be configured to ignore them. Then brokers used to execute each other's prepared statements, and most
 /// pushes failed.
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn brokers_work_through_a_pooler_that_ignores_startup_options() {
     all_pushes_succeed("ignore_startup_parameters = options");
 }

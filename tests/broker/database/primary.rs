@@ -1,7 +1,5 @@
 //! The broker uses only a server that can write, and `/readyz?for=durable` says whether it has one.
 
-use std::time::{Duration, Instant};
-
 use super::{
     assert_unavailable, connections::CONNECTIONS, pooler::Pooler, port_of, push, relay::Relay, start, until_readiness,
 };
@@ -46,7 +44,7 @@ fn the_log_says_what_keeps_the_database_away_also_if_the_outage_began_for_anothe
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn a_server_that_becomes_read_only_behind_a_pooler_is_noticed_without_a_request() {
     let database = Database::new();
     let pooler = Pooler::start(&database, "server_lifetime = 0");
@@ -60,13 +58,13 @@ fn a_server_that_becomes_read_only_behind_a_pooler_is_noticed_without_a_request(
     assert_eq!(push(&mut broker.connect(), "q").status, 201);
 }
 
-/// The broker would wait a minute for the first host, and no request waits that long.
+/// The broker would wait an hour for the first host, and no request waits that long.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_silent_first_host_does_not_delay_the_second() {
     let database = Database::new();
     let silent = Relay::silent();
-    let url = database.url.replace('@', &format!("@127.0.0.1:{},", silent.port)) + "?connect_timeout=60";
+    let url = database.url.replace('@', &format!("@127.0.0.1:{},", silent.port)) + "?connect_timeout=3600";
     let broker = Broker::start(&[("DATABASE_URL", &url)]);
     assert_eq!(push(&mut broker.connect(), "q").status, 201);
 }
@@ -88,13 +86,14 @@ fn silent_connections_are_replaced_also_if_the_one_that_checks_the_server_was_cl
     });
 }
 
-/// Makes the first of two hosts silent, and then lets the second lead to the same server.
+/// Makes the first of two hosts silent, and then lets the second lead to the same server. An attempt that was left to
+/// run into its timeout would take an hour.
 fn fall_silent_after(prepare: impl FnOnce(&Database)) {
     let database = Database::new();
     let relay = Relay::to(port_of(&database));
     let other = Relay::silent();
     let hosts = format!("127.0.0.1:{},127.0.0.1:{}", relay.port, other.port);
-    let url = database.url.replace(database.address(), &hosts) + "?connect_timeout=60";
+    let url = database.url.replace(database.address(), &hosts) + "?connect_timeout=3600";
     let broker = Broker::start(&[("DATABASE_URL", &url)]);
     let mut client = broker.connect();
     assert_eq!(push(&mut client, "q").status, 201);
@@ -105,8 +104,6 @@ fn fall_silent_after(prepare: impl FnOnce(&Database)) {
     relay.redirect(0);
     until_readiness(&broker, 503);
     other.redirect(port_of(&database));
-    let since = Instant::now();
     until_readiness(&broker, 200);
     assert_eq!(push(&mut client, "q").status, 201);
-    assert!(since.elapsed() < Duration::from_secs(30), "no attempt was left to run into its timeout");
 }

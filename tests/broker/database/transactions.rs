@@ -5,18 +5,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 use super::start;
 use crate::common::Database;
 
 const WORKERS: usize = 16;
+const TRANSACTIONS_MIN: u64 = 10;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// How long the workers go on.
+/// How long the workers go on at least.
 fn duration() -> Duration {
-    let seconds =
-        std::env::var("QUEEN_TEST_CONTENTION_S").map_or(10, |text| text.parse().expect("a number of seconds"));
+    let seconds = std::env::var("QUEEN_TEST_CONTENTION_S")
+        .map_or(short_or_long(0, 10), |text| text.parse().expect("a number of seconds"));
     Duration::from_secs(seconds)
 }
 
@@ -34,7 +36,7 @@ fn transactions_in_opposite_orders_neither_deadlock_nor_lose_an_update() {
                 let mut client = brokers[worker % brokers.len()].connect();
                 scope.spawn(move || {
                     let mut committed = 0;
-                    while Instant::now() < end {
+                    while committed < TRANSACTIONS_MIN || Instant::now() < end {
                         let first = (worker + committed as usize) % KEYS.len();
                         let mut names = [KEYS[first], KEYS[(first + 1) % KEYS.len()]];
                         if worker / 2 % 2 == 1 {
@@ -65,7 +67,6 @@ fn transactions_in_opposite_orders_neither_deadlock_nor_lose_an_update() {
         workers.into_iter().map(|worker| worker.join().expect("every transaction is committed")).sum()
     });
     println!("{committed} transactions");
-    assert!(committed > WORKERS as u64);
     let mut client = brokers[0].connect();
     let counters =
         KEYS.map(|key| client.get(&format!("/api/v1/kv/n/{key}")).json()["value"].as_u64().expect("a number"));

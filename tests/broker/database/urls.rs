@@ -191,7 +191,7 @@ impl Encrypted {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and OpenSSL: ./test --all"]
 fn logins_follow_the_rules_of_the_server() {
     let tls = Encrypted::start();
     tls.serve("root", "hostssl", "scram-sha-256");
@@ -210,7 +210,7 @@ fn logins_follow_the_rules_of_the_server() {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL: ./test --all"]
+#[ignore = "needs PostgreSQL and OpenSSL: ./test --all"]
 fn certificates_that_psql_takes_work_or_the_log_says_how_to_make_one_that_does() {
     let tls = Encrypted::start();
     let verified = |host, root: &str| tls.url(host, &format!("sslmode=verify-full&sslrootcert={}", tls.file(root)));
