@@ -1,8 +1,11 @@
 //! Dead letters over HTTP: read, put back, deleted. And messages: listed and inspected.
 
-use std::{collections::BTreeMap, thread, time::Duration};
+use std::{collections::BTreeMap, fs, thread, time::Duration};
 
-use crate::common::{Broker, Connection, request};
+use crate::common::{Broker, Connection, eventually, request};
+use crate::failed_sync;
+use queen_testing::short_or_long;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 /// Sends a request and asserts its status. Returns the body.
@@ -281,17 +284,21 @@ fn messages_are_listed_with_what_became_of_them() {
     }
 }
 
-/// A broker with this many letters in each of 1,000 partitions.
-fn with_letters(letters: usize) -> Broker {
-    let broker = Broker::start(&[]);
-    let mut client = broker.connect();
-    let names: Vec<_> = (0..1000).map(|n| format!("p{n}")).collect();
+/// How many partitions have letters, and how many each has. A redrive takes 500 in one transaction.
+fn partitions_and_letters() -> (usize, usize) {
+    short_or_long((170, 3), (1000, 10))
+}
+
+/// Makes the dead letters for a redrive, and returns their number.
+fn make_letters(broker: &Broker) -> u64 {
+    let (mut client, (partitions, letters)) = (broker.connect(), partitions_and_letters());
+    let names: Vec<_> = (0..partitions).map(|n| format!("p{n}")).collect();
     let messages: Vec<_> =
         (0..letters).flat_map(|n| names.iter().map(move |name| (&**name, json!(format!("{name}-{n}"))))).collect();
     push(&mut client, "q", &messages);
     bury_all(&mut client, "q", None);
-    assert_eq!(left(&mut client), 1000 * letters as u64);
-    broker
+    assert_eq!(left(&mut client), messages.len() as u64);
+    messages.len() as u64
 }
 
 /// The number of dead letters of the queue.
@@ -304,24 +311,32 @@ const REDRIVE: &[u8] = br#"{"queue":"q"}"#;
 
 #[test]
 fn a_redrive_that_is_killed_and_repeated_loses_and_doubles_none() {
-    let mut broker = with_letters(10);
-    let mut kills_in_the_middle = 0;
-    for delay_ms in (0..).step_by(5) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut broker = failed_sync::start(dir.path());
+    let all = make_letters(&broker);
+    // The broker is killed when it has written the redrive's first transaction, unless another write comes before that.
+    let after_kill = eventually("a kill in the redrive", || {
+        let mut client = broker.connect();
+        fs::write(dir.path().join("kills"), "").expect("a file");
+        let _killed_already = client.try_send(request("POST", "/api/v1/dlq/redrive", &[], REDRIVE));
+        broker.wait();
+        fs::remove_file(dir.path().join("kills")).expect("it exists");
+        broker.start_again();
+        Some(left(&mut broker.connect())).filter(|left| *left < all)
+    });
+    assert!(after_kill > 0, "the kill came in the middle");
+    // Further kills come at any moment.
+    let (mut before, mut kills, mut delay) = (after_kill, short_or_long(0, 3), Duration::ZERO);
+    while kills > 0 && before > 0 {
         let mut client = broker.connect();
         client.send(request("POST", "/api/v1/dlq/redrive", &[], REDRIVE));
-        thread::sleep(Duration::from_millis(delay_ms));
+        thread::sleep(delay);
         broker.kill9();
         broker.start_again();
-        match left(&mut broker.connect()) {
-            0 => break,
-            10_000 => {}
-            _ => kills_in_the_middle += 1,
-        }
-        if kills_in_the_middle == 3 {
-            break;
-        }
+        let now = left(&mut broker.connect());
+        kills -= u32::from(now < before);
+        (before, delay) = (now, delay + Duration::from_millis(5));
     }
-    assert!(kills_in_the_middle > 0);
     let mut client = broker.connect();
     let body: Value = serde_json::from_slice(REDRIVE).expect("JSON");
     while post(&mut client, "/api/v1/dlq/redrive", &body)["remaining"] != 0 {}
@@ -338,29 +353,25 @@ fn a_redrive_that_is_killed_and_repeated_loses_and_doubles_none() {
             break;
         }
     }
-    assert_eq!(by_partition.len(), 1000);
+    let (partitions, letters) = partitions_and_letters();
+    assert_eq!(by_partition.len(), partitions);
     for (name, payloads) in by_partition {
-        let pushed: Vec<_> = (0..10).map(|n| format!("{name}-{n}")).collect();
+        let pushed: Vec<_> = (0..letters).map(|n| format!("{name}-{n}")).collect();
         assert_eq!(payloads, pushed, "each once, and in order");
     }
 }
 
 #[test]
 fn a_redrive_ends_soon_after_its_client_is_gone() {
-    let broker = with_letters(10);
+    let broker = Broker::start(&[]);
+    make_letters(&broker);
+    // To the broker, a client that closes its sending half is gone. The request and its end arrive together.
     let mut gone = broker.connect();
+    broker.signal(Signal::STOP);
     gone.send(request("POST", "/api/v1/dlq/redrive", &[], REDRIVE));
-    drop(gone);
-    let mut client = broker.connect();
-    let mut before = left(&mut client);
-    // It has ended once the number stays the same for a while.
-    loop {
-        thread::sleep(Duration::from_millis(500));
-        let now = left(&mut client);
-        if now == before {
-            break;
-        }
-        before = now;
-    }
-    assert!(before > 0, "all were put back for nobody");
+    gone.finish_sending();
+    broker.signal(Signal::CONT);
+    let answer = gone.response().json();
+    assert!(answer["remaining"].as_u64() > Some(0), "all were put back for nobody: {answer}");
+    assert_eq!(answer["remaining"], left(&mut broker.connect()));
 }

@@ -5,10 +5,12 @@ use std::{fs, path::Path, process::Command};
 use crate::common::{Broker, Connection, Response};
 use serde_json::json;
 
-/// Fails `fsync` and `fdatasync` of the WAL while the file `TEST_SYNC_FAILS` exists.
+/// Fails `fsync` and `fdatasync` of the WAL while the file `TEST_SYNC_FAILS` exists. While `TEST_SYNC_KILLS` exists,
+/// they kill the process.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <errno.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,10 +20,14 @@ const LIBRARY: &str = r#"
 static int sync_or_fail(long call, int fd) {
     char link[64], path[4096] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "queen.db-wal")
-            && access(getenv("TEST_SYNC_FAILS"), F_OK) == 0) {
-        errno = EIO;
-        return -1;
+    if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "queen.db-wal")) {
+        if (access(getenv("TEST_SYNC_KILLS"), F_OK) == 0) {
+            raise(SIGKILL);
+        }
+        if (access(getenv("TEST_SYNC_FAILS"), F_OK) == 0) {
+            errno = EIO;
+            return -1;
+        }
     }
     return syscall(call, fd);
 }
@@ -29,13 +35,14 @@ int fsync(int fd) { return sync_or_fail(SYS_fsync, fd); }
 int fdatasync(int fd) { return sync_or_fail(SYS_fdatasync, fd); }
 "#;
 
-/// Starts a broker whose syncs fail while the file `fails` exists in `dir`.
-fn start(dir: &Path) -> Broker {
-    let [source, library, fails] = ["sync.c", "sync.so", "fails"].map(|name| dir.join(name).display().to_string());
+/// Starts a broker whose syncs fail while the file `fails` exists in `dir`, and kill it while `kills` does.
+pub fn start(dir: &Path) -> Broker {
+    let [source, library, fails, kills] =
+        ["sync.c", "sync.so", "fails", "kills"].map(|name| dir.join(name).display().to_string());
     fs::write(&source, LIBRARY).expect("a file");
     let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o", &library, &source]).status();
     assert!(compiled.expect("a C compiler, which SQLite needs too").success());
-    Broker::start(&[("LD_PRELOAD", &library), ("TEST_SYNC_FAILS", &fails)])
+    Broker::start(&[("LD_PRELOAD", &library), ("TEST_SYNC_FAILS", &fails), ("TEST_SYNC_KILLS", &kills)])
 }
 
 fn push(client: &mut Connection, id: &str) -> Response {
