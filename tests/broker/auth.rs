@@ -1,12 +1,11 @@
 //! Tokens: authentication, authorization, and that neither tokens nor secrets are ever logged.
 
-use std::net::TcpListener;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::common::{self, Broker, Connection, Issuer, Response, SECRET, eventually, in_s, new_key, token};
 use queen_auth::{Access, Roles};
 use queen_data::route_lines;
-use queen_testing::jwt::Key;
+use queen_testing::{free_port, jwt::Key, short_or_long};
 use rcgen::{KeyPair, PublicKeyData};
 use serde_json::{Value, json};
 
@@ -148,7 +147,7 @@ fn only_authenticated_clients_learn_that_a_path_does_not_exist() {
 fn a_token_is_accepted_with_and_without_the_bearer_prefix() {
     let broker = Broker::start(&ON);
     let mut client = broker.connect();
-    let token = token(&json!({ "roles": ["write-only", "read-only"], "exp": in_s(60) }));
+    let token = token(&json!({ "roles": ["write-only", "read-only"], "exp": in_s(600) }));
     for value in [format!("Bearer {token}"), format!("bearer  {token}"), token.clone()] {
         let answer = client.request_with("GET", LISTING, &[("Authorization", &value)], b"");
         assert_eq!(answer.status, 200, "{}", answer.text());
@@ -161,12 +160,12 @@ fn a_token_is_accepted_with_and_without_the_bearer_prefix() {
 fn an_invalid_token_is_rejected_with_its_reason() {
     let broker = Broker::start(&ON);
     let mut client = broker.connect();
-    let good = json!({ "role": "admin", "exp": in_s(60) });
+    let good = json!({ "role": "admin", "exp": in_s(600) });
     assert_eq!(listing(&mut client, &token(&good)), Ok(()));
     assert_eq!(listing(&mut client, &token(&json!({ "role": "admin", "exp": in_s(-20) }))), Ok(()), "within the skew");
     let expired = token(&json!({ "role": "admin", "exp": in_s(-40) }));
     assert_eq!(listing(&mut client, &expired), rejected(401, "token_expired"));
-    let not_yet_valid = token(&json!({ "role": "admin", "nbf": in_s(60) }));
+    let not_yet_valid = token(&json!({ "role": "admin", "nbf": in_s(600) }));
     assert_eq!(listing(&mut client, &not_yet_valid), rejected(401, "invalid_token"));
     assert_eq!(listing(&mut client, &Key::secret("another").token(None, &good)), rejected(401, "invalid_token"));
     let longer = Key::secret(SECRET).token_with(&json!({ "alg": "HS512" }), &good);
@@ -191,8 +190,10 @@ fn a_cached_token_expires_on_time() {
     let broker = Broker::start(&ON);
     let mut client = broker.connect();
     // The token expired 28 seconds ago. With the clock skew of 30 seconds it stays valid for 2 more seconds.
-    let token = token(&json!({ "role": "admin", "exp": in_s(-28) }));
-    assert_eq!(listing(&mut client, &token), Ok(()));
+    let token = eventually("a token that arrives before its end", || {
+        let token = token(&json!({ "role": "admin", "exp": in_s(-28) }));
+        listing(&mut client, &token).is_ok().then_some(token)
+    });
     eventually("the end of the token", || {
         (listing(&mut client, &token) == rejected(401, "token_expired")).then_some(())
     });
@@ -227,10 +228,19 @@ fn issuer_and_audience_must_match_the_settings() {
     assert_eq!(listing(&mut client, &token(&json!({ "role": "admin" }))), rejected(401, "invalid_token"));
 }
 
+/// Starts a broker, and waits until it has the issuer's key.
+fn start_with_keys_of(issuer: &Issuer) -> Broker {
+    let broker = Broker::start(&[ON[0], ("JWT_JWKS_URL", &issuer.url())]);
+    eventually("the issuer's key", || (broker.counter("queen_signing_keys") == 1).then_some(()));
+    broker
+}
+
+/// Waits for the cooldown of ten seconds between two fetches.
 #[test]
+#[ignore = "takes long: ./test --all"]
 fn an_unknown_signing_key_is_fetched_for_the_request_that_needs_it() {
     let issuer = Issuer::start();
-    let broker = Broker::start(&[ON[0], ("JWT_JWKS_URL", &issuer.url())]);
+    let broker = start_with_keys_of(&issuer);
     let mut client = broker.connect();
     let claims = json!({ "role": "admin", "exp": in_s(600) });
     let first = issuer.token("first", &claims);
@@ -246,15 +256,18 @@ fn an_unknown_signing_key_is_fetched_for_the_request_that_needs_it() {
 #[test]
 fn unknown_key_ids_do_not_flood_the_issuer_with_fetches() {
     let issuer = Issuer::start();
-    let broker = Broker::start(&[ON[0], ("JWT_JWKS_URL", &issuer.url())]);
+    let broker = start_with_keys_of(&issuer);
     let mut client = broker.connect();
     let claims = json!({ "role": "admin" });
     assert_eq!(listing(&mut client, &issuer.token("first", &claims)), Ok(()));
-    for n in 0..300 {
+    let (started, before) = (Instant::now(), issuer.fetch_count());
+    for n in 0..short_or_long(30, 300) {
         let forged = new_key().token(Some(&format!("made-up-{n}")), &claims);
         assert_eq!(listing(&mut client, &forged), rejected(401, "invalid_token"));
     }
-    assert!(issuer.fetch_count() <= 10, "{} fetches for 300 made-up keys", issuer.fetch_count());
+    // The cooldown is ten seconds, on a clock that counts whole ones.
+    let (fetches, allowed) = (issuer.fetch_count() - before, 1 + started.elapsed().as_secs() / 9);
+    assert!(fetches as u64 <= allowed, "{fetches} fetches for made-up keys in {:?}", started.elapsed());
 }
 
 #[test]
@@ -271,10 +284,8 @@ fn a_slow_issuer_delays_only_the_request_that_needs_its_keys() {
     held.send(common::request("POST", "/api/v1/ephemeral/push", &headers, push.as_bytes()));
     let mut others: Vec<_> = (0..8).map(|_| broker.connect()).collect();
     let known = token(&claims);
-    for _ in 0..50 {
-        for other in &mut others {
-            assert_eq!(listing(other, &known), Ok(()));
-        }
+    for other in &mut others {
+        assert_eq!(listing(other, &known), Ok(()));
     }
     assert!(held.is_silent_for(Duration::from_millis(50)), "the request waits while all others are served");
     issuer.release();
@@ -285,7 +296,7 @@ fn a_slow_issuer_delays_only_the_request_that_needs_its_keys() {
 
 #[test]
 fn an_unreachable_issuer_affects_only_requests_that_need_its_keys() {
-    let dead = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
+    let dead = format!("127.0.0.1:{}", free_port());
     let broker = Broker::start(&[ON[0], ON[1], ("JWT_JWKS_URL", &format!("http://{dead}/keys.json"))]);
     let mut client = broker.connect();
     let claims = json!({ "role": "admin" });
@@ -422,7 +433,8 @@ fn tokens_and_secrets_never_appear_in_the_log_or_in_responses() {
 /// A token of a writer that is as long as a token may be.
 fn longest_token() -> String {
     let with = |filler| token(&json!({ "role": "read-write", "groups": "g".repeat(filler) }));
-    (12_000..).map(with).take_while(|token| token.len() <= 16 * 1024).last().expect("a token")
+    let fillers: Vec<usize> = (0..16 * 1024).collect();
+    with(fillers.partition_point(|&filler| with(filler).len() <= 16 * 1024) - 1)
 }
 
 #[test]

@@ -6,13 +6,14 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use queen_testing::{Broker, TIMEOUT, eventually};
+use crate::common::cpus;
+use queen_testing::{Broker, TIMEOUT, eventually, free_port, leave_out};
 use rustix::process::Signal;
 
-/// The binary with an empty environment.
+/// The binary with an environment that only limits its cores.
 fn queen() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_queen"));
-    command.env_clear().stdin(Stdio::null());
+    command.env_clear().env("QUEEN_DATA_CPUS", cpus(2)).stdin(Stdio::null());
     command
 }
 
@@ -27,7 +28,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Starts a broker on a data directory and waits until it listens.
 fn start(dir: &Path, settings: &[(&str, &str)]) -> Broker {
-    Broker::start(queen(), dir, settings.iter().copied())
+    Broker::start(queen(), dir, [&[("QUEEN_DATA_CPUS", &*cpus(2))], settings].concat())
 }
 
 fn wait_for_line(broker: &Broker, what: &str) {
@@ -170,16 +171,16 @@ fn log_with_little_locked_memory(io: &str) -> Vec<String> {
     log
 }
 
-/// Kernels that do not count rings as locked memory let it serve.
 #[test]
 fn a_locked_memory_limit_that_is_too_low_for_io_uring_is_reported_with_the_command_that_raises_it() {
     let has_ring = queen_runtime::ring_form().is_ok();
-    if let Some(failed) = log_with_little_locked_memory("io_uring").iter().find(|line| line.contains("ERROR")) {
-        let parts =
-            if has_ring { &["64 KiB of locked memory", "ulimit -l", "LimitMEMLOCK="][..] } else { &["QUEEN_IO"] };
-        for part in parts {
-            assert!(failed.contains(part), "{part} is missing in\n{failed}");
-        }
+    let log = log_with_little_locked_memory("io_uring");
+    let Some(failed) = log.iter().find(|line| line.contains("ERROR")) else {
+        return leave_out("this kernel allows the rings with 64 KiB of locked memory");
+    };
+    let parts = if has_ring { &["64 KiB of locked memory", "ulimit -l", "LimitMEMLOCK="][..] } else { &["QUEEN_IO"] };
+    for part in parts {
+        assert!(failed.contains(part), "{part} is missing in\n{failed}");
     }
 }
 
@@ -279,8 +280,8 @@ fn sighup_does_not_stop_the_broker() {
 #[test]
 fn a_broker_starts_after_the_previous_one_was_killed() {
     let root = tempfile::tempdir().unwrap();
-    let mut killed = start(root.path(), &[]);
-    let port = killed.address().port().to_string();
+    let port = free_port().to_string();
+    let mut killed = start(root.path(), &[("PORT", &port)]);
     killed.signal(Signal::KILL);
     assert_eq!(killed.wait().code(), None);
     let next = start(root.path(), &[("PORT", &port)]);
@@ -290,15 +291,17 @@ fn a_broker_starts_after_the_previous_one_was_killed() {
 #[test]
 fn the_log_lists_configured_settings_unknown_settings_and_every_shard() {
     let root = tempfile::tempdir().unwrap();
-    let settings = [("QUEEN_EPHEMERAL_LEASE_S", "7"), ("QUEEN_DATADIR", "x"), ("QUEEN_DATA_CPUS", "0")];
-    let broker = start(root.path(), &settings);
+    let cpu = cpus(1);
+    let settings = [("QUEEN_EPHEMERAL_LEASE_S", "7"), ("QUEEN_DATADIR", "x")];
+    let cores = ["QUEEN_DATA_CPUS", "QUEEN_MESH_CPU", "QUEEN_STORE_CPU"].map(|name| (name, &*cpu));
+    let broker = start(root.path(), &[&settings[..], &cores].concat());
     let log = broker.log();
     for part in [
         "setting QUEEN_EPHEMERAL_LEASE_S=7",
         "unknown setting QUEEN_DATADIR; did you mean QUEEN_DATA_DIR?",
-        "shard role=data cpu=0 owns ",
-        "shard role=mesh cpu=0 owns ",
-        "shard role=store cpu=0 owns ",
+        &format!("shard role=data cpu={cpu} owns "),
+        &format!("shard role=mesh cpu={cpu} owns "),
+        &format!("shard role=store cpu={cpu} owns "),
         "connections: at most",
     ] {
         assert!(log.contains(part), "{part} is missing in\n{log}");

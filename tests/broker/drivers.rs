@@ -2,6 +2,7 @@
 
 use std::process::{Command, Stdio};
 
+use crate::common::cpus;
 use queen_runtime::RUNTIME;
 use queen_testing::Broker;
 use serde_json::Value;
@@ -19,7 +20,7 @@ fn filtered(how: &[&str]) -> Command {
 /// Starts a broker, sends a message through each kind of queue, and returns its driver and its warnings.
 fn serve(command: Command, io: &str) -> (Value, Vec<String>) {
     let directory = tempfile::tempdir().unwrap();
-    let mut broker = Broker::start(command, directory.path(), [PATH, ("QUEEN_IO", io)]);
+    let mut broker = Broker::start(command, directory.path(), [PATH, ("QUEEN_IO", io), ("QUEEN_DATA_CPUS", &cpus(2))]);
     broker.wait_until_healthy();
     let mut client = broker.connect();
     let pushed = client.post("/api/v1/ephemeral/push", r#"{"queue":"q","messages":[{"payload":1}]}"#);

@@ -30,15 +30,20 @@ fn wait_for_push(client: &mut Connection, tenant: &str, payload: &str, status: u
     })
 }
 
+/// Limits a tenant to a message a second, and has it push what takes minutes to pay off. Returns the next refusal.
+fn run_into_debt(client: &mut Connection, tenant: &str) -> Response {
+    limit(client, tenant, &json!({ "maxMsgsPerSec": 1 }));
+    eventually("the limit", || Some(push(client, tenant, "x", 300)).filter(|answer| answer.status == 429))
+}
+
 #[test]
 fn a_tenant_that_pushes_faster_than_it_may_has_to_wait_and_others_do_not() {
     let broker = Broker::start(&[TENANCY]);
     let mut client = broker.connect();
     assert_eq!(client.get(&quota(ONE)).failure(), (404, "quota_not_found".to_owned()));
-    limit(&mut client, ONE, &json!({ "maxMsgsPerSec": 1 }));
-    let refused = wait_for_push(&mut client, ONE, "x", 429);
+    let refused = run_into_debt(&mut client, ONE);
     assert_eq!(refused.failure().1, "rate_limited");
-    assert!(refused.header("retry-after").is_some(), "{refused:?}");
+    assert!(refused.header("retry-after").and_then(|after| after.parse().ok()) > Some(60_u64), "{refused:?}");
     let mut transaction = |operations: Value| {
         let body = json!({ "operations": operations }).to_string();
         client.request_with("POST", "/api/v1/transaction", &[("x-queen-tenant", ONE)], body.as_bytes())
@@ -75,8 +80,7 @@ fn dead_letters_that_are_put_back_draw_on_the_rate() {
     });
     assert_eq!(ask("POST", "/api/v1/ack", ack).json()[0]["dlq"], true);
     let mut admin = broker.connect();
-    limit(&mut admin, ONE, &json!({ "maxMsgsPerSec": 1 }));
-    wait_for_push(&mut admin, ONE, "x", 429);
+    run_into_debt(&mut admin, ONE);
     let refused = ask("POST", "/api/v1/dlq/redrive", json!({ "queue": "q" }));
     assert_eq!(refused.failure(), (429, "rate_limited".to_owned()));
     limit(&mut admin, ONE, &json!({ "maxMsgsPerSec": 1_000_000 }));

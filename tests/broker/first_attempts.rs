@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, fs};
 
-use crate::common::{self, Broker, SECRET, eventually, token};
+use crate::common::{self, Broker, SECRET, TIMEOUT, eventually, token};
 use rustix::{
     fs::{CWD, FileType, Mode, mknodat},
     process::Signal,
@@ -235,7 +235,7 @@ fn an_audit_log_that_cannot_be_written_is_named_at_boot() {
     mknodat(CWD, &fifo, FileType::Fifo, Mode::RWXU, 0).expect("a FIFO can be made");
     for (file, why) in [("/nowhere/audit.log", "No such file"), (fifo.to_str().expect("UTF-8"), "nobody reads")] {
         let output = std::process::Command::new("timeout")
-            .args(["20", env!("CARGO_BIN_EXE_queen")])
+            .args([&TIMEOUT.as_secs().to_string(), env!("CARGO_BIN_EXE_queen")])
             .env_clear()
             .envs([("PORT", "0"), ("QUEEN_AUDIT_LOG", file)])
             .output()

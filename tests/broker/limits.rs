@@ -1,8 +1,9 @@
 //! Every limit that the operator can set for queues, memory, rates, waiting pops and connections, made small and then
 //! reached. Each has a documented error.
 
-use crate::common::{Broker, Connection, eventually, payloads, request};
-use serde_json::json;
+use crate::common::{Broker, Connection, Response, eventually, payloads, request};
+use queen_testing::short_or_long;
+use serde_json::{Value, json};
 
 #[test]
 fn every_limit_has_its_own_error_code_and_existing_queues_keep_working() {
@@ -129,7 +130,8 @@ fn a_connection_past_the_limit_gets_503_and_is_closed() {
 fn a_push_past_the_rate_limit_gets_429_with_retry_after() {
     let broker = Broker::start(&[("QUEEN_EPHEMERAL_RATE", "10"), ("QUEEN_EPHEMERAL_BURST", "20")]);
     let mut client = broker.connect();
-    let rejected = (0..1_000).map(|_| client.try_push("q", &[json!(1)])).find(|response| response.status != 201);
+    let rejected =
+        (0..1_000).map(|_| client.try_push("q", &vec![json!(1); 10])).find(|response| response.status != 201);
     let rejected = rejected.expect("an error after the burst");
     assert_eq!(rejected.failure(), (429, "rate_limited".to_owned()));
     let after: u64 = rejected.header("retry-after").and_then(|s| s.parse().ok()).expect("Retry-After in seconds");
@@ -173,39 +175,48 @@ fn a_disconnect_is_noticed_behind_a_large_request() {
     assert_eq!(client.pop("queue=q")[0].attempts, 1, "not delivered before");
 }
 
-/// Pushes messages to one queue that make a response of 14 MB for each group.
-fn push_14_mb(client: &mut Connection) {
-    let payload = json!("x".repeat(1_000_000));
-    (0..14).for_each(|_| client.push("large", payload.clone()));
+/// Pushes `count` messages of `bytes` each to the queue `large`.
+fn push_large(broker: &Broker, count: usize, bytes: usize) {
+    let messages = vec![format!(r#"{{"payload":"{}"}}"#, "x".repeat(bytes)); count].join(",");
+    let body = format!(r#"{{"queue":"large","messages":[{messages}]}}"#);
+    let (_, pushed) = broker.first_response(request("POST", "/api/v1/ephemeral/push", &[], body.as_bytes()));
+    assert_eq!(pushed.status, 201, "{}", pushed.text());
+}
+
+/// The attempts of each message in the response to a pop. Long strings are skipped, since parsing them is slow.
+fn attempts(response: &Response) -> Vec<u64> {
+    assert_eq!(response.status, 200, "{}", response.text());
+    let parts: Vec<_> = response.text().split('"').map(|part| if part.len() > 1_000 { "" } else { part }).collect();
+    let body: Value = serde_json::from_str(&parts.join("\"")).expect("JSON");
+    body["messages"].as_array().expect("messages").iter().filter_map(|message| message["attempts"].as_u64()).collect()
 }
 
 /// Responses that clients did not read used to be kept without a limit: 60 of 14 MB took 850 MB.
 #[test]
 fn unread_responses_stay_within_their_memory_budget() {
-    const BUDGET_BYTES: u64 = 128 << 20;
     // A response is charged after it is built, and the allocator keeps freed memory for a second. On two shards that
     // takes 45 to 95 MiB.
     const UNCHARGED_BYTES: u64 = 128 << 20;
-    const CLIENTS: u64 = 60;
-    let broker = Broker::start(&[("QUEEN_HTTP_MAX_UNSENT_BYTES", &BUDGET_BYTES.to_string())]);
+    let (budget_bytes, clients): (u64, u64) = short_or_long((32 << 20, 16), (128 << 20, 60));
+    let broker = Broker::start(&[("QUEEN_HTTP_MAX_UNSENT_BYTES", &budget_bytes.to_string())]);
     let mut ordinary = broker.connect();
-    push_14_mb(&mut ordinary);
+    push_large(&broker, 14, 1_000_000);
     let before = broker.resident_bytes();
     let pop = |group: u64| format!("queue=large&batch=100&group=g{group}");
-    let mut silent: Vec<Connection> = (0..CLIENTS)
+    let mut silent: Vec<Connection> = (0..clients)
         .map(|group| {
             let mut client = broker.connect();
             client.send_pop(&pop(group));
             client
         })
         .collect();
-    let mut answered = CLIENTS;
+    let mut answered = clients;
     eventually("a response for every client", || {
         answered += 1;
         ordinary.push("small", json!(1));
         assert_eq!(ordinary.pop("queue=small&autoAck=true").len(), 1, "other clients are served as before");
         let grown = broker.resident_bytes().saturating_sub(before);
-        assert!(grown <= BUDGET_BYTES + UNCHARGED_BYTES, "{grown} bytes");
+        assert!(grown <= budget_bytes + UNCHARGED_BYTES, "{grown} bytes");
         (broker.counter("queen_process_pop_requests_total") == answered).then_some(())
     });
     assert!(broker.counter("queen_http_unsent_refused_total") > 0);
@@ -215,16 +226,15 @@ fn unread_responses_stay_within_their_memory_budget() {
     for (group, client) in silent.iter_mut().enumerate() {
         let answer = client.response();
         if answer.status == 200 {
-            assert_eq!(answer.text().matches("\"payload\":").count(), 14);
+            assert_eq!(attempts(&answer), [1; 14]);
         } else {
             assert_eq!(answer.failure(), (503, "overloaded".to_owned()));
             refused.push(group as u64);
         }
     }
-    for group in refused.into_iter().take(3) {
-        let messages = ordinary.pop(&pop(group));
-        assert_eq!(messages.len(), 14);
-        assert!(messages.iter().all(|message| message.attempts == 1), "not delivered before");
+    for group in refused.into_iter().take(short_or_long(1, 3)) {
+        ordinary.send_pop(&pop(group));
+        assert_eq!(attempts(&ordinary.response()), [1; 14], "not delivered before");
     }
     eventually("an empty buffer of unsent responses", || {
         (broker.counter("queen_http_unsent_bytes") == 0).then_some(())
@@ -237,7 +247,8 @@ fn a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
     const LIMIT: (&str, &str) = ("QUEEN_HTTP_MAX_ANSWER_BYTES", "1048576");
     let broker = Broker::start(&[LIMIT, ("QUEEN_HTTP_MAX_UNSENT_BYTES", LIMIT.1)]);
     let mut client = broker.connect();
-    client.push_all("large", &[json!("x".repeat(14_000_000)), json!(2)]);
+    push_large(&broker, 1, 14_000_000);
+    client.push("large", json!(2));
     let item = json!({ "items": [{ "queue": "durable", "payload": 1 }] }).to_string();
     assert_eq!(client.post("/api/v1/push", item).status, 201);
 
@@ -252,7 +263,7 @@ fn a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
     let answer = client.post("/api/v1/push", json!({ "items": items }).to_string());
     assert!(answer.status == 201 && answer.body.len() > 100_000, "{answer:?}");
 
-    assert_eq!(silent.popped().len(), 1, "the first message, and none that exceeds the limit");
+    assert_eq!(attempts(&silent.response()), [1], "the first message, and none that exceeds the limit");
     eventually("room", || (unsent() == 0).then_some(()));
     assert_eq!(client.get(pop).json()["messages"][0]["data"], 1);
 }
@@ -261,15 +272,12 @@ fn a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
 #[test]
 fn a_slow_reader_is_disconnected_and_its_messages_are_requeued() {
     let broker = Broker::start(&[("QUEEN_HTTP_IDLE_TIMEOUT_MS", "1000"), ("QUEEN_HTTP_MIN_READ_RATE", "1000000")]);
-    let mut other = broker.connect();
-    push_14_mb(&mut other);
-    let mut slow = broker.connect();
-    slow.send_pop("queue=large&batch=100");
+    push_large(&broker, 14, 1_000_000);
+    let pop = request("GET", "/api/v1/ephemeral/pop?queue=large&batch=100", &[], b"");
+    let (mut slow, _) = broker.first_response([request("GET", "/health", &[], b""), pop.clone()].concat());
     eventually("the end of the slow connection", || {
         let _read = slow.read_some(2_000);
         (broker.counter("queen_http_slow_readers_total") == 1).then_some(())
     });
-    let messages = broker.connect().pop("queue=large&batch=100");
-    assert_eq!(messages.len(), 14);
-    assert!(messages.iter().all(|message| message.attempts == 1), "not delivered before");
+    assert_eq!(attempts(&broker.first_response(pop).1), [1; 14], "not delivered before");
 }

@@ -1,7 +1,10 @@
 //! What the broker reports about itself: health, status, JSON and Prometheus metrics, and the listing and depth of
 //! ephemeral queues. The tests compare totals with traffic that they know exactly.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use crate::common::{self, Broker, eventually};
 use serde_json::{Value, json};
@@ -321,16 +324,14 @@ fn an_idle_broker_does_not_show_up_as_iowait() {
     }
     let broker = Broker::start(&[]);
     let cpu = common::cpus(1);
-    // Other tests use the disk, so only the window with the least iowait counts.
-    let shares = (0..10).map(|_| {
+    // The core's figure includes what other tests wait for their disk, but with the fault it is never low.
+    eventually("half a second with little iowait", || {
         let before = ticks(&cpu);
         std::thread::sleep(Duration::from_millis(500));
         let after = ticks(&cpu);
-        (after.iowait - before.iowait) as f64 / (after.all - before.all).max(1) as f64
+        (20 * after.iowait.saturating_sub(before.iowait) < after.all.saturating_sub(before.all)).then_some(())
     });
-    let best = shares.fold(f64::INFINITY, f64::min);
     drop(broker);
-    assert!(best < 0.05, "{:.0} % iowait", 100.0 * best);
 }
 
 struct Ticks {
@@ -376,10 +377,15 @@ fn the_metrics_show_what_consumers_of_durable_queues_have_left() {
 fn the_metrics_show_how_long_messages_wait_for_their_first_delivery() {
     let broker = Broker::start(&[("QUEEN_EPHEMERAL_LEASE_S", "1")]);
     let mut client = broker.connect();
+    let started = Instant::now();
     client.push("q", json!(1));
-    std::thread::sleep(Duration::from_millis(30));
+    std::thread::sleep(Duration::from_millis(35));
     assert_eq!(client.pop("queue=q").len(), 1);
+    // The broker's clock counts whole milliseconds.
+    let waited_max = started.elapsed() + Duration::from_millis(2);
     assert_eq!(client.pop("queue=q&wait=true&timeout=60000").len(), 1, "the lease is over");
     let bucket = |le: &str| broker.counter(&format!(r#"queen_delivery_seconds_bucket{{kind="ephemeral",le="{le}"}}"#));
-    assert_eq!((bucket("0.03"), bucket("5"), bucket("+Inf")), (0, 1, 1), "a redelivery is not counted");
+    assert_eq!((bucket("0.03"), bucket("+Inf")), (0, 1), "a redelivery is not counted");
+    let waited_s = Page::read(&broker).value(r#"queen_delivery_seconds_sum{kind="ephemeral"}"#);
+    assert!(waited_s <= waited_max.as_secs_f64(), "{waited_s} s of {waited_max:?}");
 }

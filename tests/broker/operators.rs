@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Broker, Connection, Response, eventually, payloads, request};
+use crate::common::{Broker, Connection, Response, TIMEOUT, eventually, payloads, request, unique};
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 const SWITCH: &str = "/api/v1/system/ephemeral";
@@ -97,11 +98,21 @@ fn waiting_clients_get_an_error_at_once_when_ephemeral_queues_are_disabled() {
 
 #[test]
 fn leases_ttls_and_idle_groups_do_not_expire_while_ephemeral_queues_are_disabled() {
-    let settings = [("QUEEN_EPHEMERAL_GROUP_IDLE_S", "1"), ("QUEEN_EPHEMERAL_RETRY_LIMIT", "1")];
-    let broker = Broker::start(&settings);
+    assert!([1, 8, 64].into_iter().any(check_pause), "the checks took longer than a minute");
+}
+
+/// Disables queues for longer than these lifetimes. Returns false if the machine stalled, so that the queues were
+/// enabled for a whole lifetime too. That proves nothing.
+fn check_pause(lifetime_s: u64) -> bool {
+    let lifetime = Duration::from_secs(lifetime_s);
+    let broker = Broker::start(&[
+        ("QUEEN_EPHEMERAL_GROUP_IDLE_S", &lifetime_s.to_string()),
+        ("QUEEN_EPHEMERAL_RETRY_LIMIT", "1"),
+    ]);
     let mut client = broker.connect();
-    client.configure("leased", &json!({ "leaseSeconds": 1 }));
-    client.configure("old", &json!({ "ttlSeconds": 1 }));
+    client.configure("leased", &json!({ "leaseSeconds": lifetime_s }));
+    client.configure("old", &json!({ "ttlSeconds": lifetime_s }));
+    let started = Instant::now();
     for group in ["g1", "g2"] {
         assert!(client.pop(&format!("queue=q&group={group}")).is_empty());
     }
@@ -111,13 +122,18 @@ fn leases_ttls_and_idle_groups_do_not_expire_while_ephemeral_queues_are_disabled
     let leased = client.pop("queue=leased");
     client.push("old", json!("young"));
     switch(&mut client, false);
-    wait_until_switched(&broker, false);
-    std::thread::sleep(Duration::from_millis(2_500));
+    let pause = lifetime + Duration::from_millis(1_500);
+    std::thread::sleep(pause);
     switch(&mut client, true);
-    wait_until_switched(&broker, true);
-    assert_eq!(client.ack("leased", None, &[&leased[0].id], "completed"), ["acked"]);
-    assert_eq!(payloads(&client.pop("queue=old&autoAck=true")), [json!("young")]);
-    assert_eq!(payloads(&client.pop("queue=q&group=g2&batch=10&autoAck=true")), [json!(1), json!(2)]);
+    let outcomes = client.ack("leased", None, &[&leased[0].id], "completed");
+    let (old, idle) = (client.pop("queue=old&autoAck=true"), client.pop("queue=q&group=g2&batch=10&autoAck=true"));
+    // The broker's clock counts whole milliseconds.
+    if started.elapsed() + Duration::from_millis(10) >= pause + lifetime {
+        return false;
+    }
+    assert_eq!(outcomes, ["acked"]);
+    assert_eq!((payloads(&old), payloads(&idle)), (vec![json!("young")], vec![json!(1), json!(2)]));
+    true
 }
 
 #[test]
@@ -244,7 +260,8 @@ fn a_rejected_declaration_is_not_stored() {
 /// another tenant.
 #[test]
 fn a_new_limit_counts_existing_messages() {
-    let rounds = std::env::var("QUEEN_TEST_ROUNDS").map_or(20, |rounds| rounds.parse().expect("a number"));
+    let rounds =
+        std::env::var("QUEEN_TEST_ROUNDS").map_or(short_or_long(2, 20), |rounds| rounds.parse().expect("a number"));
     let broker = Broker::start(&[TENANCY]);
     for round in 0..rounds {
         check_new_limit(&broker, &format!("6f2c1f0a-3a5e-4a8c-9d2e-{round:012x}"));
@@ -366,7 +383,11 @@ fn the_rate_limit_of_a_tenant_applies_across_all_shards() {
     let started = Instant::now();
     let mut accepted = 0;
     let mut rejections = 0;
-    for n in 0..1_000 {
+    for n in 0.. {
+        if n >= short_or_long(500, 1_000) && rejections > 0 {
+            break;
+        }
+        assert!(started.elapsed() < TIMEOUT, "none of {n} pushes was rejected");
         let answer = push_as(&mut clients[n % 8], ONE, &format!("q{}", n % 16), &["x".into()]);
         match answer.status {
             201 => accepted += 1,
@@ -379,7 +400,6 @@ fn the_rate_limit_of_a_tenant_applies_across_all_shards() {
     }
     let allowed = 200 + 100 * (started.elapsed() + Duration::from_secs(1)).as_secs();
     assert!(accepted >= 200 && accepted <= allowed, "{accepted} messages, {allowed} allowed");
-    assert!(rejections > 0, "a thousand pushes in {:?}", started.elapsed());
     // A push larger than the burst is accepted when nothing is owed. The debt is paid off over time, and a new rate
     // cancels it.
     grant(&mut clients[0], ONE, &json!({ "maxMsgsPerSec": 1 }));
@@ -406,7 +426,7 @@ fn a_change_holds_on_every_connection_as_soon_as_it_is_answered() {
     let durable = json!({ "items": [{ "queue": "q", "payload": 1 }] }).to_string();
     let grant = format!("/api/v1/system/ephemeral/quota/{ONE}");
     let (maintenance, on, off) = ("/api/v1/system/maintenance", r#"{"enabled":true}"#, r#"{"enabled":false}"#);
-    for round in 0..25 {
+    for round in 0..short_or_long(3, 25) {
         for (method, target, body, is_durable, status) in [
             ("PUT", &*grant, r#"{"maxBytes":100000000}"#, false, 201),
             ("POST", SWITCH, off, false, 503),
@@ -429,22 +449,30 @@ fn a_change_holds_on_every_connection_as_soon_as_it_is_answered() {
 
 #[test]
 fn a_setting_keeps_the_idle_groups_of_declared_queues() {
-    for keeps in [false, true] {
-        let keep = ("QUEEN_EPHEMERAL_KEEP_DECLARED_GROUPS", if keeps { "true" } else { "" });
-        let broker = Broker::start(&[("QUEEN_EPHEMERAL_GROUP_IDLE_S", "1"), keep]);
-        let mut client = broker.connect();
-        // This group exists before its queue is declared.
-        client.pop("queue=declared&group=early");
-        client.configure("declared", &json!({}));
-        client.pop("queue=declared&group=late");
-        let groups = |queue| broker.row(queue).expect("a queue")["groups"].clone();
-        // By the end of the second round, the groups above have been idle for twice as long as they may.
-        for _ in 0..2 {
-            client.pop("queue=implicit&group=g");
-            eventually("the end of an idle group", || (groups("implicit") == 0).then_some(()));
+    std::thread::scope(|scope| {
+        for keeps in [false, true] {
+            scope.spawn(move || check_idle_groups(keeps));
         }
-        eventually("the groups of the declared queue", || {
-            (groups("declared") == if keeps { 2 } else { 0 }).then_some(())
-        });
+    });
+}
+
+fn check_idle_groups(keeps: bool) {
+    let keep = ("QUEEN_EPHEMERAL_KEEP_DECLARED_GROUPS", if keeps { "true" } else { "" });
+    let broker = Broker::start(&[("QUEEN_EPHEMERAL_GROUP_IDLE_S", "1"), keep]);
+    let mut client = broker.connect();
+    let groups = |queue: &str| broker.row(queue).expect("a queue")["groups"].clone();
+    // Until the declaration, the group may expire.
+    let declared = eventually("a group that is older than the declaration of its queue", || {
+        let queue = unique("declared");
+        client.pop(&format!("queue={queue}&group=early"));
+        client.configure(&queue, &json!({}));
+        (groups(&queue) == 1).then_some(queue)
+    });
+    client.pop(&format!("queue={declared}&group=late"));
+    // By the end of the second round, the groups above have been idle for twice as long as they may.
+    for _ in 0..2 {
+        client.pop("queue=implicit&group=g");
+        eventually("the end of an idle group", || (groups("implicit") == 0).then_some(()));
     }
+    eventually("the groups of the declared queue", || (groups(&declared) == if keeps { 2 } else { 0 }).then_some(()));
 }

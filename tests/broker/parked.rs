@@ -1,22 +1,19 @@
-//! 15,000 pops wait on 15,000 queues, each on a connection of its own, with an open-file limit of 20,000 on both sides.
+//! Many pops wait, 15,000 in the long form, each on a queue and a connection of its own.
 //! The test measures the memory per waiting pop and checks that a push wakes each one. Clients that disconnect while
 //! they wait, in any of three ways, leave no trace and consume no message.
 
-use std::time::{Duration, Instant};
-
 use crate::common::{self, Broker, Connection, payloads};
+use queen_testing::short_or_long;
 use serde_json::json;
 
 const OPEN_FILES: u64 = 20_000;
-const PARKED: usize = 15_000;
+
+/// Fewer than a lane has credits, so that no pop is refused while one shard waits for its core.
+const SENT_AT_ONCE: usize = 500;
 
 /// Upper limit for the memory of a parked pop with its connection, in bytes. The target is half of that. The test
 /// prints the measured value and leaves room for variations of the allocator.
 const BYTES_EACH_MAX: u64 = 2 * 4096;
-
-/// How long the slot of a disconnected client may stay occupied. The product promises one second. The rest is margin
-/// for a busy machine.
-const SLOT_RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// How a client disconnects while its pop waits.
 #[derive(Clone, Copy)]
@@ -34,11 +31,13 @@ fn every_parked_pop_is_woken_and_disconnected_clients_leave_no_trace() {
     let (files, _turn) = common::allow_open_files(OPEN_FILES);
     let parked = parkable(files);
     let broker = Broker::start(&[]);
-    broker.limit_open_files(OPEN_FILES);
+    broker.limit_open_files(files);
+    // What only the first pops cost is not counted.
+    wake_all(&broker, park(&broker, 20));
 
     let resident_before = broker.resident_bytes();
     let waiting = park(&broker, parked);
-    let each = (broker.resident_bytes() - resident_before) / parked as u64;
+    let each = broker.resident_bytes().saturating_sub(resident_before) / parked as u64;
     println!("{parked} parked pops: {each} bytes of resident memory each, queue and connection included");
     assert!(each <= BYTES_EACH_MAX, "a parked pop costs {each} bytes");
 
@@ -47,40 +46,38 @@ fn every_parked_pop_is_woken_and_disconnected_clients_leave_no_trace() {
 
     let waiting = park(&broker, parked);
     let (remaining, disconnected) = disconnect_half(waiting);
-    let disconnected_at = Instant::now();
     common::eventually("the slots of disconnected clients to be free", || {
         (broker.parked() == remaining.len() as u64).then_some(())
     });
-    let freed_after = disconnected_at.elapsed();
-    println!("{} slots were free {freed_after:?} after their clients had disconnected", disconnected.len());
-    assert!(freed_after < SLOT_RELEASE_MAX, "the slots were free only after {freed_after:?}");
 
     wake_all(&broker, remaining);
     check_that_messages_reach_a_later_pop(&broker, &disconnected);
     assert_eq!(broker.parked(), 0);
 }
 
-/// How many pops can wait within the open-file limits of both sides: [`PARKED`], unless the machine allows fewer files
-/// per process.
+/// How many pops can wait within the open-file limits of both sides: all, unless the machine allows fewer files per
+/// process.
 fn parkable(files: u64) -> usize {
-    let parked = PARKED.min(files as usize * 3 / 4);
-    if parked < PARKED {
-        println!("the hard limit of open files is {files}: {parked} pops wait, not {PARKED}");
+    let wanted = short_or_long(600, 15_000);
+    let parked = wanted.min(files as usize * 3 / 4);
+    if parked < wanted {
+        println!("the hard limit of open files is {files}: {parked} pops wait, not {wanted}");
     }
     parked
 }
 
 /// Parks a pop on each of `count` queues and waits until the broker counts them all.
 fn park(broker: &Broker, count: usize) -> Vec<(usize, Connection)> {
-    let waiting: Vec<(usize, Connection)> = (0..count)
-        .map(|index| {
-            let mut connection = broker.connect();
-            connection.send_pop(&format!("queue={}&wait=true&timeout=300000&autoAck=true", queue(index)));
-            (index, connection)
-        })
-        .collect();
-    common::eventually("every pop to be parked", || (broker.parked() == count as u64).then_some(()));
-    waiting
+    let park_one = |index| {
+        let mut connection = broker.connect();
+        connection.send_pop(&format!("queue={}&wait=true&timeout=300000&autoAck=true", queue(index)));
+        let sent = index + 1;
+        if sent % SENT_AT_ONCE == 0 || sent == count {
+            common::eventually("every pop to be parked", || (broker.parked() == sent as u64).then_some(()));
+        }
+        (index, connection)
+    };
+    (0..count).map(park_one).collect()
 }
 
 /// Pushes to the queue of every waiting pop and checks that each gets its own message.

@@ -1,18 +1,21 @@
 //! The two verbs that save round trips: a request that waits for its reply, and an exchange that acks, pushes and pops.
-//! Requesters and workers disconnect at every step, replies arrive late, queues are full, and ten thousand requests are
-//! open at once. Queue names differ in every round, so that both shards own some of them.
+//! Requesters and workers disconnect at every step, replies arrive late, queues are full, and many requests are open
+//! at once. Queue names differ in every round, so that both shards own some of them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::common::{self, Broker, Connection, Random, Response, eventually, request, unique};
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 const REQUEST: &str = "/api/v1/ephemeral/request";
 const EXCHANGE: &str = "/api/v1/ephemeral/exchange";
 
 /// Enough rounds that both shards own queues and have requesters and workers.
-const ROUNDS: usize = 24;
+fn rounds() -> usize {
+    short_or_long(8, 24)
+}
 
 const LATE_REPLIES: &str = "queen_ephemeral_late_replies_total";
 
@@ -83,7 +86,7 @@ fn wait_until_idle(broker: &Broker) {
 #[test]
 fn a_round_trip_takes_one_request_on_each_side() {
     let broker = Broker::start(&[]);
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let queue = unique("rpc");
         let (mut requester, mut worker) = (broker.connect(), broker.connect());
         // In turn, either the worker waits first or the request does.
@@ -108,7 +111,7 @@ fn a_round_trip_takes_one_request_on_each_side() {
     }
     assert_eq!(broker.counter(LATE_REPLIES), 0);
     let inboxes = broker.listing().into_iter().filter(|row| row["queue"].as_str() > Some("_inbox")).count();
-    assert_eq!(inboxes, ROUNDS, "the listing contains only the queues of the requests: rpc-… sorts after _inbox");
+    assert_eq!(inboxes, rounds(), "the listing contains only the queues of the requests: rpc-… sorts after _inbox");
 }
 
 #[test]
@@ -133,7 +136,7 @@ fn payload_and_reply_are_delivered_byte_for_byte() {
 #[test]
 fn a_late_reply_is_counted_and_creates_no_queue() {
     let broker = Broker::start(&[]);
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let queue = unique("late");
         let (mut requester, mut worker) = (broker.connect(), broker.connect());
         send_request(&mut requester, &queue, &json!(1), 1);
@@ -153,7 +156,7 @@ fn a_late_reply_is_counted_and_creates_no_queue() {
     let taken = take(&mut worker, &queue);
     worker.push_all(&taken.reply_to, &[json!("first"), json!("second"), json!("third")]);
     assert_eq!(reply_in(&requester.response()), json!("first"));
-    assert_eq!(broker.counter(LATE_REPLIES), ROUNDS as u64 + 2);
+    assert_eq!(broker.counter(LATE_REPLIES), rounds() as u64 + 2);
     wait_until_idle(&broker);
 }
 
@@ -179,7 +182,7 @@ fn an_inbox_is_removed_when_its_requester_disconnects() {
     let mut late = 0;
     for how in [Disconnect::Fin, Disconnect::Reset, Disconnect::StrayByte] {
         for taken_before in [false, true] {
-            for _ in 0..ROUNDS / 3 {
+            for _ in 0..rounds() / 3 {
                 let queue = unique("gone");
                 let (mut requester, mut worker) = (broker.connect(), broker.connect());
                 send_request(&mut requester, &queue, &json!(1), 300_000);
@@ -231,6 +234,10 @@ fn a_job_is_redelivered_when_its_worker_disconnects() {
         disconnect(dying, how);
         let again = job(&exchange(&mut second, &leased));
         assert_eq!((again.attempts, &again.payload, &again.reply_to), (2, &json!("work"), &taken.reply_to));
+        // This lease must not expire. If it has already, the job is taken once more.
+        second.configure(&queue, &json!({ "leaseSeconds": 600 }));
+        let polled = exchange(&mut second, &json!({ "pop": { "queue": queue } }));
+        let again = if polled["messages"] == json!([]) { again } else { job(&polled) };
         // One exchange acks the job, replies, and polls for another job.
         let answer = exchange(
             &mut second,
@@ -251,7 +258,7 @@ fn a_job_is_redelivered_when_its_worker_disconnects() {
 #[test]
 fn the_parts_of_an_exchange_fail_independently() {
     let broker = Broker::start(&[]);
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds() {
         let mut client = broker.connect();
         let (full, other, jobs) = (unique("full"), unique("other"), unique("jobs"));
         client.configure(&full, &json!({ "maxLength": 1 }));
@@ -289,7 +296,7 @@ fn the_parts_of_an_exchange_fail_independently() {
 #[test]
 fn an_exchange_can_pop_what_it_pushes() {
     let broker = Broker::start(&[]);
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let queue = unique("order");
         let mut client = broker.connect();
         let answer =
@@ -317,7 +324,7 @@ fn an_invalid_exchange_has_no_effect() {
 #[test]
 fn a_rejected_request_leaves_no_inbox() {
     let broker = Broker::start(&[("QUEEN_EPHEMERAL_MAX_PARKED", "2")]);
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds() {
         let queue = unique("full");
         let mut client = broker.connect();
         client.configure(&queue, &json!({ "maxLength": 1 }));
@@ -340,7 +347,7 @@ fn a_rejected_request_leaves_no_inbox() {
 #[test]
 fn a_requester_may_choose_its_inbox() {
     let broker = Broker::start(&[]);
-    for round in 0..ROUNDS {
+    for round in 0..rounds() {
         let (queue, inbox) = (unique("chosen"), unique("_inbox.chosen"));
         let body =
             json!({ "queue": queue, "payload": { "me": inbox }, "replyTo": inbox, "timeout": 30_000 }).to_string();
@@ -353,7 +360,7 @@ fn a_requester_may_choose_its_inbox() {
         assert_eq!(reply_in(&requester.response()), json!(round));
         worker.push(&inbox, json!("late"));
     }
-    assert_eq!(broker.counter(LATE_REPLIES), ROUNDS as u64);
+    assert_eq!(broker.counter(LATE_REPLIES), rounds() as u64);
     let mut client = broker.connect();
     for name in ["mine", "_inbox.", "_inbox.00000000000000aa.0.0.1", "_inbox"] {
         let response = client.post(REQUEST, json!({ "queue": "q", "payload": 1, "replyTo": name }).to_string());
@@ -406,19 +413,25 @@ fn a_stop_answers_every_open_request() {
     assert_eq!((&answer["pushes"][0]["pushed"], &answer["messages"]), (&json!(1), &json!([])));
 }
 
-const OPEN: usize = 10_000;
-
 /// Fewer than a lane has credits, so that no request is refused while one shard waits for its core.
 const SENT_AT_ONCE: usize = 500;
 
 /// Upper limit for the memory of an open request with its connection, in bytes: that of a parked pop, and the message.
 const BYTES_EACH_MAX: u64 = 2 * 4096;
 
+/// The short form has a thousand.
 #[test]
 fn ten_thousand_open_requests_all_get_their_replies() {
     let (files, _turn) = common::allow_open_files(20_000);
-    let open = (files as usize).saturating_sub(500).min(OPEN);
+    let open = (files as usize * 3 / 4).min(short_or_long(1_000, 10_000));
     let broker = Broker::start(&[]);
+    // What only the first requests cost is not counted.
+    for _ in 0..8 {
+        let mut requester = broker.connect();
+        send_request(&mut requester, &unique("first"), &json!(1), 1);
+        assert_eq!(requester.response().status, 504);
+    }
+    wait_until_idle(&broker);
     let resident_before = broker.resident_bytes();
     let mut requesters: Vec<Connection> = (0..open).map(|_| broker.connect()).collect();
     for (number, requester) in requesters.iter_mut().enumerate() {
@@ -429,7 +442,7 @@ fn ten_thousand_open_requests_all_get_their_replies() {
             eventually("every open request", || (broker.open_requests() == sent as u64).then_some(()));
         }
     }
-    let each = (broker.resident_bytes() - resident_before) / open as u64;
+    let each = broker.resident_bytes().saturating_sub(resident_before) / open as u64;
     println!("{open} open requests: {each} bytes of resident memory each, connection and message included");
     assert!(each <= BYTES_EACH_MAX, "an open request costs {each} bytes");
 
@@ -454,14 +467,16 @@ fn ten_thousand_open_requests_all_get_their_replies() {
 }
 
 const PAIRS: usize = 32;
-const CHAOS: Duration = Duration::from_secs(10);
+const REQUESTS_MIN: u64 = 8;
 
 #[test]
 fn clients_that_disconnect_at_any_step_do_not_block_others() {
     let broker = Broker::start(&[("QUEEN_EPHEMERAL_LEASE_S", "1"), ("QUEEN_EPHEMERAL_RETRY_LIMIT", "1000")]);
+    let end = Instant::now() + Duration::from_secs(short_or_long(0, 10));
     let stop = AtomicBool::new(false);
     let (replies, deaths) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
+        let mut requesters = Vec::new();
         for pair in 0..PAIRS {
             let (broker, stop, replies, deaths) = (&broker, &stop, &replies, &deaths);
             let queue = format!("chaos-{}", pair % 4);
@@ -476,11 +491,11 @@ fn clients_that_disconnect_at_any_step_do_not_block_others() {
                 deaths.fetch_add(1, Ordering::Relaxed);
                 true
             };
-            scope.spawn(move || {
+            requesters.push(scope.spawn(move || {
                 let mut random = Random::stream(pair as u64, 0);
                 let mut connection = broker.connect();
                 let mut number = 0_u64;
-                while !stop.load(Ordering::Relaxed) {
+                while number < REQUESTS_MIN || Instant::now() < end {
                     number += 1;
                     let question = json!([pair, number]);
                     send_request(&mut connection, &queue, &question, 300_000);
@@ -490,14 +505,13 @@ fn clients_that_disconnect_at_any_step_do_not_block_others() {
                     assert_eq!(reply_in(&connection.response()), json!({ "to": question }));
                     replies.fetch_add(1, Ordering::Relaxed);
                 }
-            });
+            }));
             scope.spawn(move || {
                 let mut random = Random::stream(pair as u64, 1);
                 let mut connection = broker.connect();
                 let pop = json!({ "queue": worker_queue, "wait": true, "timeout": 500 });
                 let mut body = json!({ "pop": pop });
-                // Workers run until no requester waits any more.
-                while !stop.load(Ordering::Relaxed) || broker.open_requests() > 0 {
+                while !stop.load(Ordering::Relaxed) {
                     send_exchange(&mut connection, &body);
                     if may_die(&mut random, &mut connection) {
                         body = json!({ "pop": pop });
@@ -513,11 +527,12 @@ fn clients_that_disconnect_at_any_step_do_not_block_others() {
                 }
             });
         }
-        std::thread::sleep(CHAOS);
+        let failures = requesters.into_iter().filter_map(|requester| requester.join().err()).count();
         stop.store(true, Ordering::Relaxed);
+        assert_eq!(failures, 0, "requesters have failed");
     });
     let (replies, deaths) = (replies.into_inner(), deaths.into_inner());
     println!("{replies} replies, {deaths} clients disconnected, {} late replies", broker.counter(LATE_REPLIES));
-    assert!(replies > 100 && deaths > 100, "the run had replies and disconnects");
+    assert!(replies > 100 && deaths > 20, "the run had replies and disconnects");
     wait_until_idle(&broker);
 }

@@ -7,18 +7,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{Broker, Connection, eventually, payloads, request};
+use queen_testing::short_or_long;
 use rustix::process::Signal;
 use serde_json::json;
 
 /// A grace period that never expires during a test, so that the broker exits only when it is done.
 const LONG_GRACE: (&str, &str) = ("QUEEN_SHUTDOWN_GRACE_MS", "3600000");
 
+/// A stop closes no connection within this time of its signal or of the last use, since the client may be sending its
+/// next request.
+const JUST_USED: Duration = Duration::from_millis(200);
+
 #[test]
 fn after_a_kill_under_load_only_declared_queues_remain_and_they_are_empty() {
     let mut broker = Broker::start(&[]);
     let mut client = broker.connect();
-    let options = json!({ "maxLength": 7, "policy": "dropOldest", "ttlSeconds": 60, "leaseSeconds": 9, "retryLimit": 2,
-        "windowBuffer": { "ms": 5, "count": 2 } });
+    let options = json!({ "maxLength": 7, "policy": "dropOldest", "ttlSeconds": 6000, "leaseSeconds": 900,
+        "retryLimit": 2, "windowBuffer": { "ms": 5, "count": 2 } });
     client.configure("declared", &options);
     client.configure("withdrawn", &json!({ "maxLength": 3 }));
     assert_eq!(client.request("DELETE", "/api/v1/ephemeral/queue/withdrawn", b"").json()["declared"], true);
@@ -74,7 +79,7 @@ fn kill_under_load(broker: &mut Broker) {
                 }
             });
         }
-        eventually("load", || (served.load(Ordering::Relaxed) > 5_000).then_some(()));
+        eventually("load", || (served.load(Ordering::Relaxed) > short_or_long(300, 5_000)).then_some(()));
         broker.kill9();
     });
 }
@@ -128,18 +133,19 @@ fn a_stop_does_not_wait_for_idle_connections() {
 
 #[test]
 fn a_client_that_a_stop_wakes_is_answered_on_its_idle_connection() {
-    // The connection stays open only for a moment, which a busy machine may miss.
-    eventually("a stop that answers the request", || {
+    // The connection stays open only for a moment. If the test misses that, it has not checked anything yet.
+    eventually("a request soon after the signal", || {
         let mut broker = Broker::start(&[LONG_GRACE]);
         let (mut idle, mut waiting) = (broker.connect(), broker.connect());
         waiting.send_pop("queue=waiting&wait=true&timeout=300000");
         eventually("a waiting pop", || (broker.parked() == 1).then_some(()));
         std::thread::sleep(Duration::from_millis(400));
+        let signalled = Instant::now();
         broker.signal(Signal::TERM);
         assert!(waiting.popped().is_empty());
         std::thread::sleep(Duration::from_millis(100));
-        idle.try_send(request("GET", "/status", &[], b"")).ok()?;
-        let response = idle.try_response().ok()?;
+        let answered = idle.try_send(request("GET", "/status", &[], b"")).and_then(|()| idle.try_response());
+        let response = answered.inspect_err(|error| assert!(signalled.elapsed() > JUST_USED, "{error}")).ok()?;
         assert_eq!((response.status, response.header("connection")), (200, Some("close")));
         assert_eq!(broker.wait().code(), Some(0));
         Some(())
@@ -191,7 +197,7 @@ fn a_stop_disconnects_a_client_that_never_pauses() {
                 }
             });
         }
-        eventually("load", || (served.load(Ordering::Relaxed) > 1_000).then_some(()));
+        eventually("load", || (served.load(Ordering::Relaxed) > short_or_long(200, 1_000)).then_some(()));
         let status = broker.sigterm();
         assert_eq!(status.code(), Some(0), "{status}");
     });
@@ -201,9 +207,6 @@ fn a_stop_disconnects_a_client_that_never_pauses() {
 /// empty reply.
 #[test]
 fn a_stop_answers_every_request() {
-    /// The broker does not close a connection that was used within this time, since the client may be sending its next
-    /// request.
-    const JUST_USED: Duration = Duration::from_millis(200);
     let mut broker = Broker::start(&[LONG_GRACE]);
     let address = broker.address();
     let served = AtomicU64::new(0);
@@ -222,12 +225,19 @@ fn a_stop_answers_every_request() {
         }
     };
     let open_many = || {
-        while let Ok(mut client) = Connection::try_open(address) {
+        loop {
+            let opened = Instant::now();
+            let Ok(mut client) = Connection::try_open(address) else { return };
             let answered = client.try_send(request("GET", "/health", &[], b"")).and_then(|()| client.try_response());
             match answered {
                 Ok(response) => assert!(matches!(response.status, 200 | 503), "{response:?}"),
                 // The connection may be refused while it is being established.
-                Err(error) => return assert_ne!(error.kind(), ErrorKind::UnexpectedEof, "{error}"),
+                Err(error) => {
+                    return assert!(
+                        error.kind() != ErrorKind::UnexpectedEof || opened.elapsed() > JUST_USED,
+                        "{error}"
+                    );
+                }
             }
             served.fetch_add(1, Ordering::Relaxed);
         }
@@ -237,7 +247,7 @@ fn a_stop_answers_every_request() {
             scope.spawn(keep_one);
             scope.spawn(open_many);
         }
-        eventually("load", || (served.load(Ordering::Relaxed) > 1_000).then_some(()));
+        eventually("load", || (served.load(Ordering::Relaxed) > short_or_long(200, 1_000)).then_some(()));
         let status = broker.sigterm();
         assert_eq!(status.code(), Some(0), "{status}");
     });
@@ -248,8 +258,9 @@ fn a_stop_answers_every_request() {
 fn a_message_that_is_unread_at_the_end_of_the_grace_period_is_available_after_the_restart() {
     let mut broker = Broker::start(&[("QUEEN_SHUTDOWN_GRACE_MS", "300")]);
     let mut client = broker.connect();
-    let payload = "x".repeat(48 << 20);
-    let pushed = client.post("/api/v1/push", json!({ "items": [{ "queue": "q", "payload": payload }] }).to_string());
+    // More than the sockets hold.
+    let payload = "x".repeat(short_or_long(14 << 20, 48 << 20));
+    let pushed = client.post("/api/v1/push", format!(r#"{{"items":[{{"queue":"q","payload":"{payload}"}}]}}"#));
     assert_eq!(pushed.status, 201, "{}", pushed.text());
     let pop = "/api/v1/pop/queue/q?leaseSeconds=3600";
     client.send(request("GET", pop, &[], b""));

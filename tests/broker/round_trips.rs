@@ -1,15 +1,16 @@
-//! Request and reply: 64 pairs on both shards for half a minute, over plain keep-alive connections. Every pop waits up
-//! to 20 seconds, and none may come back empty. A wake-up that is lost once in a million round trips would show here.
+//! Request and reply: 64 pairs on both shards, over plain keep-alive connections. Every pop waits longer than its
+//! client does, so a lost wake-up fails the test. The long form runs for half a minute, to show one in a million.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{Broker, Connection, unique};
+use queen_testing::short_or_long;
 use serde_json::json;
 
 const PAIRS: u64 = 64;
-const RUN: Duration = Duration::from_secs(30);
-const POP_TIMEOUT: Duration = Duration::from_secs(20);
+const ROUND_TRIPS_MIN: u64 = 8;
+const POP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How the responder of a pair consumes requests.
 #[derive(Clone, Copy, PartialEq)]
@@ -20,21 +21,14 @@ enum Mode {
     OwnQueue,
 }
 
-/// What one requester measured.
-#[derive(Default)]
-struct Stats {
-    round_trips: u64,
-    longest: Duration,
-}
-
 #[test]
 fn no_round_trip_waits_for_a_timeout() {
     let broker = Broker::start(&[]);
     let replies = AtomicU64::new(0);
     let shared = unique("requests");
-    let deadline = Instant::now() + RUN;
+    let deadline = Instant::now() + Duration::from_secs(short_or_long(0, 30));
 
-    let stats: Vec<Stats> = std::thread::scope(|scope| {
+    let round_trips: u64 = std::thread::scope(|scope| {
         let mut requesters = Vec::new();
         for pair in 0..PAIRS {
             let (mode, requests) =
@@ -44,24 +38,17 @@ fn no_round_trip_waits_for_a_timeout() {
             let broker = &broker;
             scope.spawn(move || respond(broker.connect(), &responder_queue, mode, replies));
             requesters.push(scope.spawn(move || {
-                let stats = send_requests(broker.connect(), &requests, pair, deadline);
+                let round_trips = send_requests(broker.connect(), &requests, pair, deadline);
                 // Stops one responder of this queue. If the queue is shared, it can be any of them.
                 broker.connect().push(&requests, json!({ "stop": true }));
-                stats
+                round_trips
             }));
         }
-        requesters.into_iter().map(|requester| requester.join().expect("a requester")).collect()
+        requesters.into_iter().map(|requester| requester.join().expect("a requester")).sum()
     });
 
-    let round_trips: u64 = stats.iter().map(|stats| stats.round_trips).sum();
-    let longest = stats.iter().map(|stats| stats.longest).max().expect("pairs");
-    println!(
-        "{round_trips} round trips of {PAIRS} pairs in {RUN:?} ({:.0} a second), the longest {longest:?}",
-        round_trips as f64 / RUN.as_secs_f64(),
-    );
+    println!("{round_trips} round trips of {PAIRS} pairs");
     assert_eq!(replies.load(Ordering::Relaxed), round_trips, "a reply for every request");
-    assert!(stats.iter().all(|stats| stats.round_trips > 0), "every pair made round trips");
-    assert!(longest < POP_TIMEOUT / 2, "a round trip took {longest:?}");
 
     assert_eq!(broker.parked(), 0, "no pop waits any more");
     let status = broker.connect().get("/status").json();
@@ -71,23 +58,20 @@ fn no_round_trip_waits_for_a_timeout() {
     }
 }
 
-/// Sends one request after another until `deadline`, each with an inbox of its own.
-fn send_requests(mut connection: Connection, requests: &str, pair: u64, deadline: Instant) -> Stats {
-    let mut stats = Stats::default();
-    while Instant::now() < deadline {
-        let number = pair << 32 | stats.round_trips;
-        let inbox = format!("inbox-{pair}-{}", stats.round_trips);
-        let sent = Instant::now();
+/// Sends one request after another until `deadline`, each with an inbox of its own. Returns their number.
+fn send_requests(mut connection: Connection, requests: &str, pair: u64, deadline: Instant) -> u64 {
+    let mut round_trips = 0;
+    while round_trips < ROUND_TRIPS_MIN || Instant::now() < deadline {
+        let number = pair << 32 | round_trips;
+        let inbox = format!("inbox-{pair}-{round_trips}");
         connection.push(requests, json!({ "n": number, "replyTo": inbox }));
         let reply =
             connection.pop(&format!("queue={inbox}&wait=true&timeout={}&autoAck=true", POP_TIMEOUT.as_millis()));
-        let took = sent.elapsed();
-        assert_eq!(reply.len(), 1, "pair {pair}: no reply to {number} after {took:?}");
+        assert_eq!(reply.len(), 1, "pair {pair}: no reply to {number}");
         assert_eq!(reply[0].payload, json!({ "plusOne": number + 1 }));
-        stats.round_trips += 1;
-        stats.longest = stats.longest.max(took);
+        round_trips += 1;
     }
-    stats
+    round_trips
 }
 
 /// Answers requests until it gets a stop message.

@@ -6,8 +6,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::common::Certificates;
-use queen_testing::{Process, eventually};
+use crate::common::{Certificates, cpus};
+use queen_testing::{Process, eventually, short_or_long};
 
 /// Valid in base64, in a URL and in the name of a file.
 const MARKER: &str = "Zq7Marker9Xw";
@@ -29,7 +29,12 @@ fn output(arguments: &[&str], settings: &[(&str, &str)]) -> String {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_queen"));
     command.args(arguments).env_clear().stdin(Stdio::null()).env("QUEEN_DATA_DIR", directory.path());
-    command.envs([("PORT", "0"), ("QUEEN_BIND_ADDR", "127.0.0.1"), ("LOG_LEVEL", "trace"), ("QUEEN_DATA_CPUS", "0")]);
+    command.envs([
+        ("PORT", "0"),
+        ("QUEEN_BIND_ADDR", "127.0.0.1"),
+        ("LOG_LEVEL", "trace"),
+        ("QUEEN_DATA_CPUS", &cpus(1)),
+    ]);
     let process = Process::start(command.envs(settings.iter().copied()), &directory.path().join("log"));
     eventually("the start or the end", || {
         (process.has_ended() || process.output().contains("listening on")).then_some(())
@@ -74,8 +79,10 @@ fn a_key_is_not_shown_if_its_file_is_damaged_or_it_stands_in_place_of_a_path() {
     let (certificates, directory) = (Certificates::new(), tempfile::tempdir().unwrap());
     let [(_, certificate), (_, key)] = certificates.settings();
     let file = directory.path().join("key.pem");
-    for name in FILE_SETTINGS {
-        for damaged in damaged_keys() {
+    for (number, name) in FILE_SETTINGS.into_iter().enumerate() {
+        // In the short form, each setting gets the key in one line, and one of the others.
+        let is_tried = |(way, _): &(usize, String)| short_or_long([0, 1 + number % 4].contains(way), true);
+        for (_, damaged) in damaged_keys().into_iter().enumerate().filter(is_tried) {
             fs::write(&file, &damaged).unwrap();
             for value in [file.to_str().unwrap(), &damaged] {
                 let settings = [companions(name, &certificate, &key), vec![(name, value)]].concat();
@@ -92,10 +99,12 @@ fn a_key_is_not_shown_if_its_file_is_damaged_or_it_stands_in_place_of_a_path() {
 fn a_wrong_secret_is_not_shown() {
     let plain = ["PG_PASSWORD", "QUEEN_SYNC_SECRET", "QUEEN_SYNC_SECRET_PREVIOUS", "QUEEN_REMBUS_PIN", "DATABASE_URL"];
     for name in plain.into_iter().chain(["JWT_SECRET", "JWT_SECRET_PREVIOUS", "JWT_PUBLIC_KEY"]) {
-        for value in [MARKER.to_owned(), format!("\"{MARKER}\"\r"), format!("{MARKER}\u{fffd}")] {
+        // The first has the quotes and the carriage return that an env file leaves.
+        let values = [format!("\"{MARKER}\"\r"), MARKER.to_owned(), format!("{MARKER}\u{fffd}")];
+        for value in &values[..short_or_long(1, 3)] {
             for arguments in [&[][..], &["--check-config"]] {
-                assert_no_marker(&output(arguments, &[(name, &value), ("JWT_ENABLED", "true")]), name);
-                assert_no_marker(&output(arguments, &[(name, &value)]), name);
+                assert_no_marker(&output(arguments, &[(name, value), ("JWT_ENABLED", "true")]), name);
+                assert_no_marker(&output(arguments, &[(name, value)]), name);
             }
         }
     }
@@ -114,6 +123,18 @@ fn the_password_and_the_query_of_a_url_are_not_shown() {
     }
 }
 
+/// Gives a value to many settings at once, and again to those that were neither refused nor listed. Returns the ones
+/// that never were.
+fn check_together<'a>(names: &[&'a str], value: &str) -> Vec<&'a str> {
+    let settings: Vec<_> = names.iter().map(|name| (*name, value)).collect();
+    let printed = output(&["--check-config"], &settings);
+    assert_no_marker(&printed, "many settings");
+    let shown: Vec<_> =
+        printed.lines().filter_map(|line| line.trim_start_matches("queen: ").split(['=', ':']).next()).collect();
+    let rest: Vec<_> = names.iter().copied().filter(|name| !shown.contains(name)).collect();
+    if rest.is_empty() || rest.len() == names.len() { rest } else { check_together(&rest, value) }
+}
+
 #[test]
 fn a_key_or_a_password_is_not_shown_by_any_setting_that_gets_it_by_mistake() {
     let reference =
@@ -122,7 +143,7 @@ fn a_key_or_a_password_is_not_shown_by_any_setting_that_gets_it_by_mistake() {
     assert!(names.len() > 90, "{names:?}");
     let [.., key] = damaged_keys();
     for value in [key, format!("postgres://app:{MARKER}@127.0.0.1:1/db")] {
-        for name in &names {
+        for name in short_or_long(&check_together(&names, &value), &names) {
             assert_no_marker(&output(&["--check-config"], &[(name, &value)]), name);
         }
         for argument in [value.clone(), format!("--secret={MARKER}")] {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::common::{Broker, TIMEOUT, eventually, request};
-use queen_testing::free_port;
+use queen_testing::{free_port, short_or_long};
 use rustix::process::Signal;
 
 const CLIENTS: usize = 100;
@@ -103,7 +103,7 @@ fn a_client_sees_the_topic_that_it_has_just_created_while_others_list() {
         for number in 0..8 {
             let mut client = KafkaClient::connect(&address);
             scope.spawn(move || {
-                for round in 0..20 {
+                for round in 0..short_or_long(4, 20) {
                     let topic = format!("topic-{number}-{round}-end");
                     client.create(&topic);
                     for _ in 0..=number {

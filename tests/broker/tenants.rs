@@ -2,6 +2,7 @@
 //! otherwise the default tenant.
 
 use crate::common::{self, Broker, Connection, Random, Response, request};
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 const ON: (&str, &str) = ("QUEEN_TENANCY_HEADER", "true");
@@ -141,6 +142,8 @@ struct Actor {
     durable: Vec<(String, Value, Value, Value)>,
     /// Ids in the order in which they first appeared. Two runs may differ only in these.
     seen: std::collections::HashMap<String, usize>,
+    /// How often it has used consumer groups. It takes the ways of that in turn, so that a short run has them all.
+    group_turns: usize,
     transcript: Vec<String>,
     routes: std::collections::BTreeSet<String>,
 }
@@ -155,6 +158,7 @@ impl Actor {
             ephemeral: Vec::new(),
             durable: Vec::new(),
             seen: std::collections::HashMap::new(),
+            group_turns: 0,
             transcript: Vec::new(),
             routes: std::collections::BTreeSet::new(),
         }
@@ -412,9 +416,10 @@ impl Actor {
     fn use_groups(&mut self) {
         let (group, queue) = (self.random.pick(&["g", "h"]), self.random.pick(&["orders", "x.y"]));
         let groups = "/api/v1/consumer-groups";
-        match self.random.below(6) {
+        self.group_turns += 1;
+        match self.group_turns % 6 {
             0 => {
-                for route in ["", "/lagging?minLagSeconds=100", "/:group"] {
+                for route in ["", "/lagging?minLagSeconds=3600", "/:group"] {
                     let target = format!("{groups}{}", route.replace(":group", group));
                     let route = format!("{groups}{}", route.split('?').next().unwrap_or_default());
                     self.send("GET", &route, &target, &Value::Null);
@@ -513,9 +518,33 @@ impl Actor {
 /// Positions of the dashes in a UUID.
 const DASHES: [usize; 4] = [8, 13, 18, 23];
 
+/// A broker on which nothing expires, however long a run takes.
+fn start_for_actors() -> Broker {
+    Broker::start(&[ON, NO_GRANTS, ("QUEEN_EPHEMERAL_LEASE_S", "3600"), ("QUEEN_EPHEMERAL_IMPLICIT_IDLE_S", "3600")])
+}
+
+/// Runs one actor for at least `steps_min` steps, and until it has used every route. Returns it and its steps.
+fn run_alone(seed: u64, steps_min: usize) -> (Actor, usize) {
+    const STEPS_MAX: usize = 2_000;
+    // These show the whole broker. If there are tokens, only operators see them.
+    let is_report = |path: &str| path.contains("analytics") || matches!(path, "/api/v1/live" | "/api/v1/slow");
+    let is_for_tenants = |path: &str| path.contains("/v1/") && !path.contains("/system/") && !is_report(path);
+    let all = queen_data::route_lines().filter(|line| is_for_tenants(line.path));
+    let mut unused: Vec<_> = all.map(|line| format!("{} {}", line.method, line.path)).collect();
+    let broker = start_for_actors();
+    let (mut actor, mut steps) = (Actor::new(&broker, ONE, seed), 0);
+    while steps < steps_min || !unused.is_empty() {
+        assert!(steps < STEPS_MAX, "seed {seed} never used {unused:?}");
+        actor.step();
+        steps += 1;
+        unused.retain(|route| !actor.routes.contains(route));
+    }
+    (actor, steps)
+}
+
 /// Runs an actor for each tenant for `steps` steps, in random order, and returns them with what they recorded.
 fn run_actors(seed: u64, steps: usize, tenants: &[&'static str]) -> Vec<Actor> {
-    let broker = Broker::start(&[ON, NO_GRANTS]);
+    let broker = start_for_actors();
     let mut actors: Vec<_> = tenants.iter().map(|&tenant| Actor::new(&broker, tenant, seed)).collect();
     let mut turns = Random::new(!seed);
     let mut left: Vec<usize> = actors.iter().map(|_| steps).collect();
@@ -531,26 +560,16 @@ fn run_actors(seed: u64, steps: usize, tenants: &[&'static str]) -> Vec<Actor> {
 
 #[test]
 fn a_tenant_cannot_detect_other_tenants() {
-    const STEPS: usize = 600;
-    for seed in [1, 2, 3] {
-        let alone = run_actors(seed, STEPS, &[ONE]);
-        let together = run_actors(seed, STEPS, &[OTHER, ONE, DEFAULT]);
+    for &seed in short_or_long(&[1][..], &[1, 2, 3]) {
+        let (alone, steps) = run_alone(seed, short_or_long(0, 600));
+        println!("seed {seed}: {steps} steps");
+        let together = run_actors(seed, steps, short_or_long(&[OTHER, DEFAULT][..], &[OTHER, ONE, DEFAULT]));
         for actor in &together {
-            let differs = alone[0].transcript.iter().zip(&actor.transcript).position(|(alone, with)| alone != with);
+            let differs = alone.transcript.iter().zip(&actor.transcript).position(|(alone, with)| alone != with);
             if let Some(at) = differs {
-                panic!(
-                    "seed {seed}, {}, line {at}:\n{}\n{}",
-                    actor.tenant, alone[0].transcript[at], actor.transcript[at]
-                );
+                panic!("seed {seed}, {}, line {at}:\n{}\n{}", actor.tenant, alone.transcript[at], actor.transcript[at]);
             }
-            assert_eq!(alone[0].transcript.len(), actor.transcript.len());
+            assert_eq!(alone.transcript.len(), actor.transcript.len());
         }
-        // These show the whole broker. If there are tokens, only operators see them.
-        let is_report = |path: &str| path.contains("analytics") || matches!(path, "/api/v1/live" | "/api/v1/slow");
-        let is_for_tenants = |path: &str| path.contains("/v1/") && !path.contains("/system/") && !is_report(path);
-        let all = queen_data::route_lines().filter(|line| is_for_tenants(line.path));
-        let routes = all.map(|line| format!("{} {}", line.method, line.path));
-        let unused: Vec<_> = routes.filter(|route| !alone[0].routes.contains(route)).collect();
-        assert!(unused.is_empty(), "seed {seed} never used {unused:?}");
     }
 }

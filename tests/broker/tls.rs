@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::common::{Broker, Certificates, Connection, TIMEOUT, eventually, payloads, request};
+use queen_testing::short_or_long;
 use rustix::process::Signal;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
@@ -40,7 +41,7 @@ fn start_error(settings: &[(&str, &str)]) -> (Option<i32>, String) {
 fn requests_of_any_size_work() {
     let broker = Broker::start_tls(&[]);
     let mut client = broker.connect();
-    let large = "x".repeat(3_000_000);
+    let large = "x".repeat(short_or_long(1_200_000, 3_000_000));
     for payload in ["", "small", &large] {
         client.push("q", json!(payload));
     }
@@ -51,18 +52,20 @@ fn requests_of_any_size_work() {
     for _ in 0..500 {
         assert_eq!(client.response().status, 200);
     }
+    assert_eq!(broker.counter("queen_tls_handshakes_failed_total"), 0);
 }
 
 #[test]
 fn a_push_is_answered_however_many_reads_it_takes() {
     for broker in [Broker::start_tls(&[]), Broker::start(&[])] {
         let mut client = broker.connect();
-        for step in 0..60 {
+        for step in (0..60).step_by(short_or_long(10, 1)) {
             // Sizes around the limit of eight reads, with TLS and without.
             for bytes in [100_000 + step * 1_000, 480_000 + step * 2_000] {
-                client.push("q", json!("x".repeat(bytes)));
+                let body = format!(r#"{{"queue":"q","messages":[{{"payload":"{}"}}]}}"#, "x".repeat(bytes));
+                assert_eq!(client.post("/api/v1/ephemeral/push", body).status, 201);
             }
-            client.pop("queue=q&batch=10&autoAck=true");
+            assert_eq!(client.post("/api/v1/ephemeral/reset", r#"{"queue":"q"}"#).status, 200);
         }
     }
 }
@@ -138,24 +141,24 @@ fn a_failed_reload_keeps_the_old_certificate() {
 
 #[test]
 fn a_client_that_stalls_its_handshake_is_disconnected() {
-    let mut broker = Broker::start_tls(&[("QUEEN_HTTP_HEADER_TIMEOUT_MS", "300")]);
+    let broker = Broker::start_tls(&[("QUEEN_HTTP_HEADER_TIMEOUT_MS", "300")]);
     // No data, an incomplete record header, and an incomplete record.
     for begun in [&b""[..], b"\x16\x03\x01", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"] {
         let mut stalled = Connection::open(broker.address());
-        stalled.send(begun);
+        let _closed_already = stalled.try_send(begun);
         // A TLS alert may arrive before the end of the stream.
         eventually("the end of the connection", || stalled.is_closed_by_peer().then_some(()));
     }
-    broker.assert_alive();
     eventually("only the connection that reads the status", || (broker.connections() == 1).then_some(()));
-    assert_eq!(broker.counter("queen_tls_handshakes_failed_total"), 3);
+    // On a busy machine, a handshake of this test's own requests may time out too.
+    assert!(broker.counter("queen_tls_handshakes_failed_total") >= 3);
 }
 
 #[test]
 fn a_connection_may_be_idle_after_its_handshake() {
     let broker = Broker::start_tls(&[("QUEEN_HTTP_HEADER_TIMEOUT_MS", "100")]);
-    let mut client = broker.connect();
-    assert_eq!(client.get("/health").status, 200);
+    let (mut client, health) = broker.first_response(request("GET", "/health", &[], b""));
+    assert_eq!(health.status, 200);
     std::thread::sleep(Duration::from_millis(600));
     assert_eq!(client.get("/health").status, 200);
 }

@@ -3,16 +3,16 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::ops::{Deref, DerefMut};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Certificates, eventually};
+use super::{Certificates, Connection, Response, eventually, raise_open_file_limit, request};
 
 /// A broker with two data shards (one, where the machine has one core).
 pub struct Broker {
@@ -76,6 +76,8 @@ impl Broker {
     }
 
     fn start_listening(settings: &[(&str, &str)], certificates: Option<Arc<Certificates>>) -> Self {
+        // With many cores, the tests that run at once have more than 1,024 connections.
+        raise_open_file_limit();
         let data_dir = TempDir::with_prefix("queen-test-").expect("a temporary directory");
         let cpus = cpus(2);
         let settings = [("QUEEN_DATA_CPUS", &*cpus)].into_iter().chain(settings.iter().copied());
@@ -97,6 +99,22 @@ impl Broker {
     /// The certificates of a broker that speaks TLS.
     pub fn certificates(&self) -> &Certificates {
         self.certificates.as_ref().expect("a broker that speaks TLS")
+    }
+
+    /// Sends bytes on a new connection, and returns that with the first response. If the broker closes the connection
+    /// instead, they are sent on another one: a broker with short timeouts does not wait for a test that has stalled.
+    pub fn first_response(&self, bytes: impl AsRef<[u8]>) -> (Connection, Response) {
+        eventually("a response", || {
+            let mut client = self.connect();
+            match client.try_send(&bytes).and_then(|()| client.try_response()) {
+                Ok(response) => Some((client, response)),
+                Err(error) => {
+                    let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe];
+                    assert!(closed.contains(&error.kind()), "{error}");
+                    None
+                }
+            }
+        })
     }
 
     /// Fails unless the broker runs and answers on a new connection.
@@ -127,15 +145,6 @@ impl Broker {
         std::fs::read_dir(format!("/proc/{}/fd", self.pid())).expect("its fd table").count()
     }
 
-    /// Processor time used so far, user and system together.
-    pub fn cpu_time(&self) -> Duration {
-        let stat = self.proc("stat");
-        // The command name is in parentheses and may hold spaces: fields count from after it.
-        let fields: Vec<&str> = stat[stat.rfind(')').expect("a command") + 1..].split_whitespace().collect();
-        let ticks: u64 = fields[11].parse::<u64>().expect("utime") + fields[12].parse::<u64>().expect("stime");
-        Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
-    }
-
     /// Waiting pops over all shards, from `/status`.
     pub fn parked(&self) -> u64 {
         self.gauge("parked")
@@ -148,7 +157,7 @@ impl Broker {
 
     /// A counter from `/metrics/prometheus`, by its name and labels as they are written there.
     pub fn counter(&self, name: &str) -> u64 {
-        let page = self.connect().get("/metrics/prometheus");
+        let page = self.page("/metrics/prometheus");
         let line = page.text().lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
         line.unwrap_or_else(|| panic!("{name} in {}", page.text()))
     }
@@ -158,8 +167,12 @@ impl Broker {
         self.gauge("connections")
     }
 
+    fn page(&self, target: &str) -> Response {
+        self.first_response(request("GET", target, &[], b"")).1
+    }
+
     fn gauge(&self, name: &str) -> u64 {
-        let status = self.connect().get("/status").json();
+        let status = self.page("/status").json();
         status[name].as_u64().unwrap_or_else(|| panic!("{name} in {status}"))
     }
 

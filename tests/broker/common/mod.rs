@@ -21,10 +21,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// share the limit, so those that need many files take turns: the next one waits until the guard is dropped.
 pub fn allow_open_files(count: u64) -> (u64, MutexGuard<'static, ()>) {
     static TURN: Mutex<()> = Mutex::new(());
+    let maximum = raise_open_file_limit();
+    (maximum.map_or(count, |most| most.min(count)), TURN.lock().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Raises the open-file limit of this process to its hard limit, and returns that.
+fn raise_open_file_limit() -> Option<u64> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .expect("a soft limit can be raised to the hard one");
-    (maximum.map_or(count, |most| most.min(count)), TURN.lock().unwrap_or_else(PoisonError::into_inner))
+    maximum
 }
 
 /// The arguments with which this program runs only the calling test.

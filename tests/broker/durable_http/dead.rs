@@ -197,7 +197,9 @@ fn a_message_whose_consumer_dies_each_time_becomes_a_dead_letter_at_the_delivery
     for expected in expected {
         broker.kill9();
         broker.start_again();
-        let run = messages(&pop(&mut broker.connect(), "q", &format!("leaseSeconds=1&{WAIT}")));
+        // The last lease must not expire, or its message would be a dead letter too.
+        let lease_s = if expected[0].0 == "harmless" { 600 } else { 1 };
+        let run = messages(&pop(&mut broker.connect(), "q", &format!("leaseSeconds={lease_s}&{WAIT}")));
         let attempts: Vec<_> = run.iter().map(|message| [&message["data"], &message["deliveryAttempt"]]).collect();
         assert_eq!(json!(attempts), json!(expected));
     }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::common::{Broker, eventually};
+use queen_testing::short_or_long;
 
 /// Sends operations and returns their results.
 fn keys(client: &mut Connection, operations: &Value) -> Vec<Value> {
@@ -62,14 +63,14 @@ fn versions_rise_even_if_a_key_was_deleted_or_has_expired() {
     let broker = Broker::start(&[]);
     let mut client = broker.connect();
     let mut last = 0;
-    for round in 0..3 {
+    for round in 0..short_or_long(2, 3) {
         let brief = version(&key(&mut client, "putIfAbsent", "k", &json!({ "value": round, "ttlSeconds": 1 })));
         assert!(brief > last);
-        let lost = key(&mut client, "putIfAbsent", "k", &json!({ "value": "other", "forever": true }));
-        assert_eq!(refused(&lost), ("exists", &json!(round), brief));
         eventually("the end of the key", || (key(&mut client, "get", "k", &json!({}))["found"] == false).then_some(()));
-        last = version(&key(&mut client, "put", "k", &json!({ "value": round, "forever": true })));
+        last = version(&key(&mut client, "put", "k", &json!({ "value": round, "ttlSeconds": 3600 })));
         assert!(last > brief);
+        let lost = key(&mut client, "putIfAbsent", "k", &json!({ "value": "other", "forever": true }));
+        assert_eq!(refused(&lost), ("exists", &json!(round), last));
         version(&key(&mut client, "delete", "k", &json!({ "expect": last })));
     }
 }
@@ -105,16 +106,17 @@ fn a_counter_stays_within_its_bounds_and_is_exact() {
     key(&mut client, "incr", "large", &exact);
     assert_eq!(key(&mut client, "incr", "large", &exact)["value"], 18_014_398_509_481_986_i64);
 
+    let each = short_or_long(15, 50);
     let clients: Vec<_> = (0..4).map(|_| broker.connect()).collect();
     let threads = clients.into_iter().map(|mut client| {
         std::thread::spawn(move || {
-            for _ in 0..50 {
+            for _ in 0..each {
                 version(&key(&mut client, "incr", "shared", &json!({ "delta": 1, "forever": true })));
             }
         })
     });
     threads.collect::<Vec<_>>().into_iter().for_each(|thread| thread.join().expect("all writes are applied"));
-    assert_eq!(key(&mut client, "get", "shared", &json!({}))["value"], 200);
+    assert_eq!(key(&mut client, "get", "shared", &json!({}))["value"], 4 * each);
 }
 
 #[test]

@@ -21,10 +21,12 @@ fn an_extension_applies_to_every_partition_of_the_pop_and_never_shortens_a_lease
     for partition in ["a", "b"] {
         push_to(&mut client, "q", partition, &[json!(1)]);
     }
-    let popped = pop(&mut client, "q", "partitions=2&leaseSeconds=1").expect("messages");
+    let popped = pop(&mut client, "q", "partitions=2&leaseSeconds=300").expect("messages");
     let lease = popped["leaseId"].as_str().expect("a lease");
+    let before = extend(&mut client, lease, r#"{"seconds":1}"#);
     let long = extend(&mut client, lease, r#"{"seconds":600}"#);
-    assert_eq!(long["renewed"], 2, "extended before it expired");
+    assert_eq!(long["renewed"], 2);
+    assert!(long["expiresAt"].as_str() > before["expiresAt"].as_str(), "{before} {long}");
     let short = extend(&mut client, lease, r#"{"seconds":1}"#);
     assert_eq!((&short["renewed"], &short["expiresAt"]), (&json!(2), &long["expiresAt"]));
     for body in ["", "{}", "7", r#"{"seconds":"x"}"#, r#"{"seconds":-1}"#] {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::common::{Broker, eventually};
+use queen_testing::short_or_long;
 
 #[test]
 fn a_message_has_all_fields() {
@@ -74,7 +75,7 @@ fn a_leased_partition_is_not_delivered_again_to_its_group() {
 fn a_confirmed_push_can_be_popped_at_once() {
     let broker = Broker::start(&[]);
     let (mut pusher, mut popper) = (broker.connect(), broker.connect());
-    for n in 0..100 {
+    for n in 0..short_or_long(21, 100) {
         push_to(&mut pusher, "q", &format!("p{}", n % 7), &[json!(n)]);
         assert_eq!(data(&pop(&mut popper, "q", "autoAck=true&partitions=0")), [n]);
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::common::{Broker, eventually, request};
+use queen_testing::short_or_long;
 
 /// Sends a waiting pop on a new connection and waits until it is parked.
 fn park(broker: &Broker, target: &str) -> Connection {
@@ -23,7 +24,7 @@ fn a_push_answers_a_waiting_pop_on_any_shard() {
     let broker = Broker::start(&[]);
     let mut pusher = broker.connect();
     // The kernel spreads connections over the shards, so some of the pops wait on another shard than the pusher's.
-    for round in 0..12 {
+    for round in 0..short_or_long(6, 12) {
         let queue = format!("ns.task.q{round}");
         push(&mut pusher, &queue, &[json!("old")]);
         assert_eq!(data(&pop(&mut pusher, &queue, "autoAck=true")), ["old"]);
@@ -99,7 +100,7 @@ fn a_client_that_closes_its_sending_half_gets_an_empty_response_at_once() {
 fn a_message_is_not_lost_to_a_disconnected_client() {
     let broker = Broker::start(&[]);
     let mut pusher = broker.connect();
-    for round in 0..20 {
+    for round in 0..short_or_long(8, 20) {
         let waiting = park(&broker, &format!("/api/v1/pop/queue/q?leaseSeconds=600&{WAIT}"));
         if round % 2 == 0 {
             waiting.reset();
@@ -139,8 +140,7 @@ fn an_expired_lease_answers_a_waiting_pop() {
     let mut client = broker.connect();
     push(&mut client, "q", &[json!(1)]);
     assert_eq!(data(&pop(&mut client, "q", "leaseSeconds=1")), [1]);
-    let mut waiting = park(&broker, &format!("/api/v1/pop/queue/q?{WAIT}"));
-    assert_eq!(data(&pop_response(&waiting.response())), [1]);
+    assert_eq!(data(&pop(&mut client, "q", WAIT)), [1]);
 }
 
 #[test]
@@ -154,9 +154,12 @@ fn a_delayed_message_cannot_be_popped_early() {
     assert_eq!(data(&pop_response(&waiting.response())), [1]);
     assert!(begin.elapsed() >= Duration::from_millis(990), "{:?}", begin.elapsed());
 
+    configure(&mut client, "later", &json!({ "delayedProcessing": 3600 }));
+    push(&mut client, "later", &[json!(1)]);
+    assert_eq!(pop(&mut client, "later", ""), None);
+    assert_eq!(pop_at(&mut client, "/api/v1/pop/queue/later/partition/Default"), None);
+
     push(&mut client, "q", &[json!(2)]);
-    assert_eq!(pop(&mut client, "q", ""), None);
-    assert_eq!(pop_at(&mut client, "/api/v1/pop/queue/q/partition/Default"), None);
     let late = eventually("the end of the delay", || pop(&mut client, "q", "autoAck=true"));
     assert_eq!(data(&Some(late)), [2]);
 }
@@ -166,11 +169,9 @@ fn a_window_buffer_holds_messages_until_the_oldest_is_old_enough() {
     let broker = Broker::start(&[]);
     let mut client = broker.connect();
     configure(&mut client, "q", &json!({ "windowBuffer": 1 }));
-    let begin = Instant::now();
-    push(&mut client, "q", &[json!(0)]);
     let mut waiting = park(&broker, &format!("/api/v1/pop/queue/q?autoAck=true&{WAIT}"));
-    push(&mut client, "q", &[json!(1)]);
-    push(&mut client, "q", &[json!(2)]);
+    let begin = Instant::now();
+    push(&mut client, "q", &[json!(0), json!(1), json!(2)]);
     assert_eq!(data(&pop_response(&waiting.response())), [0, 1, 2]);
     assert!(begin.elapsed() >= Duration::from_millis(990), "{:?}", begin.elapsed());
 

@@ -1,11 +1,12 @@
 //! Clients that are slow, silent, half closed or disconnected, and too many clients.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use queen_testing::short_or_long;
 use serde_json::json;
 
 use super::{Fixture, PUSH, assert_fails, push_body};
-use crate::common::{Connection, allow_open_files, eventually, payloads, request};
+use crate::common::{Broker, Connection, allow_open_files, eventually, payloads, request};
 
 /// Sends `bytes` one at a time, with a pause after each, until the broker answers.
 fn send_slowly(hostile: &mut Connection, bytes: impl Iterator<Item = u8>, pause: Duration) {
@@ -33,10 +34,10 @@ fn a_request_head_that_takes_too_long_is_rejected() {
 
 #[test]
 fn a_request_body_that_takes_too_long_is_rejected() {
-    let fixture = Fixture::with(&[("QUEEN_HTTP_HEADER_TIMEOUT_MS", "500"), ("QUEEN_HTTP_IDLE_TIMEOUT_MS", "2500")]);
+    let fixture = Fixture::with(&[("QUEEN_HTTP_HEADER_TIMEOUT_MS", "500")]);
     let mut hostile = fixture.connect();
     hostile.send(format!("POST {PUSH} HTTP/1.1\r\nhost: b\r\ncontent-length: 1000\r\n\r\n"));
-    send_slowly(&mut hostile, std::iter::repeat_n(b' ', 50), Duration::from_secs(1));
+    send_slowly(&mut hostile, std::iter::repeat_n(b' ', 500), Duration::from_millis(100));
     assert_fails(&hostile.response(), (408, "request_timeout"));
     assert!(hostile.is_closed_by_peer());
     fixture.assert_unharmed();
@@ -62,14 +63,17 @@ fn a_request_sent_byte_by_byte_is_served() {
 
 #[test]
 fn idle_connections_are_closed_but_not_those_of_waiting_pops() {
-    let fixture = Fixture::with(&[("QUEEN_HTTP_IDLE_TIMEOUT_MS", "500")]);
-    let mut fresh = fixture.connect();
-    let mut used = fixture.connect();
-    assert_eq!(used.get("/health").status, 200);
+    let broker = Broker::start(&[("QUEEN_HTTP_IDLE_TIMEOUT_MS", "500")]);
+    let health = request("GET", "/health", &[], b"");
+    let pop = request("GET", "/api/v1/ephemeral/pop?queue=q&wait=true&timeout=300000", &[], b"");
+    let (mut waiting, _) = broker.first_response([&health[..], &pop].concat());
+    let mut fresh = broker.connect();
+    let (mut used, _) = broker.first_response(health);
     assert!(used.is_closed_by_peer(), "closed after its last response");
     assert!(fresh.is_closed_by_peer(), "closed without a request");
-    // The bystander's pop has waited longer than both.
-    fixture.assert_unharmed();
+    // The pop has waited longer than both.
+    broker.first_response(request("POST", PUSH, &[], push_body(r#"[{"payload":1}]"#).as_bytes()));
+    assert_eq!(payloads(&waiting.popped()), [json!(1)]);
 }
 
 #[test]
@@ -122,26 +126,28 @@ fn a_client_that_disconnects_during_a_request_leaves_nothing_behind() {
 
 #[test]
 fn requests_beyond_the_read_ahead_limit_wait_for_the_parked_pop_before_them() {
-    const REQUESTS: usize = 3_000;
+    // The broker reads 16 KiB ahead, which are 420 of these.
+    let requests = short_or_long(900, 3_000);
     let fixture = Fixture::new();
     let mut hostile = fixture.connect();
     hostile.send_pop("queue=flood&wait=true&timeout=300000");
     eventually("a waiting pop", || (fixture.broker.parked() == 2).then_some(()));
-    hostile.send(request("GET", "/health", &[], b"").repeat(REQUESTS));
+    hostile.send(request("GET", "/health", &[], b"").repeat(requests));
     fixture.connect().push("flood", json!("kept"));
     assert_eq!(payloads(&hostile.popped()), [json!("kept")]);
-    assert!((0..REQUESTS).all(|_| hostile.response().status == 200));
+    assert!((0..requests).all(|_| hostile.response().status == 200));
     fixture.assert_unharmed();
 }
 
 #[test]
 fn thousands_of_idle_connections_do_not_affect_other_clients() {
-    let _turn = allow_open_files(10_000);
+    let (files, _turn) = allow_open_files(10_000);
+    let count = (files * 3 / 4).min(short_or_long(2_000, 4_000));
     let fixture = Fixture::new();
-    let idle: Vec<Connection> = (0..4_000).map(|_| fixture.connect()).collect();
-    eventually("4,000 accepted connections", || (fixture.broker.connections() >= 4_001).then_some(()));
+    let idle: Vec<Connection> = (0..count).map(|_| fixture.connect()).collect();
+    eventually("the accepted connections", || (fixture.broker.connections() > count).then_some(()));
     let mut client = fixture.connect();
-    for index in 0..1_000 {
+    for index in 0..short_or_long(50, 1_000) {
         client.push("q", json!(index));
         assert_eq!(payloads(&client.pop("queue=q&autoAck=true")), [json!(index)]);
     }
@@ -153,17 +159,22 @@ fn thousands_of_idle_connections_do_not_affect_other_clients() {
 
 #[test]
 fn without_free_file_descriptors_the_broker_backs_off_and_recovers() {
-    const OBSERVED: Duration = Duration::from_secs(2);
     let fixture = Fixture::new();
     let mut early = fixture.connect();
     assert_eq!(early.get("/health").status, 200);
     fixture.broker.limit_open_files(fixture.broker.open_files() as u64 + 16);
 
+    let started = Instant::now();
     let crowd: Vec<Connection> = (0..200).map(|_| fixture.connect()).collect();
-    let before = fixture.broker.cpu_time();
-    std::thread::sleep(OBSERVED);
-    let spent = fixture.broker.cpu_time() - before;
-    assert!(spent < OBSERVED / 4, "accept is busy-waiting: {spent:?} of processor time in {OBSERVED:?}");
+    let failures = eventually("accepts that fail again and again", || {
+        let page = early.get("/metrics/prometheus");
+        let lines = page.text().lines().filter(|line| line.starts_with("queen_shard_accept_errors_total{"));
+        let counts = lines.map(|line| line.rsplit(' ').next().and_then(|count| count.parse::<u128>().ok()));
+        counts.sum::<Option<u128>>().filter(|failures| *failures >= 12)
+    });
+    // Each of the two shards pauses for at least 10 ms after a failure.
+    let allowed = 2 * (1 + started.elapsed().as_millis() / 10);
+    assert!(failures <= allowed, "accept is busy-waiting: {failures} failures in {:?}", started.elapsed());
 
     early.push("q", json!("still served"));
     assert_eq!(early.pop("queue=q&autoAck=true").len(), 1);

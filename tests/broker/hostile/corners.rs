@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{Fixture, PUSH, push_body};
-use crate::common::{TIMEOUT, eventually, payloads, request};
+use crate::common::{eventually, payloads, request};
+use queen_testing::short_or_long;
 
 #[test]
 fn an_unknown_path_is_404() {
@@ -197,7 +198,7 @@ fn the_error_for_an_invalid_name_in_the_path_tells_which_part_is_invalid() {
 #[test]
 fn a_payload_of_several_megabytes_is_delivered_unchanged() {
     let fixture = Fixture::new();
-    let payload = json!("x".repeat(8 << 20));
+    let payload = json!("x".repeat(short_or_long(3 << 20, 8 << 20)));
     let mut client = fixture.connect();
     client.push("big", payload.clone());
     let popped: Vec<Value> = payloads(&client.pop("queue=big&autoAck=true"));
@@ -211,17 +212,23 @@ fn a_client_that_does_not_read_blocks_only_itself() {
     let settings = [("QUEEN_EPHEMERAL_QUEUE_MAX_BYTES", BYTES_MAX), ("QUEEN_HTTP_MAX_ANSWER_BYTES", BYTES_MAX)];
     let fixture = Fixture::with(&settings);
     let mut pusher = fixture.connect();
+    let bytes = short_or_long(3 << 20, 8 << 20);
+    let body = format!(r#"{{"queue":"big","messages":[{{"payload":"{}"}}]}}"#, "x".repeat(bytes));
     for _ in 0..4 {
-        pusher.push("big", json!("x".repeat(8 << 20)));
+        assert_eq!(pusher.post(PUSH, &body).status, 201);
     }
     let mut slow = fixture.connect();
     slow.send_pop("queue=big&batch=4&autoAck=true");
     // The response is larger than any socket buffer, and the client does not read it.
     eventually("the delivery", || (pusher.depth("big")["pending"] == 0).then_some(()));
-    for index in 0..200 {
+    for index in 0..short_or_long(20, 200) {
         pusher.push("q", json!(index));
         assert_eq!(pusher.pop("queue=q&autoAck=true").len(), 1);
     }
-    assert_eq!(slow.popped().len(), 4, "the slow client gets all messages once it reads, within {TIMEOUT:?}");
+    let response = slow.response();
+    assert!(
+        response.status == 200 && response.body.len() > 4 * bytes,
+        "the slow client gets all messages once it reads"
+    );
     fixture.assert_unharmed();
 }

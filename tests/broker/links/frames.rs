@@ -1,5 +1,7 @@
 //! Frames that break the rules, and how links are closed.
 
+use std::time::Instant;
+
 use queen_testing::eventually;
 use queen_wire::websocket::Opcode;
 
@@ -41,15 +43,18 @@ fn a_broken_rule_closes_the_link_with_its_code_a_reason_and_a_line_in_the_log() 
 
 #[test]
 fn many_faults_do_not_flood_the_log() {
+    let started = Instant::now();
     let mut broker = Broker::start(&[]);
-    for _ in 0..300 {
+    for _ in 0..150 {
         let mut link = Socket::open(&broker);
         link.send(b"\x01");
         assert_eq!(link.closing().0, 1007);
     }
     broker.sigterm();
     let lines = broker.log().matches("closing the link").count();
-    assert!((1..150).contains(&lines), "{lines}");
+    // Each of the two shards may log 20 lines in ten seconds.
+    let allowed = 2 * 20 * (1 + started.elapsed().as_secs() / 10);
+    assert!((1..=allowed).contains(&(lines as u64)), "{lines}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, process::Command, thread};
 
-use queen_testing::eventually;
+use queen_testing::{eventually, short_or_long};
 use queen_wire::websocket::Opcode;
 
 use super::socket::{ID, Socket, UPGRADE, bytes, call, command, head, masked, publication, text};
@@ -112,7 +112,7 @@ fn subscribers_that_do_not_read_share_one_budget_and_leave_room_for_others() {
 #[test]
 fn a_large_publication_counts_once_for_all_its_subscribers() {
     let broker = small_broker();
-    let subscribers: Vec<_> = (0..10)
+    let subscribers: Vec<_> = (0..short_or_long(6, 10))
         .map(|number| {
             let mut link = Socket::open(&broker);
             link.subscribe("t");
@@ -245,12 +245,16 @@ const SIZES: [usize; 3] = [60 * MIB - 200, 46 * MIB, 15 * MIB];
 
 #[test]
 fn ten_of_the_largest_publications_at_once_are_served_or_refused_within_500_mb() {
-    send_from_ten_clients(SIZES.into_iter().flat_map(|size| largest_messages(size).nth(1)));
+    send_from_ten_clients(
+        short_or_long(&SIZES[1..2], &SIZES)
+            .iter()
+            .map(|&size| (format!("{size} bytes"), masked(Opcode::Binary, &publication("t", &bytes(size))))),
+    );
 }
 
 #[test]
 fn messages_of_every_kind_are_served_or_refused() {
-    send_from_ten_clients(largest_messages(100_000));
+    send_from_ten_clients(largest_messages(short_or_long(3_000, 100_000)));
 }
 
 #[test]

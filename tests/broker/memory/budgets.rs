@@ -2,10 +2,11 @@
 
 use std::{io::Write, net::TcpStream};
 
-use serde_json::json;
+use queen_testing::short_or_long;
+use serde_json::{Deserializer, Value, json};
 
 use super::{KAFKA_ON, Limited, http::chunked, kafka_address, limited_program, noise};
-use crate::common::{Broker, Connection, Database, Issuer, SECRET, eventually, in_s, request, token};
+use crate::common::{Broker, Connection, Database, Issuer, Response, SECRET, eventually, in_s, request, token};
 
 const PUSH: &str = "/api/v1/push";
 const SMALL_BUDGET: [(&str, &str); 2] =
@@ -200,7 +201,10 @@ fn a_redrive_with_millions_of_ids_takes_memory_near_the_size_of_its_body() {
         let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
         1024 * kib.expect("VmHWM").parse::<usize>().expect("a number")
     };
-    let (before_bytes, body) = (peak_bytes(), format!(r#"{{"queue":"q","ids":[{}""]}}"#, r#""","#.repeat(5_000_000)));
+    let (before_bytes, body) = (
+        peak_bytes(),
+        format!(r#"{{"queue":"q","ids":[{}""]}}"#, r#""","#.repeat(short_or_long(2_000_000, 5_000_000))),
+    );
     let mut client = broker.connect();
     client.set_timeout(crate::memory::ANSWER_TIMEOUT);
     let answer = client.post("/api/v1/dlq/redrive", &body);
@@ -244,6 +248,12 @@ fn long_errors_count_towards_the_size_of_a_page_of_dead_letters() {
     }
 }
 
+/// The first of an answer's `entries`. Parsing them all is slow.
+fn first_entry(answer: &Response) -> Value {
+    let (_, entries) = answer.text().split_once(r#""entries":["#).expect("entries");
+    Deserializer::from_str(entries).into_iter().next().expect("an entry").expect("JSON")
+}
+
 #[test]
 fn answers_of_many_small_items_stay_within_a_part_of_their_budget() {
     const ANSWER_BYTES_MAX: usize = 9 << 20;
@@ -255,7 +265,8 @@ fn answers_of_many_small_items_stay_within_a_part_of_their_budget() {
             (0..count).map(|n| json!({ "queue": queue, "partition": partition(n), "payload": 1 })).collect();
         assert_eq!(client.post(PUSH, json!({ "items": items }).to_string()).status, 201);
     };
-    push(&mut client, "q", &|_| "p".into(), 10_000);
+    let count = short_or_long(5_000, 10_000);
+    push(&mut client, "q", &|_| "p".into(), count);
     let group = noise(2000);
     let pop = client.get(&format!("/api/v1/pop/queue/q?batch=10000&subscriptionMode=all&consumerGroup={group}"));
     assert!(pop.status == 200 && pop.body.len() < ANSWER_BYTES_MAX, "a pop of {} bytes", pop.body.len());
@@ -263,11 +274,11 @@ fn answers_of_many_small_items_stay_within_a_part_of_their_budget() {
     let entries = vec![json!({ "queue": "q", "partition": "p", "offset": 0 }); 1024];
     let fetch = client.post("/api/v1/fetch", json!({ "entries": entries, "maxBytes": 64 << 20 }).to_string());
     assert!(fetch.status == 200 && fetch.body.len() < ANSWER_BYTES_MAX, "a fetch of {} bytes", fetch.body.len());
-    assert_eq!(fetch.json()["entries"][0]["records"][9_999]["offset"], 9_999);
+    assert_eq!(first_entry(&fetch)["records"][count - 1]["offset"], count - 1);
 
     push(&mut client, "wide", &|n| format!("{n}{group}"), 10);
     let entries = vec![json!({ "queue": "wide" }); 1024];
     let changed = client.post("/api/v1/partitions/changed", json!({ "entries": entries }).to_string());
     assert!(changed.status == 200 && changed.body.len() < ANSWER_BYTES_MAX, "{} bytes", changed.body.len());
-    assert!(changed.json()["entries"][0]["next"].is_string(), "the rest is on the next page");
+    assert!(first_entry(&changed)["next"].is_string(), "the rest is on the next page");
 }

@@ -1,6 +1,7 @@
 //! With default settings under a memory limit, the largest input of every route and every kind of Kafka request is
 //! served or refused with its limit named, and the broker lives.
 
+use queen_testing::short_or_long;
 use queen_wire::kafka::{Api, ErrorCode};
 
 use super::{Limited, at_once, http, kafka};
@@ -29,14 +30,15 @@ fn pop_at_once(broker: &Limited, queue: impl Fn(usize) -> String + Sync) {
 #[test]
 fn some_of_the_largest_inputs_are_served_or_refused_by_name() {
     let shapes = [
-        "durable_push body.items[].payload long",
-        "durable_push chunked",
         "durable_push too large",
+        "durable_push body.items[].payload long",
+        "Produce too large",
         "FindCoordinator many",
+        "durable_push chunked",
         "FindCoordinator too many",
         "Produce batches",
-        "Produce too large",
     ];
+    let shapes = short_or_long(&shapes[..3], &shapes);
     assert_eq!(try_largest(&Limited::start(&[]), &|name| shapes.contains(&name)), shapes.len());
 }
 
@@ -45,7 +47,11 @@ fn a_batch_that_decompresses_to_more_than_fits_is_refused() {
     let broker = Limited::start(&[]);
     kafka::create_topic(&broker);
     assert!(kafka::produce_compressed(&broker, 60_000_000).iter().all(|code| *code == ErrorCode::MESSAGE_TOO_LARGE));
-    assert!(kafka::produce_compressed(&broker, 15_000_000).iter().all(|code| *code == ErrorCode::NONE));
+    assert!(
+        kafka::produce_compressed(&broker, short_or_long(2_000_000, 15_000_000))
+            .iter()
+            .all(|code| *code == ErrorCode::NONE)
+    );
     pop_at_once(&broker, |_| kafka::TOPIC.to_owned());
 }
 

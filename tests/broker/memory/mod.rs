@@ -85,6 +85,7 @@ impl Limited {
 
 /// The word that follows `before` in the log.
 fn logged(broker: &queen_testing::Broker, before: &str) -> String {
+    broker.wait_for_log(before);
     let log = broker.log();
     let (_, rest) = log.split_once(before).unwrap_or_else(|| panic!("{before:?} in the log"));
     rest.split_whitespace().next().expect("a word").to_owned()
@@ -97,9 +98,9 @@ fn kafka_address(broker: &queen_testing::Broker) -> SocketAddr {
 /// Pushes a message to a partition of `q`, pops it, and returns what its ack needs.
 fn deliver(broker: &Limited, partition: usize, payload: &str) -> Value {
     let mut client = broker.client();
-    let item = json!({"queue": "q", "partition": format!("p{partition}"), "transactionId": "t", "payload": payload});
-    assert_eq!(client.post("/api/v1/push", json!({"items": [item]}).to_string()).status, 201);
-    let popped = client.get(&format!("/api/v1/pop/queue/q/partition/p{partition}")).json();
+    let item = format!(r#"{{"queue":"q","partition":"p{partition}","transactionId":"t","payload":"{payload}"}}"#);
+    assert_eq!(client.post("/api/v1/push", format!(r#"{{"items":[{item}]}}"#)).status, 201);
+    let popped = client.get(&format!("/api/v1/pop/queue/q/partition/p{partition}?leaseSeconds=3600")).json();
     json!({"transactionId": "t", "partitionId": popped["partitionId"], "leaseId": popped["leaseId"]})
 }
 

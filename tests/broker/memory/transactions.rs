@@ -3,13 +3,13 @@
 use serde_json::{Value, json};
 
 use super::{Limited, deliver, noise};
-
-const MESSAGES: usize = 20;
+use queen_testing::short_or_long;
 
 /// A broker whose cache holds four of the messages that it has delivered, and their acks.
 fn delivered() -> (Limited, Vec<Value>) {
-    let broker = Limited::start(&[("QUEEN_LOG_CACHE_BYTES", "4194304")]);
-    let acks = (0..MESSAGES).map(|partition| deliver(&broker, partition, &noise(1_000_000))).collect();
+    let (cache_bytes, messages, bytes) = short_or_long(("1048576", 8, 250_000), ("4194304", 20, 1_000_000));
+    let broker = Limited::start(&[("QUEEN_LOG_CACHE_BYTES", cache_bytes)]);
+    let acks = (0..messages).map(|partition| deliver(&broker, partition, &noise(bytes))).collect();
     (broker, acks)
 }
 

@@ -11,11 +11,13 @@ use queen_rembus::{
     cbor::{Major, append_head},
     frame::{self, Flags, Frame, Publication, Status},
 };
-use queen_testing::values::Value;
+use queen_testing::{short_or_long, values::Value};
 use serde_json::json;
 
 /// Values that each kind of sender sends.
-const CASES: u64 = 100;
+fn cases() -> u64 {
+    short_or_long(12, 100)
+}
 
 /// The topic, and the queue.
 const TOPIC: &str = "t";
@@ -83,7 +85,7 @@ fn values_cross(queue: Option<Queue>) {
     }
     let mut in_json = [(); 3].map(|()| Link::open(&broker).subscribe(TOPIC, false).in_json());
     let mut publisher = Link::open(&broker);
-    for seed in 0..3 * CASES {
+    for seed in 0..3 * cases() {
         let mut random = Random::new(seed);
         let value = Value::random(&mut random, 3);
         let args = Value::List(vec![value.clone()]);
@@ -125,7 +127,7 @@ fn any_value_crosses_a_call_and_its_response_unchanged() {
     let broker = Broker::start(&[]);
     let (mut server, mut client) = (Link::open(&broker), Link::open(&broker));
     server.ask(&frame::command(ID, "echo", &[("cmd", b"\x66expose")]));
-    for seed in 0..CASES {
+    for seed in 0..cases() {
         let mut random = Random::new(seed);
         let args = Value::List(vec![Value::random(&mut random, 3)]);
         client.send_json(&format!(r#"{{"id":7,"method":"echo","params":{}}}"#, args.any_json(&mut random)));
@@ -139,7 +141,7 @@ fn any_value_crosses_a_call_and_its_response_unchanged() {
 fn any_value_of_a_key_is_read_as_it_was_put() {
     let broker = Broker::start(&[]);
     let mut http = broker.connect();
-    for seed in 0..CASES {
+    for seed in 0..cases() {
         let mut random = Random::new(seed);
         let value = Value::random(&mut random, 3);
         let body = format!(r#"{{"value":{},"forever":true}}"#, value.any_json(&mut random));
@@ -204,7 +206,9 @@ fn a_publication_that_a_full_ephemeral_queue_refuses_is_logged_and_counted() {
     wait_for_log(&broker, &["WARN", "not pushed to the ephemeral queue"]);
 }
 
+/// The broker has to write 60 MiB of JSON, twice.
 #[test]
+#[ignore = "takes long: ./test --all"]
 fn a_value_that_is_too_long_as_json_is_logged_and_counted() {
     let broker = Broker::start(&[]);
     let mut http = broker.connect();
