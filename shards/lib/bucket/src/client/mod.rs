@@ -24,17 +24,27 @@ pub(crate) struct Limits {
     stall: Duration,
     /// For how long after its start a request that has failed is sent again.
     retry: Duration,
+    /// The pause before it is sent again for the first time. Later pauses are up to about seven times as long.
+    pause: Duration,
     /// How many are under way at once.
     requests_max: usize,
 }
 
 impl Limits {
     /// A client waits for these.
-    pub(crate) const READS: Self =
-        Self { stall: Duration::from_secs(4), retry: Duration::from_secs(1), requests_max: 64 };
+    pub(crate) const READS: Self = Self {
+        stall: Duration::from_secs(4),
+        retry: Duration::from_secs(1),
+        pause: Duration::from_millis(50),
+        requests_max: 64,
+    };
     /// Uploads, deletions and listings.
-    pub(crate) const WRITES: Self =
-        Self { stall: Duration::from_secs(25), retry: Duration::from_secs(5), requests_max: 4 };
+    pub(crate) const WRITES: Self = Self {
+        stall: Duration::from_secs(25),
+        retry: Duration::from_secs(5),
+        pause: Duration::from_millis(250),
+        requests_max: 4,
+    };
 
     /// How long a request of this size may take in all.
     fn total(self, bytes: u64) -> Duration {

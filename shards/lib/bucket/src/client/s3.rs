@@ -111,7 +111,7 @@ fn tls(roots: RootCertStore) -> ClientConfig {
 }
 
 fn retries(limits: Limits) -> RetryConfig {
-    let backoff = BackoffConfig { init_backoff: limits.retry / 20, max_backoff: limits.retry / 3, base: 3.0 };
+    let backoff = BackoffConfig { init_backoff: limits.pause, max_backoff: limits.pause * 20 / 3, base: 3.0 };
     RetryConfig { backoff, max_retries: 10, retry_timeout: limits.retry }
 }
 

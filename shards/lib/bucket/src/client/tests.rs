@@ -10,11 +10,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_testing::TIMEOUT;
 
 use super::*;
 use crate::{BucketError, Credentials, Endpoint, Keys, Location, Region, Reply, wait};
 
-const QUICK: Limits = Limits { stall: Duration::from_secs(1), retry: Duration::from_millis(400), requests_max: 2 };
+const HOUR: Duration = Duration::from_hours(1);
+
+/// No time runs out. A request that fails is repeated at once, ten times at most.
+const PATIENT: Limits = Limits { stall: HOUR, retry: HOUR, pause: Duration::from_millis(1), requests_max: 4 };
 
 /// The requests so far, as text.
 type Seen = Arc<Mutex<Vec<String>>>;
@@ -53,7 +57,7 @@ fn scripted(answers: &[(u16, &str)]) -> (S3, Seen) {
         let (status, body) = &answers[number.min(answers.len() - 1)];
         send(to, *status, body)
     });
-    (with_keys(&url, QUICK), seen)
+    (with_keys(&url, PATIENT), seen)
 }
 
 fn config(url: &str, endpoint: &str, credentials: Option<Credentials>) -> BucketConfig {
@@ -61,11 +65,11 @@ fn config(url: &str, endpoint: &str, credentials: Option<Credentials>) -> Bucket
     BucketConfig { location, endpoint, region: Region::default(), credentials }
 }
 
-fn with_keys(url: &str, reads: Limits) -> S3 {
+fn with_keys(url: &str, limits: Limits) -> S3 {
     let (access_key_id, secret_access_key) = ("s3cret-id".into(), "s3cret-key".into());
     let keys = Keys { access_key_id, secret_access_key, session_token: Some("s3cret-token".into()) };
     let config = config("s3://b/p", url, Some(Credentials::Keys(keys)));
-    S3::open(&config, "b", "p/", reads, QUICK, &|name| panic!("it reads {name}")).unwrap()
+    S3::open(&config, "b", "p/", limits, limits, &|name| panic!("it reads {name}")).unwrap()
 }
 
 fn error(code: &str) -> String {
@@ -162,28 +166,45 @@ fn a_listing_has_all_pages_and_not_the_folder_itself() {
 
 #[test]
 fn reads_end_within_seconds_when_the_store_is_frozen_or_keeps_refusing() {
+    assert!(Limits::READS.stall + Limits::READS.retry <= Duration::from_secs(5));
     let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
-    let frozen = with_keys(&format!("http://{}", frozen.local_addr().unwrap()), Limits::READS);
-    let refusing = with_keys(&server(|_, _, to| send(to, 503, &error("SlowDown"))).0, Limits::READS);
+    let limits = Limits { stall: Duration::from_secs(1), requests_max: 1, ..PATIENT };
+    let frozen = with_keys(&format!("http://{}", frozen.local_addr().unwrap()), limits);
     let began = Instant::now();
-    // More than there are connections.
+    // One after the other, they would take far longer than `TIMEOUT`.
     let stuck: Vec<_> = (0..150).map(|_| frozen.get("o", 0..8 << 20)).collect();
     let upload = frozen.put("o", vec![vec![0; 16 << 20].into()], None);
-    assert!(reason(refusing.get("o", 0..9)).contains("503 SlowDown"));
+
+    let (url, seen) = server(|_, _, to| send(to, 503, &error("SlowDown")));
+    let limits = Limits { retry: Duration::from_millis(100), pause: Duration::from_millis(200), ..PATIENT };
+    assert!(reason(with_keys(&url, limits).get("o", 0..9)).contains("503 SlowDown"));
+    assert!(seen.lock().unwrap().len() <= 2, "the time for retries is over after the first pause");
+
     assert!(reason(upload).ends_with("has not answered for 1s"));
-    stuck.into_iter().for_each(|read| assert!(reason(read).ends_with(" for 4s")));
-    assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
+    for read in stuck {
+        assert!(reason(read).ends_with(" for 1s"));
+        assert!(began.elapsed() < TIMEOUT, "the wait for a connection has no limit");
+    }
 }
 
 #[test]
 fn a_slow_range_passes_and_one_that_stalls_fails() {
-    let (url, _) = server(|number, _, to| {
-        head(to, 206, 8)?;
-        (0..8).try_for_each(|_| to.write_all(b"x").map(|()| sleep(Duration::from_millis([200, 3000][number.min(1)]))))
+    const PAUSE: Duration = Duration::from_millis(20);
+    // The range takes longer in all than it may stall.
+    let (stall, bytes) = (Limits::READS.stall, Limits::READS.stall.div_duration_f64(PAUSE) as usize + 10);
+    let (slow, _) = server(move |_, _, to| {
+        head(to, 206, bytes)?;
+        (0..bytes).try_for_each(|_| to.write_all(b"x").map(|()| sleep(PAUSE)))
     });
-    let bucket = with_keys(&url, QUICK);
-    assert_eq!(wait(bucket.get("o", 0..1 << 20)).unwrap(), "xxxxxxxx");
-    assert!(reason(bucket.get("o", 0..1 << 20)).ends_with("has not answered for 1s"));
+    let (stalling, _) = server(|_, _, to| {
+        head(to, 206, 8).and_then(|()| to.write_all(b"x"))?;
+        to.read_exact(&mut [0])
+    });
+    let slow = with_keys(&slow, Limits { stall, ..PATIENT });
+    let range = slow.get("o", 0..1 << 20);
+    let stalling = with_keys(&stalling, Limits { stall: Duration::from_secs(1), ..PATIENT });
+    assert!(reason(stalling.get("o", 0..1 << 20)).ends_with("has not answered for 1s"));
+    assert_eq!(wait(range).unwrap(), "x".repeat(bytes));
 }
 
 #[test]
@@ -193,15 +214,12 @@ fn stuck_uploads_leave_reads_alone_and_dropping_one_closes_its_connection() {
         true => sender.send(to.try_clone()?).map_err(io::Error::other),
         false => send(to, 206, "abc"),
     });
-    let mut config = config("s3://b", &url, None);
-    let keys = Keys { access_key_id: "i".into(), secret_access_key: "k".into(), session_token: None };
-    config.credentials = Some(Credentials::Keys(keys));
-    let bucket = crate::open(&config).unwrap();
+    let bucket = with_keys(&url, PATIENT);
     let uploads: Vec<_> = (0..100).map(|_| bucket.put("o", vec!["x".into()], None)).collect();
     let mut first = stuck.recv().unwrap();
     assert_eq!(wait(bucket.get("o", 0..3)).unwrap(), "abc");
     drop(uploads);
-    first.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    first.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(first.read(&mut [0]).unwrap(), 0);
 }
 
@@ -219,7 +237,7 @@ fn cloud_credentials_come_from_the_service_that_the_variables_name_and_its_error
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE" => Some(token.path().display().to_string()),
         _ => None,
     };
-    let open = |credentials| S3::open(&config("s3://b", &url, credentials), "b", "", QUICK, QUICK, &variable);
+    let open = |credentials| S3::open(&config("s3://b", &url, credentials), "b", "", PATIENT, PATIENT, &variable);
     assert!(matches!(open(None), Err(OpenError::NoCredentials)));
     let bucket = open(Some(Credentials::Cloud)).unwrap();
     assert!(reason(bucket.get("o", 0..3)).starts_with("QUEEN_TIER_CLOUD_CREDENTIALS: cannot get keys"));
@@ -229,7 +247,7 @@ fn cloud_credentials_come_from_the_service_that_the_variables_name_and_its_error
 
 fn directory() -> (tempfile::TempDir, Arc<dyn Bucket>) {
     let root = tempfile::tempdir().unwrap();
-    let bucket = crate::open(&config(&format!("file://{}", root.path().display()), "", None)).unwrap();
+    let bucket = open(&config(&format!("file://{}", root.path().display()), "", None), PATIENT, PATIENT).unwrap();
     (root, bucket)
 }
 
