@@ -139,6 +139,8 @@ fn is_loopback(url: &Uri) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use queen_testing::{eventually, free_port};
+
     use super::*;
     use crate::settings::Settings;
 
@@ -177,13 +179,12 @@ mod tests {
     #[test]
     fn keys_at_a_url_are_fetched() {
         // Nothing answers there. The test only shows that the broker tries.
-        let on = of(&[("JWT_ENABLED", "true"), ("JWT_JWKS_URL", "http://127.0.0.1:1/keys")]).expect("a URL");
+        let url = format!("http://127.0.0.1:{}/keys", free_port());
+        let on = of(&[("JWT_ENABLED", "true"), ("JWT_JWKS_URL", &url)]).expect("a URL");
         let on = on.expect("tokens");
         assert!(on.fetcher.is_some());
         let keys = on.keys.expect("they are fetched");
-        while keys.fetches_done() == 0 {
-            std::thread::sleep(std::time::Duration::from_millis(1));
-        }
+        eventually("a fetch", || (keys.fetches_done() > 0).then_some(()));
         assert!(keys.current().is_none());
     }
 

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 
 use queen_auth::{Authenticator, Denial, UNKNOWN_KEY_COOLDOWN_S, Verifier, VerifierConfig};
-use queen_testing::jwt::Key;
+use queen_testing::{TIMEOUT, free_port, jwt::Key};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -17,8 +17,8 @@ const P256: &str = include_str!("../../shards/lib/auth/tests/keys/p256.pem");
 
 /// Only what a test asks for is due, and a failure is followed by a retry at once.
 const LONG_TIMEOUTS: Timing = Timing {
-    connect_max: Duration::from_secs(30),
-    fetch_max: Duration::from_secs(30),
+    connect_max: TIMEOUT,
+    fetch_max: TIMEOUT,
     refresh: Duration::from_secs(3600),
     backoff_min: Duration::from_millis(1),
     backoff_max: Duration::from_millis(4),
@@ -84,7 +84,7 @@ fn shard(shared: &Arc<SharedKeys>) -> Authenticator {
 
 /// Waits for something that has to happen sooner or later.
 fn until(holds: impl Fn() -> bool) {
-    let give_up = Instant::now() + Duration::from_secs(60);
+    let give_up = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < give_up, "it did not happen within a minute");
         thread::sleep(Duration::from_millis(1));
@@ -147,12 +147,11 @@ fn keys_are_fetched_again_at_intervals() {
 
 #[test]
 fn a_dead_issuer_is_tried_until_it_answers() {
-    let (listener, address) = listen();
-    drop(listener);
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let (_fetcher, shared) = start(address, LONG_TIMEOUTS);
     until(|| shared.fetches_done() >= 3);
     assert!(shared.current().is_none());
-    let listener = TcpListener::bind(address).expect("the port is free still");
+    let listener = TcpListener::bind(address).expect("the port is held");
     issuer(listener, |_, mut stream| answer(&mut stream, "200 OK", "", &key_set("a")));
     until(|| shared.current().is_some());
 }

@@ -208,14 +208,21 @@ mod tests {
         io::{Read, Write},
         net::TcpListener,
         process::{self, Stdio},
+        sync::Mutex,
         thread,
         time::Instant,
     };
 
+    use queen_testing::free_port;
+
     use super::*;
+
+    /// A child that is being started has all sockets of this process for a moment.
+    static CHILDREN: Mutex<()> = Mutex::new(());
 
     #[test]
     fn the_process_that_listens_is_found() {
+        let _alone = CHILDREN.lock();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = Server::listening_at(listener.local_addr().unwrap()).unwrap();
         assert_eq!(server, Server::Processes(vec![process::id()]));
@@ -225,7 +232,7 @@ mod tests {
 
     #[test]
     fn no_server_is_found_without_a_listener_or_on_another_machine() {
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         assert!(Server::listening_at(address).is_none());
         assert!(Server::listening_at("192.0.2.1:80".parse().unwrap()).is_none());
     }
@@ -259,6 +266,7 @@ mod tests {
 
     #[test]
     fn a_child_counts_while_it_runs_and_after_it_has_ended() {
+        let _alone = CHILDREN.lock();
         // The parent is a shell that only waits: this process has other tests, and its own time moves between readings.
         let script = "while :; do :; done & read line; kill $!; wait; echo ended; read line";
         let mut shell = process::Command::new("sh");

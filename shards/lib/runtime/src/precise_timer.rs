@@ -117,19 +117,18 @@ mod tests {
 
     #[test]
     fn the_timer_is_finer_than_a_millisecond() {
-        let shortest_ns = run(async || {
+        run(async || {
             let mut timer = PreciseTimer::new().unwrap();
-            let mut shortest_ns = u64::MAX;
-            // A busy machine delays most of them. One that is on time shows that the timer can be.
-            for _ in 0..1_000 {
-                let begin_ns = monotonic_ns();
-                timer.set(Some(begin_ns + 100_000)).unwrap();
-                wait(&mut timer).await;
-                shortest_ns = shortest_ns.min(monotonic_ns() - begin_ns);
+            for part_ns in [100_000, 500_000] {
+                let at_ns = (monotonic_ns() + NEVER_NS).next_multiple_of(MS) + part_ns;
+                timer.set(Some(at_ns)).unwrap();
+                // The kernel tells how long is left, at some time between the two readings of the clock.
+                let before_ns = monotonic_ns();
+                let left = rustix::time::timerfd_gettime(&timer.fd).unwrap().it_value;
+                let left_ns = left.tv_sec.unsigned_abs() * NS_PER_S + left.tv_nsec.unsigned_abs();
+                assert!((before_ns..=monotonic_ns()).contains(&(at_ns - left_ns)), "the time was rounded");
             }
-            shortest_ns
         });
-        assert!(shortest_ns < MS, "{shortest_ns} ns");
     }
 
     #[test]

@@ -111,7 +111,7 @@ mod tests {
 
     use rustix::event::{EventfdFlags, eventfd};
 
-    use super::*;
+    use super::{super::take_turn, *};
 
     fn add(epoll: &Epoll, watches: &mut Watches, fd: impl AsFd) -> Watch {
         let watch = watches.insert(fd.as_fd().as_raw_fd());
@@ -125,6 +125,7 @@ mod tests {
 
     #[test]
     fn one_turn_reports_more_events_than_one_call_fetches() {
+        let _turn = take_turn();
         let (mut epoll, mut watches) = (Epoll::new().unwrap(), Watches::default());
         let counter = readable_counter();
         let copies: Vec<_> = (0..EVENTS_MAX + 10).map(|_| counter.try_clone().unwrap()).collect();

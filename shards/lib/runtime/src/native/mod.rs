@@ -64,3 +64,11 @@ impl Executor {
 pub(crate) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     Local::here().spawn(future)
 }
+
+/// Tests that open hundreds of descriptors, or need certain numbers, take turns. Two of them at once would take each
+/// other's numbers, and exceed a limit of 1,024.
+#[cfg(test)]
+fn take_turn() -> std::sync::MutexGuard<'static, ()> {
+    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

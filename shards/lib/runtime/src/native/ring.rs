@@ -189,20 +189,12 @@ mod tests {
         time::Duration,
     };
 
-    use std::sync::{Mutex, MutexGuard, PoisonError};
-
     use rustix::{
         event::{EventfdFlags, eventfd},
         io::fcntl_dupfd_cloexec,
     };
 
-    use super::*;
-
-    /// These tests take turns: one of them opens so many descriptors that it would take the others' numbers.
-    fn take_turn() -> MutexGuard<'static, ()> {
-        static TURN: Mutex<()> = Mutex::new(());
-        TURN.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    use super::{super::take_turn, *};
 
     /// An eventfd with a descriptor number that no other test uses.
     fn counter(number: i32) -> OwnedFd {

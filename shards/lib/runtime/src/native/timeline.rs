@@ -256,9 +256,11 @@ impl Span {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::poll_fn, io::Write, thread};
+    use std::{future::poll_fn, io::Write, os::fd::AsFd, thread};
 
-    use super::*;
+    use queen_testing::eventually;
+
+    use super::{super::arrival, *};
     use crate::{Executor, ExecutorOptions, TcpListener, sleep, yield_now};
 
     const MS: Duration = Duration::from_millis(1);
@@ -271,12 +273,13 @@ mod tests {
     #[test]
     fn a_thread_that_loses_its_core_is_told_from_one_that_computes() {
         on_executor(|timeline| async move {
-            yield_now().await;
-            let (from, cpu_before) = (Instant::now(), cpu_time());
+            sleep(2 * MS).await;
+            let (from, cpu_before) = (timeline.polled_at(), cpu_time());
             while cpu_time() < cpu_before + 20 * MS {}
             thread::sleep(30 * MS);
+            // The whole span, wherever else the thread loses its core. For a part of it there is only an estimate.
+            let off_cpu = timeline.off_cpu(from, from + UNWATCHED);
             let to = Instant::now();
-            let off_cpu = timeline.off_cpu(from, to);
             assert!(timeline.may_be_late(to));
             assert!(off_cpu >= 25 * MS && off_cpu + 15 * MS <= to - from, "{off_cpu:?} of {:?}", to - from);
         });
@@ -287,10 +290,14 @@ mod tests {
         on_executor(|_| async {
             let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).expect("a port");
             listener.stamp_arrivals().expect("timestamps");
-            // The kernel turns its timestamps on in the background.
-            sleep(200 * MS).await;
             let mut client = std::net::TcpStream::connect(listener.local_addr().expect("bound")).expect("it listens");
+            client.set_nodelay(true).expect("TCP_NODELAY");
             let mut server = listener.accept().await.expect("a connection");
+            // The kernel turns its timestamps on in the background.
+            eventually("a timestamp", || {
+                client.write_all(b"?").expect("room");
+                eventually("the byte", || arrival::receive(server.as_fd(), &mut [0]).ok()).1
+            });
             thread::sleep(20 * MS);
             let before = Instant::now();
             client.write_all(b"late").expect("room");

@@ -14,11 +14,9 @@ use queen_runtime::{
     Deadline, Executor, ExecutorError, ExecutorOptions, Notify, TcpListener, TcpStream, defer_to_turn_end,
     reserve_port, sleep, spawn_local, timeout, yield_now,
 };
+use queen_testing::{TIMEOUT, short_or_long};
 
 use super::OPTIONS;
-
-/// How long a test waits for what has to happen.
-const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn run<F: Future<Output = T> + 'static, T: Send + 'static>(body: impl FnOnce() -> F + Send + 'static) -> T {
     Executor::spawn("test", OPTIONS, body).unwrap().join().unwrap()
@@ -109,7 +107,7 @@ fn two_executors_wake_each_other() {
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     };
-    const TURNS: u64 = 20_000;
+    let turns: u64 = short_or_long(4_000, 20_000);
     /// Whose turn it is, by parity, and the wakers of both players.
     #[derive(Default)]
     struct Table {
@@ -124,14 +122,14 @@ fn two_executors_wake_each_other() {
             poll_fn(|cx| {
                 *table.players[me_at].lock().unwrap() = Some(cx.waker().clone());
                 let turn = table.turn.load(Ordering::SeqCst);
-                if turn % 2 == me && turn < TURNS {
+                if turn % 2 == me && turn < turns {
                     table.turn.store(turn + 1, Ordering::SeqCst);
                     let other = table.players[1 - me_at].lock().unwrap().clone();
                     if let Some(other) = other {
                         other.wake();
                     }
                 }
-                if table.turn.load(Ordering::SeqCst) >= TURNS { Poll::Ready(()) } else { Poll::Pending }
+                if table.turn.load(Ordering::SeqCst) >= turns { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         };
@@ -189,8 +187,9 @@ fn a_deadline_waits_without_being_polled_again() {
             })
             .await;
         }
-        // One poll to wait, and one when the time has come. A timer that fires early would add many.
-        assert_eq!(polls, 10);
+        // One poll to wait, unless the time has passed already, and one when it has come. A timer that fires early
+        // would add many.
+        assert!(polls <= 10, "{polls} polls");
     });
 }
 
