@@ -96,11 +96,15 @@ full_long() {
 }
 
 full_simulation() {
-    QUEEN_SIM_OPS=50000000 cargo test -p queen-ephemeral --profile quick --test simulation -- --nocapture
-    QUEEN_LOG_SIM_RUNS=10000 cargo test -p queen-log --profile quick --test simulation -- --skip compaction:: --skip timers::
-    QUEEN_LOG_SIM_RUNS=500 cargo test -p queen-log --profile quick --test simulation -- compaction:: timers::
-    QUEEN_GROUP_SIM_RUNS=20000 cargo test -p queen-kafka --profile quick --test group simulation
-    QUEEN_CLUSTER_FACTOR=20 cargo test -p queen-cluster --profile quick --test simulation -- --nocapture
+    local -x QUEEN_TEST_LONG=1
+    local simulation=(--profile quick --test simulation --)
+    QUEEN_SIM_RUNS=25000 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture --skip partitions_move
+    QUEEN_SIM_RUNS=6250 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture partitions_move
+    QUEEN_SIM_RUNS=10000 cargo test -p queen-log "${simulation[@]}" --skip compaction:: --skip timers::
+    QUEEN_SIM_RUNS=500 cargo test -p queen-log "${simulation[@]}" compaction:: timers::
+    QUEEN_SIM_RUNS=20000 cargo test -p queen-kafka --profile quick --test group simulation
+    QUEEN_SIM_RUNS=600 cargo test -p queen-cluster "${simulation[@]}" --nocapture --skip only_crashes
+    QUEEN_SIM_RUNS=1000 cargo test -p queen-cluster "${simulation[@]}" --nocapture only_crashes
 }
 
 # The published queen-engine, installed where perf/compare has it too.

@@ -1,7 +1,7 @@
 //! Three to five nodes in virtual time, with crashes, restarts and network partitions. Once the faults have ended, all
 //! nodes have to agree on the members and on every owner.
 //!
-//! Each run has a seed. A failure prints it, and `QUEEN_MESH_SEED` runs that seed alone.
+//! Each run has a seed. A failure prints it, and `QUEEN_SIM_SEED` runs that seed alone.
 
 mod network;
 
@@ -9,10 +9,8 @@ use std::collections::BTreeSet;
 
 use network::{FAULTY_DELAYS_MS, Network, SECRET};
 use queen_ids::TenantId;
-use queen_testing::Random;
+use queen_testing::{Random, seeds, short_or_long};
 use queen_wire::mesh::{Message, Place, Secret};
-
-const SEEDS: u64 = 300;
 
 /// How long faults are injected.
 const FAULTS_MS: u64 = 60_000;
@@ -158,7 +156,7 @@ const RESTART_MS: u64 = 3_000;
 #[test]
 fn the_members_are_whole_after_each_restart_that_replaces_the_secret() {
     let new = Secret::new("known to all from now on").expect("a secret");
-    for seed in 1..=40 {
+    for seed in seeds(4, 40) {
         let mut world = World::new(seed);
         world.network.set_delays(NORMAL_DELAYS_MS);
         let older = if seed % 2 == 0 { Some(0) } else { None };
@@ -185,7 +183,7 @@ const FOUND_AGAIN_MS: u64 = 4_000 + 2_000;
 /// Runs all nodes, and lets something happen between two of them. `FOUND_AGAIN_MS` later all have to be members, and
 /// the two have to receive each other's messages.
 fn check_that_two_reconnect(mut disrupt: impl FnMut(&mut Network, u64)) {
-    for seed in 1..=150 {
+    for seed in seeds(8, 150) {
         let mut world = World::new(seed);
         world.network.set_delays(NORMAL_DELAYS_MS);
         let at_ms = RESTART_MS + world.network.random.below(1_000);
@@ -226,17 +224,15 @@ fn two_nodes_that_were_cut_off_reconnect_soon_after_packets_pass_again() {
     check_that_two_reconnect(|network, seed| {
         network.part(0, 1);
         network.part(1, 0);
-        network.run_until(network.now_ms + 10_000 + seed * 197);
+        network.run_until(network.now_ms + 10_000 + seed * short_or_long(3_701, 197));
         network.heal();
     });
 }
 
 #[test]
 fn after_faults_all_nodes_agree_on_members_and_owners() {
-    let one = std::env::var("QUEEN_MESH_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seeds = one.map_or(1..SEEDS + 1, |seed| seed..seed + 1);
     let mut heard = 0;
-    for seed in seeds {
+    for seed in seeds(6, 300) {
         let mut world = World::new(seed);
         world.inject_faults();
         heard += world.network.heard.values().sum::<u64>();

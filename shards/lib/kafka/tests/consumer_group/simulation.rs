@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, mem};
 
 use bytes::{BufMut, Bytes};
 use queen_kafka::group::{AnyGroup, Description, Join, MemberRef, Reply, Sender, SyncRequest, consumer::Pattern};
-use queen_testing::Random;
+use queen_testing::{Random, seeds};
 use queen_wire::kafka::{
     ErrorCode, Uuid,
     consumer_group_heartbeat::Request,
@@ -394,14 +394,14 @@ struct Seed(u64);
 impl Drop for Seed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("seed {}", self.0);
+            eprintln!("reproduce with QUEEN_SIM_SEED={}", self.0);
         }
     }
 }
 
 #[test]
 fn no_partition_has_two_owners_and_every_group_converges() {
-    for seed in (0..100).map(Seed) {
+    for seed in seeds(15, 100).map(Seed) {
         let mut world = World::new(seed.0);
         (0..STEPS).for_each(|_| world.disturb());
         world.calm_down((SESSION_MS + 2 * REBALANCE_MS) / HEARTBEAT_MS);

@@ -5,12 +5,12 @@
 //! is answered twice and memory stays bounded. The group must become stable when the faults end, stay so over a restart,
 //! and become vacant when the clients stop.
 //!
-//! `QUEEN_GROUP_SIM_SEED` runs a single seed, `QUEEN_GROUP_SIM_RUNS` sets the number of seeds.
+//! `QUEEN_SIM_SEED` runs a single seed, `QUEEN_SIM_RUNS` sets the number of seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use queen_kafka::group::{Group, GroupState, Reply, SyncRequest};
-use queen_testing::Random;
+use queen_testing::{Random, seeds};
 use queen_wire::kafka::{ErrorCode, join_group};
 
 use super::*;
@@ -21,14 +21,9 @@ const RECOVERY_MS: u64 = 6 * REBALANCE_MS;
 
 #[test]
 fn a_group_keeps_its_invariants_under_faults_and_recovers() {
-    let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let seeds = match setting("QUEEN_GROUP_SIM_SEED") {
-        Some(seed) => seed..=seed,
-        None => 1..=setting("QUEEN_GROUP_SIM_RUNS").unwrap_or(300),
-    };
-    for seed in seeds {
+    for seed in seeds(20, 300) {
         let outcome = std::panic::catch_unwind(|| World::new(seed).run());
-        assert!(outcome.is_ok(), "reproduce with QUEEN_GROUP_SIM_SEED={seed}");
+        assert!(outcome.is_ok(), "reproduce with QUEEN_SIM_SEED={seed}");
     }
 }
 

@@ -18,12 +18,13 @@ use queen_log::{
     request::{Answer, PushPart, PushRequest, Pushed, Request},
     store::{Admin, Work},
 };
+use queen_testing::{is_one_seed, seeds};
 
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, Setup, Token, partition},
     directed::{Node, pop},
-    for_seeds, setting,
+    for_seeds,
 };
 
 /// The queue without write caching.
@@ -198,13 +199,13 @@ impl World {
 
 #[test]
 fn consumers_end_up_with_what_the_store_has_kept_of_its_cached_commits() {
-    let truncations: usize = for_seeds(6, |seed| {
+    let truncations: usize = for_seeds(seeds(2, 6), |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.check_consumers();
         world.truncations
     });
-    assert!(truncations > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "consumers were ahead");
+    assert!(truncations > 0 || is_one_seed(), "consumers were ahead");
 }
 
 /// A broker whose queue `q` has write caching, and one message in its partition `p`.

@@ -22,11 +22,12 @@ use queen_log::{
     store::{StoreFailure, Work},
     stored::Packer,
 };
+use queen_testing::{is_one_seed, seeds};
 
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, Setup, Token, partition},
-    for_seeds, setting,
+    for_seeds,
 };
 
 const PARTITIONS: usize = 2;
@@ -290,10 +291,10 @@ impl World {
     }
 }
 
-/// A million steps. `./test --full simulation` runs fifty times as many.
+/// A million steps in the long form. `./test --full simulation` runs fifty times as many.
 #[test]
 fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_error() {
-    let eventful_runs: u64 = for_seeds(200, |seed| {
+    let eventful_runs: u64 = for_seeds(seeds(2, 200), |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish();
@@ -302,7 +303,7 @@ fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_err
         let has_read_ahead = world.cluster.brokers.iter().any(|broker| broker.log.counters().loads_ahead > 0);
         u64::from(has_duplicates && has_read_ahead && world.cluster.chained > 0 && world.cluster.store.conflicts > 0)
     });
-    assert!(eventful_runs > 0 || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had all kinds of events");
+    assert!(eventful_runs > 0 || is_one_seed(), "no run had all kinds of events");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! by the store when it writes, by the clients when they are answered, and at the end by consumers that drain the
 //! queues. After each turn in which a log had something to do, it checks its own invariants.
 //!
-//! `QUEEN_LOG_SIM_SEED` runs a single seed, `QUEEN_LOG_SIM_RUNS` sets the number of seeds.
+//! `QUEEN_SIM_SEED` runs a single seed, `QUEEN_SIM_RUNS` sets the number of seeds.
 
 mod buffers;
 mod caching;
@@ -29,36 +29,29 @@ mod store;
 mod timers;
 mod transactions;
 
-use std::{iter::Sum, panic::RefUnwindSafe};
+use std::{iter::Sum, ops::Range, panic::RefUnwindSafe};
 
 use clients::{Totals, World};
-
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
+use queen_testing::{is_one_seed, seeds, short_or_long};
 
 /// Runs one seed after the other, and prints the seed of a failure. Returns the sum of the runs' results.
-fn for_seeds<R: Sum>(runs: u64, run: impl Fn(u64) -> R + RefUnwindSafe) -> R {
-    let seeds = match setting("QUEEN_LOG_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 1..1 + setting("QUEEN_LOG_SIM_RUNS").unwrap_or(runs),
-    };
+fn for_seeds<R: Sum>(seeds: Range<u64>, run: impl Fn(u64) -> R + RefUnwindSafe) -> R {
     let run_one = |seed| match std::panic::catch_unwind(|| run(seed)) {
         Ok(count) => count,
-        Err(_) => panic!("reproduce with QUEEN_LOG_SIM_SEED={seed}"),
+        Err(_) => panic!("reproduce with QUEEN_SIM_SEED={seed}"),
     };
     seeds.map(run_one).sum()
 }
 
 /// Runs simulations with this many brokers on one store.
-fn run(brokers: usize, steps: u64, runs: u64) {
-    let totals: Totals = for_seeds(runs, |seed| World::new(seed, brokers).run(steps));
-    if setting("QUEEN_LOG_SIM_SEED").is_some() {
+fn run(brokers: usize, steps: u64, seeds: Range<u64>) {
+    let totals: Totals = for_seeds(seeds, |seed| World::new(seed, brokers).run(steps));
+    if is_one_seed() {
         return;
     }
-    // With many brokers, a pop seldom waits on the broker that gets the message.
+    // With many brokers, a pop seldom waits on the broker that gets the message. With two, it takes many runs.
     assert!(
-        totals.claims_on_append > 0 || brokers > 2,
+        totals.claims_on_append > 0 || brokers > short_or_long(1, 2),
         "no waiting pop claimed messages in the commit that appended them"
     );
     assert!(totals.transactions > 0, "no transaction was committed");
@@ -67,18 +60,18 @@ fn run(brokers: usize, steps: u64, runs: u64) {
 
 #[test]
 fn one_broker_keeps_its_guarantees() {
-    run(1, 3000, 60);
+    run(1, 3000, seeds(2, 60));
 }
 
 #[test]
 fn two_brokers_on_one_store_keep_their_guarantees() {
     // Sixty runs may not have a single claim on append.
-    run(2, 3000, 300);
+    run(2, 3000, seeds(2, 300));
 }
 
 #[test]
 fn four_brokers_on_one_store_keep_their_guarantees() {
-    run(4, 3000, 20);
+    run(4, 3000, seeds(2, 20));
 }
 
 /// Lost messages are stored when they are sent again. Messages that still exist are duplicates, no matter which broker
@@ -86,6 +79,7 @@ fn four_brokers_on_one_store_keep_their_guarantees() {
 #[test]
 fn brokers_keep_their_guarantees_on_a_store_that_loses_messages() {
     for brokers in [2, 3] {
-        let _: Totals = for_seeds(10, |seed| World::new(seed, brokers).run_with_losses(3000));
+        let _: Totals =
+            for_seeds(seeds(2, 10), |seed| World::new(seed, brokers).run_with_losses(short_or_long(1000, 3000)));
     }
 }

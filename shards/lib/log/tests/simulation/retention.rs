@@ -16,11 +16,12 @@ use queen_log::{
     retention::RecordDeletion,
     store::{Admin, Load, Work},
 };
+use queen_testing::{is_one_seed, seeds};
 
 use crate::{
     cluster::{Cluster, QUEUE_ID, SECOND_US, Setup, Token, partition},
     directed::{Node, TENANT, payload, pop, tell},
-    for_seeds, setting,
+    for_seeds,
     store::Store,
 };
 
@@ -174,13 +175,13 @@ impl World {
 
 #[test]
 fn deleted_messages_stay_hidden_and_partitions_end_within_their_limit() {
-    let checked_reads: u64 = for_seeds(40, |seed| {
+    let checked_reads: u64 = for_seeds(seeds(2, 40), |seed| {
         let mut world = World::new(seed);
         (0..2500).for_each(|_| world.step());
         world.finish();
         world.checked_reads
     });
-    assert!(checked_reads > 100 || setting("QUEEN_LOG_SIM_SEED").is_some(), "only {checked_reads} reads were checked");
+    assert!(checked_reads > 100 || is_one_seed(), "only {checked_reads} reads were checked");
 }
 
 fn delete_below(node: &mut Node, broker: usize, start: u64) {

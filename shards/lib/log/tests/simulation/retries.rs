@@ -5,7 +5,7 @@ use queen_log::{
     request::{Ack, AckRequest, AckStatus, Acked, Answer, Popped, Request},
     row::QUEUE_MODE,
 };
-use queen_testing::Random;
+use queen_testing::{Random, short_or_long};
 
 use crate::directed::{Node, TENANT, pop};
 
@@ -60,7 +60,7 @@ impl Consumer {
 /// The cursor used to count failures without their message, so they counted against whichever message failed next.
 #[test]
 fn a_message_is_given_up_only_for_its_own_failures() {
-    for seed in 0..100 {
+    for seed in 0..short_or_long(8, 100) {
         let retry_limit = seed % 4;
         let mut consumer = Consumer::new(seed, retry_limit.cast_signed());
         let mut failures = [0; MESSAGES as usize];
@@ -105,7 +105,7 @@ fn a_message_is_given_up_only_for_its_own_failures() {
 /// another.
 #[test]
 fn no_failing_message_is_passed_without_a_dead_letter() {
-    for seed in 0..100 {
+    for seed in 0..short_or_long(8, 100) {
         let retry_limit = 1 + seed % 3;
         let mut consumer = Consumer::new(seed, retry_limit.cast_signed());
         let fails: Vec<_> = (0..MESSAGES).map(|_| consumer.random.below(3) == 0).collect();

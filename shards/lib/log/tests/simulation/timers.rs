@@ -14,12 +14,13 @@ use queen_log::{
     },
     transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
+use queen_testing::{is_one_seed, seeds};
 
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, SECOND_US, Setup, Token},
     directed::{self, Node},
-    for_seeds, setting,
+    for_seeds,
     store::Store,
 };
 
@@ -240,10 +241,10 @@ impl World {
 #[test]
 fn each_timer_fires_once_and_in_order_unless_it_is_withdrawn() {
     for brokers in [1, 2, 3] {
-        let totals: Totals = for_seeds(15, |seed| World::new(seed, brokers).run(3000));
+        let totals: Totals = for_seeds(seeds(2, 15), |seed| World::new(seed, brokers).run(3000));
         let Totals { fired, withdrawn, dead } = totals;
         let has_seen_all = fired > 0 && withdrawn > 0 && dead > 0;
-        assert!(has_seen_all || setting("QUEEN_LOG_SIM_SEED").is_some(), "{brokers} brokers: {totals:?}");
+        assert!(has_seen_all || is_one_seed(), "{brokers} brokers: {totals:?}");
     }
 }
 

@@ -5,28 +5,21 @@
 //! work again, every call is answered by somebody who implements the method, and every publication reaches everybody who
 //! wants it.
 //!
-//! `QUEEN_REMBUS_SIM_SEED` runs a single seed, `QUEEN_REMBUS_SIM_RUNS` sets the number of seeds.
+//! `QUEEN_SIM_SEED` runs a single seed, `QUEEN_SIM_RUNS` sets the number of seeds.
 
 mod component;
 mod directed;
 mod growth;
 mod world;
 
+use queen_testing::seeds;
 use world::World;
-
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
 
 #[test]
 fn meshes_keep_their_promises() {
-    let seeds = match setting("QUEEN_REMBUS_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 1..1 + setting("QUEEN_REMBUS_SIM_RUNS").unwrap_or(300),
-    };
-    for seed in seeds {
+    for seed in seeds(20, 300) {
         if std::panic::catch_unwind(|| World::new(seed).run()).is_err() {
-            panic!("reproduce with QUEEN_REMBUS_SIM_SEED={seed}");
+            panic!("reproduce with QUEEN_SIM_SEED={seed}");
         }
     }
 }

@@ -22,6 +22,7 @@ use queen_log::{
     request::{PushPart, PushRequest, Request},
     segment::compacted::CACHED_MAX_MS,
 };
+use queen_testing::{is_one_seed, seeds};
 
 use self::{
     ledger::{Ledger, is_stored},
@@ -30,7 +31,7 @@ use self::{
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, SECOND_US, Setup, partition},
-    for_seeds, setting,
+    for_seeds,
     store::{compaction::PartitionRows, visibility},
 };
 
@@ -308,12 +309,12 @@ impl World {
 
 #[test]
 fn readers_of_a_compacted_partition_build_the_table_of_the_model() {
-    let totals: Totals = for_seeds(15, |seed| {
+    let totals: Totals = for_seeds(seeds(2, 15), |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
     });
     let Totals { keys_checked, holes_passed, acks_of_removed, rows_merged, aborts } = totals;
     let has_all = [keys_checked, holes_passed, acks_of_removed, rows_merged, aborts].iter().all(|&count| count > 0);
-    assert!(has_all || setting("QUEEN_LOG_SIM_SEED").is_some(), "{totals:?}");
+    assert!(has_all || is_one_seed(), "{totals:?}");
 }

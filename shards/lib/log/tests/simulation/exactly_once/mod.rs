@@ -23,6 +23,7 @@ use queen_log::{
     request::{PushPart, PushRequest, Request},
     retention::RecordDeletion,
 };
+use queen_testing::{is_one_seed, seeds};
 
 use self::{
     events::{Event, Events},
@@ -33,7 +34,7 @@ use self::{
 use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, SECOND_US, Setup, partition},
-    for_seeds, setting,
+    for_seeds,
 };
 
 const PARTITIONS: usize = 3;
@@ -70,7 +71,7 @@ impl World {
             cache_bytes_min: 8000,
             has_retention: seed.is_multiple_of(3),
             has_timers: false,
-            transactions_open_max: if seed.is_multiple_of(7) { 2 } else { 100 },
+            transactions_open_max: if seed % 7 == 2 { 2 } else { 100 },
         };
         let mut cluster = Cluster::new(seed, setup);
         let producers = Producers::new(&mut cluster);
@@ -230,15 +231,15 @@ impl World {
     }
 }
 
-/// A million steps. `./test --full simulation` runs fifty times as many.
+/// A million steps in the long form. `./test --full simulation` runs fifty times as many.
 #[test]
 fn readers_get_each_committed_transaction_whole_and_nothing_else_and_none_stays_open() {
-    let events: Events = for_seeds(200, |seed| {
+    let events: Events = for_seeds(seeds(4, 200), |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
     });
     println!("{events:#?}");
     let missing = events.missing();
-    assert!(missing.is_empty() || setting("QUEEN_LOG_SIM_SEED").is_some(), "no run had {missing:?}");
+    assert!(missing.is_empty() || is_one_seed(), "no run had {missing:?}");
 }
