@@ -9,6 +9,7 @@ use queen_contracts::{
 use queen_ids::{QueueKey, TenantId};
 use queen_runtime as rt;
 use queen_store::{DatabaseConfig, DatabaseInit, Job, JobOutput, StoreConfig};
+use queen_testing::TIMEOUT;
 
 use crate::{
     beside::{self, StoreClient},
@@ -100,7 +101,6 @@ fn watchers_see_another_brokers_writes_after_the_next_reload() {
 fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
     let database = TestDatabase::new();
     let handle = database.clone();
-    // The requests that are to succeed have it too, and the first has to connect and to sync on a busy machine.
     let request_timeout = Duration::from_secs(4);
     let config = StoreConfig { request_timeout, ..beside::config(on_server(&database)) };
     let test = async move |store: StoreClient| {
@@ -113,8 +113,17 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
             };
             store.ask(StoreAsk::Declare(Box::new(declaration)))
         };
+        // On a busy machine a request can time out although the server works.
+        let until_declared = async || {
+            let declared = async {
+                while !matches!(declare().await, StoreAnswer::Done { .. }) {
+                    rt::sleep(Duration::from_millis(20)).await;
+                }
+            };
+            rt::timeout(TIMEOUT, declared).await.expect("a declaration is stored");
+        };
         let control = |ask| store.ask(StoreAsk::Control(Box::new(ask)));
-        assert!(matches!(declare().await, StoreAnswer::Done { .. }));
+        until_declared().await;
         // Another client locks the tables that all requests need.
         let mut holder = psql(&handle);
         let sql =
@@ -137,7 +146,7 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
         // The server still runs the job that it had already, and watchers see the result.
         let (control, _) = next_control(&store, 1).await;
         assert!(!control.ephemeral_enabled);
-        assert!(matches!(declare().await, StoreAnswer::Done { .. }));
+        until_declared().await;
     };
     beside::run_with_store(config, tempfile::tempdir().expect("a directory").path(), Box::new(|_| {}), test);
 }

@@ -32,7 +32,7 @@ macro_rules! on_both {
     (@ $group:ident, $run:ident, $mode:ident, $when:ident, $($module:ident::$name:ident)+) => {
         mod $group {
             $(on_both!(@ $when fn $name() {
-                crate::rig::Rig::$run(crate::mode::Mode::$mode, crate::suite::$module::$name);
+                crate::rig::Rig::$run(crate::mode::Mode::$mode, |rig| Box::pin(crate::suite::$module::$name(rig)));
             });)+
         }
     };

@@ -1,7 +1,8 @@
 //! A database under test, with short forms for jobs.
 
 use std::{
-    cell::RefCell, collections::HashMap, future::poll_fn, ops::Range, path::Path, sync::Arc, task::Poll, time::Duration,
+    cell::RefCell, collections::HashMap, future::poll_fn, ops::Range, path::Path, pin::Pin, sync::Arc, task::Poll,
+    time::Duration,
 };
 
 use queen_ids::TenantId;
@@ -19,7 +20,7 @@ use queen_log::{
 };
 use queen_runtime::{self as rt, Executor, ExecutorOptions};
 use queen_store::{Database, DatabaseConfig, DatabaseInit, FileOptions, Job, JobOutput};
-use queen_testing::Random;
+use queen_testing::{Random, TIMEOUT};
 
 use crate::{
     cluster::{TestDatabase, config_for},
@@ -44,6 +45,9 @@ pub const STORED_BYTES: &str = "SELECT sum(coalesce(bytes, length(data))) FROM @
 /// Runs SQL on a separate connection and returns the first value of the first row.
 type RunSql = Box<dyn Fn(&str) -> String + Send>;
 
+/// A function of the suite. As a type of its own, each would have the rig and the executor compiled once more.
+pub type SuiteTest = fn(&Rig) -> Pin<Box<dyn Future<Output = ()> + '_>>;
+
 /// A database under test, used by one task.
 pub struct Rig {
     /// The database.
@@ -65,11 +69,11 @@ impl Rig {
 
     /// Runs a test on SQLite.
     pub fn on_sqlite(test: impl AsyncFnOnce(&Rig) + Send + 'static) {
-        Self::on_sqlite_with(Mode::Off, test);
+        Self::on_sqlite_in(async move |rig, _| test(rig).await);
     }
 
     /// The same in a mode.
-    pub fn on_sqlite_with(mode: Mode, test: impl AsyncFnOnce(&Rig) + Send + 'static) {
+    pub fn on_sqlite_with(mode: Mode, test: SuiteTest) {
         Self::on_sqlite_with_in(mode, async move |rig, _| test(rig).await);
     }
 
@@ -87,7 +91,7 @@ impl Rig {
         let file = dir.path().join(queen_store::DATABASE_FILE);
         let run_sql: RunSql = Box::new(move |sql| {
             let connection = rusqlite::Connection::open(&file).expect("it opens again");
-            connection.busy_timeout(Duration::from_secs(10)).expect("a number");
+            connection.busy_timeout(TIMEOUT).expect("a number");
             if sql.starts_with("SELECT") {
                 let count: i64 = connection.query_row(sql, [], |row| row.get(0)).expect("a row");
                 return count.to_string();
@@ -103,11 +107,15 @@ impl Rig {
 
     /// Runs a test on PostgreSQL.
     pub fn on_postgres(test: impl AsyncFnOnce(&Rig) + Send + 'static) {
-        Self::on_postgres_with(Mode::Off, test);
+        Self::on_postgres_in_mode(Mode::Off, test);
     }
 
     /// The same in a mode.
-    pub fn on_postgres_with(mode: Mode, test: impl AsyncFnOnce(&Rig) + Send + 'static) {
+    pub fn on_postgres_with(mode: Mode, test: SuiteTest) {
+        Self::on_postgres_in_mode(mode, async move |rig| test(rig).await);
+    }
+
+    fn on_postgres_in_mode(mode: Mode, test: impl AsyncFnOnce(&Rig) + Send + 'static) {
         let database = TestDatabase::new();
         let config = DatabaseConfig::Postgres(Box::new(config_for(&database)));
         let opened = DatabaseInit::open_with(&config, Path::new("/nonexistent"), mode.features()).expect("it opens");
@@ -292,6 +300,8 @@ impl Rig {
 
 /// Runs a test on an executor and propagates its panic.
 pub fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
+    // With one type for all tests, the executor is compiled once.
+    let test: Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send> = Box::new(|| Box::pin(test()));
     let executor = Executor::spawn("store-test", ExecutorOptions::default(), test).expect("an executor");
     executor.join().expect("the test passes");
 }

@@ -21,6 +21,7 @@ use queen_store::{
     Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, PostgresConfig, PostgresOptions,
     SslMode, StoreError,
 };
+use queen_testing::short_or_long;
 
 use crate::{
     cluster::{TestDatabase, config_for, options},
@@ -98,7 +99,7 @@ impl ConnectionKiller {
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn outcomes_of_batches_are_right_when_connections_are_cut() {
-    const CUTS: u32 = 100;
+    let cuts = short_or_long(10, 100);
     let database = TestDatabase::new();
     let OpenDatabase { init, .. } = open(config_for(&database));
     let handle = database.clone();
@@ -114,9 +115,9 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
         let mut heads = vec![0_u64; partitions.len()];
         let mut written = 0;
         let mut cut = 0;
-        while cut < CUTS {
+        while cut < cuts {
             let killer = ConnectionKiller::start(&handle);
-            for _ in 0..100 {
+            for _ in 0..short_or_long(20, 100) {
                 let jobs: Vec<_> = partitions
                     .iter()
                     .zip(&heads)
@@ -165,7 +166,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn pipelined_segments_are_written_once_when_connections_are_cut() {
-    const CUTS: u32 = 100;
+    let cuts = short_or_long(10, 100);
     let database = TestDatabase::new();
     let OpenDatabase { init, .. } = open(config_for(&database));
     let handle = database.clone();
@@ -174,9 +175,9 @@ fn pipelined_segments_are_written_once_when_connections_are_cut() {
         let partitions = [rig.partition("one").await, rig.partition("other").await];
         let mut head = 0;
         let mut cut = 0;
-        while cut < CUTS {
+        while cut < cuts {
             let killer = ConnectionKiller::start(&handle);
-            for _ in 0..200 {
+            for _ in 0..short_or_long(40, 200) {
                 let chains =
                     partitions.each_ref().map(|partition| rig.start_chain(partition, [head, head + 2, head + 5]));
                 for (first, second) in chains {
@@ -199,7 +200,7 @@ fn pipelined_segments_are_written_once_when_connections_are_cut() {
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
-    const ROUNDS: u64 = 150;
+    let rounds: u64 = short_or_long(30, 150);
     let database = TestDatabase::new();
     let inits: Vec<_> = (0..2).map(|_| open(config_for(&database)).init).collect();
     let (handle, log) = (database.clone(), database.clone());
@@ -212,7 +213,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
             let queen_log::store::Created::Partition(row) = created else { panic!("a partition") };
             partitions.push(row);
         }
-        for round in 0..ROUNDS {
+        for round in 0..rounds {
             // Each broker lists the partitions in a different order; the statement sorts them.
             let batch = |turn: usize| {
                 let mut turned = partitions.clone();
@@ -447,8 +448,10 @@ fn a_server_that_is_unavailable_at_boot_is_used_once_it_is_available() {
         let failed = rig.run(Work::Commit(Batch::default())).await;
         assert!(matches!(failed, Err(StoreFailure::Unavailable(_))), "{failed:?}");
         assert!(matches!(rig.database.health(), Health::Disconnected(_)));
-        let waits = rig.start(Job::Log(Work::Commit(Batch::default())));
+        // This blocks the store's executor, so the store is still disconnected when it gets the batch.
         maintenance.sql(&format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
+        assert!(matches!(rig.database.health(), Health::Disconnected(_)));
+        let waits = rig.start(Job::Log(Work::Commit(Batch::default())));
         assert!(rig.outcome(waits).await.is_ok());
         assert_eq!(rig.database.health(), Health::Connected);
     });

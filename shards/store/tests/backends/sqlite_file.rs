@@ -1,15 +1,25 @@
 //! Tests of what only SQLite does.
 
 use std::{
-    fs,
+    fs::{self, File},
+    os::unix::fs::FileExt,
+    path::Path,
     time::{Duration, Instant},
 };
 
 use queen_log::store::{Batch, StoreFailure, Work};
 use queen_runtime as rt;
 use queen_store::{DATABASE_FILE, Job};
+use queen_testing::{TIMEOUT, short_or_long};
 
 use crate::rig::{MIB, Rig, append};
+
+/// How often the WAL has started over: the checkpoint sequence number in its header.
+fn wal_starts(dir: &Path) -> u32 {
+    let (wal, mut number) = (File::open(dir.join(format!("{DATABASE_FILE}-wal"))).expect("it exists"), [0; 4]);
+    wal.read_exact_at(&mut number, 12).expect("a header");
+    u32::from_be_bytes(number)
+}
 
 #[test]
 fn the_wal_is_copied_before_it_is_full_and_keeps_starting_over() {
@@ -18,12 +28,17 @@ fn the_wal_is_copied_before_it_is_full_and_keeps_starting_over() {
             |suffix| fs::metadata(dir.join(format!("{DATABASE_FILE}{suffix}"))).expect("it exists").len() / MIB;
         let partition = rig.partition("q").await;
         rig.append_mebibytes(&partition, 0..2).await;
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + TIMEOUT;
         while size_mib("") == 0 {
             assert!(Instant::now() < deadline, "nothing was copied");
             rt::sleep(Duration::from_millis(10)).await;
         }
-        rig.append_mebibytes(&partition, 2..100).await;
+        // The short form ends once the WAL has started over twice, after more was written than two of them hold.
+        let (starts_before, mut written_mib) = (wal_starts(dir), 2);
+        while written_mib < 100 && (written_mib < short_or_long(20, 100) || wal_starts(dir) < starts_before + 2) {
+            rig.append_mebibytes(&partition, written_mib..written_mib + 1).await;
+            written_mib += 1;
+        }
         assert!(size_mib("-wal") < 50, "the WAL has {} MiB", size_mib("-wal"));
     });
 }
@@ -32,14 +47,15 @@ fn the_wal_is_copied_before_it_is_full_and_keeps_starting_over() {
 fn the_wal_shrinks_after_a_long_reader_with_or_without_more_writes() {
     Rig::on_sqlite_in(async |rig, dir| {
         let wal_mib = || fs::metadata(dir.join(format!("{DATABASE_FILE}-wal"))).expect("it exists").len() / MIB;
+        let written_mib = short_or_long(20, 40);
         for writes_go_on in [false, true] {
             let partition = rig.partition(&writes_go_on.to_string()).await;
             let reader = rusqlite::Connection::open(dir.join(DATABASE_FILE)).expect("it opens again");
             reader.execute_batch("BEGIN; SELECT count(*) FROM segment").expect("it reads");
-            rig.append_mebibytes(&partition, 0..40).await;
-            assert!(wal_mib() >= 40);
+            rig.append_mebibytes(&partition, 0..written_mib).await;
+            assert!(wal_mib() >= written_mib);
             drop(reader);
-            let (deadline, mut next) = (Instant::now() + Duration::from_secs(60), 40);
+            let (deadline, mut next) = (Instant::now() + TIMEOUT, written_mib);
             while wal_mib() > 17 {
                 assert!(Instant::now() < deadline, "the WAL still has {} MiB", wal_mib());
                 if writes_go_on {

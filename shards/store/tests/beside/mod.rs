@@ -6,6 +6,7 @@ use queen_contracts::store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol};
 use queen_fabric::port::{MeshOptions, Port, mesh};
 use queen_runtime::{Executor, ExecutorOptions, spawn_local};
 use queen_store::{DatabaseConfig, OnEvent, SpoolConfig, Start, Store, StoreConfig, run};
+use queen_testing::TIMEOUT;
 
 /// The store's index among the ports.
 const STORE: u16 = 1;
@@ -75,7 +76,7 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
         requests_max: 1000,
         new_store_features: queen_contracts::Features::NONE,
         transactions_open_max: 1024,
-        request_timeout: Duration::from_secs(10),
+        request_timeout: TIMEOUT,
         answer_bytes_max: 1 << 20,
         refresh_interval_max: Duration::from_secs(1),
         retention_interval: Duration::from_secs(60),

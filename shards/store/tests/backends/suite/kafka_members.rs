@@ -6,6 +6,7 @@ use queen_log::{
     kafka::groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, Presence, TakenGroup, Takeover},
     store::{Admin, AdminOutcome},
 };
+use queen_testing::short_or_long;
 
 use crate::rig::{Rig, TENANT};
 
@@ -49,7 +50,7 @@ async fn write(rig: &Rig, name: &str, fence: Option<i64>, snapshot: Option<&[u8]
 }
 
 pub async fn a_snapshot_stays_until_it_is_replaced_or_removed(rig: &Rig) {
-    let (mut taken, large) = (take(rig, "g").await, vec![0xa5; 16 << 20]);
+    let (mut taken, large) = (take(rig, "g").await, vec![0xa5; short_or_long(2 << 20, 16 << 20)]);
     assert_eq!((taken.generation, taken.snapshot.len()), (0, 0));
     for snapshot in [&b"\0members"[..], &large, b""] {
         write(rig, "g", taken.fence, Some(snapshot)).await;

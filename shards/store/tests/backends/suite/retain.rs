@@ -8,6 +8,7 @@ use queen_log::{
     row::PartitionRow,
     store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, Load, Loaded},
 };
+use queen_testing::{TIMEOUT, short_or_long};
 
 use crate::{
     mode::APART,
@@ -174,7 +175,8 @@ pub async fn large_segments_lose_their_data_at_once_and_eight_mebibytes_at_a_tim
 
 pub async fn a_large_queue_is_gone_at_once_and_its_segments_follow_in_steps(rig: &Rig) {
     let (large, other) = (rig.partition("large").await, rig.partition("other").await);
-    rig.append_mebibytes(&large, 0..40).await;
+    let steps = short_or_long(2, 5);
+    rig.append_mebibytes(&large, 0..8 * steps).await;
     rig.append(&other, 0, 1).await.expect("stored");
     if rig.database.is_shared() {
         rig.sql(
@@ -186,14 +188,14 @@ pub async fn a_large_queue_is_gone_at_once_and_its_segments_follow_in_steps(rig:
     }
     rig.admin(Admin::Delete { tenant: TENANT, name: "large".into() }).await;
     assert_eq!(rig.partition("large").await.next, 0);
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + TIMEOUT;
     while rig.count("SELECT count(*) FROM @segment") > 1 {
         assert!(Instant::now() < deadline, "the segments are still there");
         queen_runtime::sleep(Duration::from_millis(20)).await;
     }
     // A unit test counts the steps on SQLite, which does not show its transactions.
     if rig.database.is_shared() {
-        assert_eq!(rig.count("SELECT count(DISTINCT xid) FROM @removal"), 5);
+        assert_eq!(rig.count("SELECT count(DISTINCT xid) FROM @removal"), steps);
     }
     assert_eq!(bases(rig, other.id).await, [0]);
 }
