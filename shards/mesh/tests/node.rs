@@ -6,6 +6,7 @@ use queen_mesh::{
     Action, BACKOFF_MAX_MS, BACKOFF_MIN_MS, Config, Connection, HANDSHAKE_MS, IDS_MAX, INPUT_BYTES_MAX, Node, Peer,
     QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX, UNPROVEN_MAX,
 };
+use queen_testing::short_or_long;
 use queen_wire::mesh::{
     Dialer, Framing, Identity, Listener, ListenerStep, Message, Next, Place, QueueName, Seal, Secret, append_frame,
 };
@@ -217,8 +218,8 @@ fn push_hint(partitions: usize) -> Message {
 #[test]
 fn an_hour_of_pushes_to_a_peer_that_is_down_costs_nothing() {
     let mut node = node(Some("s3cret"), false);
-    let (mut dials, mut sent) = (0, 0);
-    for now_ms in (0..3_600_000).step_by(100) {
+    let (mut dials, mut sent, minutes) = (0, 0, short_or_long(4, 60));
+    for now_ms in (0..minutes * 60_000).step_by(100) {
         node.advance(now_ms);
         for action in actions(&mut node) {
             if action == Action::Dial(0) {
@@ -234,17 +235,18 @@ fn an_hour_of_pushes_to_a_peer_that_is_down_costs_nothing() {
         assert_eq!((peer.queued_frames, peer.queued_bytes, peer.dropped), (0, 0, sent));
     }
     // Every three seconds, give or take a quarter.
-    assert!((900..=1_650).contains(&dials), "{dials} dials");
+    assert!((15 * minutes..=55 * minutes / 2).contains(&dials), "{dials} dials");
 }
 
 #[test]
 fn an_hour_of_pushes_to_a_peer_that_does_not_read_costs_a_queue_and_no_more() {
-    for partitions in [1, 2_000] {
+    // Large frames fill the queue sooner.
+    for (partitions, minutes) in [(1, 60), (2_000, short_or_long(10, 60))] {
         let mut node = node(None, true);
         actions(&mut node);
         node.dialled(0, 3, 0);
         let mut sent = 0;
-        for now_ms in (0..3_600_000).step_by(10_000) {
+        for now_ms in (0..minutes * 60_000).step_by(10_000) {
             // The peer's socket is not writable, so `take_output` is not called.
             node.advance(now_ms);
             for _ in 0..10 {
@@ -257,7 +259,7 @@ fn an_hour_of_pushes_to_a_peer_that_does_not_read_costs_a_queue_and_no_more() {
             assert!(actions(&mut node).is_empty(), "the caller has to end this connection");
         }
         assert!(node.stats().peers[0].dropped > sent / 2);
-        node.stalled(3, 3_600_000);
+        node.stalled(3, minutes * 60_000);
         assert!(closes(&mut node, 3));
         let stats = node.stats();
         assert_eq!((stats.peers[0].queued_frames, stats.peers[0].queued_bytes), (0, 0));

@@ -5,17 +5,14 @@ use std::{
     future::poll_fn,
     net::{Ipv4Addr, SocketAddr},
     rc::Rc,
-    time::Duration,
 };
 
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, MeshProtocol, ROLE_COUNT, mesh_role_id};
 use queen_fabric::port::{Incoming, MeshOptions, Port, Ticket, mesh};
 use queen_mesh::{Config, MeshConfig, Peer};
 use queen_runtime::{self as rt, Executor, Notify};
-use queen_testing::free_port;
+use queen_testing::{TIMEOUT, free_port};
 use queen_wire::mesh::{Identity, Message, Place, QueueName, Secret};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// So long that no test sees a peer go for its silence.
 const SILENCE_MS: u64 = 600_000;

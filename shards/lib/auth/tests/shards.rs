@@ -15,6 +15,7 @@ use queen_auth::{
     VerifierConfig,
 };
 use queen_testing::jwt::Key;
+use queen_testing::short_or_long;
 use serde_json::json;
 
 /// When the cooldown after a fetch at `NOW_S` is over.
@@ -142,7 +143,7 @@ fn many_made_up_keys_lead_to_one_fetch_in_the_cooldown() {
     let mut shards = [shard(&shared), shard(&shared)];
     let mut fetches = 0;
     for second in 0..3 * UNKNOWN_KEY_COOLDOWN_S {
-        for number in 0..20 {
+        for number in 0..short_or_long(2, 20) {
             let token = rs256(RSA, Some(&format!("{second}-{number}")), &claims());
             let shard = &mut shards[number % 2];
             shard.authenticate(Some(token.as_bytes()), NOW_S + second).expect_err("an unknown key");

@@ -3,6 +3,7 @@
 use peak_alloc::PeakAlloc;
 use queen_ephemeral::{Claim, Delivery, Engine, EngineConfig, Pop, Popped, Sink, WaiterId};
 use queen_ids::TenantId;
+use queen_testing::short_or_long;
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -43,7 +44,9 @@ fn pop<'a>(queue: &'a str, batch: u32) -> Pop<'a> {
 /// One test, because the allocator counts for the whole process.
 #[test]
 fn messages_and_empty_queues_need_no_more_memory_than_allowed() {
-    for (messages, size) in [(1_000_000, 16), (300_000, 128), (777_777, 33), (20_000, 1_000)] {
+    // A power of two, so that tables are as full in both forms.
+    let part = short_or_long(32, 1);
+    for (messages, size) in [(1_000_000 / part, 16), (300_000 / part, 128), (777_777 / part, 33), (20_000, 1_000)] {
         let mut engine = engine();
         let mut sink = ClaimSink(None);
         let payload = vec![b'x'; size];
@@ -61,6 +64,7 @@ fn messages_and_empty_queues_need_no_more_memory_than_allowed() {
     for (queues, tenant) in
         [(100_000_usize, TenantId::DEFAULT), (131_072, another), (917_505, TenantId::DEFAULT), (917_505, another)]
     {
+        let queues = queues.div_ceil(part);
         let names: Vec<String> = (0..queues).map(|n| format!("rpc-inbox-{n:038}")).collect();
         assert_eq!(names[0].len(), 48);
         let mut engine = engine();

@@ -1,4 +1,4 @@
-//! Ports on real executors: millions of envelopes with cancels, orphans and follow-ups, all of them accounted for.
+//! Ports on real executors: many envelopes with cancels, orphans and follow-ups, all of them accounted for.
 #![cfg(not(loom))]
 
 use std::{
@@ -11,6 +11,7 @@ use std::{
 
 use queen_fabric::port::{Incoming, MeshOptions, Port, PortInit, Protocol, Ticket, mesh};
 use queen_runtime::{Executor, ExecutorOptions, Notify, spawn_local, yield_now};
+use queen_testing::short_or_long;
 
 struct Work;
 
@@ -214,27 +215,27 @@ fn stress(shards: usize, credits: u32, asks: u64) {
 
 #[test]
 fn two_executors_account_for_every_envelope() {
-    stress(2, 256, 300_000);
+    stress(2, 256, short_or_long(20_000, 300_000));
 }
 
 #[test]
 fn three_executors_with_few_credits_account_for_every_envelope() {
-    stress(3, 3, 50_000);
+    stress(3, 3, short_or_long(3_000, 50_000));
 }
 
 #[test]
 fn two_ports_on_one_executor_account_for_every_envelope() {
-    const ASKS: u64 = 50_000;
+    let asks = short_or_long(5_000, 50_000);
     let ports = mesh::<Work>(2, MeshOptions::default());
     let handle = Executor::spawn("together", ExecutorOptions::default(), move || async move {
-        let tasks: Vec<_> = ports.into_iter().map(|init| spawn_local(run(init, ASKS))).collect();
+        let tasks: Vec<_> = ports.into_iter().map(|init| spawn_local(run(init, asks))).collect();
         let mut tallies = Vec::new();
         for task in tasks {
             tallies.push(task.await);
         }
         tallies
     });
-    check(&handle.unwrap().join().unwrap(), ASKS);
+    check(&handle.unwrap().join().unwrap(), asks);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use queen_log::{
     request::{Answer, FacadeRule, PopRequest, PushPart, PushRequest, Request, Scope, Start},
     row::QUEUE_MODE,
 };
+use queen_testing::short_or_long;
 
 use self::store::Store;
 
@@ -21,13 +22,17 @@ use self::store::Store;
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
 const TENANT: TenantId = TenantId([1; 16]);
-const PARTITIONS: u64 = 2000;
 /// Messages that are pushed to each partition, one at a time.
 const MESSAGES: u64 = 10;
 /// One partition in this many gets another message, which retention keeps.
 const KEPT_EVERY: u64 = 100;
 const SECOND_US: u64 = 1_000_000;
 const RETENTION_S: i64 = 500;
+
+/// The cache keeps up to 4,096 entries of removed segments, so there have to be more segments than that.
+fn partitions() -> u64 {
+    short_or_long(500, 2000)
+}
 
 /// A broker with a store that answers at once, and a clock that only moves when the test moves it.
 struct Node {
@@ -117,11 +122,11 @@ impl Node {
     /// Pushes many messages and, after a while, a few.
     fn fill(&mut self) {
         for round in 0..MESSAGES {
-            self.push(0..PARTITIONS, round);
+            self.push(0..partitions(), round);
         }
         self.drain();
         self.now_us += 2 * RETENTION_S as u64 * SECOND_US;
-        self.push((0..PARTITIONS).step_by(KEPT_EVERY as usize), MESSAGES);
+        self.push((0..partitions()).step_by(KEPT_EVERY as usize), MESSAGES);
     }
 
     /// Has retention remove the many old messages.
@@ -136,7 +141,7 @@ impl Node {
         self.now_us += 2 * SECOND_US;
         self.run_until_idle();
         let removed = self.log.counters().retained;
-        assert_eq!(removed, PARTITIONS * MESSAGES);
+        assert_eq!(removed, partitions() * MESSAGES);
     }
 
     /// The memory in bytes that is freed when the log is dropped.

@@ -6,11 +6,10 @@ use queen_rembus::{
     frame::{self, Flags, Publication},
     json::{self, Error},
 };
+use queen_testing::short_or_long;
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
-
-const INPUT_BYTES: usize = 64 << 10;
 
 /// The result, and the most bytes that were allocated at once for it.
 fn measure<T>(work: impl FnOnce() -> T) -> (T, usize) {
@@ -34,9 +33,10 @@ fn publication(args: &[u8]) -> Vec<u8> {
 /// One test, because the allocator counts all threads.
 #[test]
 fn a_conversion_takes_the_memory_of_its_result() {
+    let input_bytes = short_or_long(16 << 10, 64 << 10);
     let long_list = format!("[{}0]", "0,".repeat(99));
     for element in [r#"{"t":1}"#, "0", "[]", "{}", "[[[[0]]]]", r#""\n""#, "0.5", r#"{"$cbor":"oQEC"}"#, &long_list] {
-        let list = format!("[{}]", vec![element; INPUT_BYTES / (element.len() + 1)].join(","));
+        let list = format!("[{}]", vec![element; input_bytes / (element.len() + 1)].join(","));
         let text = format!(r#"{{"method":"t","params":{list}}}"#);
         let message = convert(element, text.len(), || json::to_frame(&text));
         assert!(message.len() < 3 * text.len());
@@ -46,15 +46,19 @@ fn a_conversion_takes_the_memory_of_its_result() {
     }
 
     // Members that a message does not need are skipped.
-    let members: String = (0..INPUT_BYTES / 10).map(|number| format!(r#""{number}":[],"#)).collect();
+    let members: String = (0..input_bytes / 10).map(|number| format!(r#""{number}":[],"#)).collect();
     let text = format!(r#"{{{members}"id":7,"result":{{{members}"type":5}}}}"#);
     assert!(measure(|| json::to_frame(&text).expect("an ack")).1 < 1000);
 
-    // Each empty byte string takes 17 bytes in JSON. What would be too long is not even begun.
-    let count = json::TEXT_BYTES_MAX / 17 + 1;
+    // A byte string takes 13 bytes in JSON besides its Base64. What would be too long is not even begun.
+    let length: usize = short_or_long(600, 0);
+    let mut string = Vec::new();
+    append_head(Major::Bytes, length as u64, &mut string);
+    string.resize(string.len() + length, 0);
+    let count = json::TEXT_BYTES_MAX / (13 + 4 * string.len().div_ceil(3)) + 1;
     let mut args = Vec::new();
     append_head(Major::Array, count as u64, &mut args);
-    args.resize(args.len() + count, 0x40);
+    args.extend_from_slice(&string.repeat(count));
     let message = publication(&args);
     let (errors, peak_bytes) = measure(|| (json::to_payload(&args).err(), json::from_frame(&message).err()));
     assert_eq!(errors, (Some(Error::TooLarge), Some(Error::TooLarge)));

@@ -5,9 +5,8 @@ use queen_rembus::{
     frame::{self, Flags, Frame, FrameId, Publication, Status},
     json::{DIGITS_MAX, Error, from_frame, from_payload, to_frame, to_payload},
 };
-use queen_testing::{Random, values::Value};
+use queen_testing::{Random, short_or_long, values::Value};
 
-const CASES: u64 = 5000;
 const ID: FrameId = FrameId([7, 0, 0, 0, 0, 0, 0, 0]);
 
 fn bytes(hex: &str) -> Vec<u8> {
@@ -24,7 +23,7 @@ fn to_cbor(json: &str) -> Result<Vec<u8>, Error> {
 
 #[test]
 fn any_json_value_becomes_the_same_value_in_cbor() {
-    for seed in 0..CASES {
+    for seed in 0..short_or_long(500, 5000) {
         let mut random = Random::new(seed);
         let value = Value::random(&mut random, 3);
         let json = value.any_json(&mut random);
@@ -37,7 +36,7 @@ fn any_json_value_becomes_the_same_value_in_cbor() {
 
 #[test]
 fn any_cbor_value_becomes_the_same_value_in_json() {
-    for seed in 0..CASES {
+    for seed in 0..short_or_long(500, 5000) {
         let mut random = Random::new(seed);
         let value = Value::random(&mut random, 3);
         let item = value.any_cbor(&mut random);
@@ -49,7 +48,7 @@ fn any_cbor_value_becomes_the_same_value_in_json() {
 
 #[test]
 fn arguments_stay_apart_however_their_list_is_written() {
-    for seed in 0..CASES {
+    for seed in 0..short_or_long(500, 5000) {
         let mut random = Random::new(seed);
         let elements: Vec<_> = (0..random.below(4)).map(|_| Value::random(&mut random, 1)).collect();
         let list = Value::List(elements.clone());

@@ -1,12 +1,10 @@
 //! Compares the validator with serde_json. Both reach the same verdict on generated texts, apart from two differences
 //! that arise because serde_json builds values.
 
-use queen_testing::Random;
+use queen_testing::{Random, short_or_long};
 use queen_wire::json::validate;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-
-const CASES: u64 = 50_000;
 
 const SCALARS: &[&str] = &[
     "null",
@@ -61,7 +59,8 @@ fn serde_accepts(text: &[u8]) -> bool {
 #[test]
 fn valid_texts_pass_and_broken_ones_get_the_verdict_of_serde_json() {
     let mut refused = 0;
-    for seed in 0..CASES {
+    let cases = short_or_long(10_000, 50_000);
+    for seed in 0..cases {
         let mut random = Random::new(seed);
         let mut text = String::new();
         value(&mut random, 6, &mut text);
@@ -81,7 +80,7 @@ fn valid_texts_pass_and_broken_ones_get_the_verdict_of_serde_json() {
         let verdict = validate(&broken, u32::MAX);
         assert_eq!(verdict.is_ok(), expected, "seed {seed}, {verdict:?}: {}", String::from_utf8_lossy(&broken));
     }
-    assert!(refused > CASES / 3, "only {refused} of {CASES} were broken");
+    assert!(refused > cases / 3, "only {refused} of {cases} were broken");
 }
 
 #[test]

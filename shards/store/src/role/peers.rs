@@ -173,6 +173,7 @@ fn take(set: &mut HashSet<News>) -> Vec<Place> {
 mod tests {
     use queen_fabric::port::{MeshOptions, mesh};
     use queen_ids::TenantId;
+    use queen_testing::short_or_long;
 
     use super::*;
 
@@ -189,11 +190,12 @@ mod tests {
             tenant: Some(TenantId([0xff; 16])),
         };
         let candidate = Candidate { place: place.clone(), group: None };
-        for message in
-            [Message::Available(vec![place; PLACES_PER_FRAME]), Message::Dirty(vec![candidate; PLACES_PER_FRAME])]
-        {
+        // The short form has a part of the places, and the same part of the limit.
+        let parts = short_or_long(20, 1);
+        let places = PLACES_PER_FRAME.div_ceil(parts);
+        for message in [Message::Available(vec![place; places]), Message::Dirty(vec![candidate; places])] {
             let (_, payload) = message.render();
-            assert!(payload.len() < queen_wire::mesh::FRAME_BYTES_MAX * 9 / 10, "{}", payload.len());
+            assert!(payload.len() * parts < queen_wire::mesh::FRAME_BYTES_MAX * 9 / 10, "{}", payload.len());
         }
     }
 

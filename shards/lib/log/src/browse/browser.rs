@@ -387,6 +387,7 @@ impl Browser {
 #[cfg(test)]
 mod tests {
     use queen_ids::TenantId;
+    use queen_testing::short_or_long;
 
     use super::*;
     use crate::{
@@ -483,14 +484,18 @@ mod tests {
 
     /// Partition 1 has a segment of two messages every 10 µs, partition 2 one of a message every 100 µs.
     fn busy_and_quiet() -> Vec<(PartitionProgress, Vec<Span>)> {
-        let busy: Vec<_> = (0..1000).map(|n| span(1, 2 * n, 2 * n + 2, 10 * n as i64)).collect();
-        let quiet: Vec<_> = (0..100).map(|n| span(2, n, n + 1, 100 * n as i64 + 5)).collect();
+        busy_and_quiet_for(10_000)
+    }
+
+    fn busy_and_quiet_for(time_us: u64) -> Vec<(PartitionProgress, Vec<Span>)> {
+        let busy: Vec<_> = (0..time_us / 10).map(|n| span(1, 2 * n, 2 * n + 2, 10 * n as i64)).collect();
+        let quiet: Vec<_> = (0..time_us / 100).map(|n| span(2, n, n + 1, 100 * n as i64 + 5)).collect();
         vec![(partition(1, &busy), busy), (partition(2, &quiet), quiet)]
     }
 
     #[test]
     fn pages_continue_each_other_from_the_newest_message_to_the_oldest() {
-        let partitions = busy_and_quiet();
+        let partitions = busy_and_quiet_for(short_or_long(2_000, 10_000));
         let mut expected = Vec::new();
         for (progress, spans) in &partitions {
             let number = progress.partition.number;

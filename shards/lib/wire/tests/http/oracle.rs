@@ -10,14 +10,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use queen_testing::Random;
+use queen_testing::{Random, short_or_long};
 use queen_wire::http::{HttpError, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::connection::{OwnedRequest, read_in_pieces};
 use crate::generator::request;
-
-const CASES: u64 = 20_000;
 
 /// What we refuse on purpose although hyper serves it.
 const STRICTER: &[(HttpError, &str)] = &[
@@ -110,7 +108,8 @@ fn our_verdict(bytes: &[u8]) -> Result<Verdict, HttpError> {
 fn hyper_reaches_the_same_verdict_except_for_the_table() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let (mut served, mut refused) = (0, 0);
-    for seed in 0..CASES {
+    let cases = short_or_long(2_000, 20_000);
+    for seed in 0..cases {
         let bytes = request(&mut Random::new(seed));
         let theirs = runtime.block_on(hyper_verdict(&bytes));
         let text = String::from_utf8_lossy(&bytes);
@@ -134,5 +133,5 @@ fn hyper_reaches_the_same_verdict_except_for_the_table() {
         }
     }
     // With only one kind of case, the comparison would prove nothing.
-    assert!(served > CASES / 4 && refused > CASES / 10, "{served} served, {refused} refused of {CASES}");
+    assert!(served > cases / 4 && refused > cases / 10, "{served} served, {refused} refused of {cases}");
 }

@@ -1,16 +1,15 @@
 //! It does not matter how a connection's bytes are split into reads.
 
-use queen_testing::Random;
+use queen_testing::{Random, short_or_long};
 use queen_wire::http::Limits;
 
 use crate::connection::read_in_pieces;
 use crate::generator::{cuts, request};
 
-const CASES: u64 = 20_000;
-
 #[test]
 fn any_split_gives_the_same_requests_and_errors() {
-    for seed in 0..CASES {
+    let cases = short_or_long(2_000, 20_000);
+    for seed in 0..cases {
         let mut random = Random::new(seed);
         let mut bytes = Vec::new();
         for _ in 0..=random.below(3) {

@@ -155,7 +155,8 @@ fn a_request_is_not_outstanding_after_messages_without_a_claim() {
 fn a_large_message_is_sent_in_parts_between_others() {
     let mut pair = up();
     for size in [PART_BYTES - 100, PART_BYTES, 3 * PART_BYTES + 1, 17 << 20] {
-        let payload: Vec<u8> = (0..size).map(|at| at as u8).collect();
+        let mut payload = Vec::from_iter(0..=u8::MAX).repeat(size / 256 + 1);
+        payload.truncate(size);
         pair.dialing.request(&push(b"before"), 0).expect("sent");
         pair.dialing.request(&push(&payload), 1).expect("sent");
         let mut largest = 0;

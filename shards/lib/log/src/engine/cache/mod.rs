@@ -766,6 +766,8 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
+    use queen_testing::short_or_long;
+
     use super::*;
     use crate::id::Uuid;
 
@@ -798,7 +800,7 @@ mod tests {
             ahead_us: 0,
         };
         let key = cache.put_partition(&row, queue);
-        for offset in 0..100_000 {
+        for offset in 0..short_or_long(4 * STALE_ENTRIES_MAX as u64, 100_000) {
             let segment = Segment::of_records(offset, 0, [0; 10], vec![10]);
             cache.put_appended(key, segment, Arc::new([7]), Box::default(), 0);
             cache.index_appended(key, offset, offset as i64, &[7]);

@@ -10,12 +10,10 @@ use kafka_protocol::{
     messages as oracle,
     protocol::{self, Decodable, Encodable, HeaderVersion},
 };
-use queen_testing::Random;
+use queen_testing::{Random, short_or_long};
 
 use super::Sample;
 use crate::kafka::*;
-
-const SAMPLES_PER_VERSION: usize = 30;
 
 macro_rules! check {
     ($api:expr, $version:expr, $random:expr; $($name:ident: $module:ident, $oracle:ident;)*) => {
@@ -30,9 +28,9 @@ macro_rules! check {
 
 #[test]
 fn every_version_of_every_api_agrees_with_the_oracle() {
-    let random = &mut Random::new(1);
+    let (random, samples_per_version) = (&mut Random::new(1), short_or_long(4, 30));
     for api in Api::ALL {
-        for version in api.served_versions().flat_map(|version| [version; SAMPLES_PER_VERSION]) {
+        for version in api.served_versions().flat_map(|version| vec![version; samples_per_version]) {
             check! {
                 api, version, random;
                 Produce: produce, ProduceRequest;
