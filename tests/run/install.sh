@@ -87,10 +87,10 @@ need_kafka_clients() {
 # Tests call psql and python3 thousands of times. Debian's psql and pyenv's python3 are scripts that take longer to find
 # the program than that takes to run.
 shorten_path() {
-    local initdb programs="$TARGET/tools/path"
+    local initdb links="$TARGET/tools/path"
     initdb=$(command -v initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' | sort -V | tail -n 1)
     initdb=$(readlink -f "$initdb")
-    mkdir -p "$programs"
-    if [[ -x ${initdb%/*}/psql ]]; then ln -sf "${initdb%/*}/psql" "$programs/psql"; fi
-    PATH="$programs:$TARGET/python/bin:$PATH"
+    mkdir -p "$links"
+    if [[ -x ${initdb%/*}/psql ]]; then ln -sf "${initdb%/*}/psql" "$links/psql"; fi
+    PATH="$links:$TARGET/python/bin:$PATH"
 }

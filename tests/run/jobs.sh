@@ -78,9 +78,9 @@ watch_jobs() {
 # count WORD LOG: the sum of the numbers before this word in the closing lines of Rust's harness, pytest and live_client.
 count() {
     local number sum=0
-    for number in $(grep -aE '^(test result: |live client: |=+ [0-9])' "$2" | grep -oE "[0-9]+ $1" | cut -d ' ' -f 1); do
+    while read -r number _; do
         sum=$((sum + number))
-    done
+    done < <(grep -aE '^(test result: |live client: |=+ [0-9])' "$2" | grep -oE "[0-9]+ $1")
     echo "$sum"
 }
 
@@ -109,7 +109,7 @@ finish_job() {
     bad=$(count '(failed|error)' "$log")
     failed=$((failed + (bad > 0 ? bad : 1)))
     printf 'FAILED %s: exit status %d, %d s\n' "$title" "$status" "$took_s"
-    grep -avE '^test .* \.\.\. ok$|\] (PASSED|XFAIL) |^$' "$log" || true
+    grep -avE '^test .* \.\.\. ok$|\] (PASSED|XFAIL) |^tests/.*::.* $|^$' "$log" || true
     failures+=("$title")
     mapfile -t -O "${#failures[@]}" failures < <(sed -En 's/^test (.*) \.\.\. FAILED$/  \1/p; s/^(FAILED|ERROR) (tests.*)/  \2/p' "$log")
 }

@@ -27,7 +27,7 @@ run_tests() {
     if has_tier rest; then rest_jobs; fi
     if has_tier basic; then basic_jobs; fi
     # Last, because it holds Cargo's lock. At a low priority, it takes the time in which tests wait.
-    if has_tier lints; then job "lints" nice -n 19 .ci/lint; fi
+    if has_tier lints; then job "lints" nice -n 10 .ci/lint; fi
     note_ignored
     has_tier rest || left_out+=("the published clients of HTTP, Rembus and Kafka, the examples, the other pages, and loom: ./test --all")
     left_out+=("the long forms of fuzzing, simulations, faults and upgrades: ./test --full PART; ./test --list has the parts")
