@@ -85,6 +85,11 @@ impl Balancer {
         *self.backends.all[broker].address.lock().expect("an address") = address;
     }
 
+    /// Asks every broker now whether it is ready.
+    pub fn probe(&self) {
+        self.backends.all.iter().for_each(Backend::probe);
+    }
+
     /// Whether it sends requests to this broker.
     pub fn uses(&self, broker: usize) -> bool {
         self.backends.all[broker].is_ready.load(Ordering::Relaxed)

@@ -7,8 +7,18 @@ use crate::common::{Broker, Connection, Database, Response, eventually};
 
 pub const SECRET: &str = "what all of them know";
 
-/// Partitions of which each of [`three_nodes`] owns two in the queue `presence`.
+/// Partitions of which each of [`three_nodes`] owns two in the queue [`PRESENCE`].
 pub const ROOMS: [&str; 6] = ["room-1", "room-2", "room-3", "room-4", "room-5", "room-6"];
+
+/// The queue whose [`ROOMS`] have known owners.
+pub const PRESENCE: &str = "presence";
+
+/// The rooms of [`PRESENCE`] that each of [`three_nodes`] owns. They depend only on the names.
+pub const OWNED: [[&str; 2]; 3] = [["room-2", "room-3"], ["room-1", "room-6"], ["room-4", "room-5"]];
+
+/// A slow peer is not taken for dead within this time. It is shorter than the 30 s for which a broker that has left
+/// stays out of the members.
+const SILENCE_MS: &str = "25000";
 
 /// A broker's identity and peers in the mesh.
 pub struct MeshNode<'s> {
@@ -20,14 +30,16 @@ pub struct MeshNode<'s> {
     pub peers: &'s [u16],
 }
 
-/// The settings for a node of the mesh.
-pub fn node_settings(node: &MeshNode<'_>) -> [(&'static str, String); 4] {
+/// The settings for a node of the mesh. Tests in which a node has to be taken for dead shorten the time limits.
+pub fn node_settings(node: &MeshNode<'_>) -> [(&'static str, String); 6] {
     let peers: Vec<_> = node.peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     [
         ("QUEEN_SERVER_ID", node.id.to_owned()),
         ("QUEEN_MESH_PORT", node.port.to_string()),
         ("QUEEN_MESH_PEERS", peers.join(",")),
         ("QUEEN_MESH_BIND_ADDR", "127.0.0.1".to_owned()),
+        ("QUEEN_EPHEMERAL_MEMBER_TTL_MS", SILENCE_MS.to_owned()),
+        ("QUEEN_SYNC_DEAD_THRESHOLD_MS", SILENCE_MS.to_owned()),
     ]
 }
 

@@ -43,7 +43,7 @@ impl Drop for Lock {
 
 /// The number of sessions that wait for a lock.
 fn blocked_sessions(database: &str) -> usize {
-    let count = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    let count = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
     let output = Command::new("psql").args(["-XqAt", database, "-c", count]).output().expect("psql runs");
     String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number")
 }
@@ -54,7 +54,7 @@ fn blocked_sessions(database: &str) -> usize {
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_pop_gets_the_message_being_claimed_for_it_when_its_broker_stops() {
     let database = database();
-    let mut broker = Broker::start(&[("DATABASE_URL", &database)]);
+    let mut broker = Broker::start(&[("DATABASE_URL", &database), ("QUEEN_SHUTDOWN_GRACE_MS", "3600000")]);
     let queue = unique("claimed");
     let (mut producer, mut consumer) = (broker.connect(), broker.connect());
     assert_eq!(producer.durable_push(&queue, json!("first")).status, 201);

@@ -1,9 +1,10 @@
 //! Operations on a whole ephemeral queue apply to every node: declaring, resetting, deleting and listing it.
 
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, ROOMS, database, three_nodes},
+    cluster::{Cluster, PRESENCE, ROOMS, database, three_nodes},
     eventually,
     forwarding::owned_partitions,
     members,
@@ -44,7 +45,7 @@ fn a_confirmed_declaration_or_deletion_applies_on_every_node() {
     for (url, store) in stores() {
         let cluster = three_nodes(&settings(&url));
         // Several queues, so that every shard owns some, and a different node each time.
-        for number in 0..9_usize {
+        for number in 0..short_or_long(3, 9_usize) {
             let queue = unique("declared");
             cluster.brokers[number % 3].connect().configure(&queue, &json!({ "maxLength": 7 }));
             for broker in &cluster.brokers {
@@ -75,18 +76,17 @@ fn a_confirmed_declaration_or_deletion_applies_on_every_node() {
 #[test]
 fn a_group_is_deleted_on_every_node_or_the_error_names_the_one_that_was_not_reached() {
     let mut cluster = three_nodes(&[("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "60000")]);
-    let queue = unique("held-up");
+    let queue = PRESENCE;
     let mut client = cluster.brokers[0].connect();
-    client.configure(&queue, &json!({ "maxLength": 100 }));
-    // Enough partitions that each node owns some.
-    for room in 0..60 {
-        client.push_to(&queue, &room.to_string(), json!(room));
+    client.configure(queue, &json!({ "maxLength": 100 }));
+    for room in ROOMS {
+        client.push_to(queue, room, json!(room));
         for group in ["debug", "main"] {
             assert_eq!(client.pop(&format!("queue={queue}&partition={room}&group={group}")).len(), 1);
         }
     }
     let has_group = |broker: &Broker, group: &str| {
-        let depth = broker.connect().depth(&queue);
+        let depth = broker.connect().depth(queue);
         depth["groups"].as_array().expect("groups").iter().any(|row| row["group"] == group)
     };
     assert!(cluster.brokers.iter().all(|broker| has_group(broker, "debug")));

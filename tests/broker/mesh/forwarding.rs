@@ -3,8 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{ROOMS, three_nodes},
-    eventually, members,
+    WAIT,
+    cluster::{OWNED, PRESENCE, ROOMS, three_nodes},
+    eventually,
+    failover::{FAST_DETECTION, pop_until_found, push_until_accepted},
+    members,
 };
 use crate::common::{Broker, Connection, outcomes, payloads, unique};
 
@@ -54,19 +57,19 @@ fn a_partition_has_one_owner_and_can_be_reached_through_every_node() {
 #[test]
 fn a_pop_waits_at_the_owner_and_takes_no_message_if_its_client_disconnects() {
     let cluster = three_nodes(&[]);
-    let queue = unique("waits");
-    for room in ROOMS {
+    let queue = PRESENCE;
+    for [room, _] in OWNED {
         for broker in &cluster.brokers {
             let mut waiting = broker.connect();
-            waiting.send_pop(&format!("queue={queue}&partition={room}&wait=true&timeout=60000&autoAck=true"));
+            waiting.send_pop(&format!("queue={queue}&partition={room}&{WAIT}"));
             let parked = || cluster.brokers.iter().map(Broker::parked).sum::<u64>();
             eventually("a waiting pop", || (parked() == 1).then_some(()));
             drop(waiting);
             eventually("the end of the waiting pop", || (parked() == 0).then_some(()));
             let mut waiting = broker.connect();
-            waiting.send_pop(&format!("queue={queue}&partition={room}&wait=true&timeout=60000&autoAck=true"));
+            waiting.send_pop(&format!("queue={queue}&partition={room}&{WAIT}"));
             eventually("a waiting pop", || (parked() == 1).then_some(()));
-            cluster.brokers[0].connect().push_to(&queue, room, json!(room));
+            cluster.brokers[0].connect().push_to(queue, room, json!(room));
             assert_eq!(payloads(&waiting.popped()), [json!(room)]);
         }
     }
@@ -105,7 +108,7 @@ fn a_request_can_be_answered_through_another_node() {
             let queue = unique("rpc");
             let inbox = format!("_inbox.{}", unique("chosen"));
             let mut worker = cluster.brokers[number % 3].connect();
-            worker.send_pop(&format!("queue={queue}&group=workers&wait=true&timeout=60000&autoAck=true"));
+            worker.send_pop(&format!("queue={queue}&group=workers&{WAIT}"));
             let mut requester = cluster.brokers[(number + 1) % 3].connect();
             let mut body = json!({ "queue": queue, "payload": { "n": 7 }, "timeout": 60_000 });
             if chosen {
@@ -156,7 +159,7 @@ fn a_pop_without_a_partition_finds_messages_through_every_node() {
     }
     for broker in &cluster.brokers {
         let mut waiting = broker.connect();
-        waiting.send_pop(&format!("queue={queue}&wait=true&timeout=60000&autoAck=true"));
+        waiting.send_pop(&format!("queue={queue}&{WAIT}"));
         let parked = || cluster.brokers.iter().map(Broker::parked).sum::<u64>();
         eventually("a waiting pop", || (parked() == 1).then_some(()));
         cluster.brokers[0].connect().push(&queue, json!("later"));
@@ -193,36 +196,23 @@ fn forwarded_requests_keep_their_tenant() {
 
 #[test]
 fn partitions_of_a_dead_owner_start_empty_at_another_node() {
-    let settings = [("QUEEN_SYNC_HEARTBEAT_MS", "50"), ("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "1000")];
-    let mut cluster = three_nodes(&settings);
-    let queue = unique("orphaned");
-    let mut client = cluster.brokers[0].connect();
-    for room in ROOMS {
-        client.push_to(&queue, room, json!(room));
+    let mut cluster = three_nodes(&FAST_DETECTION);
+    for (owner, rooms) in cluster.brokers.iter().zip(OWNED) {
+        for room in rooms {
+            push_until_accepted(&mut owner.connect(), PRESENCE, room, |_| json!(room));
+        }
     }
-    let lost = owned_partitions(&cluster.brokers[2], &queue);
+    assert_eq!(owned_partitions(&cluster.brokers[2], PRESENCE), OWNED[2]);
     cluster.brokers[2].kill9();
+    let mut client = cluster.brokers[0].connect();
     // Requests never hang. They succeed or fail with a retryable error.
-    for room in &lost {
-        eventually("the new owner", || {
-            let body = json!({ "queue": queue, "partition": room, "messages": [{ "payload": "new" }] });
-            let answer = client.post("/api/v1/ephemeral/push", body.to_string());
-            if answer.status == 201 {
-                return Some(());
-            }
-            let (status, code) = answer.failure();
-            assert_eq!(status, 503);
-            assert!(["owner_moved", "ephemeral_forward_failed"].contains(&&*code), "{code}");
-            None
-        });
-        let popped = client.pop(&format!("queue={queue}&partition={room}&batch=10&autoAck=true"));
-        assert_eq!(payloads(&popped), [json!("new")], "the messages of the dead node are lost");
+    for room in OWNED[2] {
+        push_until_accepted(&mut client, PRESENCE, room, |_| json!("new"));
+        assert_eq!(pop_until_found(&mut client, PRESENCE, room), ["new"], "the messages of the dead node are lost");
     }
-    for room in ROOMS.iter().filter(|room| !lost.iter().any(|lost| lost == *room)) {
-        let popped = client.pop(&format!("queue={queue}&partition={room}&batch=10&autoAck=true"));
-        assert_eq!(payloads(&popped), [json!(room)], "other rooms are not affected");
+    for room in OWNED[..2].concat() {
+        assert_eq!(pop_until_found(&mut client, PRESENCE, room), [room], "other rooms are not affected");
     }
-    // The dead node may have owned none of the rooms. Then nothing has waited for its removal yet.
     for broker in &cluster.brokers[..2] {
         eventually("the members", || (members(broker) == ["queen-1", "queen-2"]).then_some(()));
     }

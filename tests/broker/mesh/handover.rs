@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
+    WAIT,
     cluster::{Cluster, ROOMS, three_nodes},
     eventually,
     forwarding::owned_partitions,
@@ -20,7 +21,7 @@ fn wait_for_members(brokers: &[&Broker], ids: &[&str]) {
 }
 
 /// Pops all messages of a room through one node and returns their payloads in order.
-pub fn drain(client: &mut Connection, queue: &str, room: &str) -> Vec<Value> {
+fn drain(client: &mut Connection, queue: &str, room: &str) -> Vec<Value> {
     let mut all = Vec::new();
     loop {
         let popped = client.pop(&format!("queue={queue}&partition={room}&batch=1000&autoAck=true"));
@@ -37,9 +38,9 @@ fn fill_queue(cluster: &Cluster) -> String {
     loop {
         let queue = unique("moves");
         for room in ROOMS {
-            for n in 0..MESSAGES {
-                client.push_to(&queue, room, json!(n));
-            }
+            let messages: Vec<_> = (0..MESSAGES).map(|n| json!({ "payload": n })).collect();
+            let body = json!({ "queue": queue, "partition": room, "messages": messages });
+            assert_eq!(client.post("/api/v1/ephemeral/push", body.to_string()).status, 201);
         }
         if !owned_partitions(&cluster.brokers[2], &queue).is_empty() {
             return queue;
@@ -114,7 +115,7 @@ fn a_waiting_pop_follows_its_partition_to_the_new_owner() {
     for with_partition in [true, false] {
         let pop = |room: &str| {
             let partition = if with_partition { format!("&partition={room}") } else { String::new() };
-            format!("queue={queue}-{room}{partition}&wait=true&timeout=60000&autoAck=true")
+            format!("queue={queue}-{room}{partition}&{WAIT}")
         };
         // The pops use the two nodes that keep running.
         let mut waiting: Vec<_> = (0..ROOMS.len()).map(|number| cluster.brokers[number % 2].connect()).collect();

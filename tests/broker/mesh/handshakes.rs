@@ -1,8 +1,14 @@
 //! Peers that cannot authenticate are rejected and use no resources.
 
-use std::{io::Write as _, net::TcpStream, time::Duration};
+use std::{
+    io::{ErrorKind, Read as _, Write as _},
+    net::TcpStream,
+    time::Duration,
+};
 
+use queen_testing::short_or_long;
 use queen_wire::mesh::Message;
+use serde_json::Value;
 
 use super::{
     SECRET, assert_unaffected,
@@ -12,7 +18,7 @@ use super::{
     proxy::Proxy,
     stats, wait_for_fault, wait_for_handshake_failures, wait_for_stats,
 };
-use crate::common::{Broker, allow_open_files};
+use crate::common::{Broker, TIMEOUT, allow_open_files};
 
 /// A broker with a configured peer that never answers.
 fn broker(settings: &[(&str, &str)]) -> (Broker, u16) {
@@ -197,12 +203,13 @@ fn slow_and_silent_handshakes_time_out() {
     let mut peer = Peer::connect(port);
     let bytes = peer.encode_frame(hello.0, &hello.1);
     drop(peer);
-    // Slower than the five seconds that a handshake may take.
-    let trickled = bytes.iter().position(|&byte| {
-        std::thread::sleep(Duration::from_millis(50));
-        trickle.write_all(&[byte]).is_err()
+    // The bytes keep coming for as long as a test waits, and each pause is far shorter than a handshake may take.
+    trickle.set_read_timeout(Some(TIMEOUT / bytes.len() as u32)).expect("a timeout");
+    let is_closed = bytes.iter().any(|&byte| {
+        let read = trickle.write_all(&[byte]).and_then(|()| trickle.read(&mut [0]));
+        read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |bytes| bytes == 0)
     });
-    assert!(trickled.is_some(), "the connection was closed before HELLO was complete");
+    assert!(is_closed, "the connection was closed before HELLO was complete");
     silent.assert_closed();
     wait_for_handshake_failures(&broker, "timeout", 2);
     assert_unaffected(&mut broker);
@@ -210,17 +217,23 @@ fn slow_and_silent_handshakes_time_out() {
 
 #[test]
 fn ten_thousand_half_open_handshakes_leave_room_for_a_peer() {
-    const CONNECTIONS: usize = 10_000;
-    let (allowed, _turn) = allow_open_files(CONNECTIONS as u64 + 1_000);
-    let connections = CONNECTIONS.min(allowed as usize - 500);
+    /// The number of unfinished handshakes that a broker keeps.
+    const PLACES: u64 = 64;
+    let wanted = short_or_long(3 * PLACES, 10_000);
+    let (allowed, _turn) = allow_open_files(wanted + 1_000);
+    let connections = wanted.min(allowed - 500);
     let (mut broker, port) = broker(&[]);
     let before = broker.open_files();
     let held: Vec<_> = (0..connections).map(|_| Peer::connect(port)).collect();
-    wait_for_handshake_failures(&broker, "too_many", (connections - 64) as u64);
-    assert!(broker.open_files() <= before + 64 + 16, "{} files", broker.open_files());
+    let failed = |stats: &Value, reason: &str| stats["handshake_failures_by_reason"][reason].as_u64().unwrap_or(0);
+    let closed = |stats: &Value| failed(stats, "too_many") + failed(stats, "timeout");
+    let stats = wait_for_stats(&broker, "closed connections", |stats| closed(stats) >= connections - PLACES);
+    assert!(failed(&stats, "too_many") > 0, "{stats}");
+    assert!(broker.open_files() <= before + PLACES as usize + 16, "{} files", broker.open_files());
     assert_unaffected(&mut broker);
     // They time out after five seconds, which makes room for the peer.
-    wait_for_handshake_failures(&broker, "timeout", 64);
+    let stats = wait_for_stats(&broker, "the timeouts", |stats| closed(stats) == connections);
+    assert!(failed(&stats, "timeout") >= PLACES, "{stats}");
     let mut peer = Peer::authenticated(port, SECRET, "by-hand", 7);
     peer.send(&Message::Heartbeat);
     wait_for_stats(&broker, "the peer", |stats| stats["servers_alive"] == 1);

@@ -1,6 +1,9 @@
 //! Clients that come while a broker of a cluster is stopping. The port stays open for peers, and clients get an error.
 
-use std::time::Duration;
+use std::{
+    net::TcpStream,
+    time::{Duration, Instant},
+};
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -34,8 +37,9 @@ fn assert_overloaded(client: &mut Connection, what: &str) {
 /// A stopping broker used to close the connections of late clients without an answer. Clients took that for a network
 /// error and tried the same broker again.
 fn check_late_clients(mut broker: Broker) {
-    let push = json!({ "queue": "q", "messages": [{ "payload": "x".repeat(100) }] }).to_string();
-    let push = request("POST", "/api/v1/ephemeral/push", &[], push.as_bytes());
+    // With an ephemeral message, the stop would wait seven seconds for a peer that can take it.
+    let push = json!({ "items": [{ "queue": "q", "payload": "x".repeat(100) }] }).to_string();
+    let push = request("POST", "/api/v1/push", &[], push.as_bytes());
     let (begin, rest) = push.split_at(push.len() - 5);
     let mut early = broker.connect();
     assert_eq!(early.get("/health").status, 200);
@@ -88,41 +92,46 @@ fn a_client_that_connects_over_tls_during_a_stop_gets_an_error() {
     check_late_clients(start(Broker::start_tls));
 }
 
+/// How long a stop keeps an idle connection, less the resolution of the broker's clock. It has no setting.
+const KEPT_FOR: Duration = Duration::from_millis(1_990);
+
+/// Checks the end of a stop that began after `began`, with two idle connections.
+fn check_end_of_stop(mut broker: Broker, began: Instant, mut busy: Connection, mut silent: Connection) {
+    eventually("the closed port", || TcpStream::connect(broker.address()).err());
+    let sent = busy.try_send(request("GET", "/status", &[], b""));
+    // On a slow machine the request may come too late. That the connections are kept is checked either way.
+    let is_in_time = began.elapsed() < KEPT_FOR;
+    match sent.and_then(|()| busy.try_response()) {
+        Ok(answer) => assert_eq!(answer.failure(), (503, "overloaded".to_owned())),
+        Err(error) => assert!(!is_in_time, "{error}"),
+    }
+    drop(busy);
+    assert!(silent.is_closed_by_peer());
+    assert!(began.elapsed() >= KEPT_FOR, "an idle connection was closed after {:?}", began.elapsed());
+    assert_eq!(broker.wait().code(), Some(0));
+}
+
 #[test]
 fn a_busy_client_that_connects_at_the_end_of_a_stop_gets_an_error_and_a_silent_one_does_not_hold_it_up() {
-    // The connection stays open only for two seconds, which a busy machine may miss.
-    eventually("a stop that answers the request", || {
-        let mut broker = start(Broker::start);
-        let mut early = broker.connect();
-        assert_eq!(early.get("/health").status, 200);
-        early.send(b"GET /status HTTP/1.1\r\nhost: b\r\n");
-        broker.signal(Signal::TERM);
-        eventually("the stop", || (broker.connect().get("/health").status == 503).then_some(()));
-        let (mut busy, mut silent) = (broker.connect(), broker.connect());
-        early.send(b"\r\n");
-        assert_eq!(early.response().status, 200);
-        std::thread::sleep(Duration::from_millis(800));
-        busy.try_send(request("GET", "/status", &[], b"")).ok()?;
-        assert_eq!(busy.try_response().ok()?.failure(), (503, "overloaded".to_owned()));
-        assert_eq!(broker.wait().code(), Some(0));
-        assert!(silent.is_closed_by_peer());
-        Some(())
-    });
+    let broker = start(Broker::start);
+    let mut early = broker.connect();
+    assert_eq!(early.get("/health").status, 200);
+    early.send(b"GET /status HTTP/1.1\r\nhost: b\r\n");
+    let began = Instant::now();
+    broker.signal(Signal::TERM);
+    eventually("the stop", || (broker.connect().get("/health").status == 503).then_some(()));
+    let (busy, silent) = (broker.connect(), broker.connect());
+    early.send(b"\r\n");
+    assert_eq!(early.response().status, 200);
+    check_end_of_stop(broker, began, busy, silent);
 }
 
 #[test]
 fn a_busy_client_gets_an_error_on_the_connection_that_it_used_before_a_stop_and_does_not_keep_the_port_open() {
-    // The connection stays open only for two seconds, which a busy machine may miss.
-    eventually("a stop that answers the request", || {
-        let mut broker = start(Broker::start);
-        let (mut busy, mut silent) = (broker.connect(), broker.connect());
-        assert_eq!((silent.get("/status").status, busy.get("/status").status), (200, 200));
-        broker.signal(Signal::TERM);
-        eventually("the closed port", || std::net::TcpStream::connect(broker.address()).err());
-        busy.try_send(request("GET", "/status", &[], b"")).ok()?;
-        assert_eq!(busy.try_response().ok()?.failure(), (503, "overloaded".to_owned()));
-        assert_eq!(broker.wait().code(), Some(0));
-        assert!(silent.is_closed_by_peer());
-        Some(())
-    });
+    let broker = start(Broker::start);
+    let (mut busy, mut silent) = (broker.connect(), broker.connect());
+    assert_eq!((silent.get("/status").status, busy.get("/status").status), (200, 200));
+    let began = Instant::now();
+    broker.signal(Signal::TERM);
+    check_end_of_stop(broker, began, busy, silent);
 }

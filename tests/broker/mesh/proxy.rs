@@ -36,6 +36,8 @@ struct State {
     /// Whether bytes to the listener are lost without an error.
     loses: AtomicBool,
     lost_bytes: AtomicUsize,
+    /// The dialers' connections whose first bytes were lost.
+    stuck: Mutex<Vec<TcpStream>>,
     /// The number of connections that were dropped silently.
     forgotten: AtomicUsize,
     cut: Mutex<Option<Cut>>,
@@ -98,9 +100,13 @@ impl Proxy {
         self.state.sent.lock().expect("what was sent").len()
     }
 
-    /// Starts or stops losing the bytes to the listener.
+    /// Starts or stops losing the bytes to the listener. Connections that were opened meanwhile are closed, so that their
+    /// dialers need not wait for the timeout of a handshake.
     pub fn lose(&self, loses: bool) {
         self.state.loses.store(loses, Ordering::SeqCst);
+        for dialer in self.state.stuck.lock().expect("the connections").drain(..) {
+            let _closed = dialer.shutdown(Shutdown::Both);
+        }
     }
 
     /// The number of lost bytes to the listener.
@@ -153,6 +159,9 @@ fn serve(dialer: TcpStream, listener: TcpStream, state: &Arc<State>) {
         sent.push(Vec::new());
         sent.len() - 1
     };
+    if state.loses.load(Ordering::SeqCst) {
+        state.stuck.lock().expect("the connections").push(dialer.try_clone().expect("a socket"));
+    }
     // Brokers do not delay small writes, so the proxy must not either.
     let _closed = (dialer.set_nodelay(true), listener.set_nodelay(true));
     let (back_from, back_to) = (listener.try_clone().expect("a socket"), dialer.try_clone().expect("a socket"));

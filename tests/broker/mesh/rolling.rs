@@ -7,9 +7,9 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
-    time::Duration,
 };
 
+use queen_testing::short_or_long;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -110,7 +110,7 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_request() {
                 scope.spawn(move || load.run(method, &target, &body));
             }
         }
-        load.wait_for(500);
+        load.wait_for(short_or_long(100, 500));
         for (index, broker) in cluster.brokers.iter_mut().enumerate() {
             broker.signal(Signal::TERM);
             assert_eq!(broker.wait().code(), Some(0));
@@ -121,7 +121,7 @@ fn a_rolling_restart_behind_a_load_balancer_fails_no_request() {
             assert!(!before.contains("connected to peer"), "it joined before it listened: {before}");
             load.balancer.set_address(index, broker.address());
             eventually("the broker's return", || load.balancer.uses(index).then_some(()));
-            load.wait_for(500);
+            load.wait_for(short_or_long(100, 500));
         }
     });
 }
@@ -136,8 +136,7 @@ fn ephemeral_queues_are_served_through_a_load_balancer_while_postgresql_is_away(
     for broker in &cluster.brokers {
         eventually("a degraded broker", || (broker.connect().health() == "degraded").then_some(()));
     }
-    // By now the load balancer has asked every broker again.
-    thread::sleep(Duration::from_millis(500));
+    balancer.probe();
     assert!((0..3).all(|broker| balancer.uses(broker)));
     let mut client = Connection::open(balancer.address);
     for round in 0..12 {

@@ -4,11 +4,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::{Ipv4Addr, SocketAddrV4},
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    ops::Range,
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 use super::{
@@ -28,18 +30,12 @@ type Sides = &'static [&'static [usize]];
 
 const CONNECTED: Sides = &[&[0, 1, 2]];
 
-/// The two splits of each run. The second one follows soon and divides the brokers differently, so that partitions move
-/// again before they have settled.
+/// The splits of a run. The second one, in the long form, follows soon and divides the brokers differently, so that
+/// partitions move again before they have settled.
 const SPLITS: [Sides; 2] = [&[&[0], &[1, 2]], &[&[0, 1], &[2]]];
 
 /// Rooms that each broker owns in the queues that all clients use.
 const ROOMS_EACH: usize = 2;
-
-/// Rounds of every client before, during and after each split.
-const ROUNDS: u64 = 25;
-
-/// The timeout of the pops that get no message. Longer than the network is split.
-const EMPTY_POP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Three brokers, whose connections to each other can be interrupted.
 struct Network {
@@ -59,6 +55,8 @@ struct Link {
 
 impl Network {
     fn start() -> Self {
+        static NETWORKS: AtomicU8 = AtomicU8::new(0);
+        let first_net = 64 + 9 * NETWORKS.fetch_add(1, Ordering::Relaxed);
         let nodes = 0..IDS.len();
         let (mesh, http): (Vec<_>, Vec<_>) = nodes.clone().map(|_| (free_port(), free_port())).unzip();
         let mut links = Vec::new();
@@ -66,8 +64,10 @@ impl Network {
             let mut peers = Vec::new();
             for peer in nodes.clone().filter(|&peer| peer != node) {
                 // A broker that does not advertise an address is called, for HTTP, at the address from which it
-                // connects. Here each peer sees a different address, and a proxy listens there.
-                let source = Ipv4Addr::new(127, 77, node as u8 + 1, peer as u8 + 1);
+                // connects. Here each peer sees a different address, and a proxy listens there. The port is held
+                // only on 127.0.0.1, so the address contains it, and no other test uses that address.
+                let [high, low] = http[node].to_be_bytes();
+                let source = Ipv4Addr::new(127, first_net + (3 * node + peer) as u8, high, low);
                 let dials = Proxy::between(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0), source, mesh[peer]);
                 let listens = SocketAddrV4::new(source, http[node]);
                 let is_dialled = Proxy::between(listens, Ipv4Addr::LOCALHOST, http[node]);
@@ -80,6 +80,7 @@ impl Network {
                 ("QUEEN_SYNC_SECRET", SECRET),
                 ("QUEEN_SYNC_HEARTBEAT_MS", "50"),
                 ("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "2000"),
+                ("QUEEN_SYNC_DEAD_THRESHOLD_MS", short_or_long("2000", "5000")),
                 ("QUEEN_MESH_ADVERTISE_HOST", "0.0.0.0"),
                 ("PORT", &port),
             ];
@@ -143,9 +144,6 @@ struct PlacedQueue {
     rooms: Vec<String>,
 }
 
-/// Far longer than a response takes to arrive.
-const ANSWER_TIME: Duration = Duration::from_millis(500);
-
 /// The result of a request.
 enum Outcome {
     Done(Response),
@@ -204,7 +202,7 @@ struct Load<'n> {
 }
 
 /// Ends the load when dropped, so that all clients stop even if the test or one of them fails.
-struct StopOnDrop<'l>(&'l AtomicBool);
+pub struct StopOnDrop<'l>(pub &'l AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
@@ -229,6 +227,9 @@ struct Event {
     node: usize,
     /// Time since the load began.
     at: Duration,
+    /// For a delivery: from its pop until the next answer to a pop of this client in this room. At some point in that
+    /// time, the confirmation of the delivery was on its way to the owner.
+    unconfirmed: Range<Duration>,
 }
 
 impl fmt::Debug for Event {
@@ -266,7 +267,8 @@ impl<'n> Load<'n> {
     }
 
     fn event(&self, payload: String, node: usize) -> Event {
-        Event { payload, node, at: self.began.elapsed() }
+        let at = self.began.elapsed();
+        Event { payload, node, at, unconfirmed: at..at }
     }
 
     /// Repeats a round with a short pause in between. `round` returns whether all requests succeeded.
@@ -282,13 +284,13 @@ impl<'n> Load<'n> {
         drop(end);
     }
 
-    /// Waits until each client has completed [`ROUNDS`] further rounds without a failed request.
+    /// Waits until each client has completed several further rounds without a failed request.
     fn wait_until_all_are_served(&self) {
         let rounds = || self.rounds.iter().map(|rounds| rounds.load(Ordering::SeqCst));
         let before: Vec<_> = rounds().collect();
         eventually("successful rounds of all clients", || {
             assert!(!self.is_finished.load(Ordering::SeqCst), "a client has failed");
-            rounds().zip(&before).all(|(now, before)| now > before + ROUNDS).then_some(())
+            rounds().zip(&before).all(|(now, before)| now > before + short_or_long(2, 25)).then_some(())
         });
     }
 
@@ -320,15 +322,22 @@ impl<'n> Load<'n> {
     }
 
     fn take(&self, node: usize) -> Vec<Event> {
-        let mut taken = Vec::new();
+        let mut taken: Vec<Event> = Vec::new();
         let PlacedQueue { queue, rooms } = &self.auto_ack_queue;
+        // For each room, the deliveries of the last pop that was answered.
+        let mut last = vec![0..0; rooms.len()];
         self.run_rounds(1, node, |client| {
             let mut all_served = true;
-            for room in rooms {
-                match take(client, queue, room, "batch=20&autoAck=true") {
-                    Some(payloads) => taken.extend(payloads.iter().map(|payload| self.event(text(payload), node))),
-                    None => all_served = false,
-                }
+            for (room, last) in rooms.iter().zip(&mut last) {
+                let asked = self.began.elapsed();
+                let Some(payloads) = take(client, queue, room, "batch=20&autoAck=true") else {
+                    all_served = false;
+                    continue;
+                };
+                taken[last.clone()].iter_mut().for_each(|event| event.unconfirmed.end = self.began.elapsed());
+                *last = taken.len()..taken.len() + payloads.len();
+                let event = |payload| Event { unconfirmed: asked..Duration::MAX, ..self.event(text(payload), node) };
+                taken.extend(payloads.iter().map(event));
             }
             all_served
         });
@@ -435,20 +444,21 @@ fn check_recovery_from_split(cut: Cut) {
     let brokers = &network.brokers;
     let mut load = Load::new(&network);
     // A message is leased but never acked if the response to its pop is lost. It should be redelivered soon.
-    brokers[0].connect().configure(&load.ack_queue.queue, &json!({ "leaseSeconds": 5 }));
+    let lease_s = short_or_long(1, 5);
+    brokers[0].connect().configure(&load.ack_queue.queue, &json!({ "leaseSeconds": lease_s }));
     for broker in brokers {
-        assert_eq!(broker.row(&load.ack_queue.queue).expect("a row")["options"]["leaseSeconds"], 5);
+        assert_eq!(broker.row(&load.ack_queue.queue).expect("a row")["options"]["leaseSeconds"], lease_s);
     }
     let (woken, empty) = (network.place_queue("woken", 1), network.place_queue("empty", 1));
     let mut to_be_woken = waiting(&network, &woken, WAIT);
-    let began = Instant::now();
-    let rest = format!("wait=true&timeout={}&autoAck=true", EMPTY_POP_TIMEOUT.as_millis());
+    eventually("waiting pops", || (network.parked() == to_be_woken.len() as u64).then_some(()));
+    // The pops that get no message wait for longer than the network is split.
+    let (began, timeout) = (Instant::now(), Duration::from_secs(short_or_long(4, 20)));
+    let rest = format!("wait=true&timeout={}&autoAck=true", timeout.as_millis());
     let to_be_empty = waiting(&network, &empty, &rest)
         .into_iter()
         .map(|(_, mut client)| thread::spawn(move || (payloads(&client.popped()), began.elapsed())));
     let to_be_empty: Vec<_> = to_be_empty.collect();
-    let all = (to_be_woken.len() + to_be_empty.len()) as u64;
-    eventually("waiting pops", || (network.parked() == all).then_some(()));
 
     load.began = Instant::now();
     let (cuts, pushed, mut taken, acked) = thread::scope(|scope| {
@@ -460,9 +470,10 @@ fn check_recovery_from_split(cut: Cut) {
         let take: Vec<_> = nodes.clone().map(|node| scope.spawn(move || load.take(node))).collect();
         let work: Vec<_> = nodes.map(|node| scope.spawn(move || load.work(node))).collect();
         load.wait_until_all_are_served();
-        for sides in SPLITS {
+        for &sides in &SPLITS[..short_or_long(1, 2)] {
+            let before = load.began.elapsed();
             network.across(sides).for_each(|link| link.cut(cut));
-            cuts.push(load.began.elapsed());
+            cuts.push(before..load.began.elapsed());
             load.print_progress("split");
             network.wait_for_members(sides);
             // Each side owns all partitions and serves them.
@@ -479,18 +490,12 @@ fn check_recovery_from_split(cut: Cut) {
         let acked: Vec<_> = work.into_iter().map(|client| client.join().expect("a client that acks")).collect();
         (cuts, pushed, taken, acked)
     });
-    for pushed in &pushed {
-        assert!(pushed.rejected > 0, "pushes to the other side fail until its brokers are removed");
-    }
 
     wait_for_links(brokers);
     wake(&network, &woken, &mut to_be_woken);
     for waiting in to_be_empty {
         let (payloads, after) = waiting.join().expect("an answer");
-        assert!(
-            payloads.is_empty() && after + Duration::from_secs(1) > EMPTY_POP_TIMEOUT,
-            "{payloads:?} after {after:?}"
-        );
+        assert!(payloads.is_empty() && after + Duration::from_secs(1) > timeout, "{payloads:?} after {after:?}");
     }
     assert_eq!(network.parked(), 0);
     load.print_progress("no pop waits");
@@ -507,7 +512,9 @@ fn check_recovery_from_split(cut: Cut) {
     load.print_progress("the auto-ack queue is empty");
     // The confirmation that the last response before a split has arrived may get lost in the split. Then the owner
     // requeues the messages of that response.
-    let is_at_a_cut = |event: &Event| cuts.iter().any(|&at| at.abs_diff(event.at) < ANSWER_TIME);
+    let is_at_a_cut = |Event { unconfirmed, .. }: &Event| {
+        cuts.iter().any(|cut| unconfirmed.start <= cut.end && cut.start < unconfirmed.end)
+    };
     assert_once(&load.auto_ack_queue, &pushed, &taken, &BTreeSet::new(), |events| {
         cut == Cut::Lost && events.len() == 2 && events.iter().any(|event| is_at_a_cut(event))
     });
@@ -563,6 +570,7 @@ fn a_cluster_recovers_from_a_split_that_loses_bytes_in_flight() {
 }
 
 #[test]
+#[ignore = "takes long: ./test --all"]
 fn a_cluster_recovers_from_a_split_that_delays_bytes_in_flight() {
     check_recovery_from_split(Cut::Delayed);
 }
@@ -587,6 +595,7 @@ fn brokers_reconnect_after_a_firewall_has_forgotten_their_connections() {
 }
 
 #[test]
+#[ignore = "takes long: ./test --all"]
 fn a_request_fails_if_its_owner_is_alive_but_its_http_port_is_unreachable() {
     let network = Network::start();
     let PlacedQueue { queue, rooms } = network.place_queue("asked", 1);

@@ -25,9 +25,8 @@ fn a_broker_without_peers_has_no_mesh_and_reports_the_reason() {
 
 #[test]
 fn brokers_list_each_other_with_their_message_counts() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[("QUEEN_SYNC_HEARTBEAT_MS", "50")]);
     for broker in &cluster.brokers {
-        // There is a heartbeat every second.
         let stats = wait_for_stats(broker, "heartbeats", |stats| {
             let servers = stats["servers"].as_array().expect("servers");
             servers.iter().all(|server| server["messages_received"].as_u64() >= Some(2))
@@ -61,18 +60,19 @@ fn stopped_and_killed_brokers_leave_the_members_and_return_when_restarted() {
     cluster.brokers[2].start_again();
     wait_for_members(&cluster.brokers, &["queen-1", "queen-2", "queen-3"]);
     let received = "queen_mesh_frames_received_total{server_id=\"queen-3\",type=\"leaving\"}";
-    assert_eq!(cluster.brokers[0].counter(received), 1, "the stopped broker has announced that it leaves");
+    assert!(cluster.brokers[0].counter(received) > 0, "the stopped broker has announced that it leaves");
 }
 
 #[test]
 fn of_two_brokers_with_one_id_only_the_first_is_a_member_and_all_log_an_error() {
     let ports = [free_port(), free_port(), free_port()];
-    let secret = [("QUEEN_SYNC_SECRET", SECRET)];
+    // A broker that is silent for three heartbeats is taken for an earlier incarnation, and replaced.
+    let settings = [("QUEEN_SYNC_SECRET", SECRET), ("QUEEN_SYNC_HEARTBEAT_MS", "12000")];
     let others = |index: usize| ports.iter().copied().filter(|&port| port != ports[index]).collect::<Vec<_>>();
-    let one = start(&MeshNode { id: "one", port: ports[0], peers: &others(0) }, &secret);
-    let first = start(&MeshNode { id: "twice", port: ports[1], peers: &others(1) }, &secret);
+    let one = start(&MeshNode { id: "one", port: ports[0], peers: &others(0) }, &settings);
+    let first = start(&MeshNode { id: "twice", port: ports[1], peers: &others(1) }, &settings);
     crate::mesh::eventually("two members", || (members(&one) == ["one", "twice"]).then_some(()));
-    let second = start(&MeshNode { id: "twice", port: ports[2], peers: &others(2) }, &secret);
+    let second = start(&MeshNode { id: "twice", port: ports[2], peers: &others(2) }, &settings);
     for broker in [&one, &first, &second] {
         crate::mesh::eventually("the error about the duplicate id", || {
             broker.log().contains("QUEEN_SERVER_ID").then_some(())

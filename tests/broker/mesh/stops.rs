@@ -5,18 +5,20 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
     time::{Duration, Instant},
 };
 
+use queen_testing::short_or_long;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
     SECRET,
     cluster::{MeshNode, free_port, node_settings},
+    split::StopOnDrop,
 };
 use crate::common::{self, Broker, Certificates, Connection, Response, eventually, in_s, request, token, unique};
 
@@ -26,14 +28,10 @@ const ROOMS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k"
 /// Messages per second, over all rooms.
 const RATE: u64 = 1_000;
 
-/// How long the load runs before the owner is stopped, and after that.
-const LOAD_TIME: Duration = Duration::from_millis(700);
-
 const GROUP: &str = "workers";
 
-/// With these settings no member is taken for dead and no lease expires, however slow the machine is. Leases end only
-/// because their partition moves.
-const NO_EXPIRY: [(&str, &str); 2] = [("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "25000"), ("QUEEN_EPHEMERAL_LEASE_S", "600")];
+/// With this setting no lease expires, however slow the machine is. Leases end only because their partition moves.
+const NO_EXPIRY: (&str, &str) = ("QUEEN_EPHEMERAL_LEASE_S", "600");
 
 /// How a cluster is configured, and what its clients need for access.
 #[derive(Default)]
@@ -156,16 +154,61 @@ fn wait_until_ready(setup: &Setup, brokers: &[Broker]) {
     }
 }
 
+/// What a test and its producer share.
+#[derive(Default)]
+struct Load {
+    /// How many times the producer has had a push accepted in every room.
+    rounds: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Load {
+    /// Runs `during` beside a producer, and returns the results of both.
+    fn run<S: Send, T>(produce: impl FnOnce(&Self) -> S + Send, during: impl FnOnce(&Self) -> T) -> (S, T) {
+        let load = Self::default();
+        thread::scope(|scope| {
+            let producer = scope.spawn(|| {
+                let _end = StopOnDrop(&load.is_over);
+                produce(&load)
+            });
+            let end = StopOnDrop(&load.is_over);
+            let result = during(&load);
+            drop(end);
+            (producer.join().expect("the producer"), result)
+        })
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::SeqCst)
+    }
+
+    /// Counts a round if every room has more messages than before it.
+    fn count_round(&self, before: &[u64], after: &[u64]) {
+        let is_complete = before.iter().zip(after).all(|(before, after)| before < after);
+        self.rounds.fetch_add(u64::from(is_complete), Ordering::SeqCst);
+    }
+
+    /// Waits until every room has got more messages.
+    fn wait_for_more(&self) {
+        let rounds = self.rounds.load(Ordering::SeqCst) + short_or_long(2, 30);
+        eventually("more load", || {
+            assert!(!self.is_over(), "the producer has failed");
+            (self.rounds.load(Ordering::SeqCst) >= rounds).then_some(())
+        });
+    }
+}
+
 /// Pushes through one broker at a steady rate until it is told to stop. Returns the number of messages per room.
-fn produce(mut client: Client, queue: String, stop: Arc<AtomicBool>) -> [u64; ROOMS.len()] {
+fn produce(mut client: Client, queue: &str, load: &Load) -> [u64; ROOMS.len()] {
     const BATCH: u64 = 2;
     let mut sent = [0; ROOMS.len()];
     let pause = Duration::from_micros(1_000_000 * BATCH * ROOMS.len() as u64 / RATE);
     let mut due = Instant::now();
-    while !stop.load(Ordering::Relaxed) {
+    while !load.is_over() {
+        let before = sent;
         for (room, sent) in ROOMS.iter().zip(&mut sent) {
             let numbers: Vec<_> = (*sent..*sent + BATCH).collect();
-            let answer = client.push(&queue, room, &numbers);
+            let answer = client.push(queue, room, &numbers);
             match answer.status {
                 201 => *sent += BATCH,
                 // The push had no effect and can be repeated.
@@ -173,6 +216,7 @@ fn produce(mut client: Client, queue: String, stop: Arc<AtomicBool>) -> [u64; RO
                 _ => panic!("{answer:?}"),
             }
         }
+        load.count_round(&before, &sent);
         due += pause;
         thread::sleep(due.saturating_duration_since(Instant::now()));
     }
@@ -180,7 +224,7 @@ fn produce(mut client: Client, queue: String, stop: Arc<AtomicBool>) -> [u64; RO
 }
 
 fn check_stops_under_load(mut setup: Setup) {
-    setup.settings.extend(NO_EXPIRY.map(|(name, value)| (name, value.to_owned())));
+    setup.settings.push((NO_EXPIRY.0, NO_EXPIRY.1.to_owned()));
     for _ in 0..rounds() {
         stop_an_owner(&setup);
     }
@@ -191,27 +235,29 @@ fn check_stops_under_load(mut setup: Setup) {
 fn stop_an_owner(setup: &Setup) {
     let mut brokers = cluster(setup, 3);
     let queue = unique("stops");
-    let stop = Arc::new(AtomicBool::new(false));
-    let producer = {
-        let (client, queue, stop) = (setup.client(&brokers[0]), queue.clone(), Arc::clone(&stop));
-        thread::spawn(move || produce(client, queue, stop))
-    };
-    thread::sleep(LOAD_TIME);
-    // The owner to stop must own some rooms and have no clients in this test.
-    let owned_rooms = eventually("messages in every room", || {
-        let owned_rooms = [0, 1, 2].map(|at| setup.client(&brokers[at]).owned_rooms(&queue));
-        (owned_rooms.iter().sum::<usize>() == ROOMS.len()).then_some(owned_rooms)
-    });
-    let (stopping, moving) = if owned_rooms[1] > owned_rooms[2] { (1, owned_rooms[1]) } else { (2, owned_rooms[2]) };
-    let mut worker = setup.client(&brokers[3 - stopping]);
-    let leased: Vec<_> = ROOMS.iter().map(|room| worker.pop(&queue, room, &format!("group={GROUP}&batch=1"))).collect();
-    let exit = brokers[stopping].sigterm();
-    assert!(exit.success(), "{exit}");
-    let summary = handover_summary(&brokers[stopping]);
-    assert!(summary.contains("lost=0"), "{summary}");
-    thread::sleep(LOAD_TIME);
-    stop.store(true, Ordering::Relaxed);
-    let sent = producer.join().expect("the producer");
+    let producer = setup.client(&brokers[0]);
+    let (sent, (moving, mut worker, leased)) = Load::run(
+        |load| produce(producer, &queue, load),
+        |load| {
+            load.wait_for_more();
+            // The owner to stop must own some rooms and have no clients in this test.
+            let owned_rooms = eventually("messages in every room", || {
+                let owned_rooms = [0, 1, 2].map(|at| setup.client(&brokers[at]).owned_rooms(&queue));
+                (owned_rooms.iter().sum::<usize>() == ROOMS.len()).then_some(owned_rooms)
+            });
+            let (stopping, moving) =
+                if owned_rooms[1] > owned_rooms[2] { (1, owned_rooms[1]) } else { (2, owned_rooms[2]) };
+            let mut worker = setup.client(&brokers[3 - stopping]);
+            let leased: Vec<_> =
+                ROOMS.iter().map(|room| worker.pop(&queue, room, &format!("group={GROUP}&batch=1"))).collect();
+            let exit = brokers[stopping].sigterm();
+            assert!(exit.success(), "{exit}");
+            let summary = handover_summary(&brokers[stopping]);
+            assert!(summary.contains("lost=0"), "{summary}");
+            load.wait_for_more();
+            (moving, worker, leased)
+        },
+    );
     assert!(moving > 0 && sent.iter().all(|&sent| sent > 0), "{moving} rooms move, {sent:?}");
     let redelivered = ROOMS.iter().zip(&leased).filter(|(room, leased)| {
         let again = worker.pop(&queue, room, &format!("group={GROUP}&batch=1"));
@@ -247,11 +293,12 @@ fn handover_summary(broker: &Broker) -> String {
 type Addresses = Arc<Mutex<Vec<SocketAddr>>>;
 
 /// Pushes through any available broker until it is told to stop. Returns the number of messages per room.
-fn produce_with_failover(setup: &Setup, addresses: &Addresses, queue: &str, stop: &AtomicBool) -> [u64; ROOMS.len()] {
+fn produce_with_failover(setup: &Setup, addresses: &Addresses, queue: &str, load: &Load) -> [u64; ROOMS.len()] {
     let mut sent = [0; ROOMS.len()];
     let mut client: Option<Client> = None;
     let mut at = 0;
-    while !stop.load(Ordering::Relaxed) {
+    while !load.is_over() {
+        let before = sent;
         for (room, sent) in ROOMS.iter().zip(&mut sent) {
             let Some(open) = client.as_mut() else {
                 let address = addresses.lock().expect("the addresses")[at];
@@ -274,6 +321,7 @@ fn produce_with_failover(setup: &Setup, addresses: &Addresses, queue: &str, stop
                 }
             }
         }
+        load.count_round(&before, &sent);
         thread::sleep(Duration::from_millis(5));
     }
     sent
@@ -284,24 +332,23 @@ fn produce_with_failover(setup: &Setup, addresses: &Addresses, queue: &str, stop
 pub fn restart_in_turn(setup: &Setup, brokers: &mut [Broker], change: impl Fn(&mut Broker)) {
     let queue = unique("rolls");
     let addresses = Addresses::new(Mutex::new(brokers.iter().map(|broker| broker.address()).collect()));
-    let stop = AtomicBool::new(false);
-    let sent = thread::scope(|scope| {
-        let producer = scope.spawn(|| produce_with_failover(setup, &addresses, &queue, &stop));
-        thread::sleep(LOAD_TIME);
-        for index in 0..brokers.len() {
-            let exit = brokers[index].sigterm();
-            assert!(exit.success(), "{exit}");
-            let summary = handover_summary(&brokers[index]);
-            assert!(summary.contains("lost=0"), "{summary}");
-            change(&mut brokers[index]);
-            brokers[index].start_again();
-            addresses.lock().expect("the addresses")[index] = brokers[index].address();
-            wait_for_members(setup, brokers);
-            thread::sleep(LOAD_TIME / 4);
-        }
-        stop.store(true, Ordering::Relaxed);
-        producer.join().expect("the producer")
-    });
+    let (sent, ()) = Load::run(
+        |load| produce_with_failover(setup, &addresses, &queue, load),
+        |load| {
+            load.wait_for_more();
+            for index in 0..brokers.len() {
+                let exit = brokers[index].sigterm();
+                assert!(exit.success(), "{exit}");
+                let summary = handover_summary(&brokers[index]);
+                assert!(summary.contains("lost=0"), "{summary}");
+                change(&mut brokers[index]);
+                brokers[index].start_again();
+                addresses.lock().expect("the addresses")[index] = brokers[index].address();
+                wait_for_members(setup, brokers);
+                load.wait_for_more();
+            }
+        },
+    );
     assert!(sent.iter().all(|&sent| sent > 0), "{sent:?}");
     assert_complete(&mut setup.client(&brokers[0]), &queue, &sent);
 }

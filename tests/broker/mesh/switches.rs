@@ -66,16 +66,13 @@ fn conflicting_switches_at_two_brokers_converge() {
         });
     }
     let everywhere = || [one, other, third].map(|broker| crate::mesh::stats(broker)["maintenance_mode"] == true);
-    eventually("the same state at every broker", || (everywhere() == [everywhere()[0]; 3]).then_some(()));
     // The state is final: no broker keeps announcing an outdated state.
     let announcements = || [one, other, third].map(|broker| broker.log().matches("push maintenance: durable").count());
-    eventually("the end of the announcements", || {
-        let before = announcements();
+    let last = eventually("the same state at every broker, and the end of the announcements", || {
+        let (before, states) = (announcements(), everywhere());
         std::thread::sleep(std::time::Duration::from_millis(200));
-        (announcements() == before).then_some(())
+        (states == [states[0]; 3] && everywhere() == states && announcements() == before).then_some(states[0])
     });
-    let last = everywhere()[0];
-    assert_eq!(everywhere(), [last; 3]);
     assert_eq!(put(third, PUSHES, !last)["maintenanceMode"], !last);
     eventually("the last switch at every broker", || (everywhere() == [!last; 3]).then_some(()));
 }
@@ -205,6 +202,8 @@ fn the_store_overrides_the_switches_that_a_peer_announces() {
     eventually("the switch of the peer", || broker.log().contains("pop maintenance").then_some(()));
     // The broker then reads the store, which takes precedence.
     wait_until_pushes(&broker, 201);
-    let state = broker.connect().get(PUSHES).json();
-    assert_eq!((&state["maintenanceMode"], &state["popMaintenanceMode"]), (&json!(false), &json!(false)));
+    eventually("the switches of the store", || {
+        let state = broker.connect().get(PUSHES).json();
+        (state["maintenanceMode"] == false && state["popMaintenanceMode"] == false).then_some(())
+    });
 }

@@ -1,6 +1,7 @@
 //! A push at one broker wakes pops that wait at another.
-
-use std::time::{Duration, Instant};
+//!
+//! A waiting pop also polls the store, which cannot be switched off. So these tests count the frames. The simulation of
+//! `queen-log` shows that a frame ends a wait before the next poll, and perf/mesh measures the delay.
 
 use queen_wire::mesh::{Candidate, Message, Place};
 use serde_json::json;
@@ -14,11 +15,18 @@ use super::{
 };
 use crate::common::{Broker, unique};
 
-/// How long the pops wait before the push. By then they poll the store only rarely.
-const PARKED_FOR: Duration = Duration::from_millis(1_200);
+/// Waits until a broker has received at least `least` frames of a kind from a peer.
+fn wait_for_frames(broker: &Broker, from: &str, kind: &str, least: u64) {
+    let series = format!("queen_mesh_frames_received_total{{server_id=\"{from}\",type=\"{kind}\"}} ");
+    eventually(&series, || {
+        let page = broker.connect().get("/metrics/prometheus");
+        let count = page.text().lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok());
+        (count >= Some(least)).then_some(())
+    });
+}
 
-/// The time from the response to a push at one broker to the response to a pop that waits at another.
-fn delay(pushed_to: &Broker, waits_at: &Broker) -> Duration {
+/// Pushes two messages at one broker and pops them at another, where the second pop has to wait.
+fn push_to_a_waiting_pop(pushed_to: &Broker, waits_at: &Broker) {
     let queue = unique("woken");
     let (mut producer, mut consumer) = (pushed_to.connect(), waits_at.connect());
     assert_eq!(producer.durable_push(&queue, json!("first")).status, 201);
@@ -26,23 +34,19 @@ fn delay(pushed_to: &Broker, waits_at: &Broker) -> Duration {
     assert_eq!(consumer.durable_popped(), [json!("first")]);
     consumer.send_durable_pop(&queue, WAIT);
     eventually("a waiting pop", || (waits_at.parked() == 1).then_some(()));
-    std::thread::sleep(PARKED_FOR);
     assert_eq!(producer.durable_push(&queue, json!("second")).status, 201);
-    let pushed = Instant::now();
     assert_eq!(consumer.durable_popped(), [json!("second")]);
-    pushed.elapsed()
 }
 
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_push_at_one_broker_immediately_wakes_a_pop_at_another() {
     let cluster = Cluster::start(3, &[("DATABASE_URL", &database()), ("POP_WAIT_MAX_INTERVAL_MS", "60000")]);
-    let [one, other, _] = &cluster.brokers[..] else { unreachable!("three") };
-    let mut delays: Vec<_> = (0..5).map(|_| delay(one, other)).collect();
-    delays.sort_unstable();
-    // Without the mesh the next poll of the store would be several hundred milliseconds away. The target of 5 ms is
-    // checked by perf/mesh.
-    assert!(delays[2] < Duration::from_millis(200), "{delays:?}");
+    let [one, other, third] = &cluster.brokers[..] else { unreachable!("three") };
+    push_to_a_waiting_pop(one, other);
+    for broker in [other, third] {
+        wait_for_frames(broker, "queen-1", "available", 2);
+    }
 }
 
 #[test]
@@ -51,7 +55,7 @@ fn without_the_mesh_a_waiting_pop_finds_its_message_by_polling_the_store() {
     let database = database();
     let settings = [("DATABASE_URL", &*database), ("QUEEN_SYNC_ENABLED", "0"), ("POP_WAIT_MAX_INTERVAL_MS", "2000")];
     let cluster = Cluster::start_without_waiting(2, &settings);
-    delay(&cluster.brokers[0], &cluster.brokers[1]);
+    push_to_a_waiting_pop(&cluster.brokers[0], &cluster.brokers[1]);
     let stats = crate::mesh::stats(&cluster.brokers[0]);
     assert_eq!((&stats["enabled"], &stats["reason"]), (&json!(false), &json!("sync_disabled")));
 }
@@ -68,7 +72,6 @@ fn a_message_returned_at_one_broker_wakes_a_pop_at_another() {
     let mut waiter = other.connect();
     waiter.send_durable_pop(&queue, WAIT);
     eventually("a waiting pop", || (other.parked() == 1).then_some(()));
-    std::thread::sleep(PARKED_FOR);
     let message = &popped["messages"][0];
     let ack = json!({
         "transactionId": message["transactionId"], "partitionId": message["partitionId"],
@@ -76,8 +79,8 @@ fn a_message_returned_at_one_broker_wakes_a_pop_at_another() {
     });
     assert_eq!(holder.post("/api/v1/ack", ack.to_string()).status, 200);
     assert_eq!(waiter.durable_popped(), [json!("held")]);
-    let frames = "queen_mesh_frames_received_total{server_id=\"queen-1\",type=\"available\"}";
-    assert!(other.counter(frames) >= 2, "the push and the ack were announced");
+    // The push and the ack were announced.
+    wait_for_frames(other, "queen-1", "available", 2);
 }
 
 /// A broker with tenants whose only peer is a manual one, and a second broker on the same store that has no peers.
@@ -114,7 +117,6 @@ fn a_wake_without_a_tenant_applies_to_every_tenant_with_that_queue() {
         assert_eq!(client.durable_popped(), [json!("first")]);
     }
     eventually("two waiting pops", || (notified.parked() == 2).then_some(()));
-    std::thread::sleep(PARKED_FOR);
     tenants.iter().for_each(|tenant| push(tenant, "second"));
     let place = Place { queue: queue.clone(), partition: Some("Default".to_owned()), tenant: None };
     // A single frame wakes both.
@@ -122,6 +124,7 @@ fn a_wake_without_a_tenant_applies_to_every_tenant_with_that_queue() {
     for client in &mut waiting {
         assert_eq!(client.durable_popped(), [json!("second")]);
     }
+    wait_for_frames(&notified, "by-hand", "available", 1);
 }
 
 #[test]
@@ -135,7 +138,6 @@ fn batches_and_hints_with_a_group_are_accepted_and_unknown_frames_are_ignored() 
     assert_eq!(client.durable_popped(), [json!("first")]);
     client.send_durable_pop(&queue, WAIT);
     eventually("a waiting pop", || (notified.parked() == 1).then_some(()));
-    std::thread::sleep(PARKED_FOR);
     assert_eq!(silent.connect().durable_push(&queue, json!("second")).status, 201);
     peer.send_frame(&(99, b"of a newer broker".to_vec()));
     peer.send_frame(&(1, b"no JSON at all".to_vec()));
@@ -143,10 +145,9 @@ fn batches_and_hints_with_a_group_are_accepted_and_unknown_frames_are_ignored() 
     peer.send(&Message::Dirty(vec![Candidate { place: place("another"), group: Some("g".to_owned()) }]));
     peer.send(&Message::Available(vec![place("another"), place(&queue)]));
     assert_eq!(client.durable_popped(), [json!("second")]);
-    let received = |kind: &str| {
-        notified.counter(&format!("queen_mesh_frames_received_total{{server_id=\"by-hand\",type=\"{kind}\"}}"))
-    };
-    assert_eq!((received("unknown"), received("dirty"), received("available")), (1, 1, 1));
+    for kind in ["unknown", "dirty", "available"] {
+        wait_for_frames(&notified, "by-hand", kind, 1);
+    }
     crate::mesh::wait_for_fault(&notified, "malformed");
 }
 
