@@ -8,6 +8,7 @@ use queen_mq::{
     BufferOptions, Config, EphemeralAck, EphemeralBatch, EphemeralOptions, EphemeralOutcome, EphemeralPolicy,
     EphemeralStatus, Queen, Result, Retry429, ephemeral,
 };
+use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
 /// A broker and a client connected to it.
@@ -35,17 +36,31 @@ impl Fixture {
 /// A client that reports a 429 at once. By default it would retry for half a minute.
 fn connect(broker: &Broker) -> Queen {
     let no_retry = Retry429 { max_attempts: Some(1), ..Default::default() };
-    Queen::connect(Config::new(broker.url()).retry_429(no_retry)).expect("a client")
+    Queen::connect(Config::new(broker.url()).retry_429(no_retry).retry_attempts(1)).expect("a client")
 }
 
 /// Calls `probe` until it returns true, without blocking the client's own tasks.
-async fn until(what: &str, mut probe: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+pub async fn until(what: &str, mut probe: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let started = Instant::now();
     while !probe().await? {
         assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(())
+}
+
+/// Makes a pop wait longer than any test runs.
+pub const LONGEST_WAIT: Duration = Duration::from_secs(300);
+
+/// The result of a pop that something other than its timeout has to end.
+pub async fn woken<T>(pop: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, pop).await.expect("the pop is woken")
+}
+
+/// Asserts that at least `least` has passed. The broker's clock counts whole milliseconds.
+#[track_caller]
+fn assert_waited(since: Instant, least: Duration) {
+    assert!(since.elapsed() >= least - Duration::from_millis(1), "it waited only {:?}", since.elapsed());
 }
 
 fn payloads(batch: &EphemeralBatch) -> Vec<Value> {
@@ -87,21 +102,17 @@ async fn request_and_reply_from_the_guide_works() -> Result<()> {
         })
         .collect();
 
+    until("two waiting workers", async || Ok(fixture.broker.parked() == 2)).await?;
     let ephemeral = fixture.ephemeral();
     let ask = async |n: i64| -> Result<Value> {
         let inbox = unique("rpc-inbox");
         ephemeral.push("rpc-requests", json!({ "n": n, "replyTo": inbox })).send().await?;
-        let reply = ephemeral
-            .pop(&inbox)
-            .wait(true)
-            .poll_timeout(Duration::from_secs(30))
-            .commit_on_delivery(true)
-            .send()
-            .await?;
-        assert_eq!(reply.len(), 1, "no reply within 30 s");
+        let reply =
+            woken(ephemeral.pop(&inbox).wait(true).poll_timeout(LONGEST_WAIT).commit_on_delivery(true).send()).await?;
+        assert_eq!(reply.len(), 1);
         Ok(reply.messages[0].payload.clone())
     };
-    for n in 1..=200 {
+    for n in 1..=short_or_long(20, 200) {
         assert_eq!(ask(n).await?, json!({ "squared": n * n }));
     }
     // A zero stops a worker.
@@ -118,12 +129,12 @@ async fn a_waiting_pop_is_woken_by_a_push() -> Result<()> {
     let fixture = Fixture::new();
     let waiting = {
         let ephemeral = fixture.ephemeral();
-        tokio::spawn(async move { ephemeral.pop("q").wait(true).poll_timeout(Duration::from_secs(60)).send().await })
+        tokio::spawn(async move { ephemeral.pop("q").wait(true).poll_timeout(LONGEST_WAIT).send().await })
     };
     until("a waiting pop", async || Ok(fixture.broker.parked() == 1)).await?;
     let pushed = fixture.ephemeral().push("q", "wake up").send().await?;
     assert_eq!((pushed.pushed, pushed.buffered), (1, false));
-    assert_eq!(payloads(&waiting.await.expect("the waiting task")?), [json!("wake up")]);
+    assert_eq!(payloads(&woken(waiting).await.expect("the waiting task")?), [json!("wake up")]);
     Ok(())
 }
 
@@ -133,8 +144,7 @@ async fn a_waiting_pop_returns_no_messages_at_its_timeout() -> Result<()> {
     let fixture = Fixture::new();
     let started = Instant::now();
     let batch = fixture.ephemeral().pop("q").wait(true).poll_timeout(WAIT).send().await?;
-    // The broker's clock counts whole milliseconds.
-    assert!(started.elapsed() >= WAIT - Duration::from_millis(1), "it waited only {:?}", started.elapsed());
+    assert_waited(started, WAIT);
     assert!(batch.is_empty());
     assert_eq!(batch.queue, "q");
     Ok(())
@@ -244,30 +254,41 @@ async fn a_message_past_its_retry_limit_is_dropped_and_counted() -> Result<()> {
 async fn a_waiting_pop_gets_a_message_whose_lease_expires() -> Result<()> {
     let fixture = Fixture::new();
     let ephemeral = fixture.ephemeral();
-    ephemeral.configure("q", EphemeralOptions { lease_seconds: Some(1), ..Default::default() }).await?;
+    let lease_of = |seconds| EphemeralOptions { lease_seconds: Some(seconds), ..Default::default() };
+    ephemeral.configure("q", lease_of(3_600)).await?;
     ephemeral.push("q", "slow work").send().await?;
+    let started = Instant::now();
     let first = ephemeral.pop("q").send().await?;
     assert_eq!(first.len(), 1);
+    let waiting = {
+        let ephemeral = fixture.ephemeral();
+        tokio::spawn(async move { ephemeral.pop("q").wait(true).poll_timeout(LONGEST_WAIT).send().await })
+    };
+    until("a waiting pop", async || Ok(fixture.broker.parked() == 1)).await?;
 
-    // The pop waits far longer than the lease lasts, so only the expired lease can end the wait.
-    let started = Instant::now();
-    let second = ephemeral.pop("q").wait(true).poll_timeout(Duration::from_secs(120)).send().await?;
+    // The option applies to the existing lease too.
+    ephemeral.configure("q", lease_of(1)).await?;
+    let second = woken(waiting).await.expect("the waiting task")?;
     assert_eq!(payloads(&second), [json!("slow work")]);
     assert_eq!(second.messages[0].attempts, 2);
-    assert!(started.elapsed() < Duration::from_secs(60), "redelivered only after {:?}", started.elapsed());
+    assert_waited(started, Duration::from_secs(1));
 
     assert_eq!(outcomes(&ephemeral.ack(&first).await?), [EphemeralOutcome::Unknown], "the first delivery has expired");
-    assert_eq!(outcomes(&ephemeral.ack(&second).await?), [EphemeralOutcome::Acked]);
+    if outcomes(&ephemeral.ack(&second).await?) != [EphemeralOutcome::Acked] {
+        // Only a machine so slow that the second lease has expired too explains that.
+        assert_waited(started, Duration::from_secs(2));
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_message_past_its_ttl_is_dropped_even_if_it_is_leased() -> Result<()> {
-    let fixture = Fixture::new();
+    let fixture = Fixture::with(&[("QUEEN_EPHEMERAL_LEASE_S", "600")]);
     let ephemeral = fixture.ephemeral();
-    ephemeral.configure("q", EphemeralOptions { ttl_seconds: Some(1), ..Default::default() }).await?;
     ephemeral.push_many("q", ["leased", "pending"]).send().await?;
     let leased = ephemeral.pop("q").send().await?;
+    // Only now, so that the message cannot expire before it is leased.
+    ephemeral.configure("q", EphemeralOptions { ttl_seconds: Some(1), ..Default::default() }).await?;
     until("the end of the TTL", async || Ok(ephemeral.depth("q").await?["pending"] == 0)).await?;
     assert!(ephemeral.pop("q").send().await?.is_empty());
     assert_eq!(outcomes(&ephemeral.ack(&leased).await?), [EphemeralOutcome::Unknown]);
@@ -346,19 +367,17 @@ async fn configure_replaces_all_options_and_the_listing_shows_the_effective_ones
 async fn a_window_buffer_lets_a_waiting_pop_collect_a_batch() -> Result<()> {
     let fixture = Fixture::new();
     let ephemeral = fixture.ephemeral();
-    let window = queen_mq::EphemeralWindowBuffer { ms: 60_000, count: 3 };
+    let window = queen_mq::EphemeralWindowBuffer { ms: 300_000, count: 3 };
     ephemeral.configure("q", EphemeralOptions { window_buffer: Some(window), ..Default::default() }).await?;
     let waiting = {
         let ephemeral = fixture.ephemeral();
-        tokio::spawn(async move {
-            ephemeral.pop("q").batch(10).wait(true).poll_timeout(Duration::from_secs(120)).send().await
-        })
+        tokio::spawn(async move { ephemeral.pop("q").batch(10).wait(true).poll_timeout(LONGEST_WAIT).send().await })
     };
     until("a waiting pop", async || Ok(fixture.broker.parked() == 1)).await?;
     for n in 1..=3 {
         ephemeral.push("q", n).send().await?;
     }
-    assert_eq!(payloads(&waiting.await.expect("the waiting task")?), [json!(1), json!(2), json!(3)]);
+    assert_eq!(payloads(&woken(waiting).await.expect("the waiting task")?), [json!(1), json!(2), json!(3)]);
     Ok(())
 }
 
@@ -441,7 +460,9 @@ async fn commit_on_delivery_leaves_nothing_to_ack() -> Result<()> {
     assert_eq!(ephemeral.depth("q").await?["pending"], 0);
     assert_eq!(outcomes(&ephemeral.ack(&batch).await?), [EphemeralOutcome::Unknown]);
     // The wait is longer than the lease would have been, and the message is not redelivered.
-    let later = ephemeral.pop("q").wait(true).poll_timeout(Duration::from_millis(1_500)).send().await?;
+    let (started, wait) = (Instant::now(), Duration::from_millis(1_500));
+    let later = ephemeral.pop("q").wait(true).poll_timeout(wait).send().await?;
+    assert_waited(started, wait);
     assert!(later.is_empty());
     Ok(())
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, ROOMS, three_nodes};
 use crate::common::{Broker, TIMEOUT, unique};
+use crate::ephemeral::{LONGEST_WAIT, until, woken};
 
 /// One client for each node.
 fn clients_of(cluster: &Cluster) -> Vec<Ephemeral> {
@@ -81,15 +82,18 @@ async fn request_and_reply_from_the_guide_works_through_three_nodes() -> Result<
         let working = {
             let queue = queue.clone();
             tokio::spawn(async move {
-                let batch = worker.pop(&queue).group("workers").wait(true).poll_timeout(TIMEOUT).send().await?;
+                let batch =
+                    woken(worker.pop(&queue).group("workers").wait(true).poll_timeout(LONGEST_WAIT).send()).await?;
                 let request = &batch.messages[0].payload;
                 let (n, inbox) = (request["n"].as_i64().expect("a number"), request["replyTo"].as_str());
                 replier.push(inbox.expect("an inbox"), json!({ "squared": n * n })).send().await?;
                 replier.ack(&batch).await
             })
         };
+        until("a waiting worker", async || Ok(cluster.brokers.iter().map(Broker::parked).sum::<u64>() == 1)).await?;
         requester.push(&queue, json!({ "n": turn, "replyTo": inbox })).send().await?;
-        let reply = requester.pop(&inbox).wait(true).poll_timeout(TIMEOUT).commit_on_delivery(true).send().await?;
+        let reply =
+            woken(requester.pop(&inbox).wait(true).poll_timeout(LONGEST_WAIT).commit_on_delivery(true).send()).await?;
         let replies: Vec<_> = reply.messages.iter().map(|message| &message.payload).collect();
         assert_eq!(replies, [&json!({ "squared": turn * turn })]);
         assert_eq!(working.await.expect("the worker")?[0].outcome, EphemeralOutcome::Acked);
