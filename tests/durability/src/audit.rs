@@ -12,20 +12,24 @@ use crate::{
     wire::{Client, Pop, PoppedMessage},
 };
 
-/// After this many empty responses in a row the log is read completely. Some brokers deliver a message only after a
-/// moment.
+/// After this many empty responses in a row, missing messages are taken for lost. Some brokers deliver a message only
+/// after a moment.
 const EMPTY_MAX: u32 = 20;
+
+/// The same if no message is missing: these responses show that there are no further ones.
+const EMPTY_AT_END: u32 = 3;
 
 /// Reads the log of a broker that has no other clients, and what transactions have moved.
 pub fn read(address: SocketAddr, partitions: usize, history: &History) -> Result<Log, RunError> {
-    let messages = read_queue(address, QUEUE, partitions, |popped| DeliveredMessage {
+    let messages = read_queue(address, QUEUE, partitions, history.messages.len(), |popped| DeliveredMessage {
         message: history.identify(&popped),
         message_id: popped.message_id,
         offset: popped.offset,
     })?;
     let mut log = Log { partitions: messages, ..Log::default() };
     if history.groups.contains(&Group::Moving) {
-        log.moved = read_queue(address, MOVED_QUEUE, partitions, |popped| history.identify_moved(&popped))?;
+        log.moved =
+            read_queue(address, MOVED_QUEUE, partitions, history.moved(), |popped| history.identify_moved(&popped))?;
         let (namespace, key) = COUNTER;
         let counter = Client::new([address], MOVED_QUEUE).counter(namespace, key);
         log.counter = counter.map_err(|error| RunError(format!("the counter could not be read: {error:?}")))?;
@@ -67,18 +71,24 @@ fn partition_of(popped: &PoppedMessage, queue: &str, partitions: usize) -> Resul
     partition.ok_or_else(|| RunError(format!("{queue} has a partition {:?}", popped.partition)))
 }
 
-/// Reads all partitions of a queue.
+/// Reads all partitions of a queue that should have `expected` messages.
 fn read_queue<T>(
     address: SocketAddr,
     queue: &str,
     partitions: usize,
+    expected: usize,
     identify: impl Fn(PoppedMessage) -> T,
 ) -> Result<Vec<Vec<T>>, RunError> {
     let mut client = Client::new([address], queue);
     let mut read: Vec<_> = (0..partitions).map(|_| Vec::new()).collect();
-    let pop = Pop { group: "audit", batch: 1_000, partitions, wait_ms: 100, lease_s: None };
     let mut empty = 0;
-    while empty < EMPTY_MAX {
+    loop {
+        let is_complete = read.iter().map(Vec::len).sum::<usize>() >= expected;
+        let (wait_ms, empty_max) = if is_complete { (100, EMPTY_AT_END) } else { (1_000, EMPTY_MAX) };
+        if empty >= empty_max {
+            return Ok(read);
+        }
+        let pop = Pop { group: "audit", batch: 1_000, partitions, wait_ms, lease_s: None };
         let (_, messages) =
             client.pop(&pop).map_err(|error| RunError(format!("{queue} could not be read: {error:?}")))?;
         empty = if messages.is_empty() { empty + 1 } else { 0 };
@@ -87,5 +97,4 @@ fn read_queue<T>(
             read[partition].push(identify(popped));
         }
     }
-    Ok(read)
 }

@@ -21,8 +21,9 @@ use crate::{
 /// The largest number of messages that are moved at once. A transaction takes longer than an ack, so it has more of them.
 const MOVED_MAX: u64 = 100;
 
-/// Pops until the consumers are told to stop.
-pub fn run(shared: &Shared, mut client: Client, group: Group, mut random: Random) {
+/// Pops until the consumers are told to stop. `stream` is the consumer's number, and that of its random numbers.
+pub fn run(shared: &Shared, mut client: Client, group: Group, stream: u64) {
+    let mut random = Random::stream(shared.seed, stream);
     while !shared.stop_consumers.load(Ordering::Relaxed) {
         let leases = group != Group::AutoAck;
         let name = group_name(group);
@@ -40,12 +41,14 @@ pub fn run(shared: &Shared, mut client: Client, group: Group, mut random: Random
                 if !leases {
                     shared.history().lost_pops.push(pop.batch);
                 }
+                shared.record_delivery();
                 shared.record_error(error);
                 continue;
             }
         };
         let answered_ns = shared.now_ns();
         if messages.is_empty() {
+            shared.record_empty_pop(stream, sent_ns);
             if !leases && client.was_closed() {
                 shared.history().interrupted_pops.push((answered_ns, pop.batch));
             }
@@ -58,6 +61,8 @@ pub fn run(shared: &Shared, mut client: Client, group: Group, mut random: Random
         // would be redelivered for ever. So it does not count as a delivery, or the run would never end.
         if batches.iter().flat_map(|batch| &batch.seen).any(|seen| seen.message.is_some()) {
             shared.record_delivery();
+        } else {
+            shared.record_empty_pop(stream, sent_ns);
         }
         let delivery = |batch: &PartitionBatch| Delivery {
             group,

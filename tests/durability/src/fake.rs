@@ -4,12 +4,12 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::SocketAddr,
-    sync::Mutex,
+    sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
 };
 
-use queen_testing::serve;
+use queen_testing::{eventually, serve, short_or_long};
 use serde_json::{Value, json};
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     load::{Load, LoadConfig, QUEUE},
 };
 
-/// The fault that it injects into every fiftieth message, pop or ack, or into every transaction.
+/// The fault that it injects into some messages, pops or acks, or into every transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
@@ -42,7 +42,13 @@ enum Fault {
     CountAgain,
 }
 
-const FAULT_INTERVAL: u64 = 50;
+const FAULT_INTERVAL: u64 = 5;
+
+/// The group with a single consumer. The order of its pops and acks is known, so the judge sees every fault in them.
+const SINGLE_CONSUMER: &str = "leased-1";
+
+/// How long a push or an empty pop takes. Without that, the clients would use all the CPU time there is.
+const DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 struct State {
@@ -52,8 +58,10 @@ struct State {
     committed: HashSet<String>,
     /// The number of messages that transactions have moved.
     counter: u64,
-    /// Number of messages, pops and acks, to find every fiftieth.
+    /// Number of messages, pops and acks, to find the faulty ones.
     operations: u64,
+    /// Number of faults that the judge has to find.
+    injected: u64,
     ids: u64,
 }
 
@@ -102,7 +110,7 @@ impl State {
     }
 
     fn push_one(&mut self, item: &Value, fault: Fault) -> Value {
-        let (is_faulty, message_id, second_id) = (self.is_faulty(), self.id(), self.id());
+        let (is_faulty, message_id, second_id) = (self.is_faulty() && self.injected == 0, self.id(), self.id());
         let transaction_id = item["transactionId"].as_str().unwrap().to_owned();
         let queue = self.queues.entry(item["queue"].as_str().unwrap().to_owned()).or_default();
         let partition = queue.entry(item["partition"].as_str().unwrap().to_owned()).or_default();
@@ -112,12 +120,17 @@ impl State {
         partition.known.insert(transaction_id.clone(), message_id.clone());
         let mut stored =
             StoredMessage { transaction_id, message_id: message_id.clone(), payload: item["payload"].clone() };
+        // Only one producer has such ids. Messages of different producers have no order.
+        let is_ordered = stored.transaction_id.starts_with("order ");
+        self.injected += u64::from(is_faulty && matches!(fault, Fault::Lose | Fault::Duplicate | Fault::Corrupt));
         match fault {
             Fault::Lose if is_faulty => {}
             Fault::Duplicate if is_faulty => {
                 partition.log.extend([stored.clone(), StoredMessage { message_id: second_id, ..stored }]);
             }
-            Fault::Reorder if is_faulty && partition.delayed.is_none() => partition.delayed = Some(stored),
+            Fault::Reorder if is_faulty && is_ordered && partition.delayed.is_none() => {
+                partition.delayed = Some(stored)
+            }
             Fault::Corrupt if is_faulty => {
                 let pad = stored.payload["pad"].as_str().unwrap().to_owned();
                 stored.payload["pad"] = format!("{pad}a").into();
@@ -125,7 +138,10 @@ impl State {
             }
             _ => {
                 partition.log.push(stored);
-                partition.log.extend(partition.delayed.take());
+                if let Some(delayed) = partition.delayed.take_if(|_| is_ordered) {
+                    partition.log.push(delayed);
+                    self.injected += 1;
+                }
             }
         }
         json!({"status": "queued", "message_id": message_id})
@@ -139,11 +155,12 @@ impl State {
         for (name, partition) in self.queues.entry(queue.to_owned()).or_default() {
             let cursor = partition.cursors.entry(query["consumerGroup"].to_owned()).or_default();
             let is_leased = cursor.lease.as_ref().is_some_and(|lease| lease.until > Instant::now());
-            let is_open = !is_leased || (fault == Fault::IgnoreLease && is_faulty);
+            let is_open = !is_leased || (fault == Fault::IgnoreLease && query["consumerGroup"] == SINGLE_CONSUMER);
             let end = partition.log.len().min(cursor.next + left);
             if !is_open || claims == 0 || end <= cursor.next {
                 continue;
             }
+            self.injected += u64::from(is_leased);
             let message = |stored: &StoredMessage| {
                 json!({"id": stored.message_id, "transactionId": stored.transaction_id, "data": stored.payload,
                     "partition": name, "partitionId": name})
@@ -152,6 +169,7 @@ impl State {
             messages.extend(partition.log[cursor.next..end].iter().map(message));
             if fault == Fault::Skip && is_faulty && messages.len() > from + 2 {
                 messages.remove(from + 1);
+                self.injected += u64::from(query["consumerGroup"] != "audit");
             }
             (left, claims) = (left - (end - cursor.next), claims - 1);
             match number("leaseSeconds") {
@@ -174,6 +192,7 @@ impl State {
         let lease = cursor.lease.take_if(|lease| lease.id == acks[0]["leaseId"] && lease.until > Instant::now());
         let Some(lease) = lease else { return answer(false) };
         if fault == Fault::ForgetAck && is_faulty {
+            self.injected += u64::from(group == SINGLE_CONSUMER && acks.iter().all(|ack| ack["status"] == "completed"));
             return answer(true);
         }
         // If a message is stored twice, this finds the second copy. Otherwise consumers would never get past it.
@@ -195,7 +214,10 @@ impl State {
     fn transact(&mut self, body: &Value, fault: Fault) -> Value {
         let count = body["kv"][0]["delta"].as_u64().unwrap();
         if !self.committed.insert(body.to_string()) {
-            self.counter += if fault == Fault::CountAgain { count } else { 0 };
+            if fault == Fault::CountAgain {
+                self.counter += count;
+                self.injected += 1;
+            }
             return json!({"success": true});
         }
         let [push, acks @ ..] = &body["operations"].as_array().unwrap()[..] else { panic!("no operations") };
@@ -217,6 +239,7 @@ impl State {
             self.push_one(item, Fault::None);
         }
         self.counter += count;
+        self.injected += u64::from(fault == Fault::Tear);
         json!({"success": true})
     }
 
@@ -244,22 +267,22 @@ impl State {
 }
 
 /// Starts the broker. It runs until the test process ends.
-fn start(fault: Fault) -> SocketAddr {
-    let state = Mutex::new(State::default());
-    serve(move |request| {
+fn start(fault: Fault) -> (SocketAddr, Arc<Mutex<State>>) {
+    let state = Arc::new(Mutex::new(State::default()));
+    let served = Arc::clone(&state);
+    let address = serve(move |request| {
         let body = serde_json::from_str(&request.body).unwrap_or_default();
-        Some((200, state.lock().unwrap().answer(&request.target, &body, fault).to_string()))
-    })
+        let answer = served.lock().unwrap().answer(&request.target, &body, fault);
+        if request.target == "/api/v1/push" || answer.get("messages").is_some_and(|messages| *messages == json!([])) {
+            thread::sleep(DELAY);
+        }
+        Some((200, answer.to_string()))
+    });
+    (address, state)
 }
 
-/// The kinds of violations that a run finds. On a busy machine a run may do too little to meet its fault, and is repeated.
+/// The kinds of violations in a run that lasts until the fault has had an effect.
 fn violations(fault: Fault) -> Vec<ViolationKind> {
-    let mut runs = (0..10).filter_map(|_| run(fault));
-    runs.find(|found| fault == Fault::None || !found.is_empty()).expect("no run has met the fault")
-}
-
-/// The kinds of violations in a run of two seconds. `None` if it has too few messages.
-fn run(fault: Fault) -> Option<Vec<ViolationKind>> {
     const CONFIG: LoadConfig = LoadConfig {
         partitions: 3,
         producers: 2,
@@ -269,15 +292,24 @@ fn run(fault: Fault) -> Option<Vec<ViolationKind>> {
         fails_over: false,
         retry_limit: None,
     };
-    let address = start(fault);
+    let (address, state) = start(fault);
     let load = Load::start(&[address], 1, CONFIG).unwrap();
-    thread::sleep(Duration::from_secs(2));
-    let history = load.finish().unwrap();
+    let faults = match fault {
+        Fault::None => 0,
+        // An overlap is not certain if the consumer has stalled for the time of a lease.
+        Fault::IgnoreLease => 3,
+        _ => 1,
+    };
+    eventually("enough load and faults", || {
+        (load.has_done(short_or_long(100, 1_000)) && state.lock().unwrap().injected >= faults).then_some(())
+    });
+    // This broker delays nothing, so there is no use in waiting for missing messages.
+    let history = load.finish_with_patience(Duration::ZERO).unwrap();
     let log = audit::read(address, CONFIG.partitions, &history).unwrap();
     let mut found: Vec<_> = judge(&history, &log).violations.iter().map(|violation| violation.kind).collect();
     found.sort();
     found.dedup();
-    (history.messages.len() as u64 > 4 * FAULT_INTERVAL).then_some(found)
+    found
 }
 
 #[test]

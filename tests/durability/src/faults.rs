@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use queen_testing::Random;
+use queen_testing::{Random, TIMEOUT};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     flag,
@@ -42,6 +42,9 @@ const KILL_AFTER_MS: RangeInclusive<u64> = 50..=1_500;
 
 /// Range of the time between two terminated connections, in milliseconds.
 const CUT_AFTER_MS: RangeInclusive<u64> = 5..=120;
+
+/// A run with fewer messages proves nothing.
+const MESSAGES_MIN: usize = 200;
 
 const FAULT_LOAD: LoadConfig = LoadConfig {
     partitions: 6,
@@ -148,6 +151,16 @@ impl<'a> Context<'a> {
         Random::stream(self.seed, FAULT_STREAM)
     }
 
+    /// Waits until the load has done enough for a verdict, however slow the machine is. Gives up after [`TIMEOUT`], and
+    /// then the verdict says what is missing.
+    fn wait_for_enough_load(&self, load: &Load) -> Result<(), RunError> {
+        let since = Instant::now();
+        while since.elapsed() < TIMEOUT && !(load.has_done(MESSAGES_MIN) && self.holders().bytes()? > 0) {
+            self.wait(Duration::from_millis(50))?;
+        }
+        Ok(())
+    }
+
     /// Waits for `time`. Fails if the run is interrupted meanwhile.
     pub fn wait(&self, time: Duration) -> Result<(), RunError> {
         let since = Instant::now();
@@ -165,6 +178,7 @@ fn kill(context: &Context<'_>, rounds: u32) -> Result<Verdict, RunError> {
     let mut random = context.random();
     let mut broker = context.broker(SINGLE_BROKER)?;
     let load = Load::start(&[broker.address()], context.seed, FAULT_LOAD)?;
+    context.wait_for_enough_load(&load)?;
     for round in 1..=rounds {
         context.wait(Duration::from_millis(random.within(KILL_AFTER_MS)))?;
         broker.kill_and_start();
@@ -185,6 +199,7 @@ fn terminate(context: &Context<'_>, cuts: u32) -> Result<Verdict, RunError> {
     let mut broker = context.broker(SINGLE_BROKER)?;
     let mut session_killer = postgres.session_killer()?;
     let load = Load::start(&[broker.address()], context.seed, FAULT_LOAD)?;
+    context.wait_for_enough_load(&load)?;
     let mut terminated = 0;
     while terminated < cuts {
         context.wait(Duration::from_millis(random.within(CUT_AFTER_MS)))?;
@@ -206,6 +221,7 @@ fn two_brokers(context: &Context<'_>, time: Duration, apart_s: i64) -> Result<Ve
     let brokers = [context.broker_at("first", -behind_s)?, context.broker_at("second", apart_s - behind_s)?];
     let load = Load::start(&brokers.each_ref().map(Broker::address), context.seed, SHARED_PARTITION_LOAD)?;
     context.wait(time)?;
+    context.wait_for_enough_load(&load)?;
     let history = load.finish()?;
     let log = audit::read(brokers[0].address(), SHARED_PARTITION_LOAD.partitions, &history)?;
     let mut verdict = judge(&history, &log);
@@ -220,9 +236,8 @@ fn two_brokers(context: &Context<'_>, time: Duration, apart_s: i64) -> Result<Ve
 
 /// Adds a violation if the run had too few messages to prove anything.
 pub fn require_enough_messages(mut verdict: Verdict) -> Verdict {
-    const MESSAGES_MIN: u64 = 200;
     let messages = verdict.figures.iter().find(|(name, _)| *name == "messages").map_or(0, |(_, count)| *count);
-    if messages < MESSAGES_MIN {
+    if messages < MESSAGES_MIN as u64 {
         let text = format!("too few to judge: {messages} messages");
         verdict.violations.push(Violation { kind: ViolationKind::Rejected, text });
     }

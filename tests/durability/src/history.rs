@@ -3,7 +3,10 @@
 //! Times are nanoseconds since the start of the run, all from one clock. Messages are identified by their index in
 //! [`History::messages`], which their payload contains.
 
-use std::{collections::HashMap, net::SocketAddr};
+use std::{
+    collections::{HashMap, HashSet},
+    net::SocketAddr,
+};
 
 use crate::{
     produce::{pad, partition_name},
@@ -230,6 +233,25 @@ pub struct Log {
 }
 
 impl History {
+    /// The number of messages in committed transactions.
+    pub fn moved(&self) -> usize {
+        self.moves.iter().filter(|by| by.is_committed == Some(true)).map(|by| by.messages.len()).sum()
+    }
+
+    /// Whether every group has got every message, except for those that auto-ack pops may have lost.
+    pub fn is_consumed(&self) -> bool {
+        let delivered = |group: Group| {
+            let messages = self.deliveries.iter().filter(|to| to.group == group).flat_map(|to| &to.messages);
+            messages.filter_map(|seen| seen.message).collect::<HashSet<_>>().len()
+        };
+        let consumed = |group: Group| match group {
+            Group::Leased(_) => delivered(group),
+            Group::AutoAck => delivered(group) + self.lost_pops.iter().sum::<usize>(),
+            Group::Moving => self.moved(),
+        };
+        self.groups.iter().all(|&group| consumed(group) >= self.messages.len())
+    }
+
     /// Whether consumers let this message fail until it becomes a dead letter. If there is a retry limit, no other
     /// message fails.
     pub fn always_fails(&self, message: MessageNumber) -> bool {

@@ -1,6 +1,7 @@
 //! Producers and consumers, each on a thread with its own connection. They run until everything has been consumed.
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -10,11 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_testing::Random;
-
 use crate::{
     RunError, consume,
-    history::{Group, History, PushStatus},
+    history::{AckOutcome, Group, History, PushStatus},
     produce,
     wire::{Client, RequestError},
 };
@@ -38,9 +37,11 @@ const DRAIN_MAX: Duration = Duration::from_secs(180);
 /// A retry limit that no message reaches, so that failed messages are always redelivered.
 const UNLIMITED_RETRIES: u32 = 1_000_000;
 
-/// Everything is consumed if no consumer has received a message for this long: two leases and a margin for a busy
-/// machine.
-const QUIET: Duration = Duration::from_secs(6);
+/// How long after the last delivery every lease has expired.
+const QUIET: Duration = LEASE.saturating_add(Duration::from_millis(250));
+
+/// How much longer a run waits if messages are missing. They may be in a spool, or the store may be slow.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The size and the behaviour of the load.
 #[derive(Clone, Copy, Debug)]
@@ -94,8 +95,10 @@ pub struct Shared {
     pub stop_consumers: AtomicBool,
     /// Number of running producers.
     running_producers: AtomicUsize,
-    /// Time of the last delivery, in nanoseconds since the start of the run.
+    /// The last time at which a consumer got a lease or may have got one, in nanoseconds since the start of the run.
     last_delivery_ns: AtomicU64,
+    /// For each consumer, when it sent the last pop that was answered without messages.
+    empty_pops_ns: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Shared {
@@ -110,9 +113,22 @@ impl Shared {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a message was delivered now.
+    /// Records that a message was delivered now, or may have been.
     pub fn record_delivery(&self) {
-        self.last_delivery_ns.store(self.now_ns(), Ordering::Relaxed);
+        self.last_delivery_ns.fetch_max(self.now_ns(), Ordering::SeqCst);
+    }
+
+    /// Records that the pop which a consumer sent at this time has found nothing.
+    pub fn record_empty_pop(&self, consumer: u64, sent_ns: u64) {
+        self.empty_pops_ns.lock().unwrap_or_else(PoisonError::into_inner).insert(consumer, sent_ns);
+    }
+
+    /// How long after the last delivery all of this many consumers have asked in vain. Time in which the broker or a
+    /// consumer stalls does not count until there is an answer.
+    fn quiet_time(&self, consumers: usize) -> Duration {
+        let empty_pops_ns = self.empty_pops_ns.lock().unwrap_or_else(PoisonError::into_inner);
+        let oldest_ns = empty_pops_ns.values().min().filter(|_| empty_pops_ns.len() == consumers).map_or(0, |ns| *ns);
+        Duration::from_nanos(oldest_ns.saturating_sub(self.last_delivery_ns.load(Ordering::SeqCst)))
     }
 
     /// Records a failed request and pauses before the next one.
@@ -149,6 +165,7 @@ impl Load {
             stop_consumers: AtomicBool::new(false),
             running_producers: AtomicUsize::new(brokers.len() * config.producers),
             last_delivery_ns: AtomicU64::new(0),
+            empty_pops_ns: Mutex::default(),
         });
         let (mut producers, mut consumers) = (Vec::new(), Vec::new());
         for number in 0..brokers.len() {
@@ -188,6 +205,14 @@ impl Load {
         self.shared.history().pushes.len()
     }
 
+    /// Whether at least this many messages are confirmed, and an ack was accepted.
+    pub fn has_done(&self, messages: usize) -> bool {
+        let history = self.shared.history();
+        let mut acks = history.acks.iter().flat_map(|ack| &ack.items);
+        history.pushes.iter().filter(|push| !push.is_retry).count() >= messages
+            && acks.any(|item| item.outcome == Some(AckOutcome::Accepted))
+    }
+
     /// For each partition, the offset after its last confirmed message.
     pub fn ends(&self) -> Vec<u64> {
         let (history, mut ends) = (self.shared.history(), vec![0; self.shared.config.partitions]);
@@ -207,6 +232,11 @@ impl Load {
 
     /// Stops the producers, waits until all messages are consumed, and returns the history.
     pub fn finish(self) -> Result<History, RunError> {
+        self.finish_with_patience(PATIENCE)
+    }
+
+    /// As [`finish`](Self::finish), with another time to wait for missing messages.
+    pub fn finish_with_patience(self, patience: Duration) -> Result<History, RunError> {
         let Self { shared, producers, consumers } = self;
         let since = Instant::now();
         shared.stop_producers.store(true, Ordering::Relaxed);
@@ -218,12 +248,15 @@ impl Load {
         }
         shared.is_draining.store(true, Ordering::Relaxed);
         shared.record_delivery();
-        let quiet_ns = QUIET.as_nanos() as u64;
-        while shared.now_ns() < shared.last_delivery_ns.load(Ordering::Relaxed) + quiet_ns {
+        let is_consumed = || {
+            let quiet = shared.quiet_time(consumers.len());
+            quiet >= QUIET + patience || (quiet >= QUIET && shared.history().is_consumed())
+        };
+        while !is_consumed() && !consumers.iter().any(JoinHandle::is_finished) {
             if since.elapsed() > DRAIN_MAX {
                 let rejection = shared.history().rejections.last().cloned().unwrap_or_default();
                 return Err(RunError(format!(
-                    "messages were still delivered {DRAIN_MAX:?} after the last push; last rejection: {rejection:?}"
+                    "pops still got messages or errors {DRAIN_MAX:?} after the last push; last rejection: {rejection:?}"
                 )));
             }
             thread::sleep(PAUSE);
@@ -238,8 +271,7 @@ impl Load {
 
 fn consumer_thread(shared: &Arc<Shared>, client: Client, group: Group, stream: u64) -> JoinHandle<()> {
     let shared = Arc::clone(shared);
-    let random = Random::stream(shared.seed, stream);
-    thread::spawn(move || consume::run(&shared, client, group, random))
+    thread::spawn(move || consume::run(&shared, client, group, stream))
 }
 
 fn declare(address: SocketAddr, queue: &str, retry_limit: u32) -> Result<(), RunError> {
