@@ -3,7 +3,6 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     thread,
@@ -84,11 +83,10 @@ fn stub() -> String {
 
 /// The URL of a port without a listener.
 fn unused_url() -> String {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    format!("http://{address}")
+    format!("http://127.0.0.1:{}", queen_testing::free_port())
 }
 
-const SHORT: &str = "--rate 200 --duration 500ms --warmup 100ms --connections 2";
+const SHORT: &str = "--rate 200 --duration 200ms --warmup 50ms --connections 2";
 
 #[test]
 fn an_unknown_scenario_lists_the_known_ones() {
@@ -219,8 +217,6 @@ fn a_run_writes_a_report_a_distribution_and_a_plot() {
     let ran = loadgen.run(&format!("push --target {target} {SHORT} --json r.json --hdr r.hgrm --arrivals constant"));
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert!(ran.stdout.contains("plot: loadgen-push.svg") && ran.stdout.ends_with("PASS\n"), "{ran:?}");
-    // There is no terminal, so progress is printed as lines.
-    assert!(ran.stderr.contains("warming up"), "{ran:?}");
 
     let report: Value = serde_json::from_str(&loadgen.read("r.json")).unwrap();
     assert_eq!((&report["scenario"], &report["driver"]), (&"push".into(), &"queen".into()));
@@ -263,9 +259,12 @@ fn json_on_stdout_is_the_only_output_there() {
 #[test]
 fn a_closed_loop_is_labelled_as_blind() {
     let loadgen = Loadgen::new();
-    let ran = loadgen
-        .run(&format!("push --closed --target {} --duration 300ms --warmup 100ms --quiet --json r.json", stub()));
-    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let ran = loadgen.run(&format!(
+        "push --closed --target {} --connections 2 --duration 100ms --warmup 0s --quiet --json r.json",
+        stub()
+    ));
+    // A closed loop sends nothing if the machine stalls for the whole run.
+    assert!(ran.code == Some(0) || ran.stdout.contains("FAIL\n  no messages arrived"), "{ran:?}");
     assert!(ran.stdout.contains("NOTE: blind to stalls"), "{ran:?}");
     let report: Value = serde_json::from_str(&loadgen.read("r.json")).unwrap();
     assert_eq!(
@@ -343,9 +342,14 @@ fn a_ramp_reports_every_rate_that_it_tried() {
 
 #[test]
 fn an_interruption_prints_what_was_measured_so_far() {
-    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+    // There is no terminal, so progress is printed as lines.
+    for (signal, code, warmup, progress_text) in [
+        (Signal::INT, 130, "100ms", "/600.0 s"),
+        (Signal::TERM, 143, "100ms", "/600.0 s"),
+        (Signal::INT, 130, "600s", "warming up"),
+    ] {
         let loadgen = Loadgen::new();
-        let arguments = format!("push --target {} --rate 200 --duration 600s --warmup 100ms", stub());
+        let arguments = format!("push --target {} --rate 200 --duration 600s --warmup {warmup}", stub());
         let mut child = loadgen
             .command(&arguments)
             .stdout(Stdio::piped())
@@ -354,9 +358,9 @@ fn an_interruption_prints_what_was_measured_so_far() {
             .expect("the command starts");
         let mut progress = BufReader::new(child.stderr.take().unwrap());
         let mut line = String::new();
-        while !line.contains("/600.0 s") {
+        while !line.contains(progress_text) || line.contains("p50 0.0 µs") {
             line.clear();
-            assert!(progress.read_line(&mut line).unwrap() > 0, "the run ended before anything was measured");
+            assert!(progress.read_line(&mut line).unwrap() > 0, "the run ended without {progress_text:?}");
         }
         kill_process(Pid::from_child(&child), signal).unwrap();
         let drain = thread::spawn(move || std::io::copy(&mut progress, &mut std::io::sink()));
@@ -364,6 +368,7 @@ fn an_interruption_prints_what_was_measured_so_far() {
         drain.join().unwrap().unwrap();
         assert_eq!(ran.code, Some(code), "{ran:?}");
         assert!(ran.stdout.contains(", interrupted") && ran.stdout.ends_with("PASS\n"), "{ran:?}");
-        assert!(Path::exists(&loadgen.path("loadgen-push.svg")));
+        // A run that has measured nothing has no plot.
+        assert_eq!(Path::exists(&loadgen.path("loadgen-push.svg")), progress_text != "warming up");
     }
 }

@@ -8,23 +8,18 @@ use std::{
     net::SocketAddr,
     sync::{Condvar, Mutex},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use queen_testing::{Request, serve};
 
-/// A fault of the broker. Faults of messages affect every hundredth one, from the fiftieth to the 450th.
+/// A fault of the broker. Faults of messages affect every twentieth one, from the tenth to the ninetieth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// No fault.
     None,
-    /// For some time, no push is answered.
-    Stall {
-        /// When it begins, counted from the first push.
-        from: Duration,
-        /// When it ends, counted from the first push.
-        until: Duration,
-    },
+    /// The tenth push is answered only after this time.
+    Stall(Duration),
     /// A message is accepted, but never delivered.
     Drop,
     /// A message is delivered twice.
@@ -40,10 +35,12 @@ pub enum Fault {
 /// How many messages a [`Fault`] affects.
 pub const FAULTS: u64 = 5;
 
+/// The first message that a [`Fault`] affects, counted from 1.
+pub const FIRST_FAULT: u64 = 10;
+
 #[derive(Default)]
 struct State {
     queues: HashMap<String, VecDeque<String>>,
-    first_push: Option<Instant>,
     pushes: u64,
     /// A message that is delivered after the next one, of any queue.
     delayed: Option<String>,
@@ -90,15 +87,14 @@ fn push(body: &str, fault: Fault, (state, changed): &(Mutex<State>, Condvar)) ->
         body.split("\"payload\":").skip(1).map(|rest| rest[..rest.find('}').unwrap()].to_owned()).collect();
     let count = payloads.len();
     let mut state = state.lock().unwrap();
-    let since = state.first_push.get_or_insert_with(Instant::now).elapsed();
     let state = &mut *state;
     let messages = state.queues.entry(queue).or_default();
     for payload in payloads {
-        let number = state.pushes;
         state.pushes += 1;
-        let is_affected = number % 100 == 50 && number < 100 * FAULTS;
+        let number = state.pushes;
+        let is_affected = number % 20 == FIRST_FAULT && number < 20 * FAULTS;
         match fault {
-            Fault::Stall { from, until } if since >= from && since < until => thread::sleep(until - since),
+            Fault::Stall(time) if number == FIRST_FAULT => thread::sleep(time),
             Fault::Drop if is_affected => {}
             Fault::HangUp if is_affected => return None,
             Fault::Repeat if is_affected => messages.extend([payload.clone(), payload]),
