@@ -88,12 +88,16 @@ run_ignored() {
     "${tests[@]}" --ignored --exact "${names[@]}" "${skip[@]}"
 }
 
-full_long() {
+full_long() (
     export QUEEN_TEST_LONG=1
-    cargo test --workspace --profile quick --no-fail-fast --tests
-    run_ignored "./test --all" --workspace --profile quick
-    unset QUEEN_TEST_LONG
-}
+    tiers=(basic rest)
+    shorten_path
+    build_rust --profile quick --bins --tests --test client
+    begin_jobs
+    rust_jobs rest
+    rust_jobs basic
+    end_jobs
+)
 
 full_simulation() {
     local -x QUEEN_TEST_LONG=1

@@ -2,6 +2,7 @@
 
 use std::{
     io::Write,
+    os::unix::process::CommandExt,
     path::PathBuf,
     process::{Child, Command, Stdio},
     sync::LazyLock,
@@ -35,7 +36,9 @@ impl Server {
             Command::new(script).arg("start").arg(&dir).stderr(Stdio::inherit()).output().expect("the script runs");
         assert!(started.status.success(), "tests/postgres start failed");
         let stop = format!("cat >/dev/null; exec {script} stop {}", dir.display());
-        let watcher = Command::new("sh").args(["-c", &stop]).stdin(Stdio::piped()).spawn().expect("sh runs");
+        // In a process group of its own, it outlives Ctrl-C.
+        let mut watcher = Command::new("sh");
+        let watcher = watcher.args(["-c", &stop]).process_group(0).stdin(Stdio::piped()).spawn().expect("sh runs");
         Self { url: String::from_utf8(started.stdout).expect("a URL").trim().to_owned(), dir, watcher }
     }
 
