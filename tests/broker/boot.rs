@@ -49,7 +49,9 @@ fn help_lists_settings_and_exit_codes_and_exits_with_0() {
 fn version_prints_the_version_and_in_a_checkout_the_commit() {
     let output = run(&["--version"], &[]);
     assert_eq!(output.status.code(), Some(0));
-    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists();
+    // Git may be missing, or refuse a checkout of another user.
+    let tracked = Command::new("git").args(["ls-files", "--error-unmatch", "Cargo.toml"]).output();
+    let is_checkout = tracked.is_ok_and(|output| output.status.success());
     assert!(option_env!("QUEEN_COMMIT").is_some() || !is_checkout, "the build knows no commit");
     let commit = option_env!("QUEEN_COMMIT").map(|commit| format!(" ({commit})")).unwrap_or_default();
     let runtime = queen_runtime::RUNTIME.suffix();

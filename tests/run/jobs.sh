@@ -2,7 +2,7 @@
 # Runs commands side by side, shows their progress, and counts their tests. Call `begin_jobs`, `job` for each, and `end_jobs`.
 
 # Each job runs several tests at once.
-readonly JOBS_MAX=2
+jobs_max=2
 readonly PROGRESS_EVERY_S=20
 # A job that prints nothing for this long hangs, and is ended. Rust's and Python's tests have named the culprit by then.
 readonly SILENCE_MAX_S=${QUEEN_TEST_SILENCE_MAX_S:-600}
@@ -21,7 +21,7 @@ begin_jobs() {
 
 # job TITLE COMMAND...: starts a command as soon as there is room for it. Its output is shown if it fails.
 job() {
-    while ((${#job_titles[@]} >= JOBS_MAX)); do watch_jobs; done
+    while ((${#job_titles[@]} >= jobs_max)); do watch_jobs; done
     local log
     log=$(mktemp -p "$logs" "${1//[^a-zA-Z0-9]/-}.XXX")
     # A process group of its own, to end it whole.

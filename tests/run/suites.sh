@@ -40,10 +40,12 @@ wanted_job() {
 }
 
 basic_jobs() {
-    rust_jobs basic
-    wanted_job tests/durability/ "durable queues on SQLite, killed under load" durability kill --store sqlite --rounds 3
+    # These have no database servers beside them, so one more keeps the cores busy.
+    local jobs_max=$((jobs_max + 1))
     wanted_job tests/ephemeral/ "no loss, doubling or reordering in the scenarios of perf/sla" check_scenarios
+    wanted_job tests/durability/ "durable queues on SQLite, killed under load" durability kill --store sqlite --rounds 3
     wanted_job docs/ "examples in comments" cargo test --workspace --locked --doc --no-fail-fast
+    rust_jobs basic
 }
 
 rest_jobs() {
