@@ -2,6 +2,8 @@
 //! The test measures the memory per waiting pop and checks that a push wakes each one. Clients that disconnect while
 //! they wait, in any of three ways, leave no trace and consume no message.
 
+use std::time::{Duration, Instant};
+
 use crate::common::{self, Broker, Connection, payloads};
 use queen_testing::short_or_long;
 use serde_json::json;
@@ -46,9 +48,11 @@ fn every_parked_pop_is_woken_and_disconnected_clients_leave_no_trace() {
 
     let waiting = park(&broker, parked);
     let (remaining, disconnected) = disconnect_half(waiting);
+    let disconnected_at = Instant::now();
     common::eventually("the slots of disconnected clients to be free", || {
         (broker.parked() == remaining.len() as u64).then_some(())
     });
+    common::judge_time(disconnected_at, Duration::from_secs(1));
 
     wake_all(&broker, remaining);
     check_that_messages_reach_a_later_pop(&broker, &disconnected);

@@ -14,6 +14,7 @@ pub use queen_testing::{
 pub use tokens::{Issuer, SECRET, in_s, new_key, token, token_by};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -31,6 +32,13 @@ fn raise_open_file_limit() -> Option<u64> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .expect("a soft limit can be raised to the hard one");
     maximum
+}
+
+/// Holds the broker to a time that the documentation promises, but only in the benchmark perf/time-limits.
+#[track_caller]
+pub fn judge_time(since: Instant, promised: Duration) {
+    let took = since.elapsed();
+    assert!(took < promised || std::env::var_os("QUEEN_TEST_TIMED").is_none(), "{took:?} instead of {promised:?}");
 }
 
 /// The arguments with which this program runs only the calling test.

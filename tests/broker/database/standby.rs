@@ -39,11 +39,11 @@ fn push_once(client: &mut Connection, id: &str) -> Response {
     client.post("/api/v1/push", json!({ "items": [{ "queue": "q", "payload": id, "transactionId": id }] }).to_string())
 }
 
-/// Pushes until one is stored, and prints how long that took.
-fn wait_until_pushes_work(broker: &Broker) {
+/// Pushes until one is stored.
+fn wait_until_pushes_work(broker: &Broker, promised_s: u64) {
     let (mut client, since) = (broker.connect(), Instant::now());
     eventually("a stored push", || (push(&mut client, "other").status == 201).then_some(()));
-    println!("pushes work again after {:?}", since.elapsed());
+    crate::common::judge_time(since, Duration::from_secs(promised_s));
 }
 
 /// A primary that waits for its standby, and that standby.
@@ -85,7 +85,7 @@ fn a_standby_is_passed_over_even_while_the_primary_is_down() {
         thread::sleep(Duration::from_millis(500));
     }
     primary.start();
-    wait_until_pushes_work(&broker);
+    wait_until_pushes_work(&broker, 2);
     assert_eq!(put(&mut client, 7).status, 200);
     for _ in 0..4 {
         assert_eq!(client.get("/api/v1/kv/n/k").json()["value"], 7);
@@ -103,7 +103,7 @@ fn a_server_that_becomes_read_only_under_open_sessions_is_left_until_it_writes_a
     until_readiness(&broker, 503);
     assert_eq!(broker.connect().get("/api/v1/kv/n/k").status, 503);
     server.configure("default_transaction_read_only", "off");
-    wait_until_pushes_work(&broker);
+    wait_until_pushes_work(&broker, 2);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_promoted_standby_is_found_while_the_primary_hangs() {
     assert_eq!(push_once(&mut broker.connect(), "a").status, 201);
     relay.redirect(0);
     standby.promote();
-    wait_until_pushes_work(&broker);
+    wait_until_pushes_work(&broker, 3);
     assert_eq!(push_once(&mut broker.connect(), "a").json()[0]["status"], "duplicate");
 }
 
@@ -130,7 +130,7 @@ fn a_promoted_standby_is_found_behind_the_address_of_the_primary() {
     standby.promote();
     until_readiness(&broker, 503);
     relay.redirect(standby.port);
-    wait_until_pushes_work(&broker);
+    wait_until_pushes_work(&broker, 3);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_former_primary_that_keeps_running_is_left_and_never_used_again() {
     let broker = start(&[primary.port, standby.port]);
     assert_eq!(put(&mut broker.connect(), 1).status, 200);
     standby.promote();
-    wait_until_pushes_work(&broker);
+    wait_until_pushes_work(&broker, 3);
     assert_eq!(put(&mut broker.connect(), 2).status, 200);
     primary.configure("synchronous_standby_names", "");
     standby.stop("fast");
@@ -243,7 +243,7 @@ fn a_message_that_only_the_former_primary_had_is_not_delivered_from_memory() {
     eventually("the message", || reader.connect().post("/api/v1/fetch", &fetch).text().contains("lost").then_some(()));
     primary.stop("immediate");
     standby.promote();
-    wait_until_pushes_work(&reader);
+    wait_until_pushes_work(&reader, 3);
     assert_eq!(reader.connect().get(pop).status, 204);
     assert_eq!(push_once(&mut reader.connect(), "b").json()[0]["offset"], 1);
     assert_eq!(reader.connect().get(pop).json()["messages"][0]["data"], "b");
