@@ -8,6 +8,7 @@ import asyncio
 import collections
 import contextlib
 import functools
+import gc
 import inspect
 import itertools
 import json
@@ -260,6 +261,16 @@ def pytest_terminal_summary(terminalreporter):
     for report in terminalreporter.getreports("passed"):
         for name, value in report.user_properties:
             terminalreporter.write_line(f"{report.head_line}: {name}: {value}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Tasks that a client has abandoned log a traceback when they are collected. If that happens while a later test parses
+    Python, as pytest does to report a failure, Python 3.11.7 raises SystemError."""
+    result = yield
+    if inspect.iscoroutinefunction(item.obj):
+        gc.collect()
+    return result
 
 
 def pytest_pyfunc_call(pyfuncitem):
