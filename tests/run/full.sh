@@ -88,16 +88,19 @@ run_ignored() {
     "${tests[@]}" --ignored --exact "${names[@]}" "${skip[@]}"
 }
 
-full_long() (
-    export QUEEN_TEST_LONG=1
+full_long() {
+    local -x QUEEN_TEST_LONG=1
     tiers=(basic rest)
     shorten_path
-    build_rust --profile quick --bins --tests --test client
-    begin_jobs
-    rust_jobs rest
-    rust_jobs basic
-    end_jobs
-)
+    build_tiers --profile quick
+    # In a subshell, since it sets traps.
+    (
+        begin_jobs
+        rust_jobs rest
+        rust_jobs basic
+        end_jobs
+    )
+}
 
 full_simulation() {
     local -x QUEEN_TEST_LONG=1

@@ -58,7 +58,7 @@ stop_jobs() {
 
 watch_jobs() {
     local pid
-    sleep 0.05
+    sleep 0.1
     for pid in "${!job_titles[@]}"; do
         kill -0 "$pid" 2>/dev/null || finish_job "$pid"
     done

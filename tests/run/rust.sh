@@ -15,13 +15,14 @@ build_rust() {
     root=$(pwd -P)
     messages=$(cargo build --workspace --locked --message-format json-render-diagnostics "$@")
     local pattern='.*"manifest_path":"([^"]*)/Cargo.toml".*"src_path":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*'
-    local source package program
+    local source package program count_before=${#programs[@]}
     # In reverse, the end-to-end tests come first, which take longest.
     while IFS=$'\t' read -r source package program; do
         source=${source#"$root/"}
         source=${source%.rs} source=${source%/main} source=${source%/lib}
         programs+=("$source"$'\t'"$package"$'\t'"$program")
     done < <(sed -En "s#$pattern#\\2\\t\\1\\t\\3#p" <<<"$messages" | LC_ALL=C sort -r)
+    ((${#programs[@]} > count_before)) || fail "cargo build $* named no program of tests"
 }
 
 list_tests() {

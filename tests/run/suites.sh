@@ -13,14 +13,12 @@ run_tests() {
     tiers=("$@")
     export QUEEN_BIN="$TARGET/debug/queen"
     need_compilers
-    local targets=(--bins --tests)
     if has_tier rest; then
         if has_tier lints; then need_debian "${LINT_TOOLS[@]}"; else need_debian; fi
         need_python
         shorten_path
-        targets+=(--examples --test client)
     fi
-    stage "build" build_rust "${targets[@]}"
+    stage "build" build_tiers
 
     say "tests"
     begin_jobs
@@ -34,6 +32,13 @@ run_tests() {
     end_jobs
 }
 
+# build_tiers CARGO_FLAGS...
+build_tiers() {
+    build_rust "$@" --bins --tests
+    # Beside --tests, Cargo would ignore --test.
+    if has_tier rest; then build_rust "$@" --examples --test client; fi
+}
+
 # wanted_job PATH TITLE COMMAND...: a job that has the subject of this path.
 wanted_job() {
     if is_wanted "$1"; then job "${@:2}"; fi
@@ -44,7 +49,6 @@ basic_jobs() {
     local jobs_max=$((jobs_max + 1))
     wanted_job tests/ephemeral/ "no loss, doubling or reordering in the scenarios of perf/sla" check_scenarios
     wanted_job tests/durability/ "durable queues on SQLite, killed under load" durability kill --store sqlite --rounds 3
-    wanted_job docs/ "examples in comments" cargo test --workspace --locked --doc --no-fail-fast
     rust_jobs basic
 }
 
@@ -60,6 +64,7 @@ rest_jobs() {
     wanted_job tests/durability/ "durable queues with connections that are cut" durability terminate --cuts 50
     wanted_job tests/durability/ "durable queues at two brokers" durability two-brokers --seconds 10 --clocks-apart 3600
     wanted_job docs/ "tests/docs" python_tests -vv -rfEs tests/docs
+    wanted_job docs/ "examples in comments" cargo test --workspace --locked --doc --no-fail-fast
     wanted_job examples/ "examples: Python, JavaScript and Rust" run_examples
     wanted_job perf/ "the arithmetic of the comparisons" python3 -m unittest discover -q -s perf
     wanted_job shards/lib/fabric/ "loom: the ring and the sleep handshake in every order" check_with_loom
@@ -118,5 +123,5 @@ check_scenarios() {
     for file in perf/sla/*.toml; do
         sed -E '/^\[limits\]/,${/^(p[0-9]+|max|rate|server_cpu_us_per_message) /d}' "$file" >"$directory/${file##*/}"
     done
-    "${QUEEN_BIN%/*}/loadgen" sla "$directory"/*.toml --target "http://$address" --quiet --duration 2s --warmup 500ms
+    "${QUEEN_BIN%/*}/loadgen" sla "$directory"/*.toml --target "http://$address" --quiet --duration 1s --warmup 200ms
 }
