@@ -1,7 +1,7 @@
 //! The routes that read resources, health and metrics.
 
 use super::*;
-use crate::common::Broker;
+use crate::common::{Broker, eventually};
 
 #[test]
 fn listing_and_details_of_a_queue_have_the_right_counts() {
@@ -136,6 +136,9 @@ fn health_and_metrics_cover_durable_queues() {
     ] {
         assert_eq!(broker.counter(name), value, "{name}");
     }
-    let metrics = read(&mut client, "/metrics");
-    assert_eq!((&metrics["messages"]["total"], &metrics["database"]["waitingRequests"]), (&json!(4), &json!(0)));
+    assert_eq!(read(&mut client, "/metrics")["messages"]["total"], 4);
+    // The broker also has requests of its own for the store.
+    eventually("no waiting request", || {
+        (read(&mut client, "/metrics")["database"]["waitingRequests"] == 0).then_some(())
+    });
 }
