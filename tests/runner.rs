@@ -60,6 +60,7 @@ fn a_job_that_hangs_is_ended() {
 }
 
 #[test]
-fn a_run_without_tests_fails() {
+fn a_run_or_a_job_without_tests_fails() {
     assert!(!run("true").0);
+    assert!(!run("job other true; job rust echo 'test result: ok. 0 passed; 0 failed; 5 ignored'").0);
 }

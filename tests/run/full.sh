@@ -63,7 +63,7 @@ rembus      everything that a broker for Rembus components has to pass, with the
             broker, and eight brokers of which some are always being stopped, killed or paused (ten minutes)
 glommio     the broker built on glommio, below target/glommio: Clippy, the runtime's own tests, and the end-to-end tests in Rust
             and in Python (half an hour the first time)
-kafka       all tests of the Kafka port, with 14 published clients against the listener, the facade and the child; Apache Kafka
+kafka       all tests of the Kafka port, with 14 published clients against the listener and the facade; Apache Kafka
             as oracle with the same seeded requests, compaction, a million fuzzed frames, both releases as older brokers, and
             brokers that are stopped, killed and paused under load;
             needs Go 1.21 or newer (within an hour, and some more to install the clients and build the releases once)
@@ -89,7 +89,6 @@ run_ignored() {
 }
 
 full_long() {
-    local -x QUEEN_TEST_LONG=1
     tiers=(basic rest)
     shorten_path
     build_tiers --profile quick
@@ -103,7 +102,6 @@ full_long() {
 }
 
 full_simulation() {
-    local -x QUEEN_TEST_LONG=1
     local simulation=(--profile quick --test simulation --)
     QUEEN_SIM_RUNS=25000 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture --skip partitions_move
     QUEEN_SIM_RUNS=6250 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture partitions_move

@@ -6,6 +6,8 @@ jobs_max=2
 readonly PROGRESS_EVERY_S=20
 # A job that prints nothing for this long hangs, and is ended. Rust's and Python's tests have named the culprit by then.
 readonly SILENCE_MAX_S=${QUEEN_TEST_SILENCE_MAX_S:-600}
+# Of Rust's harness, live_client and pytest.
+readonly CLOSING_LINE='^(test result: |live client: |=+ [0-9])'
 
 # The running jobs, by process id.
 declare -A job_titles=() job_logs=() job_starts_s=()
@@ -53,7 +55,11 @@ end_jobs() {
 stop_jobs() {
     local pid
     for pid in "${!job_titles[@]}"; do kill -TERM -- "-$pid" 2>/dev/null || true; done
-    ((failed > 0)) || rm -rf "$logs"
+    if ((${#job_titles[@]} > 0)); then
+        say "interrupted; the logs are in $logs"
+    elif ((failed == 0)); then
+        rm -rf "$logs"
+    fi
 }
 
 watch_jobs() {
@@ -72,15 +78,16 @@ watch_jobs() {
         fi
         finished=$(grep -cE '^test .* \.\.\. (ok|FAILED)|\] (PASSED|FAILED|XFAIL) ' "$log") || finished=""
         printf '...    %s: %s%d s\n' "${job_titles[$pid]}" "${finished:+$finished tests so far, }" $((SECONDS - job_starts_s[$pid]))
+        grep -aE '^test .* \.\.\. FAILED|\] (FAILED|ERROR) ' "$log" || true
     done
 }
 
-# count WORD LOG: the sum of the numbers before this word in the closing lines of Rust's harness, pytest and live_client.
+# count WORD LOG: the sum of the numbers before this word in the closing lines.
 count() {
     local number sum=0
     while read -r number _; do
         sum=$((sum + number))
-    done < <(grep -aE '^(test result: |live client: |=+ [0-9])' "$2" | grep -oE "[0-9]+ $1")
+    done < <(grep -aE "$CLOSING_LINE" "$2" | grep -oE "[0-9]+ $1")
     echo "$sum"
 }
 
@@ -93,8 +100,10 @@ finish_job() {
 
     local good bad unable skipped
     good=$(count passed "$log")
-    # A command that counts no tests is one.
-    if ((status == 0 && good == 0)); then good=1; fi
+    if ((status == 0 && good == 0)); then
+        # A command that counts no tests is one. One that counts them has to run some.
+        if grep -qaE "$CLOSING_LINE" "$log"; then status=1; else good=1; fi
+    fi
     # The lines of queen_testing::leave_out, whose tests pass, and of pytest, whose tests do not.
     mapfile -t unable < <(sed -n 's/^left out: //p' "$log" | sort -u)
     mapfile -t skipped < <(sed -n 's/^SKIPPED //p' "$log")

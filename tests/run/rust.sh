@@ -51,10 +51,12 @@ rust_jobs() {
         done <<<"$listed"
         for name in "${names[@]}"; do
             reason=${reasons[$name]-}
-            case $reason in
-            *"./test --all") its_tier=rest ;;
-            ?*) its_tier=full ;;
-            *) if [[ $source == tests/client ]]; then its_tier=rest; else its_tier=basic; fi ;;
+            case "$source: $reason" in
+            *"./test --all" | tests/client/*": ") its_tier=rest ;;
+            *": ") its_tier=basic ;;
+            tests/broker:*"./test --full faults" | tests/broker:*"./test --full glommio") its_tier=full ;;
+            shards/store/tests/backends:*"./test --full storage") its_tier=full ;;
+            *) fail "no command runs the ignored test $name of $source: $reason" ;;
             esac
             local path="$source/${name//:://}"
             is_wanted "${path%/*}/" || continue
