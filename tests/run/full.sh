@@ -124,7 +124,8 @@ full_engine() {
 }
 
 full_faults() {
-    run_ignored "./test --full faults" --profile quick
+    # These keep the cores busy, and more of them at once would make the store miss its deadlines.
+    RUST_TEST_THREADS=2 run_ignored "./test --full faults" --profile quick
     QUEEN_TEST_ROUNDS=1000 cargo test --profile quick --test broker -- --include-ignored operators::a_new_limit_counts
 }
 
