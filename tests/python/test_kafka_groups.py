@@ -169,13 +169,13 @@ def test_c38_a_group_id_has_1_to_255_characters(wire):
     ok(Group(wire, "a" * 255).enter().commit({0: 1}))
 
 
-def test_c38_the_size_of_a_group_is_bounded(node, wire, group):
+def test_the_size_of_a_group_is_bounded(node, wire, group):
     assert group.join(protocols=[{"name": "range", "metadata": bytes(17 << 20)}]).error_code
     wire.append(batch(b"alive"))
     assert node.peak_memory_mib() < MEMORY_MAX_MIB
 
 
-def test_c38_the_number_of_groups_is_bounded(start_node):
+def test_the_number_of_groups_is_bounded(start_node):
     node = start_node(QUEEN_KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS="3600000")
     wire, wires = node.connect(), [node.connect() for _ in range(100)]
     ok(wire.create())

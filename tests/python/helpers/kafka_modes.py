@@ -32,7 +32,7 @@ FULL = (
     "consumers::test_c1[89]_*", "consumers::test_c2[02]_*", "consumers::test_c35_*confluent-kafka*",
 )
 # These would be in DEFAULT, but take too long.
-SLOW = ("fetch::test_c12_*", "fetch::test_c10_*", "groups::test_c38_the_number_of_groups_*")
+SLOW = ("fetch::test_c12_*", "fetch::test_c10_*", "groups::test_the_number_of_groups_*")
 # The child is the same program as the facade, so a few of those do.
 CHILD = (
     "fetch::test_a_fetch_waits_until_*", "groups::test_a_group_is_joined_*",
