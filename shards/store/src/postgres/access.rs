@@ -72,6 +72,7 @@ pub(super) struct Candidate {
 /// What a new connection reads first.
 struct Greeting {
     mark: Option<String>,
+    process: Option<i32>,
     is_standby: bool,
     is_read_only: bool,
     settings: FoundSettings,
@@ -119,7 +120,7 @@ impl Access {
         has_answered: &Rc<Cell<bool>>,
     ) -> Result<Candidate, ConnectError> {
         let mark = random::number().to_string();
-        let Dialled { client, task, cut } = self.dial(address, purpose, &mark, has_answered).await?;
+        let Dialled { client, task, cut, progress } = self.dial(address, purpose, &mark, has_answered).await?;
         let greeting = Greeting::read(&client, &mark).await?;
         if greeting.is_standby || greeting.is_read_only {
             // The task says goodbye to the server.
@@ -137,7 +138,8 @@ impl Access {
         }
         let begin = (!is_own).then(|| found.for_transactions(options));
         let prepares = self.config.named_statements.unwrap_or(is_own);
-        let mut session = Session::new(client, cut, Rc::clone(&self.faults), prepares, begin);
+        let process = greeting.process.filter(|_| is_own);
+        let mut session = Session::new(client, cut, progress, process, Rc::clone(&self.faults), prepares, begin);
         let identity = self.primary.identify(&session, found.started_us).await?;
         let restart = restarts::check(&mut session).await?;
         task.detach();
@@ -175,6 +177,7 @@ impl Greeting {
         let setting = |name: &str| format!("pg_catalog.current_setting('{name}', true)");
         let mut columns = vec!["pg_catalog.pg_is_in_recovery()".to_owned(), STARTED_US.to_owned()];
         columns.extend([MARK, "transaction_read_only", "search_path"].map(setting));
+        columns.push("pg_catalog.pg_backend_pid()".to_owned());
         columns.extend(RESTORED.iter().map(|(name, _)| setting(name)));
         let (begin, announce) = (settings::begin_with_timeout(), settings::announce_features(mark));
         let sql = format!("{begin}; {announce}; SELECT {}; COMMIT", columns.join(", "));
@@ -188,11 +191,12 @@ impl Greeting {
         Ok(Self {
             is_standby: row.get(0) != Some("f"),
             mark: text(2),
+            process: row.get(5).and_then(|text| text.parse().ok()),
             is_read_only: row.get(3) != Some("off"),
             settings: FoundSettings {
                 started_us: row.get(1).and_then(|text| text.parse().ok()).ok_or_else(unreadable)?,
                 search_path: text(4).unwrap_or_default(),
-                restored: (5..row.len()).map(text).collect(),
+                restored: (6..row.len()).map(text).collect(),
             },
         })
     }

@@ -16,6 +16,7 @@ use tokio_rustls::rustls::ClientConfig;
 use super::{
     config::{Host, PostgresConfig, SslMode, TcpConfig},
     session::error_text,
+    silence::Progress,
     socket::Socket,
     tls::{Connector, Encrypted},
     watched_socket::WatchedSocket,
@@ -88,6 +89,7 @@ pub(super) struct Dialled {
     pub(super) task: Task<()>,
     /// Makes the task close the socket at once. The client's requests fail then.
     pub(super) cut: Rc<Notify>,
+    pub(super) progress: Rc<Progress>,
 }
 
 /// What one login needs.
@@ -178,6 +180,7 @@ impl Login<'_> {
         // A certificate has no zone in its addresses.
         let host = self.host().name.split('%').next().unwrap_or_default().to_owned();
         let connector = Connector { config: Arc::clone(self.tls), host, has_begun: Rc::clone(used_tls) };
+        let progress = socket.progress();
         let (client, connection) = login.connect_raw(socket, connector).await.map_err(|error| {
             let error = ConnectError::from(error);
             match is_direct && error.code.is_none() {
@@ -186,7 +189,7 @@ impl Login<'_> {
             }
         })?;
         let cut = Rc::new(Notify::new());
-        Ok(Dialled { client, task: rt::spawn_local(drive(connection, Rc::clone(&cut))), cut })
+        Ok(Dialled { client, task: rt::spawn_local(drive(connection, Rc::clone(&cut))), cut, progress })
     }
 }
 

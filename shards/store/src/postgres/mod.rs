@@ -14,6 +14,7 @@
 //! commit    a batch as one statement           trial     a test write
 //! caching   commits that do not wait           restarts  when those may be lost
 //! features  those of the store, and older brokers
+//! silence   ends single connections that hang   sequences  raises those of a logical copy
 //! bodies    tables for the bodies of large segments
 //! load, create, admin, retain, reclaim, read, keys, groups, letters, messages, summary, traces, declarations, control,
 //! usage, survey, kafka_transactions, staged_offsets, aborted, timers, encryption: the other jobs
@@ -75,8 +76,10 @@ mod retain;
 mod rights;
 mod schema;
 mod search;
+mod sequences;
 mod session;
 mod settings;
+mod silence;
 mod socket;
 mod staged_offsets;
 mod standby;
@@ -273,6 +276,7 @@ async fn boot(
         return Ok(Err(StoreError::Encoding { server: access.config.to_string(), encoding }));
     }
     schema::prepare(&session, access.config.apply(false), features).await?;
+    sequences::raise(&session).await?;
     declarations::import(&session, local_declarations).await?;
     Ok(Ok((declarations::load(&session).await?, control::load(&session).await?)))
 }
@@ -589,6 +593,9 @@ impl Server {
                 "the schema queen is missing or incomplete; restore it and the broker uses it again".into()
             }
         })?;
+        if !self.had_schema.get() {
+            sequences::raise(&session).await.map_err(|error| error.to_string())?;
+        }
         self.had_schema.set(true);
         declarations::import(&session, &self.local_declarations).await.map_err(|error| error.to_string())?;
         let written = write_check::check_write(&session, self.failed_size.get(), pooled.is_shared()).await;

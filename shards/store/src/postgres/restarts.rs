@@ -12,6 +12,7 @@ use tokio_postgres::Row;
 
 use super::{
     dial::ConnectError,
+    sequences,
     session::{QueryError, Session, Sql},
     settings::SERVER_CHANGED,
     values::{count, get},
@@ -102,6 +103,9 @@ async fn find(session: &mut Session) -> Result<Restart, QueryError> {
     }
     let (mut restart, mut noted_us) = read(session).await?;
     if noted_us.is_none() {
+        if let Err(error) = sequences::raise(session).await {
+            tracing::warn!("the sequences of the schema queen are not checked: {error}");
+        }
         if let Err(error) = session.query_quietly(&NOTE).await {
             // On a full disk, messages can still be read and queues deleted.
             tracing::debug!("a restart of PostgreSQL is not noted yet: {error}");

@@ -49,6 +49,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_20.sql")),
     Migration::Additive(include_str!("schema_3_21.sql")),
     Migration::Additive(include_str!("schema_3_22.sql")),
+    Migration::Additive(include_str!("schema_3_23.sql")),
 ];
 
 /// The version that this broker writes.
@@ -207,14 +208,14 @@ async fn migrate(session: &Session, of_new: Features) -> Result<(), QueryError> 
     migrated
 }
 
-/// `queen.state`, and the [`BUSY_TABLES`] that exist and that the missing migrations change. If each step took its own lock,
+/// `queen.state`, and the [`BUSY_TABLES`] that exist and that the missing migrations change or lock. If each step took its own lock,
 /// it would wait for commits that wait for an earlier step, and under load no attempt would succeed.
 fn tables_to_lock(version: SchemaVersion) -> Vec<&'static str> {
     let steps = version.missing(MIGRATIONS).map(|(Migration::Breaking(sql) | Migration::Additive(sql), _)| sql);
     let words: Vec<_> = steps.flat_map(str::split_whitespace).collect();
     let has = |phrase: &[&str]| words.windows(phrase.len()).any(|found| found == phrase);
     let is_changed =
-        |table: &&str| (has(&["ALTER", "TABLE", table]) || has(&["ON", table])) && !has(&["CREATE", "TABLE", table]);
+        |table: &&str| (has(&["TABLE", table]) || has(&["ON", table])) && !has(&["CREATE", "TABLE", table]);
     ["queen.state"].into_iter().chain(BUSY_TABLES.into_iter().filter(is_changed)).collect()
 }
 
@@ -259,6 +260,7 @@ mod tests {
             |additions| tables_to_lock(SchemaVersion { version: 3, additions }).join(" ").replace("queen.", "");
         assert_eq!(locked(0), "state lane segment partition cursor queue");
         assert_eq!(locked(7), "state lane kafka_group segment partition cursor queue");
+        assert!(locked(22).starts_with("state lane"));
         assert_eq!(locked(VERSION.additions), "state");
     }
 }

@@ -22,6 +22,7 @@ use super::{
     encoding::UNENCODABLE_NAME,
     faults::{Faults, is_about_rows},
     settings::{BEGIN, SERVER_CHANGED},
+    silence::Progress,
 };
 
 /// A statement, with the types of its parameters.
@@ -122,6 +123,9 @@ pub(super) struct Session {
     client: Client,
     /// Closes the socket.
     cut: Rc<Notify>,
+    progress: Rc<Progress>,
+    /// The id of its server process, unless it goes through a pooler.
+    process: Option<i32>,
     faults: Rc<Faults>,
     /// Prepared statements by their text; `None` if statements must not be prepared.
     statements: Option<RefCell<HashMap<&'static str, Statement>>>,
@@ -141,6 +145,8 @@ impl Session {
     pub(super) fn new(
         client: Client,
         cut: Rc<Notify>,
+        progress: Rc<Progress>,
+        process: Option<i32>,
         faults: Rc<Faults>,
         prepares: bool,
         begin: Option<String>,
@@ -149,6 +155,8 @@ impl Session {
         Self {
             client,
             cut,
+            progress,
+            process,
             faults,
             statements,
             preparing: Cell::new(0),
@@ -161,6 +169,14 @@ impl Session {
     /// Whether it goes through a pooler, which keeps no settings.
     pub(super) fn is_pooled(&self) -> bool {
         self.begin.is_some()
+    }
+
+    pub(super) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    pub(super) fn process(&self) -> Option<i32> {
+        self.process
     }
 
     /// Behind a pooler, runs this statement too at the start of each transaction.
@@ -209,6 +225,7 @@ impl Session {
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, tokio_postgres::Error> {
         debug_assert_eq!(sql.types.len(), parameters.len(), "{}", sql.text);
+        let _waiting = self.progress.wait();
         let statement = self.prepared(sql).await?;
         let run = async {
             if let Some(statement) = &statement {
@@ -282,6 +299,7 @@ impl Session {
         &self,
         steps: &[(&Sql, &[&(dyn ToSql + Sync)])],
     ) -> Result<Vec<Vec<Row>>, QueryError> {
+        let _waiting = self.progress.wait();
         for (sql, _) in steps {
             self.prepared(sql).await.map_err(|error| self.query_error(&error))?;
         }
@@ -333,6 +351,7 @@ impl Session {
     /// # Errors
     /// See [`QueryError`].
     pub(super) async fn batch(&self, sql: &str) -> Result<(), QueryError> {
+        let _waiting = self.progress.wait();
         self.client.batch_execute(sql).await.map_err(|error| self.query_error(&error))
     }
 

@@ -1,5 +1,6 @@
 //! Checks the primary twice a second on a connection of its own, so that the broker learns without a request that it
-//! has ended, hangs, has become read-only, or has lost its synchronous standby.
+//! has ended, hangs, has become read-only, or has lost its synchronous standby. It also ends single connections that are
+//! [silent](silence).
 //!
 //! A primary that hangs or waits for its standby closes no connection, although it may have been replaced. So the other
 //! hosts are searched for as long as it does.
@@ -22,7 +23,7 @@ use super::{
     search::{self, Wanted},
     session::{QueryError, Session, Sql},
     settings::KEEP_COMMITS_DURABLE,
-    standby,
+    silence, standby,
     values::get,
 };
 use crate::database::Health;
@@ -74,7 +75,14 @@ struct Watch {
 impl Watch {
     async fn check(&mut self, server: &Rc<Server>) {
         let Some(session) = self.session(server).await else { return };
-        let status = match unless_slow(status(&session), self.reconnect(server)).await {
+        let checked = async {
+            let status = status(&session).await?;
+            if let Err(error) = silence::end_silent(&session, &server.access.primary.sessions()).await {
+                tracing::debug!("silent connections are not checked: {error}");
+            }
+            Ok::<_, QueryError>(status)
+        };
+        let status = match unless_slow(checked, self.reconnect(server)).await {
             Either::Left(Ok(status)) => status,
             Either::Left(Err(_)) => return server.start_recovery(),
             Either::Right(()) => {

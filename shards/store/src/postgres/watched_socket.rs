@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    io,
+    io, mem,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, ready},
@@ -10,23 +10,31 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::socket::Socket;
+use super::{silence::Progress, socket::Socket};
 
-/// A socket that sets a flag when the first bytes arrive.
+/// A socket that sets a flag when the first bytes arrive, and notes all traffic.
 pub(super) struct WatchedSocket {
     socket: Socket,
     has_answered: Option<Rc<Cell<bool>>>,
+    progress: Rc<Progress>,
+    /// Whether the last write had to wait. Only a write after that shows that the other side reads.
+    was_full: bool,
 }
 
 impl WatchedSocket {
     pub(super) fn new(socket: Socket, has_answered: &Rc<Cell<bool>>) -> Self {
-        Self { socket, has_answered: Some(Rc::clone(has_answered)) }
+        Self { socket, has_answered: Some(Rc::clone(has_answered)), progress: Rc::default(), was_full: false }
+    }
+
+    pub(super) fn progress(&self) -> Rc<Progress> {
+        Rc::clone(&self.progress)
     }
 }
 
 impl AsyncRead for WatchedSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.socket).poll_read(cx, buffer))?;
+        self.progress.note_traffic();
         if let Some(has_answered) = self.has_answered.take() {
             has_answered.set(true);
         }
@@ -36,7 +44,11 @@ impl AsyncRead for WatchedSocket {
 
 impl AsyncWrite for WatchedSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.socket).poll_write(cx, bytes);
+        if mem::replace(&mut self.was_full, written.is_pending()) && written.is_ready() {
+            self.progress.note_traffic();
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
