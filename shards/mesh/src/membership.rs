@@ -19,6 +19,7 @@ use queen_wire::mesh::{Identity, PeerIdentity};
 pub const STARTING_MS: u64 = 2_000;
 
 /// How long a node is left out after it has announced that it leaves, unless it comes back as another incarnation.
+/// Then it has to be heard again.
 pub const LEAVING_MS: u64 = 30_000;
 
 /// The longest base address, in bytes.
@@ -59,6 +60,8 @@ pub(crate) struct Membership {
     started_ms: u64,
     /// The id that each configured peer has authenticated with.
     proved: Vec<Option<Arc<str>>>,
+    /// The host of each configured peer.
+    hosts: Vec<Arc<str>>,
     known: BTreeMap<Arc<str>, KnownPeer>,
     is_leaving: bool,
     /// Once this is false, it stays false.
@@ -67,9 +70,10 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// The membership of a node that starts now. `peers` is the number of configured peers, or 0 if there is no secret
+    /// The membership of a node that starts now. `hosts` are those of the configured peers, or none if there is no secret
     /// to authenticate them with.
-    pub(crate) fn new(me: Identity, peers: usize, ttl_ms: u64, now_ms: u64) -> Self {
+    pub(crate) fn new(me: Identity, hosts: Vec<Arc<str>>, ttl_ms: u64, now_ms: u64) -> Self {
+        let peers = hosts.len();
         let snapshot = Members {
             version: 1,
             members: vec![Member::new(&me.server_id, &me.http_addr, me.epoch)],
@@ -82,6 +86,7 @@ impl Membership {
             ttl_ms,
             started_ms: now_ms,
             proved: vec![None; peers],
+            hosts,
             known: BTreeMap::new(),
             is_leaving: false,
             is_starting: peers > 0,
@@ -170,9 +175,11 @@ impl Membership {
         }
         let there = self.known.iter().filter(|(id, known)| self.is_present(id, known, now_ms));
         let (leaving, staying): (Vec<_>, Vec<_>) =
-            there.partition(|(_, known)| known.leaving_until_ms.is_some_and(|until_ms| now_ms < until_ms));
+            there.partition(|(_, known)| known.leaving_until_ms.is_some_and(|until_ms| known.heard_ms < until_ms));
         let member = |(id, known): (&Arc<str>, &KnownPeer)| {
-            Member::new(id, &known.http_addr, known.epoch).after_losses(known.losses)
+            let peer = self.proved.iter().position(|proved| proved.as_ref() == Some(id));
+            let host = peer.map(|peer| Arc::clone(&self.hosts[peer]));
+            Member::new(id, &known.http_addr, known.epoch).after_losses(known.losses).configured_as(host)
         };
         let mut members: Vec<_> = staying.into_iter().map(member).collect();
         if !self.is_leaving {
@@ -197,8 +204,7 @@ impl Membership {
     pub(crate) fn next_ms(&self, now_ms: u64) -> Option<u64> {
         let starting = self.is_starting.then_some(self.started_ms + STARTING_MS);
         let silent = self.known.values().map(|known| known.heard_ms + self.ttl_ms);
-        let left = self.known.values().filter_map(|known| known.leaving_until_ms);
-        starting.into_iter().chain(silent).chain(left).filter(|&at_ms| at_ms > now_ms).min()
+        starting.into_iter().chain(silent).filter(|&at_ms| at_ms > now_ms).min()
     }
 }
 
@@ -213,6 +219,10 @@ mod tests {
         Identity { server_id: "a".to_owned(), http_addr: "http://a".to_owned(), epoch: 1 }
     }
 
+    fn hosts(count: usize) -> Vec<Arc<str>> {
+        (0..count).map(|number| format!("host-{number}").into()).collect()
+    }
+
     fn peer(id: &str, epoch: u64) -> PeerIdentity {
         let http_addr = Some(format!("http://{id}"));
         PeerIdentity { server_id: id.to_owned(), http_addr, epoch: Some(epoch), places: true }
@@ -224,7 +234,7 @@ mod tests {
 
     /// A node with two peers that are both members, at 100 ms.
     fn three() -> Membership {
-        let mut membership = Membership::new(me(), 2, TTL_MS, 0);
+        let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
         for (index, id) in ["b", "c"].into_iter().enumerate() {
             membership.listener_proved(index, &id.into());
             membership.dialer_proved(&peer(id, 7), REMOTE, 100);
@@ -236,13 +246,13 @@ mod tests {
 
     #[test]
     fn a_node_without_peers_is_its_only_member_at_once() {
-        let membership = Membership::new(me(), 0, TTL_MS, 0);
+        let membership = Membership::new(me(), hosts(0), TTL_MS, 0);
         assert_eq!((ids(membership.snapshot()), membership.snapshot().is_starting), (vec!["a"], false));
     }
 
     #[test]
     fn a_node_is_starting_until_all_peers_have_answered_or_the_time_is_over() {
-        let mut membership = Membership::new(me(), 2, TTL_MS, 0);
+        let mut membership = Membership::new(me(), hosts(2), TTL_MS, 0);
         membership.listener_proved(0, &"b".into());
         membership.dialer_proved(&peer("b", 7), REMOTE, 50);
         assert!(membership.advance(50).expect("one more").is_starting);
@@ -253,13 +263,13 @@ mod tests {
 
     #[test]
     fn both_directions_have_to_be_proved() {
-        let mut membership = Membership::new(me(), 1, TTL_MS, 0);
+        let mut membership = Membership::new(me(), hosts(1), TTL_MS, 0);
         membership.dialer_proved(&peer("b", 7), REMOTE, 10);
         membership.advance(STARTING_MS);
         assert_eq!(ids(membership.snapshot()), ["a"], "no configured peer has that id");
         membership.listener_proved(0, &"b".into());
         assert_eq!(ids(&membership.advance(STARTING_MS).expect("a change")), ["a", "b"]);
-        let mut other = Membership::new(me(), 1, TTL_MS, 0);
+        let mut other = Membership::new(me(), hosts(1), TTL_MS, 0);
         other.listener_proved(0, &"b".into());
         let elsewhere = PeerIdentity { places: false, ..peer("b", 7) };
         other.dialer_proved(&elsewhere, REMOTE, 10);
@@ -294,6 +304,14 @@ mod tests {
         membership.heard("c", 500 + LEAVING_MS);
         membership.heard("b", 500 + LEAVING_MS);
         assert_eq!(ids(&membership.advance(500 + LEAVING_MS).expect("c is back")), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn a_peer_that_has_left_stays_out_however_long_silent_members_are_kept() {
+        let mut membership = Membership { ttl_ms: 10 * LEAVING_MS, ..three() };
+        membership.leaves("b", 200);
+        membership.advance(200);
+        assert_eq!(membership.advance(200 + 2 * LEAVING_MS), None);
     }
 
     #[test]

@@ -115,7 +115,8 @@ impl Node {
     #[must_use]
     pub fn new(config: Config, nonces: Box<dyn FnMut() -> Nonce + Send>, now_ms: u64) -> Self {
         let outbound: Vec<_> = config.peers.iter().map(|peer| Outbound::new(peer.clone(), now_ms)).collect();
-        let provable = if config.secret.is_some() { outbound.len() } else { 0 };
+        let provable = config.peers.iter().filter(|_| config.secret.is_some());
+        let provable = provable.map(|peer| peer.host.as_str().into()).collect();
         let membership = Membership::new(config.me.clone(), provable, config.member_ttl_ms, now_ms);
         let actions = VecDeque::from([Action::Members(membership.snapshot().clone())]);
         let mut node = Self {

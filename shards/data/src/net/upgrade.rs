@@ -16,6 +16,8 @@ pub(crate) struct Address {
     is_tls: bool,
     host: String,
     port: u16,
+    /// The name that its certificate has to have, if not `host`.
+    certified_name: Option<String>,
 }
 
 impl Address {
@@ -26,7 +28,12 @@ impl Address {
         let is_tls = schemes.iter().position(|known| *known == scheme)? == 1;
         let (host, port) = authority.rsplit_once(':')?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        Some(Self { is_tls, host: host.to_owned(), port: port.parse().ok()? })
+        Some(Self { is_tls, host: host.to_owned(), port: port.parse().ok()?, certified_name: None })
+    }
+
+    /// The same address, whose certificate has to be for this name.
+    pub(crate) fn certified_as(self, name: &str) -> Self {
+        Self { certified_name: Some(name.to_owned()), ..self }
     }
 
     /// Connects, and sends a request for `/PATH` with these lines in its head. The status of the response has to be 101.
@@ -55,7 +62,8 @@ impl Address {
             (false, _) => Stream::Plain(tcp),
             (true, None) => return Err(io::Error::other("encrypted connections are not possible here")),
             (true, Some(tls)) => {
-                let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+                let name = self.certified_name.as_ref().unwrap_or(&self.host);
+                let name = ServerName::try_from(name.clone()).map_err(io::Error::other)?;
                 let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
                 Stream::tls_client(tcp, session)
             }

@@ -22,6 +22,7 @@ use super::{convert, dial::dial, pipe::Pipe};
 use crate::{
     peers::Peers,
     shard::{
+        broken_links::Outage,
         claim::RemoteClaim,
         error::{ApiError, Code},
     },
@@ -274,11 +275,13 @@ impl Drop for DisconnectGuard {
 /// Keeps the link connected. The caller drops this future to close the link.
 pub(super) async fn maintain(peers: Rc<Peers>, link: Rc<Link>) {
     let mut backoff = BACKOFF_MIN;
+    let outage = peers.node.broken_links.of(&link.member.id, peers.id().into());
     loop {
-        let error = match run(&peers, &link).await {
+        let error = match run(&peers, &link, &outage).await {
             Ok(()) => "the peer closed the connection".to_owned(),
             Err(error) => error.to_string(),
         };
+        outage.note(&error);
         // Only the first error of an outage is logged.
         if !link.is_outage_logged.replace(true) {
             backoff = BACKOFF_MIN;
@@ -291,13 +294,12 @@ pub(super) async fn maintain(peers: Rc<Peers>, link: Rc<Link>) {
 }
 
 /// Dials the member, and serves the connection until it ends.
-async fn run(peers: &Rc<Peers>, link: &Rc<Link>) -> io::Result<()> {
+async fn run(peers: &Rc<Peers>, link: &Rc<Link>, outage: &Outage<'_>) -> io::Result<()> {
     let Some(cluster) = &peers.node.cluster else { return Ok(()) };
     let member = link.member();
     let timed_out =
         || io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()));
-    let (mut stream, early) =
-        timeout(CONNECT_TIMEOUT, dial(cluster, &member.http_addr)).await.ok_or_else(timed_out)??;
+    let (mut stream, early) = timeout(CONNECT_TIMEOUT, dial(cluster, member)).await.ok_or_else(timed_out)??;
     let dialled = member.http_addr.split_once("://").map_or(&*member.http_addr, |(_, authority)| authority);
     let (me, secret) = (&cluster.me, cluster.secret.clone());
     let connection = Dialing::new(secret, me, &member.id, dialled, &super::nonce(), Limits::default());
@@ -308,6 +310,7 @@ async fn run(peers: &Rc<Peers>, link: &Rc<Link>) -> io::Result<()> {
     let handshake = timeout(CONNECT_TIMEOUT, poll_fn(|cx| driver.poll(cx, true))).await;
     handshake.ok_or_else(timed_out)??;
     link.connecting_until.set(None);
+    outage.end();
     peers.link_is_up(link);
     if link.is_outage_logged.replace(false) {
         tracing::info!(shard = peers.id(), "peer link to {} is up", member.id);

@@ -5,6 +5,7 @@
 //! [`Peers`](crate::peers::Peers) and [`Edge`](crate::http::Edge) are built on it. [`run`](mod@crate::run) starts its
 //! tasks.
 
+pub(crate) mod broken_links;
 pub(crate) mod changes;
 pub(crate) mod child;
 pub(crate) mod claim;

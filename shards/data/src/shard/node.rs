@@ -161,6 +161,7 @@ pub struct Node {
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
     /// Counts the partitions that were handed over to other nodes.
     pub(crate) handed: HandoverCounts,
+    pub(crate) broken_links: super::broken_links::BrokenLinks,
     /// What the first shard has last gathered for the live report.
     pub(crate) live_snapshot: ArcSwapOption<Snapshot>,
     /// In the order of `roles`.
@@ -205,6 +206,7 @@ impl Node {
             tenants: TenantPools::default(),
             quotas: DurableQuotas::default(),
             rembus_topics: SkipMap::new(),
+            broken_links: super::broken_links::BrokenLinks::default(),
             handed: HandoverCounts::default(),
             live_snapshot: ArcSwapOption::empty(),
             loads: roles.iter().map(|_| Load::default()).collect(),

@@ -19,6 +19,8 @@ pub struct Member {
     pub id: Arc<str>,
     /// The base address of its HTTP port.
     pub http_addr: Arc<str>,
+    /// The host by which this node's list of peers names it. Its certificate may be for that name.
+    pub configured_host: Option<Arc<str>>,
     /// Its incarnation.
     pub epoch: u64,
     /// How many times a mesh connection between it and this node was lost silently. Its other connections may be dead
@@ -31,13 +33,26 @@ impl Member {
     /// Makes a member that has lost no connection.
     #[must_use]
     pub fn new(id: &str, http_addr: &str, epoch: u64) -> Self {
-        Self { id: id.into(), http_addr: http_addr.into(), epoch, losses: 0, seed: xxh3_64(id.as_bytes()) }
+        Self {
+            id: id.into(),
+            http_addr: http_addr.into(),
+            configured_host: None,
+            epoch,
+            losses: 0,
+            seed: xxh3_64(id.as_bytes()),
+        }
     }
 
     /// The same member after this many losses.
     #[must_use]
     pub fn after_losses(self, losses: u64) -> Self {
         Self { losses, ..self }
+    }
+
+    /// The same member, which the list of peers names by this host.
+    #[must_use]
+    pub fn configured_as(self, configured_host: Option<Arc<str>>) -> Self {
+        Self { configured_host, ..self }
     }
 
     /// Whether both are the same incarnation of a node, at the same address.

@@ -159,6 +159,9 @@ pub(crate) fn warnings(live: &Value) -> Vec<String> {
     /// From this delay on, timers are late.
     const OVERDUE_MS: u64 = 60_000;
     let (spool, timers, mut warnings) = (&live["spool"], &live["timers"], Vec::new());
+    for member in elements(&live["members"]).iter().filter(|member| !member["linkError"].is_null()) {
+        warnings.push(format!("the link to {} is down: {}", plain(&member["id"]), plain(&member["linkError"])));
+    }
     if let Some(state) = spool["state"].as_str().filter(|state| *state != "healthy") {
         warnings.push(format!("the spool is {state}"));
     }

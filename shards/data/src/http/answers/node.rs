@@ -121,6 +121,7 @@ const CHILD: Kind = shape(
 pub(super) const MEMBER_ADDRESS: &[Entry] = &[
     always("id", Text, "The broker's id."),
     always("httpAddr", Text, "The address at which other brokers reach its HTTP port."),
+    always("linkError", OrNull(&Text), "Why this broker cannot forward requests to it, while it cannot."),
 ];
 
 const MEMBER: Kind = shape(

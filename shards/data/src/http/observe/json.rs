@@ -7,6 +7,7 @@ use super::{ENGINE, parts::PartsReport, process, transactions::TransactionReport
 use crate::{
     http::reply::Reply,
     shard::{
+        broken_links::BrokenLinks,
         child::{ChildPhase, ChildStatus},
         metrics::Observation,
         node::{Node, RoleLine},
@@ -63,7 +64,7 @@ pub(super) fn status(
         if let Some(child) = node.kafka_child.latest() {
             member(body, "kafka").object(|body| append_child(body, &child));
         }
-        member(body, "mesh").object(|body| append_mesh(body, mesh));
+        member(body, "mesh").object(|body| append_mesh(body, mesh, &node.broken_links));
         member(body, "shards").array(node.roles.iter().enumerate(), |(index, role), value| {
             value.object(|body| append_role(body, role, shards.get(index).map(|shard| (index, shard))));
         });
@@ -89,7 +90,7 @@ fn append_child(body: &mut Vec<u8>, child: &ChildStatus) {
 }
 
 /// Appends this node's view of the mesh.
-fn append_mesh(body: &mut Vec<u8>, mesh: &Report) {
+fn append_mesh(body: &mut Vec<u8>, mesh: &Report, broken: &BrokenLinks) {
     let members = &mesh.members;
     member(body, "serverId").text(&members.me);
     member(body, "peers").number(mesh.peers.len() as u64);
@@ -102,6 +103,7 @@ fn append_mesh(body: &mut Vec<u8>, mesh: &Report) {
             member(body, "id").text(&node.id);
             member(body, "httpAddr").text(&node.http_addr);
             member(body, "epoch").plain(format!("{:016x}", node.epoch));
+            member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
         });
     });
 }

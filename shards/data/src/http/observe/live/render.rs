@@ -13,6 +13,7 @@ use crate::{
     http::{Edge, reply::Reply},
     kafka::unix_ms,
     shard::{
+        broken_links::BrokenLinks,
         health::Phase,
         live::{
             ShardGauges, Snapshot,
@@ -50,7 +51,7 @@ pub(super) fn answer(edge: &Edge, snapshot: &Snapshot, since_ms: Option<u64>, sh
             member(body, "pop").boolean(edge.grants.is_pop_maintenance());
         });
         append_cores(body, node, &snapshot.shards);
-        append_members(body, members.as_deref());
+        append_members(body, members.as_deref(), &node.broken_links);
         member(body, "history").object(|body| append_history(body, snapshot, since_ms));
         body.reserve(snapshot.figures_json.len() + snapshot.lists_json.len() + 1);
         body.extend_from_slice(&snapshot.figures_json);
@@ -74,13 +75,14 @@ fn append_cores(body: &mut Vec<u8>, node: &Node, shards: &[ShardGauges]) {
     });
 }
 
-fn append_members(body: &mut Vec<u8>, members: Option<&Members>) {
+fn append_members(body: &mut Vec<u8>, members: Option<&Members>, broken: &BrokenLinks) {
     let nodes = members.into_iter().flat_map(|all| all.members.iter().map(|node| (node, all.is_me(node))));
     member(body, "members").array(nodes, |(node, is_self), value| {
         value.object(|body| {
             member(body, "id").text(&node.id);
             member(body, "httpAddr").text(&node.http_addr);
             member(body, "isSelf").boolean(is_self);
+            member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
         });
     });
 }
