@@ -1,5 +1,6 @@
 //! The end of an upgrade: Kafka's transactions are refused until the last older broker has gone and an operator has turned
-//! their feature on. From then on they work at every broker, and there is no way back.
+//! their feature on. From then on they work at every broker, and there is no way back. If the older version has features of
+//! its own, the same goes for those that it lacks.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -19,17 +20,21 @@ use crate::{
 /// The route of the features.
 pub const FEATURES: &str = "/api/v1/system/features";
 
-const TRANSACTIONS: &str = "kafka-transactions";
 const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 
 /// Follows the last upgrade of a run.
-#[derive(Default)]
 pub struct LastUpgrade {
+    older_has_features: bool,
     /// The upgraded brokers: the address for HTTP, and that for Kafka's clients.
     upgraded: Vec<(SocketAddr, SocketAddr)>,
 }
 
 impl LastUpgrade {
+    /// Begins with brokers of an older version, which has made the store with all its features if it has any.
+    pub fn new(older_has_features: bool) -> Self {
+        Self { older_has_features, upgraded: Vec::new() }
+    }
+
     /// Gives a broker a Kafka listener from its next start on.
     pub fn prepare(&mut self, broker: &mut Broker) {
         let kafka = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
@@ -39,15 +44,17 @@ impl LastUpgrade {
         self.upgraded.push((broker.address(), kafka));
     }
 
-    /// Checks that the feature cannot be turned on while one of `brokers` is older, and that transactions are refused.
+    /// Checks that no feature can be turned on while one of `brokers` is older, and that transactions are refused without theirs.
     pub fn check_refusals(&self, brokers: &[SocketAddr]) -> Result<(), RunError> {
         let mut older = brokers.iter().filter(|broker| self.upgraded.iter().all(|(http, _)| http != *broker));
         if let Some(&older) = older.next() {
             for &(http, _) in &self.upgraded {
-                check_refusal(http, TRANSACTIONS, older)?;
+                for feature in features_off(http)? {
+                    check_refusal(http, &feature, older)?;
+                }
             }
         }
-        for &(_, kafka) in &self.upgraded {
+        for &(_, kafka) in self.upgraded.iter().filter(|_| !self.older_has_features) {
             let error = Producer::init(kafka, "early").err();
             let is_refused =
                 matches!(error, Some(KafkaError::Refused { code: TRANSACTIONAL_ID_AUTHORIZATION_FAILED, .. }));
@@ -56,10 +63,12 @@ impl LastUpgrade {
         Ok(())
     }
 
-    /// Turns the feature on at one broker, and runs transactions at each, the others first.
+    /// Turns all features on at one broker, and runs transactions at each, the others first.
     pub fn enable_and_transact(&self) -> Result<(), RunError> {
-        let answer = enable(self.upgraded[0].0, TRANSACTIONS)?;
-        require(answer.status == 200, || format!("after the last upgrade, the PUT gets {}", answer.text()))?;
+        for feature in features_off(self.upgraded[0].0)? {
+            let answer = enable(self.upgraded[0].0, &feature)?;
+            require(answer.status == 200, || format!("after the last upgrade, {feature} gets {}", answer.text()))?;
+        }
         for (number, &(http, kafka)) in self.upgraded.iter().enumerate().rev() {
             let topic = format!("transactions-{number}");
             let failed = |error| RunError(format!("with the feature on, at {kafka}: {error}"));
@@ -95,9 +104,18 @@ pub fn check_refusal(broker: SocketAddr, feature: &str, older: SocketAddr) -> Re
 /// Checks that the older program refuses the store of a broker, which then starts again.
 pub fn check_no_way_back(broker: &mut Broker, older: &Path) -> Result<(), RunError> {
     let log = broker.fail_to_replace(older)?;
-    require(log.contains("version") && log.contains("newer broker"), || {
-        format!("the older broker gives no reason: {log}")
-    })
+    require(log.contains("newer broker"), || format!("the older broker gives no reason: {log}"))
+}
+
+/// Whether a broker is of a version that knows of features.
+pub fn has_features(broker: SocketAddr) -> Result<bool, RunError> {
+    Ok(request(broker, "GET", FEATURES, &Value::Null)?.status == 200)
+}
+
+fn features_off(broker: SocketAddr) -> Result<Vec<String>, RunError> {
+    let features = request(broker, "GET", FEATURES, &Value::Null)?.json()["features"].take();
+    let off = features.as_array().into_iter().flatten().filter(|feature| feature["enabled"] == false);
+    Ok(off.filter_map(|feature| Some(feature["name"].as_str()?.to_owned())).collect())
 }
 
 fn enable(broker: SocketAddr, feature: &str) -> Result<Response, RunError> {

@@ -16,7 +16,7 @@ use crate::{
     cluster::{self, BROKERS, wait_for_members},
     ephemeral::Ephemeral,
     faults::{Context, SINGLE_BROKER, require_enough_messages},
-    features::{LastUpgrade, check_no_way_back, check_refusal},
+    features::{LastUpgrade, check_no_way_back, check_refusal, has_features},
     history::{Ack, AckItem, AckOutcome},
     judge::{Verdict, Violation, ViolationKind, judge},
     load::{Load, LoadConfig},
@@ -51,6 +51,7 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
     let mut brokers = start(context, older)?;
     let addresses: Vec<_> = brokers.iter().map(Broker::address).collect();
     wait_for_members(&addresses)?;
+    let older_has_features = has_features(addresses[0])?;
     let load = Load::start(&addresses, context.seed, LOAD)?;
     // A single broker loses its ephemeral messages when it stops.
     let ephemeral = if brokers.len() > 1 { Some(Ephemeral::start(&addresses, context.seed)?) } else { None };
@@ -69,8 +70,11 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
             );
         }
     }
-    round_with_bodies_apart(context, older, &mut brokers, &mut older_brokers, &load)?;
-    let mut last = LastUpgrade::default();
+    // Otherwise bodies have been apart in all rounds.
+    if !older_has_features {
+        round_with_bodies_apart(context, older, &mut brokers, &mut older_brokers, &load)?;
+    }
+    let mut last = LastUpgrade::new(older_has_features);
     for broker in shuffled(brokers.len(), &mut random) {
         context.wait(Duration::from_millis(random.within(NEXT_AFTER_MS)))?;
         last.prepare(&mut brokers[broker]);
@@ -78,7 +82,7 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
         last.check_refusals(&addresses)?;
     }
     last.enable_and_transact()?;
-    println!("transactions were refused until the last upgrade and the PUT, and then worked at every broker");
+    println!("new features were refused until the last upgrade, and transactions work at every broker");
     context.holders().turn_on(addresses[0])?;
     let ephemeral = ephemeral.map(Ephemeral::finish).transpose()?;
     let mut history = load.finish()?;

@@ -1,0 +1,143 @@
+"""A store of the last release, with all its features and data of every kind, opens whole, and still does there afterwards."""
+
+import os
+import subprocess
+
+import pytest
+from conftest import TIMEOUT_S, eventually
+from encrypted_queues import KEY, OLD_KEY, configure, messages
+from kafka_batches import Record, batch
+from kafka_compaction import EAGER, read
+from kafka_node import Node
+from kafka_transactions import Brokers, Producer
+from kafka_wire import ok
+from lock_clients import Api
+from tier_site import NEVER_S, Site, digests, noise
+
+pytestmark = pytest.mark.full
+
+MOVED, APART = noise(3, seed=1), noise(3, seed=2)
+HOUR_S = 3600
+
+
+def replace(node, program=None, **changes):
+    """Kills the broker, and starts `program` or this build in its place."""
+    node.kill()
+    node.earlier_log += node.log
+    node._settings |= changes
+    Node.restart(node, program)
+    return node.connect(), Api(node.url)
+
+
+def timer(key, delay_ms):
+    return {"op": "schedule", "queue": "later", "timerKey": key, "delayMs": delay_ms, "txn": key, "payload": "MQ=="}
+
+
+class Data:
+    """Writes data of every kind with a broker of the last release."""
+
+    def __init__(self, site, older):
+        self.node = node = site.start(program=older, **{KEY: OLD_KEY})
+        assert all(feature["enabled"] for feature in node.call("GET", "system/features")["features"])
+        node.fill(MOVED, "moved")
+        site.wait_until_moved()
+        wire, api = replace(node, older, QUEEN_TIER_AFTER_S=NEVER_S)
+        node.fill(APART, "apart")
+        assert site.number("SELECT count(*) FROM @segment WHERE holder > 0") == len(APART)
+        node.fill([Record(b"%d" % number, b"key %d" % (number % 2)) for number in range(6)], "compacted", EAGER)
+        eventually("compaction", lambda: list(read(wire, "compacted")) == [4, 5])
+        for queue in "secret", "later":
+            configure(node, queue)
+        node.push("first", "second", queue="secret")
+        assert len(api.payloads("secret", "done")) == 2
+        api.call("POST", "configure", {"queue": "failing", "options": {"retryLimit": 0, "deadLetterQueue": True}})
+        node.push("dead", queue="failing")
+        [popped] = api.call("GET", "pop/queue/failing")["messages"]
+        ids = {name: popped[name] for name in ("transactionId", "partitionId", "leaseId")}
+        api.call("POST", "ack", {**ids, "status": "failed"})
+        ok(wire.create("open", 1))
+        self.producer = Producer(Brokers([node], "open")).start(timeout_ms=900_000)
+        self.producer.send(b"aborted")
+        self.producer.finish(commits=False)
+        self.producer.send(b"open")
+        self.group = self.producer.brokers.new_group()
+        self.producer.send_offset(self.group, 7)
+        self.idempotent = wire.new_producer()
+        ok(wire.create("once", 1))
+        self.repeat(wire)
+        api.call("PUT", "kv/space/key", {"value": "kept", "forever": True})
+        assert api.lock("acquire", "report", owner="first", ttlSeconds=HOUR_S)["acquired"]
+        api.call("POST", "timers", {"operations": [timer("far", HOUR_S * 1000)]})
+        api.call("POST", "system/maintenance", {"enabled": True})
+        spooled = {"queue": "secret", "partition": "0", "payload": "spooled"}
+        assert api.call("POST", "push", {"items": [spooled]})[0]["status"] == "buffered"
+
+    def repeat(self, wire):
+        assert wire.append(batch(b"once", producer=self.idempotent, sequence=0), topic="once") == 0
+
+    def check_what_never_changes(self, wire, api):
+        assert digests(wire.values(topic="moved")) == digests(MOVED)
+        assert digests(wire.values(topic="apart")) == digests(APART)
+        assert {offset: record.value for offset, record in read(wire, "compacted").items()} == {4: b"4", 5: b"5"}
+        assert messages(self.node, "secret")[:2] == [("first", True), ("second", True)]
+        assert [letter["data"] for letter in api.call("GET", "dlq?queue=failing")["messages"]] == ["dead"]
+        assert api.call("GET", "kv/space/key")["value"] == "kept"
+        assert not api.lock("acquire", "report", owner="second", ttlSeconds=1)["acquired"]
+        assert api.call("GET", "timers/later/far")["payload"] == "MQ=="
+        self.repeat(wire)
+        assert wire.values(topic="once") == [b"once"]
+
+    def check_open_transaction_and_commit(self):
+        brokers = self.producer.brokers
+        brokers.reconnect()
+        assert brokers.values() == []
+        self.producer.send(b"after the upgrade")
+        self.producer.finish()
+        assert brokers.values() == [b"open", b"after the upgrade"]
+        assert ok(brokers.stable_offset(self.group)).committed_offset == 7
+
+
+@pytest.fixture
+def older():
+    return os.environ["QUEEN_LAST_RELEASE_BIN"]
+
+
+def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, older, tmp_path):
+    with Site(tmp_path, store.get("DATABASE_URL")) as site:
+        data = Data(site, older)
+        wire, api = replace(data.node)
+        api.call("POST", "system/maintenance", {"enabled": False})
+        eventually("the spool", lambda: api.call("GET", "system/maintenance")["bufferedMessages"] == 0)
+        assert api.payloads("secret", "done") == ["spooled"]
+        data.check_what_never_changes(wire, api)
+        data.check_open_transaction_and_commit()
+        api.call("POST", "timers", {"operations": [timer("soon", 1)]})
+        assert eventually("the timer", lambda: api.payloads("later")) == [1]
+        data.node.push("by the newer", queue="secret")
+        data.node.fill(APART, "newer")
+        eventually("an empty spool", lambda: not list(data.node.data_dir.glob("spool/*.spool")))
+
+        wire, api = replace(data.node, older)
+        data.check_what_never_changes(wire, api)
+        assert api.payloads("secret", "done") == ["by the newer"]
+        assert digests(wire.values(topic="newer")) == digests(APART)
+
+        wire, api = replace(data.node)
+        names = [feature["name"] for feature in api.call("GET", "system/features")["features"]]
+        eventually("all features", lambda: api.send("PUT", "system/features", {"enable": names})[0] == 200)
+        data.check_what_never_changes(wire, api)
+
+
+def test_a_backup_of_the_last_release_is_restored_and_replaced(older, tmp_path):
+    with Site(tmp_path) as site:
+        data, backup = Data(site, older), tmp_path / "backup"
+        environment = {"QUEEN_DATA_DIR": data.node.data_dir}
+        subprocess.run([older, "backup", backup], env=environment, check=True, timeout=TIMEOUT_S)
+        data.node.stop()
+        for command in ["restore", backup, "--yes"], ["tier", "adopt"], ["backup", backup]:
+            done = data.node.run(*command)
+            assert done.returncode == 0, done.stderr
+        wire, api = replace(data.node)
+        api.call("POST", "system/maintenance", {"enabled": False})
+        data.check_what_never_changes(wire, api)
+        data.check_open_transaction_and_commit()
