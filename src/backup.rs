@@ -3,12 +3,12 @@
 use std::{io, path::PathBuf, process::ExitCode};
 
 use queen_operator::output::{self, Format, FormatArgs, Progress, Table};
-use queen_store::{BackupError, BackupReport, Step, back_up};
+use queen_store::{BackupError, BackupReport, SPOOL_DIRECTORY, Step, back_up, spooled_bytes};
 use serde_json::json;
 
 use crate::{
     boot::{self, Exit},
-    settings::{LocalStore, Settings},
+    settings::{LocalStore, Settings, spool_directory},
     tier::needs::Needs,
 };
 
@@ -17,6 +17,8 @@ use crate::{
 /// The backup has all that was acknowledged before the command began. Repeated into the same directory, it copies only
 /// what has changed, and the earlier backup stays if it fails. The store is the one in QUEEN_DATA_DIR, or without that
 /// the one that /etc/queen/queen.env names.
+///
+/// Pushes in the spool are not copied, and a warning says so if there are any.
 ///
 /// Messages that have moved to a bucket are not copied. A backup that needs them is whole for QUEEN_TIER_DELETE_AFTER_S.
 ///
@@ -68,8 +70,34 @@ pub fn run(settings: &Settings, args: &Args) -> ExitCode {
 
 fn copy(settings: &Settings, Args { to, output }: &Args) -> Result<(), Failure> {
     let data_dir = data_dir(settings, "back them up with its own tools, such as pg_basebackup or pg_dump")?;
-    let BackupReport { database_bytes, files_copied, copied_bytes, files_kept, damaged_bodies, objects } =
-        back_up(&data_dir, to, &mut progress("copying files"))?;
+    // Before the snapshot: what is drained after that is in neither.
+    let spool = spool_directory(settings, boot::variable).unwrap_or_else(|| data_dir.join(SPOOL_DIRECTORY));
+    let spooled = spooled_bytes(&spool);
+    let BackupReport {
+        database_bytes,
+        files_copied,
+        copied_bytes,
+        files_kept,
+        damaged_bodies,
+        is_open_to_others,
+        objects,
+    } = back_up(&data_dir, to, &mut progress("copying files"))?;
+    match &spooled {
+        Ok(0) => {}
+        Ok(bytes) => output::note(&format!(
+            "warning: the spool {spool:?} has {} of pushes that were answered `buffered`, and this backup lacks them: \
+             back up again when it has drained",
+            output::bytes(*bytes)
+        )),
+        Err(error) => {
+            output::note(&format!("warning: the spool {spool:?} may have pushes that this backup lacks: {error}"))
+        }
+    }
+    if is_open_to_others {
+        output::note(&format!(
+            "warning: every user can read the backup, because the file system of {to:?} ignores permissions"
+        ));
+    }
     let (from, to) = (data_dir.to_string_lossy(), to.to_string_lossy());
     let files = format!("{files_copied} copied ({}), {files_kept} unchanged", output::bytes(copied_bytes));
     let mut rows = vec![
@@ -86,6 +114,7 @@ fn copy(settings: &Settings, Args { to, output }: &Args) -> Result<(), Failure> 
         "copiedBytes": copied_bytes,
         "filesKept": files_kept,
         "damagedSegments": damaged_bodies,
+        "spooledBytes": spooled.ok(),
     });
     if let Some(needs) = objects.map(Needs::new) {
         rows.extend(needs.rows());

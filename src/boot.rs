@@ -113,6 +113,13 @@ impl BootError {
     #[must_use]
     pub fn exit(&self) -> Exit {
         match self {
+            // It may pass, so a service manager should try again.
+            Self::DataDir(DataDirError::Unusable { source, .. })
+            | Self::Identity(IdentityError::Unusable { source, .. })
+                if queen_store::disk::is_out_of_space(source) =>
+            {
+                Exit::Failure
+            }
             Self::DataDir(_) | Self::Identity(_) | Self::Tls(_) | Self::Queen(_) | Self::Audit { .. } => {
                 Exit::Configuration
             }

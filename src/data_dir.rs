@@ -8,8 +8,8 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use queen_store::create_durably;
 use queen_store::restore::{self, BROKER_LOCK_FILE as LOCK_FILE};
+use queen_store::{create_durably, disk};
 use rustix::fs::OFlags;
 
 /// A data directory that this process has locked until the value is dropped.
@@ -20,7 +20,7 @@ pub struct DataDir {
     _lock: File,
 }
 
-/// Why a data directory cannot be used. Each of these is an error of the configuration: exit 2.
+/// Why a data directory cannot be used. Except for a full disk, each is an error of the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// Another process has locked it.
@@ -35,7 +35,10 @@ pub enum DataDirError {
     #[error("QUEEN_DATA_DIR={0:?} is half restored: run `queen restore` again, which completes it")]
     HalfRestored(PathBuf),
     /// It cannot be created or written to.
-    #[error("QUEEN_DATA_DIR={path:?} cannot be used: {source}; set a directory that this user may write to")]
+    #[error(
+        "QUEEN_DATA_DIR={path:?} cannot be used: {source}; {}",
+        disk::remedy(source, "set a directory that this user may write to")
+    )]
     Unusable {
         /// The directory, or the file in it.
         path: PathBuf,
@@ -87,7 +90,9 @@ impl DataDir {
             }
             Err(TryLockError::Error(source)) => return Err(unusable(source)),
         }
-        write_holder(&mut lock).map_err(unusable)?;
+        // On a full disk the broker has to start all the same, so that consumers can make room.
+        write_holder(&mut lock)
+            .or_else(|error| if disk::is_out_of_space(&error) { Ok(()) } else { Err(unusable(error)) })?;
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 

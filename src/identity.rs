@@ -19,7 +19,10 @@ const ID_FILE: &str = "server-id";
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file cannot be read or written.
-    #[error("{path:?} cannot be used: {source}; set QUEEN_SERVER_ID, or make the file readable")]
+    #[error(
+        "{path:?} cannot be used: {source}; {}",
+        queen_store::disk::remedy(source, "set QUEEN_SERVER_ID, or make the file readable")
+    )]
     Unusable {
         /// The file.
         path: PathBuf,

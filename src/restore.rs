@@ -8,8 +8,9 @@ use std::{
 
 use queen_operator::output::{self, Format, FormatArgs};
 use queen_store::{
-    BackupError,
+    BackupError, SPOOL_DIRECTORY,
     restore::{self, Backup, Contents, Restore, Restored},
+    spooled_bytes,
 };
 use serde_json::{Value, json};
 
@@ -106,6 +107,13 @@ fn open(path: &Path) -> Result<Backup, Failure> {
     if let Some(warning) = backup.warning() {
         output::note(&format!("warning: {warning}"));
     }
+    let spool = backup.path().join(SPOOL_DIRECTORY);
+    if spooled_bytes(&spool).is_ok_and(|bytes| bytes > 0) {
+        output::note(&format!(
+            "warning: {spool:?} has pushes that were answered `buffered`, and a restore does not take them: copy its files \
+             into the spool of the stopped broker"
+        ));
+    }
     Ok(backup)
 }
 
@@ -149,11 +157,22 @@ fn report(
 
 /// What a backup has, for people and for programs.
 fn describe(backup: &Backup, contents: &Contents, needs: Option<&Needs>) -> (Vec<(&'static str, String)>, Value) {
-    let Contents { schema, queues, messages, newest_us, bytes, files, damaged_segments, unknown_files } = *contents;
+    let Contents {
+        schema,
+        queues,
+        messages,
+        newest_us,
+        bytes,
+        files,
+        damaged_segments,
+        unknown_files,
+        checksum_matches,
+    } = *contents;
     let (path, damage) = (backup.path().to_string_lossy(), damage(contents, needs));
+    let sound = if checksum_matches.is_some() { "sound" } else { "sound, as far as can be told without a checksum" };
     let mut rows = vec![
         ("backup", path.to_string()),
-        ("check", damage.as_ref().map_or_else(|| "sound".to_owned(), |damage| format!("it {damage}"))),
+        ("check", damage.as_ref().map_or_else(|| sound.to_owned(), |damage| format!("it {damage}"))),
         ("schema", schema.to_string()),
         ("size", format!("{}, with {} of bodies", output::bytes(bytes), output::counted(files, "file"))),
         ("messages", format!("{messages} in {}", output::counted(queues, "queue"))),
@@ -170,6 +189,7 @@ fn describe(backup: &Backup, contents: &Contents, needs: Option<&Needs>) -> (Vec
         "newestMessageMs": newest_us.map(|time_us| time_us / 1000),
         "damagedSegments": damaged_segments,
         "unknownFiles": unknown_files,
+        "checksumMatches": checksum_matches,
     });
     if let Some(needs) = needs {
         rows.extend(needs.rows());

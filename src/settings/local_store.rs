@@ -74,6 +74,13 @@ impl LocalStore {
     }
 }
 
+/// `FILE_BUFFER_DIR` of the broker that [`LocalStore::find`] has found, if it is set.
+pub fn spool_directory(settings: &Settings, lookup: impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
+    let is_of_package = lookup(DATA_DIR).is_none_or(|value| value.is_empty());
+    let file = is_of_package.then(|| fs::read_to_string(PACKAGE_SETTINGS).ok()).flatten().unwrap_or_default();
+    settings.spool.directory.as_deref().or_else(|| value_in(&file, "FILE_BUFFER_DIR")).map(PathBuf::from)
+}
+
 /// The value of the last line `name=value`, without quotes around it. `None` if there is none, or it is empty.
 fn value_in<'a>(file: &'a str, name: &str) -> Option<&'a str> {
     let (_, value) = file.lines().filter_map(|line| line.split_once('=')).rfind(|(left, _)| left.trim() == name)?;

@@ -32,7 +32,7 @@ pub use facade::Facade;
 use jwt::Jwt;
 pub use kafka::Kafka;
 pub use kafka_flag::{BadKafkaFlag, KafkaFlag};
-pub use local_store::LocalStore;
+pub use local_store::{LocalStore, spool_directory};
 pub use log_filter::log_targets;
 pub use mesh::Mesh;
 pub use program::Program;

@@ -1,8 +1,12 @@
 //! Durable queues on a full disk: what fails, what still works, and how the broker recovers.
 
-use std::{env, fs::File, io::Write, path::Path, process::Command};
+use std::{env, fs::File, io::Write, net::TcpStream, path::Path, process::Command};
 
 use crate::common::{Broker, Connection, Random, Response, eventually, only_this_test};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    process::Signal,
+};
 use serde_json::json;
 
 /// Set in the process that may mount a disk.
@@ -11,9 +15,13 @@ const MAY_MOUNT: &str = "QUEEN_TEST_MAY_MOUNT";
 /// Runs a test on a private disk of 48 MiB. Mounting it takes a namespace, so the test runs itself again in a process
 /// of its own.
 fn on_a_small_disk(run: impl FnOnce(&Path)) {
+    on_a_disk("size=48m", run);
+}
+
+fn on_a_disk(options: &str, run: impl FnOnce(&Path)) {
     if env::var_os(MAY_MOUNT).is_some() {
         let disk = tempfile::tempdir().expect("a directory");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]).arg(disk.path()).status();
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(disk.path()).status();
         assert!(mounted.expect("mount runs").success());
         run(disk.path());
         // The directory cannot be removed while the disk is mounted. The disk disappears with this process.
@@ -185,4 +193,67 @@ fn delete_and_push_again(disk: &Path, is_filled_by_another: bool) {
     let deleted = client.request("DELETE", "/api/v1/resources/queues/goes-later", b"");
     assert_eq!(deleted.status, 200, "{}", deleted.text());
     assert_eq!(push(&mut client, "kept").status, 201);
+}
+
+#[test]
+#[ignore = "needs user namespaces: ./test --all"]
+fn a_file_system_that_reports_no_size_is_not_full() {
+    on_a_disk("size=0", |disk| {
+        let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
+        let mut client = broker.connect();
+        assert_eq!((0..12).map(|_| push(&mut client, "q").status).collect::<Vec<_>>(), [201; 12]);
+        assert_eq!((broker.counter("queen_store_full"), client.health()), (0, "healthy".to_owned()));
+        assert!(!client.get("/metrics/prometheus").text().contains("queen_store_free_bytes"));
+    });
+}
+
+/// A broker with two messages, whose next write to the mapped index of the write-ahead log needs space and finds none, as
+/// on a file system that copies on write.
+fn without_space_for_the_index(disk: &Path, has_reserve: bool) -> Broker {
+    let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
+    assert_eq!([0; 2].map(|_| push(&mut broker.connect(), "q").status), [201; 2]);
+    broker.signal(Signal::STOP);
+    let stat = format!("/proc/{}/stat", broker.pid().as_raw_pid());
+    eventually("a stopped broker", || std::fs::read_to_string(&stat).ok()?.contains(") T ").then_some(()));
+    if !has_reserve {
+        std::fs::remove_file(disk.join("queen.reserve")).expect("a reserve");
+    }
+    // SQLite builds an empty index anew.
+    let index = File::options().write(true).open(disk.join("queen.db-shm")).expect("an index");
+    fallocate(index, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 1 << 20).expect("a hole");
+    fill(disk);
+    broker.signal(Signal::CONT);
+    broker
+}
+
+#[test]
+#[ignore = "needs user namespaces: ./test --all"]
+fn a_mapped_write_without_space_takes_the_reserve_and_consumers_go_on() {
+    on_a_small_disk(|disk| {
+        let broker = without_space_for_the_index(disk, true);
+        let mut client = broker.connect();
+        let popped = client.get("/api/v1/pop/queue/q?subscriptionMode=all&autoAck=true&batch=2");
+        assert_eq!(popped.json()["messages"].as_array().map(Vec::len), Some(2));
+        push_until_full(&mut client, ["q", "q"]);
+    });
+}
+
+#[test]
+#[ignore = "needs user namespaces: ./test --all"]
+fn without_any_space_the_end_and_the_next_start_name_the_full_disk() {
+    on_a_small_disk(|disk| {
+        let mut broker = without_space_for_the_index(disk, false);
+        if let Ok(mut client) = TcpStream::connect(broker.address()) {
+            let _may_have_ended = client.write_all(b"GET /api/v1/pop/queue/q HTTP/1.1\r\nHost: localhost\r\n\r\n");
+            assert_eq!(broker.wait().code(), Some(1));
+        }
+        assert!(broker.log().contains("is full"), "{}", broker.log());
+        let mut start = Command::new(env!("CARGO_BIN_EXE_queen"));
+        let failed = start.env_clear().env("PORT", "0").env("QUEEN_DATA_DIR", disk).output().expect("a start");
+        let log = String::from_utf8_lossy(&failed.stderr);
+        assert!(
+            failed.status.code() == Some(1) && log.contains("disk is full") && !log.contains("permissions"),
+            "{log}"
+        );
+    });
 }

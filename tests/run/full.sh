@@ -7,7 +7,7 @@ readonly FULL_PARTS=(
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
-readonly RELEASES=(5841d96 38239ad)
+readonly RELEASES=(5841d96 38239ad fdbdbe48)
 
 # The tests that --full glommio leaves out, as "SUITE NAME: REASON".
 readonly NOT_ON_GLOMMIO=(
@@ -37,7 +37,7 @@ cuts        its connections to PostgreSQL cut under load, 500 times, and two bro
 standby     three brokers under load on a PostgreSQL primary with a synchronous standby, through ten switchovers and ten
             failovers (three minutes)
 upgrade     three brokers replaced by this build under load, one after the other, and back, and one with SQLite; from each
-            release, which is built below target/ once (twenty minutes)
+            release, which is built below target/ once; and a store of the last one with data of every kind (half an hour)
 storage     thousands of simulated power failures of the embedded store, the store's suite with bodiesApart on, off and switched
             on both databases, and the long tests of files, space and write caching; needs Go 1.21 or newer (half an hour)
 tier        old messages in SeaweedFS: 10 GB through three brokers, a kill at every step of an upload and a deletion, outages
@@ -184,9 +184,11 @@ full_upgrade() {
             "$TARGET/quick/durability" upgrade --older "$TARGET/older/$release/queen" --broker "$TARGET/quick/queen" --store "$store"
         done
     done
+    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests tests/python/storage/test_upgrade.py
 }
 
 full_storage() {
+    need_packages btrfs-progs xfsprogs
     need_kafka_clients
     build_older "${RELEASES[1]}"
     build_broker

@@ -11,8 +11,10 @@ use queen_runtime::ExecutorError;
 use rusqlite::ErrorCode;
 
 use crate::{
+    disk,
     migration::SchemaVersion,
     postgres::{ENCODING_REMEDY, TlsError},
+    sqlite::disk_space,
 };
 
 /// Why the store could not be opened.
@@ -23,6 +25,14 @@ pub enum StoreError {
         "{path:?} cannot be opened, read or written: {source}: check its permissions and the free space on its disk"
     )]
     Unusable {
+        /// The file.
+        path: PathBuf,
+        /// SQLite's reason.
+        source: rusqlite::Error,
+    },
+    /// The file's disk has no space.
+    #[error("{path:?} cannot be used, because its disk is full ({source}): free some space on it")]
+    DiskFull {
         /// The file.
         path: PathBuf,
         /// SQLite's reason.
@@ -173,8 +183,13 @@ impl StoreError {
             | Self::Encoding { .. }
             | Self::NewerSchema { .. }
             | Self::OlderSchema { .. } => true,
-            Self::Spool(error) => !matches!(error, crate::SpoolError::Thread(_)),
+            Self::Spool(error) => match error {
+                crate::SpoolError::Locked(_) => true,
+                crate::SpoolError::Unusable { source, .. } => !disk::is_out_of_space(source),
+                crate::SpoolError::Thread(_) => false,
+            },
             Self::Unusable { .. }
+            | Self::DiskFull { .. }
             | Self::Damaged { .. }
             | Self::MissingBodies { .. }
             | Self::UnknownBodies { .. }
@@ -188,6 +203,9 @@ impl StoreError {
         let path = path.to_owned();
         match source.sqlite_error_code() {
             Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::Damaged { path, source },
+            _ if disk_space::is_disk_full(&source) || path.parent().is_some_and(disk_space::is_full) => {
+                Self::DiskFull { path, source }
+            }
             _ => Self::Unusable { path, source },
         }
     }

@@ -9,6 +9,7 @@
 mod bodies;
 mod compaction;
 mod database;
+pub mod disk;
 mod encryption;
 mod error;
 mod facade;
@@ -40,7 +41,7 @@ pub use postgres::{
 pub use queen_log::encryption::{Key, KeyRing, MalformedKey};
 pub use queen_log::request::Start;
 pub use role::{OnEvent, Store, StoreConfig, run};
-pub use spool::{SpoolConfig, SpoolError, create_durably, format as spool_format};
+pub use spool::{SPOOL_DIRECTORY, SpoolConfig, SpoolError, create_durably, format as spool_format, spooled_bytes};
 pub use sqlite::backup::{BackupError, BackupReport, NeededObjects, Step, back_up, restore};
 pub use sqlite::{DATABASE_FILE, FileOptions};
 pub use survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage};

@@ -82,7 +82,7 @@ def test_a_repeated_backup_copies_only_what_has_changed_and_drops_what_is_gone(s
     node.restart()
     node.connect().delete()
     eventually("a backup without files", lambda: backed_up(data, backup) and not files(backup))
-    assert sorted(os.listdir(backup)) == ["bodies", "queen.backup", "queen.db"]
+    assert sorted(os.listdir(backup)) == ["bodies", "queen.backup", "queen.checksum", "queen.db"]
 
 
 def test_a_file_of_the_same_name_is_replaced_after_the_store_has_gone_back(data, tmp_path):

@@ -102,6 +102,11 @@ pub struct DiskUsage {
     pub body_files: BodyFiles,
 }
 
+impl DiskUsage {
+    /// Stands for the free space of a file system that reports no size.
+    pub const UNKNOWN_BYTES: u64 = u64::MAX;
+}
+
 /// The sealed files of bodies of an embedded database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BodyFiles {

@@ -14,6 +14,7 @@
 //! offload        long computations, on a helper thread for each executor
 //! random         random numbers from the operating system
 //! file           small files that settings name
+//! mapped_writes  what happens when a mapped file has no space
 //!
 //! backend::Executor, Task, spawn, yield_now, defer_to_turn_end
 //! backend::Timeline when the executor was busy, asleep, or off its core
@@ -29,6 +30,7 @@ mod deadline;
 mod driver;
 mod executor;
 mod file;
+pub mod mapped_writes;
 mod net;
 mod notify;
 mod offload;

@@ -132,9 +132,23 @@ impl Directory {
 
     /// What the broker may still use of the disk, if the file system says.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        let disk = rustix::fs::statvfs(&self.path).ok().filter(|disk| disk.f_blocks > 0)?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        crate::disk::free_bytes(&self.path)
     }
+}
+
+/// The size of the pushes in the spool at `path`, with those that were set aside. A broker may be using it. This blocks.
+///
+/// # Errors
+/// It exists, and cannot be read.
+pub fn spooled_bytes(path: &Path) -> io::Result<u64> {
+    let size_of = |directory: &Path| match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        entries => {
+            let files = entries?.flatten().filter_map(|entry| entry.metadata().ok()).filter(fs::Metadata::is_file);
+            io::Result::Ok(files.map(|file| file.len()).sum::<u64>())
+        }
+    };
+    Ok(size_of(path)? + size_of(&path.join(FAILED_DIRECTORY))?)
 }
 
 fn writable() -> OpenOptions {

@@ -36,10 +36,11 @@ use queen_log::{
     request::{Answer, PushRequest, Request},
 };
 
-pub use self::directory::create_durably;
+pub use self::directory::{create_durably, spooled_bytes};
 use self::{backlog::Backlog, directory::Directory, drain::Drain, writer::Writer};
 
-const DEFAULT_DIRECTORY: &str = "spool";
+/// Where the spool is in the data directory, unless a setting says otherwise.
+pub const SPOOL_DIRECTORY: &str = "spool";
 
 /// The drain stores about this many bytes in a round.
 pub(crate) const ROUND_BYTES: u64 = 2 << 20;
@@ -69,7 +70,10 @@ pub enum SpoolError {
     #[error("the spool {0:?} is locked by another broker: give each broker a FILE_BUFFER_DIR of its own")]
     Locked(PathBuf),
     /// Its directory, or a file in it, cannot be read or written.
-    #[error("the spool cannot use {path:?}: {source}; set FILE_BUFFER_DIR to a directory that this user may write to")]
+    #[error(
+        "the spool cannot use {path:?}: {source}; {}",
+        crate::disk::remedy(source, "set FILE_BUFFER_DIR to a directory that this user may write to")
+    )]
     Unusable {
         /// The directory or the file.
         path: PathBuf,
@@ -137,7 +141,7 @@ impl Spool {
         data_dir: &Path,
         has_store: bool,
     ) -> Result<(Self, Progress), SpoolError> {
-        let directory = Directory::open(&config.directory.clone().unwrap_or_else(|| data_dir.join(DEFAULT_DIRECTORY)))?;
+        let directory = Directory::open(&config.directory.clone().unwrap_or_else(|| data_dir.join(SPOOL_DIRECTORY)))?;
         let (sender, events) = unbounded();
         let backlog = Backlog::new(directory.recover()?, config.bytes_max, sender);
         let failed = directory.measure_failed(&[]);

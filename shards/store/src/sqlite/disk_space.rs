@@ -21,13 +21,16 @@ use queen_log::{
     store::{Admin, Create, Work},
 };
 use rusqlite::{Connection, ErrorCode, Result};
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{DATABASE_FILE, checkpoint, wal_size::wal_path};
-use crate::database::{Health, Job};
+use crate::{
+    database::{Health, Job},
+    disk::free_bytes,
+};
 
 /// The reserve's name in the data directory.
-const RESERVE_FILE: &str = "queen.reserve";
+pub(super) const RESERVE_FILE: &str = "queen.reserve";
 
 /// Enough for the WAL, and for the changes in it that are not checkpointed yet when the disk is full.
 const RESERVE_BYTES: u64 = 16 << 20;
@@ -181,11 +184,12 @@ impl DiskSpace {
     }
 
     /// The free space on the disk, and the size of the database with its WAL and with files of this size. `None` if the
-    /// disk does not tell.
+    /// database does not tell.
     pub(super) fn usage(&self, files_bytes: u64) -> Option<DiskUsage> {
         let wal_bytes = fs::metadata(self.wal_path()).map_or(0, |wal| wal.len());
         let store_bytes = self.database.metadata().ok()?.len() + wal_bytes + files_bytes;
-        Some(DiskUsage { free_bytes: free_bytes(&self.dir)?, store_bytes, body_files: BodyFiles::default() })
+        let free_bytes = free_bytes(&self.dir).unwrap_or(DiskUsage::UNKNOWN_BYTES);
+        Some(DiskUsage { free_bytes, store_bytes, body_files: BodyFiles::default() })
     }
 
     /// The health to report: `Full` if pushes fail or will soon fail.
@@ -257,11 +261,6 @@ impl DiskSpace {
     }
 }
 
-/// The free space for this process on the disk of a directory, or `None` if it is unknown.
-fn free_bytes(dir: &Path) -> Option<u64> {
-    statvfs(dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
 /// Whether other files may take this much of the disk. The database keeps what it would need to make its reserve anew.
 pub(super) fn can_spare(dir: &Path, bytes: u64) -> bool {
     free_bytes(dir).is_none_or(|free| free >= bytes + 2 * RESERVE_BYTES)
@@ -269,14 +268,19 @@ pub(super) fn can_spare(dir: &Path, bytes: u64) -> bool {
 
 /// Removes the reserve before the database is opened if the disk is full, as SQLite needs space for its other files.
 pub(super) fn release_reserve_to_open(dir: &Path) {
-    if free_bytes(dir).is_some_and(|free| free < LARGE_COMMIT_BYTES) {
+    if is_full(dir) {
         // If it is missing, it was removed earlier.
         let _given_up = fs::remove_file(dir.join(RESERVE_FILE));
     }
 }
 
+/// Whether the disk of a directory has next to no space left.
+pub(crate) fn is_full(dir: &Path) -> bool {
+    free_bytes(dir).is_some_and(|free| free < LARGE_COMMIT_BYTES)
+}
+
 /// Whether a statement failed because the disk is full.
-pub(super) fn is_disk_full(error: &rusqlite::Error) -> bool {
+pub(crate) fn is_disk_full(error: &rusqlite::Error) -> bool {
     // The second code is for the index of the WAL, which is a file too.
     error.sqlite_error_code() == Some(ErrorCode::DiskFull)
         || error.sqlite_error().is_some_and(|error| error.extended_code == rusqlite::ffi::SQLITE_IOERR_SHMSIZE)

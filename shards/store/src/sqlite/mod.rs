@@ -16,9 +16,10 @@ mod clock;
 mod columns;
 mod commit;
 mod control;
+mod copy_on_write;
 mod create;
 mod declarations;
-mod disk_space;
+pub(crate) mod disk_space;
 mod encryption;
 mod epochs;
 mod facade;
@@ -210,6 +211,8 @@ impl Sqlite {
         tier: Option<TierConfig>,
     ) -> Result<(threads::Threads, Vec<Declaration>, Control), StoreError> {
         bodies::start::check_database_exists(&bodies::directory::Directory::of(dir))?;
+        copy_on_write::turn_off(dir);
+        copy_on_write::guard_index(dir, true);
         let (file, declarations) = Self::open_with(dir, features)?;
         let control = file.control()?;
         Ok((threads::Threads::start(Self { keys, ..file }, files, tier)?, declarations, control))

@@ -20,6 +20,7 @@ use queen_log::{
     store::{Admin, StoreFailure, Work},
     stored::Packer,
 };
+use queen_runtime::mapped_writes;
 use rusqlite::{Connection, Result, TransactionBehavior};
 
 use super::{
@@ -307,6 +308,9 @@ impl Writer {
     /// Runs all jobs in one transaction. On a full disk each gets its own, so that jobs that free space do not fail with
     /// the others.
     fn write_group(&mut self, writes: &[Write]) -> Result<(Vec<Outcome>, Health)> {
+        if mapped_writes::take_failure() && !self.space.is_low() {
+            self.space.on_disk_full(&self.connection)?;
+        }
         self.cache.choose(&self.connection, caching::may_be_cached(writes.iter().map(|write| &write.job)))?;
         if self.space.is_low() {
             self.space.recheck(&self.connection)?;

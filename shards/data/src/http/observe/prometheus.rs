@@ -221,7 +221,9 @@ fn disk_families(page: &mut Page, node: &Node) {
     let help = "Whether the disk is too full for durable pushes. With SQLite only.";
     page.single("queen_store_full", "gauge", help, u8::from(node.store_health.state().is_full()));
     let help = "Free space on the disk of the data directory. With SQLite only.";
-    page.single("queen_store_free_bytes", "gauge", help, usage.free_bytes);
+    if usage.free_bytes != queen_contracts::store::DiskUsage::UNKNOWN_BYTES {
+        page.single("queen_store_free_bytes", "gauge", help, usage.free_bytes);
+    }
     let help = "Size of the database, its write-ahead log and the files of bodies. With SQLite only.";
     page.single("queen_store_size_bytes", "gauge", help, usage.store_bytes);
     let files = usage.body_files;

@@ -2,15 +2,21 @@
 
 use std::{
     ffi::OsStr,
-    fs::{self, DirBuilder, File, TryLockError},
+    fs::{self, DirBuilder, File, Permissions, TryLockError},
     io::{self, Read as _, Write as _},
-    os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    },
     path::{Component, Path, PathBuf},
 };
 
 use rusqlite::{Connection, OpenFlags};
 
-use super::{BackupError, LOCK_FILE, cannot};
+use super::{
+    BackupError, LOCK_FILE, cannot,
+    checksum::{self, CHECKSUM_FILE},
+};
 use crate::sqlite::{
     DATABASE_FILE,
     bodies::directory::{BODIES_DIRECTORY, Directory},
@@ -26,8 +32,8 @@ const DAMAGE_FILE: &str = "queen.backup.damaged";
 /// The folder in which the new backup is gathered.
 pub(super) const STAGE_DIRECTORY: &str = "incomplete";
 
-/// What an empty file system has.
-const LOST_AND_FOUND: &str = "lost+found";
+/// How the names begin that file systems put into a directory themselves.
+const OF_FILE_SYSTEMS: [&str; 4] = ["lost+found", ".nfs", ".snapshot", ".zfs"];
 
 /// A directory that this process may write a backup to. What was not published is removed with it.
 pub(super) struct Destination {
@@ -36,6 +42,8 @@ pub(super) struct Destination {
     files: Directory,
     staged_files: Directory,
     has_damage: bool,
+    /// The group that may read the store, if any.
+    readers: Option<u32>,
     /// Keeps the lock.
     _mark: File,
 }
@@ -54,11 +62,19 @@ impl Destination {
         let stage = path.join(STAGE_DIRECTORY);
         match fs::remove_dir_all(&stage) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot("remove", &stage)(error)),
-            _ => fs::create_dir(&stage).map_err(cannot("create", &stage))?,
+            _ => DirBuilder::new().mode(0o700).create(&stage).map_err(cannot("create", &stage))?,
         }
         let (files, staged_files) = (Directory::of(path), Directory::of(&stage));
         let has_damage = path.join(DAMAGE_FILE).exists();
-        Ok(Self { path: path.clone(), stage, files, staged_files, has_damage, _mark: mark })
+        Ok(Self {
+            path: path.clone(),
+            stage,
+            files,
+            staged_files,
+            has_damage,
+            readers: readers_of(&data_dir),
+            _mark: mark,
+        })
     }
 
     /// Whether the earlier backup had damaged bodies.
@@ -86,6 +102,23 @@ impl Destination {
         self.stage.join(DATABASE_FILE)
     }
 
+    /// Lets only the owner read the database and the files, and the group if it may read the store too. The directory itself
+    /// stays as its owner has made it. False if others can read them all the same.
+    pub(super) fn make_private(&self) -> bool {
+        let restrict = |path: &Path, mode: u32| {
+            let is_shared = Some(path.metadata()?.gid()) == self.readers;
+            // Some file systems have no permissions.
+            let _unsupported =
+                fs::set_permissions(path, Permissions::from_mode(if is_shared { mode } else { mode & 0o700 }));
+            io::Result::Ok(path.metadata()?.mode() & 0o004 == 0)
+        };
+        // If this fails, so does `publish`.
+        let _exists = DirBuilder::new().mode(0o700).create(self.files.path());
+        let restricted = [restrict(&self.staged_database(), 0o640), restrict(self.files.path(), 0o750)];
+        restricted.into_iter().all(|is_private| is_private.unwrap_or(true))
+            || self.path.metadata().is_ok_and(|directory| directory.mode() & 0o001 == 0)
+    }
+
     /// Puts the new backup in place: its files, then the database that names them. Then removes the files that it does
     /// not need.
     pub(super) fn publish(self, has_damage: bool, is_needed: impl Fn(u64) -> bool) -> Result<(), BackupError> {
@@ -95,14 +128,25 @@ impl Destination {
                 File::open(&self.path)?.sync_all()?;
             }
             File::open(self.staged_database())?.sync_all()?;
+            checksum::write(&self.stage, CHECKSUM_FILE)?;
             fs::create_dir_all(self.files.path())?;
             for number in self.staged_files.numbers()? {
                 fs::rename(self.staged_files.path_of(number), self.files.path_of(number))?;
             }
             self.files.sync()?;
-            fs::rename(self.staged_database(), self.path.join(DATABASE_FILE))?;
-            for directory in self.path.ancestors().take(2) {
-                File::open(directory)?.sync_all()?;
+            // A crash may leave a database without a checksum, but none with that of another.
+            if self.path.join(CHECKSUM_FILE).exists() {
+                fs::remove_file(self.path.join(CHECKSUM_FILE))?;
+                File::open(&self.path)?.sync_all()?;
+            }
+            for name in [DATABASE_FILE, CHECKSUM_FILE] {
+                fs::rename(self.stage.join(name), self.path.join(name))?;
+                File::open(&self.path)?.sync_all()?;
+            }
+            match self.path.parent().map(File::open) {
+                Some(Ok(parent)) => parent.sync_all()?,
+                // The parent cannot be listed. This syncs the directory's name too.
+                _ => rustix::fs::syncfs(File::open(&self.path)?)?,
             }
             if self.has_damage && !has_damage {
                 fs::remove_file(self.path.join(DAMAGE_FILE))?;
@@ -119,6 +163,13 @@ impl Drop for Destination {
         // The next backup tries again.
         let _ = fs::remove_dir_all(&self.stage);
     }
+}
+
+/// The group that may read the database in a data directory, if any.
+fn readers_of(data_dir: &Path) -> Option<u32> {
+    let (directory, database) = (data_dir.metadata().ok()?, data_dir.join(DATABASE_FILE).metadata().ok()?);
+    let may_enter = directory.mode() & 0o001 != 0 || directory.mode() & 0o010 != 0 && directory.gid() == database.gid();
+    (may_enter && database.mode() & 0o040 != 0).then(|| database.gid())
 }
 
 /// Splits a path into the part that exists, without symbolic links, and the rest.
@@ -148,8 +199,11 @@ fn check_entries(path: &Path) -> Result<(), BackupError> {
     let is_backup = names.iter().any(|name| name == MARK_FILE);
     // The lock is left by a backup of this backup.
     let of_backup =
-        [MARK_FILE, DAMAGE_FILE, LOCK_FILE, STAGE_DIRECTORY, DATABASE_FILE, BODIES_DIRECTORY].map(OsStr::new);
-    match names.iter().find(|&name| name != LOST_AND_FOUND && !(is_backup && of_backup.contains(&name.as_os_str()))) {
+        [MARK_FILE, DAMAGE_FILE, CHECKSUM_FILE, LOCK_FILE, STAGE_DIRECTORY, DATABASE_FILE, BODIES_DIRECTORY]
+            .map(OsStr::new);
+    let is_of_file_system =
+        |name: &OsStr| OF_FILE_SYSTEMS.iter().any(|start| name.as_bytes().starts_with(start.as_bytes()));
+    match names.iter().find(|&name| !is_of_file_system(name) && !(is_backup && of_backup.contains(&name.as_os_str()))) {
         Some(name) => {
             let reason = format!("has {name:?}, which no backup has put there");
             Err(BackupError::Destination { path: path.to_owned(), reason })

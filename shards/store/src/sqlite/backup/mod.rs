@@ -7,6 +7,7 @@
 //!
 //! [`restore`] is the way back.
 
+mod checksum;
 mod destination;
 mod error;
 mod files;
@@ -35,7 +36,7 @@ use super::{
         directory::Directory,
         holders::{self, Holder, State},
     },
-    features, identity,
+    copy_on_write, features, identity,
 };
 use crate::StoreError;
 
@@ -58,6 +59,8 @@ pub struct BackupReport {
     pub files_kept: u64,
     /// How many bodies are damaged in the store, and were not in the earlier backup either.
     pub damaged_bodies: u64,
+    /// Whether its file system has refused to keep other users from reading it.
+    pub is_open_to_others: bool,
     /// What it needs from the bucket, if anything.
     pub objects: Option<NeededObjects>,
 }
@@ -86,6 +89,7 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
     check_store_exists(data_dir)?;
     // This also waits for a restore.
     let _keeps_files = keep_files(data_dir)?;
+    copy_on_write::guard_index(data_dir, false);
     let source = open_source(data_dir)?;
     let destination = Destination::open(to, data_dir)?;
     if let Some(earlier) = destination.open_database().map(|earlier| store_id(&earlier))
@@ -122,6 +126,7 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
     rows.commit().map_err(failed)?;
     drop(copy);
     report.database_bytes = path.metadata().map_err(cannot("read", &path))?.len();
+    report.is_open_to_others = !destination.make_private();
     destination.publish(report.damaged_bodies > 0, |number| needed.contains(&number))?;
     Ok(report)
 }
@@ -206,7 +211,8 @@ fn keep_files(data_dir: &Path) -> Result<File, BackupError> {
     let path = data_dir.join(LOCK_FILE);
     let lock = || {
         let file = File::open(&path).or_else(|_| {
-            let file = File::options().append(true).create(true).open(&path)?;
+            // NFS gives a shared lock only on a file that is open for reading.
+            let file = File::options().read(true).append(true).create(true).open(&path)?;
             // The broker has to open it too. Only root may give a file away, and only root needs to.
             let owner = data_dir.join(DATABASE_FILE).metadata()?;
             let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));

@@ -13,7 +13,7 @@ use crate::{
     bodies::Reference,
     sqlite::{
         DATABASE_FILE,
-        backup::{BackupError, Step, cannot, files::Bodies},
+        backup::{BackupError, Step, cannot, checksum, files::Bodies},
         bodies::holders::{self, State},
         columns, identity,
     },
@@ -41,6 +41,8 @@ pub struct Contents {
     pub damaged_segments: u64,
     /// Files that were made after the database was copied. Their messages are lost.
     pub unknown_files: u64,
+    /// Whether the database has the checksum that was stored with it. `None` if none was.
+    pub checksum_matches: Option<bool>,
 }
 
 impl Contents {
@@ -51,7 +53,9 @@ impl Contents {
         let segments = format!("has segments of messages that are damaged or missing ({damaged_segments})");
         let files =
             format!("has files that are newer than its queen.db ({unknown_files}), as a copy of a running broker does");
-        let found: Vec<_> = [(damaged_segments, segments), (unknown_files, files)]
+        let changed = "has a queen.db that has changed since it was written, as its checksum shows".to_owned();
+        let is_changed = u64::from(self.checksum_matches == Some(false));
+        let found: Vec<_> = [(is_changed, changed), (damaged_segments, segments), (unknown_files, files)]
             .into_iter()
             .filter_map(|(count, text)| (count > 0).then_some(text))
             .collect();
@@ -59,11 +63,12 @@ impl Contents {
     }
 }
 
-/// Checks the database of a backup through `connection`. `take_file` gets the number of each file, its bodies, and the
+/// Checks the database of a backup through `connection`. `sum` gives the checksum of that database. `take_file` gets the number of each file, its bodies, and the
 /// file itself if the backup has it. It returns how many of those are damaged.
 pub(super) fn contents(
     backup: &Backup,
     connection: &Connection,
+    sum: impl FnOnce() -> io::Result<String>,
     on_step: &mut dyn FnMut(Step),
     mut take_file: impl FnMut(u64, &Bodies, Option<File>) -> Result<u64, BackupError>,
 ) -> Result<Contents, BackupError> {
@@ -77,6 +82,8 @@ pub(super) fn contents(
         });
     }
     let mut contents = of_database(connection).map_err(failed)?;
+    let compare = || checksum::expected(backup.path())?.map(|expected| Ok(expected == sum()?.as_bytes())).transpose();
+    contents.checksum_matches = compare().map_err(cannot("read", backup.path()))?;
     contents.bytes = super::source::size_of_store(backup.path());
     if !connection.table_exists(None, "holder").map_err(failed)? {
         return Ok(contents);
@@ -104,7 +111,7 @@ pub(super) fn contents(
     Ok(contents)
 }
 
-/// Counts what the database has. The bodies in its rows have no checksum, so they are decoded, unless that
+/// Counts what the database has. The bodies in its rows have no checksums of their own, so they are decoded, unless that
 /// would take a key.
 fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
     let mut contents = Contents { schema: identity(connection)?.1, ..Contents::default() };

@@ -22,7 +22,7 @@ use std::{
 };
 
 use rusqlite::Connection;
-use rustix::fs::{OFlags, statvfs};
+use rustix::fs::OFlags;
 
 pub use self::{
     check::Contents,
@@ -31,7 +31,10 @@ pub use self::{
 };
 use self::{owner::Owner, source::size_of_store, swap::Stage};
 use super::{BackupError, DATABASE_FILES, LOCK_FILE, Step, cannot, origin};
-use crate::sqlite::{DATABASE_FILE, bodies::directory::Directory};
+use crate::{
+    disk,
+    sqlite::{DATABASE_FILE, bodies::directory::Directory, copy_on_write},
+};
 
 /// Whoever uses a data directory has an exclusive lock on this file in it: a broker, or a restore.
 pub const BROKER_LOCK_FILE: &str = "queen.lock";
@@ -117,6 +120,7 @@ impl Restore {
         accepts_damage: bool,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<Restored, BackupError> {
+        copy_on_write::turn_off(&self.data_dir);
         let stage = Stage::create(&self.data_dir).map_err(cannot("write to", &self.data_dir))?;
         self.check_disk(backup)?;
         let contents = copy(backup, &stage.path(), on_step)?;
@@ -137,10 +141,8 @@ impl Restore {
             let reason = "is a link or a mount point: restore into a new data directory, and move its files there";
             return Err(BackupError::Unsuitable { path: bodies.path().to_owned(), reason });
         }
-        let disk = statvfs(path).map_err(|errno| cannot("read", path)(errno.into()))?;
-        let (needed_bytes, free_bytes) = (size_of_store(backup.path()), disk.f_bavail.saturating_mul(disk.f_frsize));
-        // Some file systems report no size at all.
-        if disk.f_blocks > 0 && needed_bytes > free_bytes {
+        let needed_bytes = size_of_store(backup.path());
+        if let Some(free_bytes) = disk::free_bytes(path).filter(|&free_bytes| free_bytes < needed_bytes) {
             return Err(BackupError::NoSpace { path: path.clone(), needed_bytes, free_bytes });
         }
         Ok(())
@@ -157,13 +159,19 @@ fn copy(backup: &Backup, to: &Path, on_step: &mut dyn FnMut(Step)) -> Result<Con
         let copied = File::create_new(&to).and_then(|mut copy| io::copy(&mut source, &mut copy).and(copy.sync_all()));
         copied.map_err(cannot("make the copy", &to))?;
     }
-    origin::write(to).map_err(cannot("write to", to))?;
+    let sum = origin::write(to).map_err(cannot("write to", to))?;
     let (database, files) = (to.join(DATABASE_FILE), Directory::of(to));
     let failed = |source| BackupError::Database { path: database.clone(), source };
     let mut connection = Connection::open(&database).map_err(failed)?;
-    let contents = check::contents(backup, &connection, on_step, |number, bodies, file| {
-        bodies.copy(file, None, &files, number).map_err(cannot("make the copy", &files.path_of(number)))
-    })?;
+    let contents = check::contents(
+        backup,
+        &connection,
+        || Ok(sum),
+        on_step,
+        |number, bodies, file| {
+            bodies.copy(file, None, &files, number).map_err(cannot("make the copy", &files.path_of(number)))
+        },
+    )?;
     renew::renew(&mut connection).map_err(failed)?;
     // SQLite syncs the database, and removes its write-ahead log. One that it cannot copy is moved with the database.
     connection.close().map_err(|(_, source)| failed(source))?;

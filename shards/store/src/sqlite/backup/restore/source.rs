@@ -20,7 +20,7 @@ use crate::{
     sqlite::{
         DATABASE_FILE,
         backup::{
-            BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema,
+            BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema, checksum,
             destination::{MARK_FILE, STAGE_DIRECTORY, resolve},
         },
         bodies::directory::{BODIES_DIRECTORY, Directory},
@@ -105,7 +105,8 @@ impl Backup {
     /// # Errors
     /// See [`BackupError`].
     pub fn check(&self, on_step: &mut dyn FnMut(Step)) -> Result<Contents, BackupError> {
-        check::contents(self, &self.connection, on_step, |_, bodies, file| Ok(bodies.damaged_in(file.as_ref())))
+        let sum = || checksum::of(&self.path);
+        check::contents(self, &self.connection, sum, on_step, |_, bodies, file| Ok(bodies.damaged_in(file.as_ref())))
     }
 
     /// What it needs from a bucket, if anything.
