@@ -472,6 +472,14 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::Endpoint(field!(tier.endpoint)),
     },
     Setting {
+        name: "QUEEN_TIER_VIRTUAL_HOSTED",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether requests go to `bucket.host/…` instead of `host/bucket/…`, as some servers demand. Amazon S3 gets the former anyway, unless the bucket's name has a dot.",
+        kind: Kind::Boolean(field!(tier.is_virtual_hosted)),
+    },
+    Setting {
         name: "QUEEN_TIER_REGION",
         aliases: &[],
         unset: Unset::Value("us-east-1"),
@@ -549,7 +557,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         4_194_304..=17_592_186_044_416,
         tier.memory_bytes,
-        "Memory for uploads and for reads from the bucket. An object has a quarter of it, and at most 64 MiB. The default shrinks under a memory limit."
+        "Memory for uploads and for reads from the bucket. An object has a sixteenth of it, from 1 to 64 MiB. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_TIER_DELETE_AFTER_S",

@@ -9,6 +9,7 @@ use super::{Contradiction, Secret, SettingError};
 
 const URL: &str = "QUEEN_TIER_URL";
 const ENDPOINT: &str = "QUEEN_TIER_ENDPOINT";
+const VIRTUAL_HOSTED: &str = "QUEEN_TIER_VIRTUAL_HOSTED";
 const KEY_ID: &str = "QUEEN_TIER_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "QUEEN_TIER_SECRET_ACCESS_KEY";
 const TOKEN: &str = "QUEEN_TIER_SESSION_TOKEN";
@@ -25,6 +26,8 @@ pub struct Tier {
     pub url: Option<Location>,
     /// `QUEEN_TIER_ENDPOINT`
     pub endpoint: Option<Endpoint>,
+    /// `QUEEN_TIER_VIRTUAL_HOSTED`: whether the bucket's name is part of the host's name.
+    pub is_virtual_hosted: bool,
     /// `QUEEN_TIER_REGION`
     pub region: Region,
     /// `QUEEN_TIER_ACCESS_KEY_ID`
@@ -57,6 +60,7 @@ impl Default for Tier {
         Self {
             url: None,
             endpoint: None,
+            is_virtual_hosted: false,
             region: Region::default(),
             access_key_id: None,
             secret_access_key: None,
@@ -83,9 +87,11 @@ impl Tier {
     /// See [`OpenError`].
     pub fn config(&self) -> Result<Option<TierConfig>, OpenError> {
         let Some(location) = self.url.clone() else { return Ok(None) };
-        let (endpoint, region) = (self.endpoint.clone(), self.region.clone());
+        let (endpoint, region, credentials) = (self.endpoint.clone(), self.region.clone(), self.credentials());
+        let bucket =
+            BucketConfig { location, endpoint, is_virtual_hosted: self.is_virtual_hosted, region, credentials };
         Ok(Some(TierConfig {
-            bucket: queen_bucket::open(&BucketConfig { location, endpoint, region, credentials: self.credentials() })?,
+            bucket: queen_bucket::open(&bucket)?,
             mode: self.mode,
             after: Duration::from_secs(self.after_s),
             local_bytes_max: self.local_bytes,
@@ -114,8 +120,9 @@ impl Tier {
         let (key_id, secret_key) = ((KEY_ID, shown(&self.access_key_id)), (SECRET_KEY, shown(&self.secret_access_key)));
         let keys = vec![key_id, secret_key, (TOKEN, shown(&self.session_token))];
         let endpoint = (ENDPOINT, self.endpoint.as_ref().map(ToString::to_string));
-        let of_s3 =
-            [vec![endpoint, (CLOUD, self.has_cloud_credentials.then(|| "true".to_owned()))], keys.clone()].concat();
+        let switch = |name, is_on: bool| (name, is_on.then(|| "true".to_owned()));
+        let hosted = switch(VIRTUAL_HOSTED, self.is_virtual_hosted);
+        let of_s3 = [vec![endpoint, hosted.clone(), switch(CLOUD, self.has_cloud_credentials)], keys.clone()].concat();
         let url = vec![(URL, self.url.as_ref().map(ToString::to_string))];
         let (wrong, expected, others) = match &self.url {
             None => (of_s3, format!("unset, or {URL} set: without it, no bucket is used"), vec![URL]),
@@ -128,6 +135,13 @@ impl Tier {
                 (url, expected.to_owned(), vec!["QUEEN_DATA_DIR"])
             }
             Some(url) if url.is_directory() => (of_s3, format!("unset where {URL} is a directory"), vec![URL]),
+            Some(url)
+                if self.is_virtual_hosted && self.endpoint.as_ref().is_some_and(|it| it.of_bucket(url).is_none()) =>
+            {
+                let expected =
+                    format!("false where the bucket and {ENDPOINT} make no name of a host, as with an IP address");
+                (vec![hosted], expected, vec![URL, ENDPOINT])
+            }
             Some(_) if self.has_cloud_credentials => {
                 (keys, format!("unset where {CLOUD} is true: both say where the keys come from"), vec![CLOUD])
             }
@@ -213,10 +227,12 @@ mod tests {
 
     #[test]
     fn a_setting_of_s3_is_refused_where_it_would_have_no_effect() {
-        for set in KEYS.into_iter().chain([(ENDPOINT, "http://minio"), (CLOUD, "true")]) {
+        for set in KEYS.into_iter().chain([(ENDPOINT, "http://minio"), (CLOUD, "true"), (VIRTUAL_HOSTED, "true")]) {
             assert!(error(&[set]).ends_with("without it, no bucket is used"));
             assert!(error(&[(URL, "file:///d"), set]).ends_with("is a directory"));
         }
+        let at_an_address = [BUCKET, KEYS[0], KEYS[1], (ENDPOINT, "http://127.0.0.1:1"), (VIRTUAL_HOSTED, "true")];
+        assert!(error(&at_an_address).ends_with("as with an IP address"));
     }
 
     #[test]

@@ -45,6 +45,7 @@ impl Findings<'_> {
             ("compared", compared.to_owned()),
             ("missing", named(&report.missing)),
             ("damaged", named(&report.damaged)),
+            ("unreadable", named(&report.unreadable)),
             ("orphans", named(&report.orphans)),
         ];
         rows.extend(self.options.removes_orphans.then(|| ("removed", counted(report.removed, "orphan"))));
@@ -52,8 +53,19 @@ impl Findings<'_> {
     }
 
     pub(super) fn json(&self) -> Value {
-        let CheckReport { ownership, objects, bytes, pending, missing, damaged, orphans, orphan_bytes, removed } =
-            &self.report;
+        let CheckReport {
+            ownership,
+            objects,
+            bytes,
+            pending,
+            missing,
+            damaged,
+            unreadable,
+            orphans,
+            orphan_bytes,
+            removed,
+            ..
+        } = &self.report;
         json!({
             "location": self.tier.bucket.location(),
             "ownership": owner(*ownership).0,
@@ -62,6 +74,7 @@ impl Findings<'_> {
             "pending": pending,
             "missing": missing,
             "damaged": damaged,
+            "unreadable": unreadable,
             "orphans": orphans,
             "orphanBytes": orphan_bytes,
             "removed": removed,
@@ -75,7 +88,7 @@ impl Findings<'_> {
         if self.report.ownership == Ownership::Foreign {
             return ownership.into_iter().collect();
         }
-        [self.loss(), ownership, self.orphans()].into_iter().flatten().collect()
+        [self.loss(), self.unreadable(), ownership, self.orphans()].into_iter().flatten().collect()
     }
 
     fn ownership_fault(&self) -> Option<&'static str> {
@@ -106,6 +119,15 @@ impl Findings<'_> {
                 counted(lost, "object")
             )
         })
+    }
+
+    fn unreadable(&self) -> Option<String> {
+        let (count, why) =
+            (counted(self.report.unreadable.len() as u64, "object"), self.report.why_unreadable.as_ref()?);
+        Some(format!(
+            "the bucket does not give {count} that it has, such as {}: {why}",
+            self.report.unreadable.first()?
+        ))
     }
 
     fn orphans(&self) -> Option<String> {

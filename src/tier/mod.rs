@@ -36,7 +36,7 @@ pub struct Args {
 enum Command {
     /// Compare the bucket with the index in the database
     ///
-    /// It finds objects that are missing, objects that have a wrong size, and orphans: objects that the index does not
+    /// It finds objects that are missing, archived or of a wrong size, and orphans: objects that the index does not
     /// know, as after a restore.
     ///
     /// The exit code is 1 if it finds any, if the bucket is another store's or if the check failed, and 2 if a setting is

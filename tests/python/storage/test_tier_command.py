@@ -79,7 +79,7 @@ def test_a_check_finds_damaged_and_missing_objects_and_removes_only_old_orphans(
     content = site.bucket.read(name)
     assert answer(node.run("tier", "check", "--read", "--json")) == {
         "location": site.bucket.settings["QUEEN_TIER_URL"], "ownership": "own", "objects": 1, "bytes": len(content),
-        "pending": 0, "missing": [], "damaged": [], "orphans": [], "orphanBytes": 0, "removed": 0,
+        "pending": 0, "missing": [], "damaged": [], "unreadable": [], "orphans": [], "orphanBytes": 0, "removed": 0,
     }
 
     site.bucket.write(ORPHAN, b"left")

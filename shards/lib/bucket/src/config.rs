@@ -18,6 +18,8 @@ pub struct BucketConfig {
     pub location: Location,
     /// The server. Without one it is Amazon S3.
     pub endpoint: Option<Endpoint>,
+    /// Whether the bucket's name is part of the host's name at that server, and not of the path.
+    pub is_virtual_hosted: bool,
     /// The region that requests are signed for.
     pub region: Region,
     /// What they are signed with.
@@ -101,6 +103,15 @@ impl Endpoint {
         };
         let is_port = |port: &str| is_word(port, "") && port.parse().is_ok_and(|port: u16| port > 0);
         (is_host(host) && port.is_none_or(is_port) && path.is_none_or(is_path)).then(|| Self(url.to_owned()))
+    }
+
+    /// The virtual-hosted URL of a bucket at this server. `None` if the two make no name of a host, as with an IP address.
+    #[must_use]
+    pub fn of_bucket(&self, location: &Location) -> Option<Self> {
+        let (Place::S3 { bucket, .. }, Some((scheme, rest))) = (&location.place, self.0.split_once("://")) else {
+            return None;
+        };
+        Self::parse(&format!("{scheme}://{bucket}.{rest}"))
     }
 }
 
@@ -220,5 +231,12 @@ mod tests {
             assert_eq!(Endpoint::parse(&format!("http://{rest}")), None, "{rest}");
         }
         assert_eq!(Endpoint::parse("s3.example:9000"), None);
+    }
+
+    #[test]
+    fn a_virtual_hosted_url_needs_a_host_with_a_name() {
+        let of_bucket = |text| Endpoint::parse(text).unwrap().of_bucket(&Location::parse("s3://b/p").unwrap());
+        assert_eq!(of_bucket("https://s3.example:9000/v1").unwrap().to_string(), "https://b.s3.example:9000/v1");
+        assert_eq!([of_bucket("http://10.0.0.1"), of_bucket("http://[::1]:1")], [None, None]);
     }
 }

@@ -95,6 +95,15 @@ pub struct Listed {
     pub written_us: i64,
 }
 
+/// An object that was not deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Kept {
+    /// Its name.
+    pub name: String,
+    /// Why it is still there.
+    pub reason: BucketError,
+}
+
 /// The objects below one prefix. Names are relative to it.
 pub trait Bucket: fmt::Debug + Send + Sync {
     /// Its URL, without secrets.
@@ -109,8 +118,9 @@ pub trait Bucket: fmt::Debug + Send + Sync {
     /// Reads a range, which must not be empty. It gives fewer bytes, or none, if the object ends earlier.
     fn get(&self, name: &str, range: Range<u64>) -> Reply<Bytes>;
 
-    /// Deletes any number of objects. It is no error if one does not exist.
-    fn delete(&self, names: Vec<String>) -> Reply<()>;
+    /// Deletes any number of objects. It is no error if one does not exist. One that cannot be deleted holds up no other,
+    /// and is returned.
+    fn delete(&self, names: Vec<String>) -> Reply<Vec<Kept>>;
 
     /// Lists all objects in a folder, in any order.
     fn list(&self, folder: &str) -> Reply<Vec<Listed>>;

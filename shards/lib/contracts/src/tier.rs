@@ -3,7 +3,7 @@
 /// What a broker does about the bucket. It reads from it in every phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TierPhase {
-    /// It has not heard from the database yet.
+    /// It has not heard from the database yet, or waits to see whether that is a copy whose original still runs.
     #[default]
     Starting,
     /// It has the lease, and moves bodies to the bucket when they are due.

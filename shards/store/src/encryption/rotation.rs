@@ -90,6 +90,8 @@ impl Rotation {
         match pass.step(&self.keys, key, site) {
             Ok(true) => {}
             Ok(false) => drop(self.passes.pop_front()),
+            // It is tried again after the other queues, which may not need that object.
+            Err(StoreFailure::Bucket(_)) => drop(self.passes.pop_front()),
             Err(failure) => {
                 self.passes.clear();
                 return Err(failure);

@@ -253,9 +253,16 @@ pub(super) async fn segments(
     max_bytes: u32,
     limit: u32,
 ) -> Result<Vec<SegmentRow>, QueryError> {
-    let parameters: [&(dyn ToSql + Sync); 4] =
-        [&Id(partition), &from.cast_signed(), &i64::from(max_bytes), &i64::from(limit)];
-    read::segments(session, tier, &SEGMENTS, &parameters).await
+    let read = async |max_bytes: u32| {
+        let parameters: [&(dyn ToSql + Sync); 4] =
+            [&Id(partition), &from.cast_signed(), &i64::from(max_bytes), &i64::from(limit)];
+        read::segments(session, tier, &SEGMENTS, &parameters).await
+    };
+    match read(max_bytes).await {
+        // The first may lie before the object that cannot be read.
+        Err(QueryError::Bucket(_)) => read(1).await,
+        rows => rows,
+    }
 }
 
 fn without_groups(rows: &[Row]) -> Result<Loaded, QueryError> {

@@ -20,7 +20,11 @@ pub(super) fn starting_at(
 ) -> Result<Vec<SegmentRow>> {
     'load: loop {
         let mut rows = rows_starting_at(connection, partition, from, max_bytes, limit)?;
-        bodies.fetch(&mut rows)?;
+        match bodies.fetch(&mut rows) {
+            // The first may lie before the object that cannot be read.
+            Err(error) if rows.len() > 1 && super::bodies::cold::failure(&error).is_some() => rows.truncate(1),
+            fetched => fetched?,
+        }
         let mut segments = Vec::with_capacity(rows.len());
         for row in rows {
             // If it is gone, the log's start has moved past it, or it was merged with others.

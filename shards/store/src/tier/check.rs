@@ -7,7 +7,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use queen_bucket::{Bucket, Listed};
+use futures_util::future::join_all;
+use queen_bucket::{Bucket, BucketError, Listed};
 
 use super::{
     TierConfig, TierError,
@@ -19,6 +20,9 @@ use crate::{DatabaseConfig, StoreError, postgres, sqlite};
 
 /// A check reads this much of an object at a time.
 const READ_BYTES: u64 = 8 << 20;
+
+/// It asks for so many objects at once whether they can be read.
+const PROBES_MAX: usize = 16;
 
 /// What a check does besides comparing names and sizes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,6 +48,10 @@ pub struct CheckReport {
     pub missing: Vec<String>,
     /// Objects that segments name, with a wrong size or checksum.
     pub damaged: Vec<String>,
+    /// Objects that segments name, and that the bucket has but does not give, such as archived ones.
+    pub unreadable: Vec<String>,
+    /// What the bucket says about the first of them.
+    pub why_unreadable: Option<String>,
     /// Objects that the index does not know, and that are still there.
     pub orphans: Vec<String>,
     /// Their size.
@@ -105,7 +113,7 @@ impl Command for Adopt {
                 return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
             }
         }
-        ownership::adopt(bucket, &deed).await
+        ownership::adopt(&self.0, &deed).await
     }
 }
 
@@ -130,18 +138,33 @@ impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
         let mut listed: HashMap<_, _> =
             bucket.list(FOLDER).await?.into_iter().map(|it| (it.name.clone(), it)).collect();
         let sealed: Vec<_> = before.iter().filter(|object| object.state == ObjectState::Sealed).collect();
-        let (mut missing, mut damaged) = (Vec::new(), Vec::new());
-        for (done, object) in (0..).zip(&sealed) {
-            (self.on_object)(done, sealed.len() as u64);
-            let name = object.id.to_string();
-            let findings = match listed.get(&name) {
-                None => &mut missing,
-                Some(found) if found.bytes != object.bytes => &mut damaged,
-                Some(_) if self.options.reads && !has_sound_bodies(catalog, bucket, object).await? => &mut damaged,
-                Some(_) => continue,
-            };
-            if !catalog.bodies_in(object.id).await?.is_empty() {
-                findings.push(name);
+        let (mut missing, mut damaged, mut unreadable, mut why_unreadable) = (Vec::new(), Vec::new(), Vec::new(), None);
+        for (done, some) in (0..).step_by(PROBES_MAX).zip(sealed.chunks(PROBES_MAX)) {
+            // A listing does not tell that an object is archived, or under a key that is gone.
+            let first_bytes = join_all(some.iter().map(|object| bucket.get(&object.id.to_string(), 0..1))).await;
+            for ((done, object), first_byte) in (done..).zip(some).zip(first_bytes) {
+                (self.on_object)(done, sealed.len() as u64);
+                let name = object.id.to_string();
+                let is_sound = match (listed.get(&name), first_byte) {
+                    (None, _) | (_, Err(BucketError::NotFound)) => Ok(None),
+                    (Some(found), _) if found.bytes != object.bytes => Ok(Some(false)),
+                    (_, Err(error)) => Err(error.into()),
+                    _ if self.options.reads => has_sound_bodies(catalog, bucket, object).await.map(Some),
+                    _ => continue,
+                };
+                if is_sound == Ok(Some(true)) || catalog.bodies_in(object.id).await?.is_empty() {
+                    continue;
+                }
+                match is_sound {
+                    Ok(None) => missing.push(name),
+                    Ok(Some(_)) => damaged.push(name),
+                    Err(TierError::Bucket(reason)) => {
+                        ownership::probe(bucket).await?;
+                        why_unreadable.get_or_insert(reason.into_string());
+                        unreadable.push(name);
+                    }
+                    Err(error) => return Err(error),
+                }
             }
         }
         for object in before.iter().chain(&all_objects(catalog).await?) {
@@ -150,7 +173,13 @@ impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
         listed.retain(|name, _| is_of_object(name));
         let is_removed = |orphan: &Listed| self.options.removes_orphans && age(orphan) >= self.tier.orphan_after;
         let (removed, kept): (Vec<_>, Vec<_>) = listed.into_values().partition(is_removed);
-        bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;
+        let refused = bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;
+        if let Some(first) = refused.first() {
+            let (count, name, reason) = (refused.len(), &first.name, &first.reason);
+            return Err(TierError::Bucket(
+                format!("{count} of {} orphans stay, such as {name}: {reason}", removed.len()).into(),
+            ));
+        }
         let mut orphans: Vec<_> = kept.iter().map(|orphan| orphan.name.clone()).collect();
         orphans.sort();
         Ok(CheckReport {
@@ -160,6 +189,8 @@ impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
             pending: (before.len() - sealed.len()) as u64,
             missing,
             damaged,
+            unreadable,
+            why_unreadable,
             orphans,
             orphan_bytes: kept.iter().map(|orphan| orphan.bytes).sum(),
             removed: removed.len() as u64,
@@ -184,7 +215,7 @@ async fn has_sound_bodies(catalog: &impl Catalog, bucket: &dyn Bucket, object: &
     for together in places.chunk_by(|one, next| one.range().start / READ_BYTES == next.range().start / READ_BYTES) {
         let range = together[0].range().start..together[together.len() - 1].range().end;
         let read = match bucket.get(&object.id.to_string(), range.clone()).await {
-            Err(queen_bucket::BucketError::NotFound) => return Ok(false),
+            Err(BucketError::NotFound) => return Ok(false),
             read => read?,
         };
         if !together.iter().all(|place| place.body_in(range.start, &read).is_some()) {

@@ -31,6 +31,10 @@ pub(crate) struct Deed {
     pub(crate) cluster: String,
     /// Differs in a restored copy, unless that was made block by block.
     pub(crate) identity: String,
+    /// That of PostgreSQL's server, unless it does not tell. Restores on two new servers may have the same `identity`.
+    pub(crate) system_identifier: Option<String>,
+    /// Differs in every copy that runs beside its original. It may also change with a restart or a failover.
+    pub(crate) instance: String,
     /// The last tokens, with spaces between them. The newest is last.
     pub(crate) tokens: String,
     /// Whether any object is sealed.
@@ -230,6 +234,9 @@ pub(crate) trait Index: Catalog {
 
     /// Some of the objects that have been condemned since this time. To be safe, it checks that no segment names them.
     async fn condemned(&self, since_us: i64, limit: u32) -> Outcome<Vec<ObjectId>>;
+
+    /// Has condemned objects count as condemned since this later time.
+    async fn postpone(&self, objects: &[ObjectId], since_us: i64) -> Outcome<()>;
 
     /// Removes the rows of condemned objects.
     async fn forget(&self, objects: &[ObjectId]) -> Outcome<()>;

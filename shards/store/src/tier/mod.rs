@@ -17,7 +17,7 @@
 //! reaper     frees and deletes objects        recall     brings bodies back
 //! ownership  whose the bucket is              names      of objects, and of places in them
 //! reader     reads bodies for loads           check      the operator's commands
-//! pace       how fast bodies move
+//! pace       how fast bodies move             outages    which reads are left alone
 //! ```
 
 pub(crate) mod check;
@@ -25,6 +25,7 @@ mod config;
 pub(crate) mod index;
 pub(crate) mod mover;
 pub(crate) mod names;
+mod outages;
 mod ownership;
 mod pace;
 mod read_ahead;
@@ -62,6 +63,9 @@ pub enum TierError {
     /// The bucket is not this store's. The text has the remedy.
     #[error("{0}")]
     Refused(Box<str>),
+    /// The store has moved, and may be a copy whose original still runs.
+    #[error("the database runs in another place than before, so tiering waits to see whether it still runs there too")]
+    Unconfirmed,
 }
 
 impl From<BucketError> for TierError {

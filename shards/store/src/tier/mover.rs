@@ -20,12 +20,12 @@ use rustix::{
 use super::{
     TierConfig, TierError, TierMode,
     index::{Apart, Index, LEASE_US, Outcome, Status},
-    ownership,
+    ownership::Claim,
     pace::Pacer,
     reader::Reader,
     reaper::Reaper,
     selection::{Due, Selection},
-    upload::upload,
+    upload::Uploads,
 };
 
 /// The pause after a step that has found nothing to do.
@@ -35,12 +35,6 @@ const IDLE: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
 const LEASE_INTERVAL_US: i64 = LEASE_US / 3;
-
-/// The owner's token changes after this part of the delay of deletions, within these bounds. So a copy of the store is long
-/// refused when it could delete what the original needs.
-const TOKEN_PARTS: u32 = 8;
-const TOKEN_PERIOD_MIN: Duration = Duration::from_secs(1);
-const TOKEN_PERIOD_MAX: Duration = Duration::from_mins(1);
 
 /// Counting the objects takes at most one part in this many of the time.
 const COUNT_SHARE: u32 = 100;
@@ -117,7 +111,7 @@ async fn run(index: &impl Index, mut mover: Mover) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Idle,
-    /// It has only read the index. That does not tell whether a failure is over.
+    /// It has only read the index, or begun an upload. That does not tell whether a failure is over.
     Looked,
     Worked,
 }
@@ -130,7 +124,9 @@ pub(super) fn micros(duration: Duration) -> i64 {
 struct Mover {
     config: TierConfig,
     reader: Arc<Reader>,
+    claim: Claim,
     selection: Selection,
+    uploads: Uploads,
     pacer: Pacer,
     reaper: Reaper,
     /// Until then the reaper goes before the next upload, if it has work.
@@ -140,6 +136,7 @@ struct Mover {
     renewed_us: Option<i64>,
     count_at: Instant,
     logged_at: Instant,
+    has_told_of_wait: bool,
 }
 
 impl Mover {
@@ -148,7 +145,9 @@ impl Mover {
         Self {
             config,
             reader,
+            claim: Claim::default(),
             selection,
+            uploads: Uploads::default(),
             pacer: Pacer::default(),
             reaper,
             reaps_until: now,
@@ -156,6 +155,7 @@ impl Mover {
             renewed_us: None,
             count_at: now,
             logged_at: now,
+            has_told_of_wait: false,
         }
     }
 
@@ -165,14 +165,29 @@ impl Mover {
         let outcome = self.try_step(index).await;
         match &outcome {
             Ok((_, Progress::Looked)) if self.reader.report().lock().phase == TierPhase::Failing => {}
-            Ok((phase, _)) => self.enter(*phase, self.problem_in(*phase)),
+            Ok((phase, _)) => match self.reaper.failure().cloned() {
+                Some(why) => self.enter(TierPhase::Failing, Some(why)),
+                None => self.enter(*phase, self.problem_in(*phase)),
+            },
             Err(error) => {
-                (self.selection, self.renewed_us) = (Selection::default(), None);
-                let is_refused = matches!(error, TierError::Refused(_));
-                self.reader.report().lock().failed_steps += u64::from(!is_refused);
-                self.enter(if is_refused { TierPhase::Refused } else { TierPhase::Failing }, Some(error.to_string()));
+                self.give_up_moving();
+                self.renewed_us = None;
+                match error {
+                    TierError::Unconfirmed => {
+                        if !std::mem::replace(&mut self.has_told_of_wait, true) {
+                            tracing::info!("{error}; `queen tier adopt` ends the wait");
+                        }
+                        self.enter(TierPhase::Starting, None);
+                    }
+                    TierError::Refused(_) => self.enter(TierPhase::Refused, Some(error.to_string())),
+                    TierError::Database(_) | TierError::Bucket(_) => {
+                        self.reader.report().lock().failed_steps += 1;
+                        self.enter(TierPhase::Failing, Some(error.to_string()));
+                    }
+                }
             }
         }
+        self.has_told_of_wait &= outcome.is_err();
         outcome.map(|(_, progress)| progress)
     }
 
@@ -190,10 +205,9 @@ impl Mover {
             return Ok((if lacks_feature { TierPhase::NeedsFeature } else { TierPhase::Following }, Progress::Idle));
         }
         let (config, report) = (&self.config, self.reader.report());
-        // Keys that may not delete must not keep bodies from moving.
-        let reaped = self.reaper.step(index, config, &status, recalls, report).await;
+        let reaped = self.reaper.step(index, config, &self.claim, &status, recalls, report).await;
         if recalls || lacks_feature {
-            self.selection = Selection::default();
+            self.give_up_moving();
             if status.inline_us != 0 {
                 index.set_inline_us(0).await?;
             }
@@ -202,22 +216,41 @@ impl Mover {
         if Instant::now() < self.reaps_until && matches!(reaped, Ok(Progress::Looked | Progress::Worked)) {
             return Ok((TierPhase::Moving, reaped?));
         }
-        let progress = match self.selection.next(index, config, &status, &local).await? {
-            Due::Nothing => reaped?,
-            Due::Look => Progress::Looked,
-            Due::Pack(mut bodies) => {
-                let pace = self.pacer.pace(index, config, &local, status.now_us).await?;
-                self.selection.cut(&mut bodies, pace.object_bytes());
-                let began = Instant::now();
-                let bytes = upload(index, &*config.bucket, &bodies, pace).await?;
-                self.reaps_until = Instant::now() + began.elapsed() / REAP_PARTS;
+        let (began, bucket) = (Instant::now(), &*config.bucket);
+        let due = if self.uploads.must_finish(config) {
+            Due::Nothing
+        } else {
+            self.selection.next(index, config, &status, &local, &self.uploads).await?
+        };
+        let progress = match due {
+            Due::Nothing if self.uploads.is_empty() => {
+                // A pause is no lag that it has to make up for.
+                self.uploads = Uploads::default();
+                return Ok((TierPhase::Moving, reaped?));
+            }
+            Due::Look => return Ok((TierPhase::Moving, Progress::Looked)),
+            Due::Nothing => {
+                let bytes = self.uploads.finish(index, bucket).await?;
                 let mut figures = report.lock();
-                figures.uploaded_objects += u64::from(bytes > 0);
+                figures.uploaded_objects += 1;
                 figures.uploaded_bytes += bytes;
                 Progress::Worked
             }
+            Due::Pack(mut bodies) => {
+                let pace = self.pacer.pace(index, config, &local, status.now_us).await?;
+                self.selection.cut(&mut bodies, pace.object_bytes());
+                self.claim.confirm(config, index).await?;
+                self.uploads.begin(index, bucket, &bodies, pace).await?;
+                Progress::Looked
+            }
         };
+        self.reaps_until = Instant::now() + began.elapsed() / REAP_PARTS;
         Ok((TierPhase::Moving, progress))
+    }
+
+    /// Forgets what was chosen, together with its uploads. It is chosen again.
+    fn give_up_moving(&mut self) {
+        (self.selection, self.uploads) = (Selection::default(), Uploads::default());
     }
 
     /// Takes the lease, and changes the owner's token if that is due. `false` if another broker has the lease.
@@ -228,12 +261,12 @@ impl Mover {
             self.leased_us = index.lease().await?.then_some(now_us);
         }
         if self.leased_us.is_none() {
-            (self.selection, self.reaper, self.renewed_us) = (Selection::default(), Reaper::default(), None);
+            self.give_up_moving();
+            (self.reaper, self.renewed_us) = (Reaper::default(), None);
             return Ok(false);
         }
-        let period = (self.config.delete_after / TOKEN_PARTS).clamp(TOKEN_PERIOD_MIN, TOKEN_PERIOD_MAX);
-        if is_due(self.renewed_us, micros(period)) {
-            ownership::renew(&*self.config.bucket, index).await?;
+        if is_due(self.renewed_us, micros(self.config.token_period())) {
+            self.claim.renew(&self.config, index).await?;
             self.renewed_us = Some(now_us);
         }
         Ok(true)
@@ -279,6 +312,9 @@ impl Mover {
         self.logged_at = Instant::now();
         match (phase, problem) {
             (TierPhase::Refused, Some(problem)) => tracing::error!("tiering is refused: {problem}"),
+            (_, Some(problem)) if self.reaper.failure().is_some_and(|why| **why == *problem) => {
+                tracing::warn!(bucket, "tiering goes on, and tries this again later: {problem}");
+            }
             (TierPhase::Failing, Some(problem)) => tracing::warn!(bucket, "tiering has paused, retrying: {problem}"),
             (_, Some(problem)) => tracing::warn!(bucket, "{problem}"),
             (_, None) => tracing::info!(bucket, "tiering: {}", phase.name()),

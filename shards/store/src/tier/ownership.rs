@@ -1,20 +1,29 @@
 //! Whose a bucket is. Only its owner uploads and deletes; anybody may read.
 //!
-//! The object `owner.json` identifies its store by three fields:
+//! The object `owner.json` identifies its store by these fields:
 //!
 //! - The id of the cluster. Another cluster that is given the same prefix has another.
-//! - The identity of the database. A copy that is restored from a dump or a backup has another.
+//! - The identity of the database. A copy that is restored from a dump or a backup has another, or at least
+//!   another `system_identifier`. Older brokers neither write nor compare that.
 //! - A token, which the owner keeps changing. A copy of the disks does not know those from after it was made.
+//! - The instance of the database. A fresh copy of the disks has another, but so has the owner after a failover. Either waits
+//!   until the object has not changed for two periods. An original that still runs shuts its copy out in that time.
 //!
 //! A token is in the database for one period before it is written to the bucket, so a failover that loses the last commits
 //! does not lose it. Old ones stay valid for a while, since a mover that was paused may still write one.
+
+use std::{
+    cell::RefCell,
+    time::{Duration, Instant},
+};
 
 use queen_bucket::{Bucket, BucketError};
 use serde_json::{Value, json};
 
 use super::{
-    TierError,
-    index::{Deed, Index, Outcome},
+    TierConfig, TierError,
+    config::TOKEN_PERIOD_MAX,
+    index::{Deed, Index, LEASE_US, Outcome},
 };
 use crate::random;
 
@@ -56,21 +65,39 @@ impl Ownership {
 
 /// Finds out whose the bucket is.
 pub(super) async fn look(bucket: &dyn Bucket, deed: &Deed) -> Outcome<Ownership> {
+    Ok(read(bucket, deed).await?.0)
+}
+
+/// The same, with the content of the object.
+async fn read(bucket: &dyn Bucket, deed: &Deed) -> Outcome<(Ownership, Value)> {
     let owner: Value = match bucket.get(NAME, 0..BYTES_MAX).await {
-        Err(BucketError::NotFound) => return Ok(Ownership::Unclaimed),
+        Err(BucketError::NotFound) => return Ok((Ownership::Unclaimed, Value::Null)),
         content => serde_json::from_slice(&content?).unwrap_or_default(),
     };
     let Some(cluster) = owner["cluster"].as_str() else {
         let why = "is not what a broker writes: if the prefix is this store's, delete it and run `queen tier adopt`";
         return Err(TierError::Refused(format!("{NAME} in {} {why}", bucket.location()).into()));
     };
-    Ok(if cluster != deed.cluster {
+    let is_same_database = owner["database"] == *deed.identity
+        && owner["system_identifier"].as_str().is_none_or(|system| Some(system) == deed.system_identifier.as_deref());
+    let found = if cluster != deed.cluster {
         Ownership::Foreign
-    } else if owner["database"] == *deed.identity && deed.tokens.split(' ').any(|token| owner["token"] == token) {
+    } else if is_same_database && deed.tokens.split(' ').any(|token| owner["token"] == token) {
         Ownership::Own
     } else {
         Ownership::Copy
-    })
+    };
+    Ok((found, owner))
+}
+
+fn is_of_another_instance(owner: &Value, deed: &Deed) -> bool {
+    owner["instance"].as_str().is_some_and(|instance| instance != deed.instance)
+}
+
+/// Fails if the bucket as a whole cannot be read. The request is under way from the call on.
+pub(super) fn probe(bucket: &dyn Bucket) -> queen_bucket::Reply<()> {
+    let read = bucket.get(NAME, 0..BYTES_MAX);
+    Box::pin(async move { read.await.err().filter(|error| *error != BucketError::NotFound).map_or(Ok(()), Err) })
 }
 
 /// Fails with the reason unless the bucket is somebody's, as every one is that has had objects.
@@ -82,37 +109,74 @@ pub(super) async fn expect_owner(bucket: &dyn Bucket) -> Result<(), Box<str>> {
     }
 }
 
-/// Fails unless the bucket is this store's. A store without objects claims one that is nobody's.
-pub(super) async fn confirm(bucket: &dyn Bucket, index: &impl Index) -> Outcome<Deed> {
-    let deed = index.deed().await?;
-    let mut found = look(bucket, &deed).await?;
-    if found == Ownership::Unclaimed && !deed.has_objects {
-        bucket.create(NAME, content(&deed).into()).await?;
-        found = look(bucket, &deed).await?;
-    }
-    if found == Ownership::Own { Ok(deed) } else { Err(found.refusal(bucket)) }
+/// A mover's claim to the bucket.
+#[derive(Debug, Default)]
+pub(super) struct Claim {
+    /// What another instance has written, and when that was first seen.
+    watched: RefCell<Option<(Value, Instant)>>,
 }
 
-/// The same, and changes the token.
-pub(super) async fn renew(bucket: &dyn Bucket, index: &impl Index) -> Outcome<()> {
-    let deed = confirm(bucket, index).await?;
-    bucket.put(NAME, vec![content(&deed).into()], None).await?;
-    let (before, next): (Vec<_>, _) = (deed.tokens.split(' ').collect(), random::number());
-    let kept = before[before.len().saturating_sub(TOKENS_MAX - 1)..].join(" ");
-    index.set_tokens(&deed.tokens, &format!("{kept} {next:016x}"), bucket.location()).await
+impl Claim {
+    /// Fails unless the bucket is this store's. A store without objects claims one that is nobody's.
+    pub(super) async fn confirm(&self, config: &TierConfig, index: &impl Index) -> Outcome<Deed> {
+        let (bucket, deed, asked_at) = (&*config.bucket, index.deed().await?, Instant::now());
+        let (mut found, mut owner) = read(bucket, &deed).await?;
+        if found == Ownership::Unclaimed && !deed.has_objects {
+            bucket.create(NAME, content(config, &deed).into()).await?;
+            (found, owner) = read(bucket, &deed).await?;
+        }
+        if found != Ownership::Own {
+            return Err(found.refusal(bucket));
+        }
+        if is_of_another_instance(&owner, &deed) && !self.is_abandoned(owner, asked_at) {
+            return Err(TierError::Unconfirmed);
+        }
+        Ok(deed)
+    }
+
+    /// Whether the instance that wrote this had stopped changing it when it was asked for.
+    fn is_abandoned(&self, owner: Value, asked_at: Instant) -> bool {
+        let period = owner["period_ms"].as_u64().map_or(TOKEN_PERIOD_MAX, Duration::from_millis).min(TOKEN_PERIOD_MAX);
+        let mut watched = self.watched.borrow_mut();
+        watched.take_if(|(before, _)| *before != owner);
+        let (_, since) = watched.get_or_insert((owner, Instant::now()));
+        // Its mover may just be handing over to another.
+        asked_at.saturating_duration_since(*since) >= 2 * period + Duration::from_micros(LEASE_US.cast_unsigned())
+    }
+
+    /// Confirms the claim, and changes the token.
+    pub(super) async fn renew(&self, config: &TierConfig, index: &impl Index) -> Outcome<()> {
+        let (bucket, deed) = (&*config.bucket, self.confirm(config, index).await?);
+        bucket.put(NAME, vec![content(config, &deed).into()], None).await?;
+        let (before, next): (Vec<_>, _) = (deed.tokens.split(' ').collect(), random::number());
+        let kept = before[before.len().saturating_sub(TOKENS_MAX - 1)..].join(" ");
+        index.set_tokens(&deed.tokens, &format!("{kept} {next:016x}"), bucket.location()).await
+    }
 }
 
 /// Takes the bucket from another copy of this store, or from nobody. Returns whose it was.
-pub(super) async fn adopt(bucket: &dyn Bucket, deed: &Deed) -> Outcome<Ownership> {
-    let found = look(bucket, deed).await?;
-    match found {
-        Ownership::Own => {}
-        Ownership::Foreign => return Err(found.refusal(bucket)),
-        Ownership::Unclaimed | Ownership::Copy => bucket.put(NAME, vec![content(deed).into()], None).await?,
-    }
+pub(super) async fn adopt(config: &TierConfig, deed: &Deed) -> Outcome<Ownership> {
+    let bucket = &*config.bucket;
+    let found = match read(bucket, deed).await? {
+        (Ownership::Own, owner) if is_of_another_instance(&owner, deed) => Ownership::Copy,
+        (Ownership::Own, _) => return Ok(Ownership::Own),
+        (Ownership::Foreign, _) => return Err(Ownership::Foreign.refusal(bucket)),
+        (found, _) => found,
+    };
+    bucket.put(NAME, vec![content(config, deed).into()], None).await?;
     Ok(found)
 }
 
-fn content(deed: &Deed) -> String {
-    json!({ "cluster": deed.cluster, "database": deed.identity, "token": deed.tokens.rsplit(' ').next() }).to_string()
+fn content(config: &TierConfig, deed: &Deed) -> String {
+    let mut owner = json!({
+        "cluster": deed.cluster,
+        "database": deed.identity,
+        "token": deed.tokens.rsplit(' ').next(),
+        "instance": deed.instance,
+        "period_ms": config.token_period().as_millis() as u64,
+    });
+    if let Some(system) = &deed.system_identifier {
+        owner["system_identifier"] = system.as_str().into();
+    }
+    owner.to_string()
 }

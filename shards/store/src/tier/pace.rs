@@ -1,7 +1,8 @@
 //! How fast bodies move: evenly, and only somewhat faster than new ones come.
 //!
 //! Reading megabytes at once keeps a core of the database and one of the broker for longer than a commit takes, and every
-//! commit that needs one of them waits. So the mover takes small steps, and rests after each.
+//! commit that needs one of them waits. So the mover takes small steps, and rests after each, unless it falls
+//! behind its rate that way.
 
 use std::time::{Duration, Instant};
 
@@ -20,10 +21,13 @@ const LEAD_PERCENT: u64 = 150;
 const EXCESS_PARTS: u64 = 4;
 
 /// A step reads what is due in this time.
-const STEP: Duration = Duration::from_millis(8);
+const STEP: Duration = Duration::from_millis(16);
 
 /// Longer work has been waiting for something, as a rule.
 const REST_MAX: Duration = Duration::from_millis(500);
+
+/// A mover that is further behind its rate takes no rest. It makes up for twice as much at most.
+const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// An object has what moves in this time. Between objects the mover looks at the local size, and an upload must leave time for
 /// a retry.
@@ -39,26 +43,26 @@ const SPAN_MIN_US: i64 = 20_000;
 /// How much of the machine moving may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// Bodies are read at this rate, and then uploaded at it. The database is left alone for at least half of the time.
+    /// Bodies are read at this rate.
     Even { bytes_per_s: u64 },
     /// The disk is filling up.
     Full,
 }
 
 impl Pace {
-    /// Only leaves the database alone for half of the time.
-    pub(super) const HALF: Self = Self::Even { bytes_per_s: u64::MAX };
-
     fn of(local_bytes: u64, local_bytes_max: Option<u64>, incoming_bytes_per_s: u64, bytes_per_s_min: u64) -> Self {
         if local_bytes_max.is_some_and(|max| local_bytes > max + max / EXCESS_PARTS) {
             return Self::Full;
         }
-        let moved_bytes_per_s = bytes_per_s_min.max(incoming_bytes_per_s.saturating_mul(LEAD_PERCENT) / 100);
-        // Reading and uploading take turns.
-        Self::Even { bytes_per_s: moved_bytes_per_s.saturating_mul(2) }
+        Self::Even { bytes_per_s: bytes_per_s_min.max(incoming_bytes_per_s.saturating_mul(LEAD_PERCENT) / 100) }
     }
 
-    pub(super) fn bytes_per_s(self) -> Option<u64> {
+    /// The rate of one upload. It ends before the next object is read, if the bucket is fast enough.
+    pub(super) fn upload_bytes_per_s(self) -> Option<u64> {
+        self.bytes_per_s().map(|rate| rate.saturating_mul(2))
+    }
+
+    fn bytes_per_s(self) -> Option<u64> {
         match self {
             Self::Even { bytes_per_s } => Some(bytes_per_s),
             Self::Full => None,
@@ -72,19 +76,35 @@ impl Pace {
 
     /// How much to put into one object, unless one body is larger.
     pub(super) fn object_bytes(self) -> u64 {
-        self.bytes_per_s().map_or(u64::MAX, |rate| (rate / 2).saturating_mul(OBJECT_S))
+        self.bytes_per_s().map_or(u64::MAX, |rate| rate.saturating_mul(OBJECT_S))
     }
+}
 
+/// Leaves the database alone for as long as it has worked.
+pub(super) async fn rest_as_long(began: Instant) {
+    rt::sleep(began.elapsed().min(REST_MAX)).await;
+}
+
+/// Keeps the steps of a mover at their pace.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// When the next step is due.
+    due: Option<Instant>,
+}
+
+impl Throttle {
     /// Rests after a step of work for the database, which has read this many bytes.
-    pub(super) async fn rest(self, began: Instant, bytes: u64) {
-        if let Some(rest) = self.rest_after(began.elapsed(), bytes) {
+    pub(super) async fn rest(&mut self, pace: Pace, began: Instant, bytes: u64) {
+        if let Some(rest) = self.rest_after(pace, began, Instant::now(), bytes) {
             rt::sleep(rest).await;
         }
     }
 
-    fn rest_after(self, worked: Duration, bytes: u64) -> Option<Duration> {
-        let due = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s()? as f64);
-        Some(due.saturating_sub(worked).max(worked.min(REST_MAX)))
+    fn rest_after(&mut self, pace: Pace, began: Instant, now: Instant, bytes: u64) -> Option<Duration> {
+        let lag = self.due.map_or(Duration::ZERO, |due| began.saturating_duration_since(due)).min(2 * LAG_MAX);
+        let due = began.checked_sub(lag)? + Duration::from_secs_f64(bytes as f64 / pace.bytes_per_s()? as f64);
+        self.due = Some(due);
+        (now < due + LAG_MAX).then(|| due.saturating_duration_since(now).max((now - began).min(REST_MAX)))
     }
 }
 
@@ -133,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_mover_is_faster_than_the_producers_and_never_slower_than_its_setting() {
-        let even = |moved_mb_per_s: u64| Pace::Even { bytes_per_s: 2 * moved_mb_per_s * MB };
+        let even = |moved_mb_per_s: u64| Pace::Even { bytes_per_s: moved_mb_per_s * MB };
         assert_eq!([0, 5, 6, 100].map(|incoming| pace(0, incoming)), [8, 8, 9, 150].map(even));
     }
 
@@ -145,10 +165,22 @@ mod tests {
     #[test]
     fn a_rest_fills_the_time_of_the_step_and_is_at_least_as_long_as_the_work() {
         let ms = Duration::from_millis;
-        let rest = |pace: Pace, worked_ms| pace.rest_after(ms(worked_ms), MB);
+        let now = Instant::now();
+        let rest = |pace: Pace, worked_ms| Throttle::default().rest_after(pace, now, now + ms(worked_ms), MB);
         let even = Pace::Even { bytes_per_s: 8 * MB };
-        assert_eq!([5, 100, 9000].map(|worked_ms| rest(even, worked_ms)), [120, 100, 500].map(ms).map(Some));
-        assert_eq!([rest(Pace::HALF, 7), rest(Pace::Full, 7)], [Some(ms(7)), None]);
+        assert_eq!([5, 100, 900].map(|worked_ms| rest(even, worked_ms)), [120, 100, 500].map(ms).map(Some));
+        assert_eq!(rest(Pace::Full, 7), None);
+    }
+
+    #[test]
+    fn the_rate_is_kept_although_the_database_needs_most_of_the_time_for_it() {
+        let (began, mut throttle) = (Instant::now(), Throttle::default());
+        let mut now = began;
+        for _ in 0..10_000 {
+            let done = now + Duration::from_millis(9);
+            now = done + throttle.rest_after(Pace::Even { bytes_per_s: 100 * MB }, now, done, MB).unwrap_or_default();
+        }
+        assert!((100..=101).contains(&(now - began).as_secs()), "{:?}", now - began);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use super::names::ObjectId;
 const RANGE_BYTES_MAX: u64 = 8 << 20;
 
 /// A shorter read is taken for a look at one message.
-const STREAM_BYTES_MIN: u64 = 128 << 10;
+pub(super) const STREAM_BYTES_MIN: u64 = 128 << 10;
 
 const IDLE: Duration = Duration::from_secs(5);
 
@@ -63,12 +63,19 @@ impl ReadAhead {
     }
 
     /// Notes that a reader has come for a range, and asks for the one ahead of it if that is due. Returns whether it has.
-    pub(super) fn advance(&mut self, bucket: &dyn Bucket, object: ObjectId, range: &Range<u64>) -> bool {
+    /// `is_stream` tells whether the range is part of a long read.
+    pub(super) fn advance(
+        &mut self,
+        bucket: &dyn Bucket,
+        object: ObjectId,
+        range: &Range<u64>,
+        is_stream: bool,
+    ) -> bool {
         self.settle();
         let last = match self.containing(object, range.end - 1) {
             Some(entry) if entry.has_successor => None,
             Some(entry) => Some(entry.range.clone()),
-            None => Some(range.clone()).filter(|range| range.end - range.start >= STREAM_BYTES_MIN),
+            None => is_stream.then(|| range.clone()),
         };
         self.entries
             .retain(|entry| entry.object != object || !(range.start + 1..=range.end).contains(&entry.range.end));

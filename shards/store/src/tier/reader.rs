@@ -1,7 +1,7 @@
 //! Reads bodies from the bucket, for any thread and any executor.
 //!
-//! Neighbouring bodies are read with one request, and each is checked against the sum in its row. While the bucket is away,
-//! one read at a time tries it and the others fail at once.
+//! Neighbouring bodies are read with one request, and each is checked against the sum in its row. [`Outages`] keeps reads
+//! away from an object or a bucket that has just failed.
 
 use std::{
     collections::VecDeque,
@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use queen_bucket::{Bucket, BucketError};
 use queen_contracts::tier::TierFigures;
 use tokio::sync::Semaphore;
@@ -19,8 +19,9 @@ use tokio::sync::Semaphore;
 use super::{
     Report, TierConfig,
     names::{ObjectId, Place},
+    outages::Outages,
     ownership,
-    read_ahead::ReadAhead,
+    read_ahead::{ReadAhead, STREAM_BYTES_MIN},
 };
 
 /// Dead space of up to this size is read along, since a request costs more.
@@ -28,12 +29,6 @@ const GAP_BYTES_MAX: u64 = 64 << 10;
 
 /// A request takes at least this much of the memory for reads, which limits their number.
 const REQUEST_BYTES_MIN: u64 = 512 << 10;
-
-/// After a failure the bucket is left alone for this long.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-
-/// The read that tries it again has this long before another one does.
-const PROBE_TIME: Duration = Duration::from_secs(6);
 
 /// Consumers ask for a damaged body again and again. The log names so many objects in this time, each once.
 const LOGGED_MAX: usize = 16;
@@ -66,8 +61,7 @@ pub(crate) struct Reader {
 #[derive(Debug)]
 struct State {
     ahead: ReadAhead,
-    /// Why the last request has failed, and when the next may be made.
-    outage: Option<(Unreadable, Instant)>,
+    outages: Outages,
     logged: VecDeque<(ObjectId, Instant)>,
 }
 
@@ -79,7 +73,8 @@ impl Reader {
             (figures.location, figures.local_bytes_max) = (config.bucket.location().into(), config.local_bytes_max);
         }
         let memory_bytes = u32::try_from(all_bytes / 4).unwrap_or(u32::MAX).max(1);
-        let state = State { ahead: ReadAhead::new(all_bytes as u64 / 2), outage: None, logged: VecDeque::new() };
+        let state =
+            State { ahead: ReadAhead::new(all_bytes as u64 / 2), outages: Outages::default(), logged: VecDeque::new() };
         let bucket = config.map(|config| Arc::clone(&config.bucket));
         Self { bucket, memory: Semaphore::new(memory_bytes as usize), memory_bytes, state: Mutex::new(state), report }
     }
@@ -100,9 +95,13 @@ impl Reader {
         Some(TierFigures { read_memory_bytes, ..self.report.lock().clone() })
     }
 
-    /// Frees what was read ahead in vain.
+    /// Frees what was read ahead in vain, and notes an outage that no reader has come back for.
     pub(super) fn forget_idle(&self) {
-        self.state().ahead.settle();
+        let mut state = self.state();
+        state.ahead.settle();
+        if let Some(bucket) = &self.bucket {
+            state.outages.settle(&**bucket, Instant::now());
+        }
     }
 
     /// The bodies at these places, in their order. The reader is expected to go on behind the last.
@@ -116,13 +115,31 @@ impl Reader {
                 "these messages are in object storage, and this broker has no QUEEN_TIER_URL".into(),
             ));
         };
-        self.admit(true)?;
-        let follows = |one: &Place, next: &Place| {
+        // Large and small bodies of one partition move apart, and so take turns between two objects.
+        let mut sorted: Vec<_> = places.iter().copied().enumerate().collect();
+        sorted.sort_by_key(|(_, place)| (place.object, place.range().start));
+        let mut objects: Vec<_> = sorted.iter().map(|(_, place)| place.object).collect();
+        objects.dedup();
+        self.admit(&**bucket, &objects, true)?;
+        let follows = |(_, one): &(usize, Place), (_, next): &(usize, Place)| {
             let gap_bytes = next.range().start.checked_sub(one.range().end);
             one.object == next.object && gap_bytes.is_some_and(|bytes| bytes <= GAP_BYTES_MAX)
         };
-        let runs = places.chunk_by(follows).map(|run| self.read_run(&**bucket, run, run.last() == Some(last)));
-        Ok(try_join_all(runs).await?.into_iter().flatten().collect())
+        let runs: Vec<_> = sorted.chunk_by(follows).collect();
+        // The runs that the reader has not left yet when the last one begins are likely to go on.
+        let last_run = runs.iter().find(|run| run.iter().any(|(at, _)| *at == places.len() - 1));
+        let last_begins = last_run.map_or(0, |run| run[0].0);
+        let goes_on = |run: &[(usize, Place)]| run[run.len() - 1].0 >= last_begins;
+        let going_on = runs.iter().filter(|run| goes_on(run)).flat_map(|run| run.iter());
+        let is_stream =
+            going_on.map(|(_, place)| place.range().end - place.range().start).sum::<u64>() >= STREAM_BYTES_MIN;
+        let reads: Vec<_> =
+            runs.iter().map(|run| self.read_run(&**bucket, run, goes_on(run).then_some(is_stream))).collect();
+        // Each is waited for, since it may be the trial of its object.
+        let read = join_all(reads).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let mut bodies: Vec<_> = sorted.iter().map(|(at, _)| *at).zip(read.into_iter().flatten()).collect();
+        bodies.sort_unstable_by_key(|(at, _)| *at);
+        Ok(bodies.into_iter().map(|(_, body)| body).collect())
     }
 
     /// Counts and logs a body whose row has not changed since it was found damaged.
@@ -145,33 +162,41 @@ impl Reader {
         }
     }
 
-    /// Reads bodies that lie close together, in this order.
+    /// Reads bodies that lie close together, in this order. `ahead` is `None` unless the reader may go on behind them, and
+    /// then tells whether it has read much.
     async fn read_run(
         &self,
         bucket: &dyn Bucket,
-        run: &[Place],
-        reads_ahead: bool,
+        run: &[(usize, Place)],
+        ahead: Option<bool>,
     ) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
-        let (object, range) = (run[0].object, run[0].range().start..run[run.len() - 1].range().end);
+        let (object, range) = (run[0].1.object, run[0].1.range().start..run[run.len() - 1].1.range().end);
         let bytes = (range.end - range.start).max(REQUEST_BYTES_MIN).min(self.memory_bytes.into());
         let _memory = self.memory.acquire_many(bytes as u32).await.expect("it is never closed");
-        self.admit(false)?;
-        let bodies = match self.fetch(bucket, object, range, reads_ahead).await {
-            Ok(pieces) => run.iter().map(|place| body(place, &pieces).ok_or(Damage::Changed)).collect(),
+        self.admit(bucket, &[object], false)?;
+        let bodies = match self.fetch(bucket, object, range, ahead).await {
+            Ok(pieces) => run.iter().map(|(_, place)| body(place, &pieces).ok_or(Damage::Changed)).collect(),
             Err(BucketError::NotFound) => {
                 // An empty directory may be a disk that is not mounted.
-                ownership::expect_owner(bucket).await.map_err(|reason| self.fail(bucket, &reason))?;
+                if let Err(reason) = ownership::expect_owner(bucket).await {
+                    self.state().outages.bucket_failed(bucket, &reason, Instant::now());
+                    return Err(self.failure());
+                }
                 vec![Err(Damage::Missing); run.len()]
             }
-            Err(BucketError::Unavailable(reason)) => return Err(self.fail(bucket, &reason)),
+            Err(BucketError::Unavailable(reason)) => {
+                self.state().outages.object_failed(bucket, object, Instant::now());
+                if self.is_news(object) {
+                    tracing::error!(bucket = bucket.location(), "the object {object} cannot be read: {reason}");
+                }
+                return Err(self.failure());
+            }
         };
         let mut state = self.state();
         if bodies.iter().any(Result::is_err) {
             state.ahead.forget(object);
         }
-        if state.outage.take().is_some() {
-            tracing::info!(bucket = bucket.location(), "the bucket can be read again");
-        }
+        state.outages.succeeded(bucket, object);
         Ok(bodies)
     }
 
@@ -181,13 +206,14 @@ impl Reader {
         bucket: &dyn Bucket,
         object: ObjectId,
         range: Range<u64>,
-        reads_ahead: bool,
+        goes_on: Option<bool>,
     ) -> Result<Vec<(u64, Bytes)>, BucketError> {
         let (ahead, rest, has_asked_ahead) = {
             let mut state = self.state();
             let (ahead, end) = state.ahead.pieces(object, &range);
             let rest = (end < range.end).then(|| (end, bucket.get(&object.to_string(), end..range.end)));
-            (ahead, rest, reads_ahead && state.outage.is_none() && state.ahead.advance(bucket, object, &range))
+            let goes_on = goes_on.filter(|_| state.outages.is_sound(object));
+            (ahead, rest, goes_on.is_some_and(|is_stream| state.ahead.advance(bucket, object, &range, is_stream)))
         };
         self.report.lock().reads += u64::from(rest.is_some()) + u64::from(has_asked_ahead);
         let mut pieces = Vec::with_capacity(ahead.len() + 1);
@@ -201,28 +227,16 @@ impl Reader {
         Ok(pieces)
     }
 
-    /// Fails while the bucket is left alone. A new read that passes becomes the one that tries it.
-    fn admit(&self, is_new: bool) -> Result<(), Unreadable> {
-        let mut state = self.state();
-        let Some((why, retry_at)) = &mut state.outage else { return Ok(()) };
-        let left = retry_at.saturating_duration_since(Instant::now());
-        if is_new && left.is_zero() {
-            *retry_at = Instant::now() + PROBE_TIME;
-        } else if is_new || left <= RETRY_AFTER {
-            self.report.lock().failed_reads += 1;
-            return Err(why.clone());
-        }
-        Ok(())
+    /// Fails while the bucket or one of these objects is left alone.
+    fn admit(&self, bucket: &dyn Bucket, objects: &[ObjectId], is_new: bool) -> Result<(), Unreadable> {
+        let passes = self.state().outages.admit(bucket, objects, is_new, Instant::now());
+        if passes { Ok(()) } else { Err(self.failure()) }
     }
 
-    fn fail(&self, bucket: &dyn Bucket, reason: &str) -> Unreadable {
-        // The reason may name the bucket and its host, which are not for clients.
-        let why = Unreadable("these messages are in object storage, which is unavailable".into());
-        if self.state().outage.replace((why.clone(), Instant::now() + RETRY_AFTER)).is_none() {
-            tracing::error!(bucket = bucket.location(), "the bucket cannot be read: {reason}");
-        }
+    /// Counts a failed read. Its reason may name the bucket and its host, which are not for clients.
+    fn failure(&self) -> Unreadable {
         self.report.lock().failed_reads += 1;
-        why
+        Unreadable("these messages are in object storage, which is unavailable".into())
     }
 
     fn is_news(&self, object: ObjectId) -> bool {
@@ -255,7 +269,7 @@ fn body(place: &Place, pieces: &[(u64, Bytes)]) -> Option<Vec<u8>> {
 mod tests {
     use std::future::ready;
 
-    use queen_bucket::{Listed, Reply, wait};
+    use queen_bucket::{Kept, Listed, Reply, wait};
     use queen_testing::Random;
 
     use super::{super::TierMode, *};
@@ -291,7 +305,7 @@ mod tests {
             unreachable!("readers only read")
         }
 
-        fn delete(&self, _: Vec<String>) -> Reply<()> {
+        fn delete(&self, _: Vec<String>) -> Reply<Vec<Kept>> {
             unreachable!("readers only read")
         }
 
@@ -384,10 +398,10 @@ mod tests {
         let content = rig.bucket.content.lock().unwrap().take();
         assert!(rig.read(0..1).is_err());
         *rig.bucket.content.lock().unwrap() = content;
-        let retry_at = |at| rig.reader.state().outage.as_mut().unwrap().1 = at;
+        let retry_at = |at| rig.reader.state().outages.retry_at(at);
         retry_at(Instant::now() + Duration::from_hours(1));
         assert!(rig.read(0..1).is_err());
-        assert_eq!(rig.bucket.asked.lock().unwrap().len(), 1);
+        assert_eq!(rig.bucket.asked.lock().unwrap().len(), 2, "the object, and owner.json");
         retry_at(Instant::now());
         assert_eq!((rig.read(0..1), rig.read(0..1)), (Ok(vec![true]), Ok(vec![true])));
         assert_eq!(rig.reader.figures().unwrap().failed_reads, 2);

@@ -5,17 +5,17 @@
 //!
 //! The survivors of an object that is more than half dead are [recalled](super::recall), and move again later. So the bucket
 //! has at most twice the live bytes. That waits until two rounds have found the same, as retention may be on its way through.
+//!
+//! An object that cannot be deleted or recalled is tried again in a later round, and holds up nothing else.
 
 use std::time::{Duration, Instant};
 
-use queen_bucket::Bucket;
-
 use super::{
-    Report, TierConfig,
+    Report, TierConfig, TierError,
     index::{Apart, Index, Object, ObjectState, Outcome, Status},
     mover::{Progress, micros},
     names::ObjectId,
-    ownership,
+    ownership::Claim,
     recall::recall,
 };
 
@@ -30,7 +30,7 @@ const ROUND_PARTS: u32 = 10;
 const ROUND_PAUSE_MIN: Duration = Duration::from_secs(1);
 const ROUND_PAUSE_MAX: Duration = Duration::from_mins(10);
 
-/// Summing takes at most one part in this many of the time.
+/// Summing takes at most one part in this many of the time, and so do deletions that fail.
 const MEASURE_SHARE: u32 = 20;
 
 /// Where the round is.
@@ -47,6 +47,12 @@ pub(super) struct Reaper {
     to_recall: Vec<Object>,
     /// An object with damaged bodies that this round has met, and one that the last has.
     damaged: [Option<ObjectId>; 2],
+    /// The same for the failures of recalls.
+    recall_failures: [Option<String>; 2],
+    /// Why a deletion has failed, until that has been tried again.
+    deletion_failure: Option<(String, i64)>,
+    /// No deletion begins before this.
+    delete_at: Option<Instant>,
 }
 
 impl Reaper {
@@ -55,6 +61,7 @@ impl Reaper {
         &mut self,
         index: &impl Index,
         config: &TierConfig,
+        claim: &Claim,
         status: &Status,
         recalls_all: bool,
         report: &Report,
@@ -62,18 +69,26 @@ impl Reaper {
         if recalls_all != self.recalls_all {
             *self = Self { recalls_all, ..Self::default() };
         }
-        let has_deleted = delete_due(index, config, status.now_us, report).await?;
+        let has_deleted = self.delete_due(index, config, claim, status.now_us, report).await?;
         if let Some(object) = self.to_recall.pop() {
-            let recalled = recall(index, object.id).await?;
-            report.lock().recalled_bytes += recalled.bytes;
-            self.damaged[0] = self.damaged[0].or(recalled.has_damage.then_some(object.id));
+            match recall(index, object.id).await {
+                Err(TierError::Bucket(reason)) => {
+                    report.lock().failed_steps += 1;
+                    self.recall_failures[0] = Some(format!("{} cannot be recalled: {reason}", object.id));
+                }
+                recalled => {
+                    let recalled = recalled?;
+                    report.lock().recalled_bytes += recalled.bytes;
+                    self.damaged[0] = self.damaged[0].or(recalled.has_damage.then_some(object.id));
+                }
+            }
             index.measure(&[object]).await?;
             return Ok(Progress::Worked);
         }
         if status.apart == Apart::Off || self.after == 0 && status.now_us < self.round_at_us {
             return Ok(if has_deleted { Progress::Worked } else { Progress::Idle });
         }
-        self.go_round(index, config, status.now_us)
+        self.go_round(index, config, claim, status.now_us)
             .await
             .map(|()| if has_deleted { Progress::Worked } else { Progress::Looked })
     }
@@ -83,20 +98,27 @@ impl Reaper {
         self.damaged[0].or(self.damaged[1])
     }
 
-    async fn go_round(&mut self, index: &impl Index, config: &TierConfig, now_us: i64) -> Outcome<()> {
+    /// What the bucket has refused lately.
+    pub(super) fn failure(&self) -> Option<&String> {
+        let of_deletion = self.deletion_failure.as_ref().map(|(why, _)| why);
+        of_deletion.or(self.recall_failures.iter().flatten().next())
+    }
+
+    async fn go_round(&mut self, index: &impl Index, config: &TierConfig, claim: &Claim, now_us: i64) -> Outcome<()> {
         if self.after == 0 {
             // A database that is being restored has its objects before its segments. It is not the owner.
-            ownership::confirm(&*config.bucket, index).await?;
+            claim.confirm(config, index).await?;
             let unfinished_us = if self.recalls_all { 0 } else { micros(config.orphan_after) };
             index.condemn_open(now_us.saturating_sub(unfinished_us)).await?;
         }
         let began = Instant::now();
         let objects = index.objects(Some(ObjectState::Sealed), self.after, MEASURED_MAX).await?;
         let Some(last) = objects.last() else {
-            let pause = if self.recalls_all { Duration::ZERO } else { config.delete_after / ROUND_PARTS };
-            let pause = pause.clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX).max(self.measured_for * MEASURE_SHARE);
+            let pause = if self.recalls_all { ROUND_PAUSE_MIN } else { round_pause(config) };
+            let pause = pause.max(self.measured_for * MEASURE_SHARE);
             (self.after, self.measured_for, self.round_at_us) = (0, Duration::ZERO, now_us + micros(pause));
             self.damaged = [None, self.damaged[0]];
+            self.recall_failures = [None, self.recall_failures[0].take()];
             return Ok(());
         };
         let live_bytes = index.measure(&objects).await?;
@@ -107,18 +129,51 @@ impl Reaper {
         self.to_recall = objects.into_iter().zip(live_bytes).rev().filter(is_due).map(|(object, _)| object).collect();
         Ok(())
     }
+
+    /// Deletes some objects whose delay is over, and only then their rows. Returns whether there were any.
+    async fn delete_due(
+        &mut self,
+        index: &impl Index,
+        config: &TierConfig,
+        claim: &Claim,
+        now_us: i64,
+        report: &Report,
+    ) -> Outcome<bool> {
+        let (began, since_us) = (Instant::now(), now_us.saturating_sub(micros(config.delete_after)));
+        if self.delete_at.is_some_and(|at| began < at) {
+            return Ok(false);
+        }
+        let mut due = index.condemned(since_us, DELETED_MAX).await?;
+        if due.is_empty() {
+            self.deletion_failure.take_if(|(_, retry_us)| *retry_us <= now_us);
+            return Ok(false);
+        }
+        claim.confirm(config, index).await?;
+        let (kept, why) = match config.bucket.delete(due.iter().map(ObjectId::to_string).collect()).await {
+            Ok(kept) => {
+                let is_kept = |object: &mut ObjectId| {
+                    let name = object.to_string();
+                    kept.iter().any(|kept| kept.name == name)
+                };
+                let why = kept.first().map(|kept| format!("{} cannot be deleted: {}", kept.name, kept.reason));
+                (due.extract_if(.., is_kept).collect(), why)
+            }
+            Err(error) => (std::mem::take(&mut due), Some(format!("objects cannot be deleted: {error}"))),
+        };
+        index.forget(&due).await?;
+        report.lock().deleted_objects += due.len() as u64;
+        if let Some(why) = why {
+            // They go behind the others, or a thousand of them would be all that is ever tried.
+            let pause_us = micros(round_pause(config));
+            index.postpone(&kept, since_us + pause_us).await?;
+            report.lock().failed_steps += 1;
+            self.deletion_failure = Some((why, now_us + pause_us));
+            self.delete_at = Some(Instant::now() + (began.elapsed() * MEASURE_SHARE).min(round_pause(config)));
+        }
+        Ok(true)
+    }
 }
 
-/// Deletes some objects whose delay is over, and only then their rows. Returns whether there were any.
-async fn delete_due(index: &impl Index, config: &TierConfig, now_us: i64, report: &Report) -> Outcome<bool> {
-    let due = index.condemned(now_us.saturating_sub(micros(config.delete_after)), DELETED_MAX).await?;
-    if due.is_empty() {
-        return Ok(false);
-    }
-    let bucket: &dyn Bucket = &*config.bucket;
-    ownership::confirm(bucket, index).await?;
-    bucket.delete(due.iter().map(ObjectId::to_string).collect()).await?;
-    index.forget(&due).await?;
-    report.lock().deleted_objects += due.len() as u64;
-    Ok(true)
+fn round_pause(config: &TierConfig) -> Duration {
+    (config.delete_after / ROUND_PARTS).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX)
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{
     index::{Index, Outcome},
     names::ObjectId,
-    pace::Pace,
+    pace::rest_as_long,
     upload::Source,
 };
 use crate::bodies::{
@@ -25,7 +25,7 @@ pub(super) struct Recalled {
 pub(super) async fn recall(index: &impl Index, object: ObjectId) -> Outcome<Recalled> {
     let mut bodies = index.bodies_in(object).await?;
     bodies.sort_unstable_by_key(|body| (body.partition, body.offsets.start));
-    let (mut source, mut recalled) = (Source::new(&bodies, Pace::HALF), Recalled::default());
+    let (mut source, mut recalled) = (Source::new(&bodies, u64::MAX), Recalled::default());
     loop {
         let began = Instant::now();
         let Some((partition, mut segments)) = source.read(index).await? else { return Ok(recalled) };
@@ -40,6 +40,6 @@ pub(super) async fn recall(index: &impl Index, object: ObjectId) -> Outcome<Reca
         if !segments.is_empty() && index.replace(partition, segments.into_iter().map(same).collect()).await? {
             recalled.bytes += bytes;
         }
-        Pace::HALF.rest(began, bytes).await;
+        rest_as_long(began).await;
     }
 }

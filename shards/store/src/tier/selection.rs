@@ -6,6 +6,7 @@ use super::{
     TierConfig,
     index::{Body, Holder, Index, Key, Local, Outcome, Status},
     mover::micros,
+    upload::Uploads,
 };
 
 /// With this many sealed holders, the open one is left to grow. PostgreSQL has only 64.
@@ -37,6 +38,8 @@ pub(super) struct Selection {
     /// The bodies of each further object, and what is noted after the last of them.
     packs: VecDeque<Vec<Body>>,
     inline_us: Option<i64>,
+    /// The holder whose last page they are.
+    ended: Option<i64>,
     walks: HashMap<i64, Walk>,
     sealed_us: i64,
     /// The open holder, and the oldest timestamp that was seen in it. Each look tells that of any one body.
@@ -54,6 +57,7 @@ struct Walk {
 
 /// What is to be done.
 pub(super) enum Due {
+    /// Nothing, at least until the uploads have ended.
     Nothing,
     /// Nothing was found, but there is more to look at.
     Look,
@@ -62,19 +66,27 @@ pub(super) enum Due {
 }
 
 impl Selection {
-    /// The next bodies. The caller must drop the selection unless they have moved.
+    /// The next bodies. The caller must drop the selection unless they have moved, or are among the `uploads`.
     pub(super) async fn next(
         &mut self,
         index: &impl Index,
         config: &TierConfig,
         status: &Status,
         local: &Local,
+        uploads: &Uploads,
     ) -> Outcome<Due> {
-        let (after_us, is_over) = (micros(config.after), is_over_limit(config, local));
+        let is_over = config.local_bytes_max.is_some_and(|max| local.bytes.saturating_sub(uploads.bytes()) > max);
+        let after_us = micros(config.after);
         let old_us = status.now_us.saturating_sub(after_us);
         self.seal_if_due(index, config, status, local).await?;
         if let Some(pack) = self.packs.pop_front() {
             return Ok(Due::Pack(pack));
+        }
+        if let Some(walk) = self.ended.take().and_then(|number| self.walks.get_mut(&number)) {
+            walk.not_before_us = status.now_us + REVISIT_US;
+        }
+        if self.inline_us.is_some() && !uploads.is_empty() {
+            return Ok(Due::Nothing);
         }
         if let Some(inline_us) = self.inline_us.take() {
             return index.set_inline_us(inline_us).await.map(|()| Due::Look);
@@ -90,7 +102,11 @@ impl Selection {
             }
         }
         if let Some(holder) = holder {
-            return self.take_page(index, config, holder, status.now_us, due_us).await.map(|()| Due::Look);
+            // A second walk would find the bodies that are on their way.
+            if !uploads.is_empty() && self.walks.get(&holder.number).is_some_and(|walk| walk.not_before_us > 0) {
+                return Ok(Due::Nothing);
+            }
+            return self.take_page(index, config, holder, due_us).await.map(|()| Due::Look);
         }
         let is_late = status.next_inline_us.is_some_and(|us| us <= old_us.saturating_sub(after_us / SLACK_PARTS));
         Ok(if is_late && self.take_inline(index, config, status, old_us, 0).await? { Due::Look } else { Due::Nothing })
@@ -139,20 +155,13 @@ impl Selection {
     }
 
     /// Takes the next page of a holder, unless some of it is too young.
-    async fn take_page(
-        &mut self,
-        index: &impl Index,
-        config: &TierConfig,
-        holder: Holder,
-        now_us: i64,
-        due_us: i64,
-    ) -> Outcome<()> {
+    async fn take_page(&mut self, index: &impl Index, config: &TierConfig, holder: Holder, due_us: i64) -> Outcome<()> {
         let walk = self.walks.entry(holder.number).or_default();
         let page = index.bodies_of(holder.number, walk.after).await?;
         walk.newest_us = page.bodies.iter().map(|body| body.stamp_us).max().unwrap_or_default();
         if walk.newest_us <= due_us {
-            walk.after = page.next;
-            walk.not_before_us = if page.next.is_none() { now_us + REVISIT_US } else { 0 };
+            (walk.after, walk.not_before_us) = (page.next, 0);
+            self.ended = page.next.is_none().then_some(holder.number);
             self.packs = packs(page.bodies, config.object_bytes());
         }
         Ok(())
@@ -177,10 +186,6 @@ impl Selection {
         }
         Ok(is_worth_it)
     }
-}
-
-fn is_over_limit(config: &TierConfig, local: &Local) -> bool {
-    config.local_bytes_max.is_some_and(|max| local.bytes > max)
 }
 
 /// Divides bodies into objects. Each is of one queue, since the bodies of a queue tend to die together.

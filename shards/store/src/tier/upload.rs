@@ -1,17 +1,20 @@
 //! Packs bodies into an object, uploads it, and points their segments there.
 //!
-//! A body goes as it is stored, compressed and encrypted. Its local copy is dead space afterwards.
+//! A body goes as it is stored, compressed and encrypted. Its local copy is dead space afterwards. While some objects are
+//! on their way, the next one is read.
 
-use std::time::Instant;
+use std::{collections::VecDeque, time::Instant};
 
 use bytes::Bytes;
-use queen_bucket::Bucket;
+use futures_util::{FutureExt, future::Shared};
+use queen_bucket::{Bucket, Reply};
 use queen_log::id::PartitionId;
 
 use super::{
+    TierConfig,
     index::{Body, Index, ObjectState, Outcome, Packed},
-    ownership,
-    pace::Pace,
+    names::ObjectId,
+    pace::{Pace, Throttle},
 };
 use crate::{
     bodies::{Reference, replace::StoredSegment},
@@ -21,49 +24,96 @@ use crate::{
 /// How many rows one commit points to the object. On SQLite all other commits wait meanwhile.
 const POINT_ROWS: usize = 128;
 
-/// Moves bodies to a new object, and returns its size. Those that have changed or are damaged stay where they are.
-pub(super) async fn upload(index: &impl Index, bucket: &dyn Bucket, bodies: &[Body], pace: Pace) -> Outcome<u64> {
-    ownership::confirm(bucket, index).await?;
-    let (mut parts, mut places, mut bytes) = (Vec::new(), Vec::new(), 0_u32);
-    let mut source = Source::new(bodies, pace);
-    loop {
-        let (began, bytes_before) = (Instant::now(), bytes);
-        let Some((partition, segments)) = source.read(index).await? else { break };
-        for StoredSegment { row, version } in segments {
-            let Some(reference) = Reference::to(&row.data, bytes.into()) else { continue };
-            let Some(end) = u32::try_from(row.data.len()).ok().and_then(|size| bytes.checked_add(size)) else {
-                continue;
-            };
-            places.push((partition, version, reference, bytes..end));
-            parts.push(Bytes::from(row.data));
-            bytes = end;
+/// How many objects are on their way at once, if the memory has room for them.
+const UPLOADS_MAX: usize = 8;
+
+/// The objects that are on their way, the oldest first. Dropping this gives them up, and their bodies stay where they are.
+#[derive(Default)]
+pub(super) struct Uploads {
+    running: VecDeque<Upload>,
+    throttle: Throttle,
+}
+
+struct Upload {
+    object: ObjectId,
+    bytes: u64,
+    bodies: Vec<Packed>,
+    pace: Pace,
+    reply: Shared<Reply<()>>,
+}
+
+impl Uploads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.running.iter().map(|upload| upload.bytes).sum()
+    }
+
+    /// Whether the oldest is to be [finished](Self::finish) before another begins: it has ended, or there is no room.
+    pub(super) fn must_finish(&self, config: &TierConfig) -> bool {
+        let is_full = self.running.len() >= UPLOADS_MAX || self.bytes() + config.object_bytes() > config.upload_bytes();
+        self.running.front().is_some_and(|oldest| is_full || oldest.reply.clone().now_or_never().is_some())
+    }
+
+    /// Packs bodies into a new object, and starts its upload. Those that have changed or are damaged stay where they are.
+    pub(super) async fn begin(
+        &mut self,
+        index: &impl Index,
+        bucket: &dyn Bucket,
+        bodies: &[Body],
+        pace: Pace,
+    ) -> Outcome<()> {
+        let (mut parts, mut places, mut bytes) = (Vec::new(), Vec::new(), 0_u32);
+        let mut source = Source::new(bodies, pace.step_bytes());
+        loop {
+            let (began, bytes_before) = (Instant::now(), bytes);
+            let Some((partition, segments)) = source.read(index).await? else { break };
+            for StoredSegment { row, version } in segments {
+                let Some(reference) = Reference::to(&row.data, bytes.into()) else { continue };
+                let Some(end) = u32::try_from(row.data.len()).ok().and_then(|size| bytes.checked_add(size)) else {
+                    continue;
+                };
+                places.push((partition, version, reference, bytes..end));
+                parts.push(Bytes::from(row.data));
+                bytes = end;
+            }
+            self.throttle.rest(pace, began, (bytes - bytes_before).into()).await;
         }
-        pace.rest(began, (bytes - bytes_before).into()).await;
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let Some(object) = index.begin_object(random::number() as i32, bytes.into()).await? else { return Ok(()) };
+        let reply = bucket.put(&object.to_string(), parts, pace.upload_bytes_per_s()).shared();
+        let packed = places.into_iter().map(|(partition, version, reference, range)| Packed {
+            partition,
+            version,
+            reference: Reference { at: object.at(range.start), ..reference }.encode(),
+            bytes: range.end - range.start,
+        });
+        self.running.push_back(Upload { object, bytes: bytes.into(), bodies: packed.collect(), pace, reply });
+        Ok(())
     }
-    if parts.is_empty() {
-        return Ok(0);
-    }
-    let Some(object) = index.begin_object(random::number() as i32, bytes.into()).await? else { return Ok(0) };
-    bucket.put(&object.to_string(), parts, pace.bytes_per_s()).await?;
-    let packed = places.into_iter().map(|(partition, version, reference, range)| Packed {
-        partition,
-        version,
-        reference: Reference { at: object.at(range.start), ..reference }.encode(),
-        bytes: range.end - range.start,
-    });
-    for some in packed.collect::<Vec<_>>().chunks(POINT_ROWS) {
-        let began = Instant::now();
-        match index.point(object, some).await? {
-            Some(ObjectState::Condemned) => break,
-            Some(_) => pace.rest(began, 0).await,
-            None => {
-                // It took so long that the object was given up and deleted, perhaps before it arrived.
-                bucket.delete(vec![object.to_string()]).await?;
-                break;
+
+    /// Waits for the oldest upload, and points its segments to it. Returns its size.
+    pub(super) async fn finish(&mut self, index: &impl Index, bucket: &dyn Bucket) -> Outcome<u64> {
+        let Some(Upload { object, bytes, bodies, pace, reply }) = self.running.pop_front() else { return Ok(0) };
+        reply.await?;
+        for some in bodies.chunks(POINT_ROWS) {
+            let began = Instant::now();
+            match index.point(object, some).await? {
+                Some(ObjectState::Condemned) => break,
+                Some(_) => self.throttle.rest(pace, began, 0).await,
+                None => {
+                    // It took so long that the object was given up and deleted, perhaps before it arrived.
+                    let _left_to_the_check = bucket.delete(vec![object.to_string()]).await?;
+                    break;
+                }
             }
         }
+        Ok(bytes)
     }
-    Ok(bytes.into())
 }
 
 /// Reads the segments of bodies that are in the order of partition and offset, a step at a time.
@@ -73,8 +123,8 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn new(bodies: &'a [Body], pace: Pace) -> Self {
-        Self { left: bodies, step_bytes: pace.step_bytes() }
+    pub(super) fn new(bodies: &'a [Body], step_bytes: u64) -> Self {
+        Self { left: bodies, step_bytes }
     }
 
     /// Some segments of one partition. Those that were removed or have grown since they were listed are left out.

@@ -23,7 +23,7 @@ use super::{
     fault::unavailable,
     worker::Worker,
 };
-use crate::{Bucket, BucketError, Listed, OpenError, Reply};
+use crate::{Bucket, BucketError, Kept, Listed, OpenError, Reply};
 
 const PARTIAL: &str = ".partial";
 
@@ -113,18 +113,18 @@ impl Bucket for Directory {
         })
     }
 
-    fn delete(&self, names: Vec<String>) -> Reply<()> {
+    fn delete(&self, names: Vec<String>) -> Reply<Vec<Kept>> {
         self.run(&self.writes, names.len() as u64 / DELETIONS_PER_S_MIN, move |root| {
-            let mut folders = Vec::new();
-            for name in &names {
-                let path = below(root, name)?;
-                for path in [&partial(&path), &path] {
-                    existing(fs::remove_file(path)).map_err(cannot("delete", path))?;
-                }
+            let (mut folders, mut kept) = (Vec::new(), Vec::new());
+            for name in names {
+                let path = below(root, &name)?;
+                let remove = |path: &Path| existing(fs::remove_file(path)).map_err(cannot("delete", path));
+                kept.extend(remove(&partial(&path)).and(remove(&path)).err().map(|reason| Kept { name, reason }));
                 folders.extend(path.parent().map(Path::to_owned));
                 folders.dedup();
             }
-            folders.iter().try_for_each(|folder| existing(sync(folder)).map(drop).map_err(cannot("sync", folder)))
+            folders.iter().try_for_each(|folder| existing(sync(folder)).map(drop).map_err(cannot("sync", folder)))?;
+            Ok(kept)
         })
     }
 

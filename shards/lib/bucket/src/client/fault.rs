@@ -9,6 +9,8 @@ use crate::{BucketError, Region};
 
 const LINE_CHARS_MAX: usize = 300;
 
+pub(super) const NO_SUCH_KEY: &str = "NoSuchKey";
+
 /// An error with this reason, cut to one line.
 pub(super) fn unavailable(reason: impl AsRef<str>) -> BucketError {
     let printable = reason.as_ref().chars().map(|c| if c.is_control() { ' ' } else { c });
@@ -88,9 +90,10 @@ impl Refusal {
         key_id.into_iter().chain(text("x-amz-security-token")).map(str::to_owned).collect()
     }
 
-    fn is_transient(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         let is_passing = matches!(self.status.as_u16(), 408 | 409 | 429 | 500 | 502..=504);
-        is_passing || matches!(&*self.code, "RequestTimeout" | "InternalError" | "SlowDown")
+        let was_changed_on_its_way = matches!(&*self.code, "BadDigest" | "InvalidDigest");
+        is_passing || was_changed_on_its_way || matches!(&*self.code, "RequestTimeout" | "InternalError" | "SlowDown")
     }
 
     fn remedy(&self) -> Option<String> {
@@ -107,11 +110,31 @@ impl Refusal {
             ("ExpiredToken" | "InvalidToken", _) => "the session token is wrong or has expired",
             ("RequestTimeTooSkewed", _) => "its clock and this machine's differ too much",
             ("AccessDenied", _) => "the keys need s3:GetObject, s3:PutObject, s3:DeleteObject and s3:ListBucket",
+            ("InvalidObjectState", _) => {
+                "the object is archived; restore it, and let no lifecycle rule archive objects"
+            }
             ("", _) if self.status.as_u16() < 500 => "that is no answer of S3; check QUEEN_TIER_ENDPOINT",
             _ => return None,
         };
         Some(remedy.to_owned())
     }
+}
+
+/// The store's answer, if that is what has caused an error.
+pub(super) fn refusal(error: &object_store::Error) -> Option<&Refusal> {
+    match Fault::behind(error)? {
+        Fault { peer: Peer::Store, kind: Kind::Refused(refusal), .. } => Some(refusal),
+        _ => None,
+    }
+}
+
+/// Whether the object does not exist. A missing bucket has 404 too, and so has a proxy without a route.
+pub(super) fn is_no_such_key(error: &object_store::Error) -> bool {
+    refusal(error).is_some_and(|refusal| refusal.code == NO_SUCH_KEY)
+}
+
+pub(super) fn failed(error: object_store::Error) -> BucketError {
+    unavailable(cause(&error))
 }
 
 impl Fault {

@@ -1,6 +1,7 @@
 //! The two kinds of buckets, and what they share: a thread, and limits.
 
 mod bursts;
+mod deletion;
 mod directory;
 mod fault;
 mod s3;
@@ -43,7 +44,7 @@ impl Limits {
         stall: Duration::from_secs(25),
         retry: Duration::from_secs(5),
         pause: Duration::from_millis(250),
-        requests_max: 4,
+        requests_max: 8,
     };
 
     /// How long a request of this size may take in all.

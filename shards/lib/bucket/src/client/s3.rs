@@ -2,11 +2,14 @@
 
 use std::{fmt, ops::Range, sync::Arc, time::Duration};
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use hyper::StatusCode;
+use futures_util::TryStreamExt;
+use hyper::{HeaderMap, StatusCode, header::HeaderValue};
+use md5::{Digest, Md5};
 use object_store::{
-    BackoffConfig, GetOptions, ObjectStore, PutMode, PutOptions, PutPayload, RetryConfig, StaticCredentialProvider,
+    BackoffConfig, ClientOptions, GetOptions, ObjectStore, PutMode, PutOptions, PutPayload, RetryConfig,
+    StaticCredentialProvider,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider},
     path::Path,
 };
@@ -14,15 +17,13 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{
     Limits,
-    bursts::Pause,
-    fault::{Fault, Kind, Peer, Refusal, cause, unavailable},
+    bursts::{Bursts, Pause},
+    deletion::Deleter,
+    fault::{Fault, Peer, cause, failed, is_no_such_key, refusal, unavailable},
     transport::Transport,
     worker::Worker,
 };
-use crate::{Bucket, BucketConfig, BucketError, Credentials, Keys, Listed, OpenError, Reply};
-
-/// The most keys that S3 deletes in one request.
-const DELETE_KEYS_MAX: usize = 1000;
+use crate::{Bucket, BucketConfig, BucketError, Credentials, Kept, Keys, Listed, OpenError, Reply};
 
 /// With full objects these are 640 TiB.
 const LISTED_MAX: usize = 10_000_000;
@@ -48,7 +49,9 @@ pub(super) struct S3 {
     prefix: String,
     worker: Worker,
     reads: (AmazonS3, Limits),
-    writes: (AmazonS3, Limits),
+    /// What makes the client of an upload. All share their connections.
+    writes: (AmazonS3Builder, Limits),
+    deleter: Deleter,
 }
 
 impl S3 {
@@ -62,7 +65,9 @@ impl S3 {
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, OpenError> {
         let credentials = config.credentials.as_ref().ok_or(OpenError::NoCredentials)?;
-        let endpoint = config.endpoint.as_ref().map(ToString::to_string);
+        let hosted = config.endpoint.as_ref().filter(|_| config.is_virtual_hosted);
+        let hosted = hosted.and_then(|endpoint| endpoint.of_bucket(&config.location));
+        let endpoint = hosted.as_ref().or(config.endpoint.as_ref()).map(ToString::to_string);
         let is_plain = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         let mut roots = RootCertStore::empty();
         if !is_plain || matches!(credentials, Credentials::Cloud) {
@@ -87,21 +92,52 @@ impl S3 {
             // SHA-256 of an object would keep a core, and all reads, for a tenth of a second.
             let builder =
                 builder(Peer::Store, limits).with_credentials(Arc::clone(&credentials)).with_unsigned_payload(true);
-            let builder = match &endpoint {
-                Some(endpoint) => builder.with_endpoint(endpoint),
+            match &endpoint {
+                Some(endpoint) => builder.with_endpoint(endpoint).with_virtual_hosted_style_request(hosted.is_some()),
                 // Amazon's certificates do not cover names with more dots.
-                None => builder.with_virtual_hosted_style_request(!bucket.contains('.')),
-            };
-            (builder.build().expect("it has a bucket, keys and a transport"), limits)
+                None => builder.with_virtual_hosted_style_request(config.is_virtual_hosted || !bucket.contains('.')),
+            }
         };
-        let (location, prefix) = (config.location.to_string(), prefix.to_owned());
-        Ok(Self { location, prefix, worker: Worker::start()?, reads: client(reads), writes: client(writes) })
+        let writer = client(writes);
+        Ok(Self {
+            location: config.location.to_string(),
+            prefix: prefix.to_owned(),
+            worker: Worker::start()?,
+            reads: (built(client(reads)), reads),
+            deleter: Deleter {
+                bulk: built(writer.clone()),
+                single: built(writer.clone().with_disable_bulk_delete(true)),
+            },
+            writes: (writer, writes),
+        })
     }
 
     fn path(&self, name: &str) -> Result<Path, BucketError> {
         Path::parse(format!("{}{name}", self.prefix))
             .map_err(|_| unavailable(format!("{name:?} is no name of an object")))
     }
+}
+
+fn built(builder: AmazonS3Builder) -> AmazonS3 {
+    builder.build().expect("it has a bucket, keys and a transport")
+}
+
+/// The payload of an upload, and a client that sends its `Content-MD5`. That is the one checksum which all stores verify, and
+/// Object Lock demands one. It has to be signed, and `object_store` signs only the headers of a client.
+async fn with_checksum(builder: AmazonS3Builder, parts: Vec<Bytes>) -> (AmazonS3, PutPayload) {
+    let (mut sum, mut bursts) = (Md5::new(), Vec::new());
+    for burst in Bursts::new(parts) {
+        if !bursts.is_empty() {
+            // Reads share this thread.
+            tokio::time::sleep(Pause::SHORTEST.0).await;
+        }
+        sum.update(&burst);
+        bursts.push(burst);
+    }
+    let mut headers = HeaderMap::new();
+    headers.insert("content-md5", HeaderValue::try_from(BASE64_STANDARD.encode(sum.finalize())).expect("it is ASCII"));
+    let client = built(builder.with_client_options(ClientOptions::new().with_default_headers(headers)));
+    (client, PutPayload::from_iter(bursts))
 }
 
 fn tls(roots: RootCertStore) -> ClientConfig {
@@ -133,20 +169,8 @@ fn of_cloud(
     Ok(Arc::clone(client.credentials()))
 }
 
-/// The store's answer, if that is what has caused an error.
-fn refusal(error: &object_store::Error) -> Option<&Refusal> {
-    match Fault::behind(error)? {
-        Fault { peer: Peer::Store, kind: Kind::Refused(refusal), .. } => Some(refusal),
-        _ => None,
-    }
-}
-
 fn has_status(error: &object_store::Error, status: StatusCode) -> bool {
     refusal(error).is_some_and(|refusal| refusal.status == status)
-}
-
-fn failed(error: object_store::Error) -> BucketError {
-    unavailable(cause(&error))
 }
 
 impl Bucket for S3 {
@@ -155,23 +179,34 @@ impl Bucket for S3 {
     }
 
     fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()> {
-        let ((client, limits), path, payload) = (self.writes.clone(), self.path(name), PutPayload::from_iter(parts));
+        let ((builder, limits), path) = (self.writes.clone(), self.path(name));
         let mut options = PutOptions::from(PutMode::Overwrite);
         // The transport finds it in the request.
         options.extensions.insert(Pause::for_rate(bytes_per_s));
-        self.worker.run(limits.total(payload.content_length() as u64), async move {
+        self.worker.run(limits.total(parts.iter().map(|part| part.len() as u64).sum()), async move {
+            let (client, payload) = with_checksum(builder, parts).await;
             client.put_opts(&path?, payload, options).await.map(drop).map_err(failed)
         })
     }
 
     fn create(&self, name: &str, content: Bytes) -> Reply<bool> {
-        let ((client, limits), path) = (self.writes.clone(), self.path(name));
+        let ((builder, limits), path) = (self.writes.clone(), self.path(name));
         self.worker.run(limits.total(content.len() as u64), async move {
-            match client.put_opts(&path?, content.into(), PutMode::Create.into()).await {
+            let (path, (client, payload)) = (path?, with_checksum(builder, vec![content]).await);
+            match client.put_opts(&path, payload.clone(), PutMode::Create.into()).await {
                 Ok(_) => Ok(true),
                 Err(error) if has_status(&error, StatusCode::PRECONDITION_FAILED) => Ok(false),
                 // As some versions of MinIO answer.
                 Err(error) if has_status(&error, StatusCode::NOT_MODIFIED) => Ok(false),
+                // A store without conditional writes leaves a moment in which two writers both succeed.
+                Err(error) if has_status(&error, StatusCode::NOT_IMPLEMENTED) => {
+                    match client.get_opts(&path, GetOptions::default()).await {
+                        Err(error) if is_no_such_key(&error) => {
+                            client.put_opts(&path, payload, PutOptions::default()).await.map(|_| true).map_err(failed)
+                        }
+                        found => found.map(|_| false).map_err(failed),
+                    }
+                }
                 Err(error) => Err(failed(error)),
             }
         })
@@ -183,10 +218,7 @@ impl Bucket for S3 {
             let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
             let found = match client.get_opts(&path?, options).await {
                 Err(error) if has_status(&error, StatusCode::RANGE_NOT_SATISFIABLE) => return Ok(Bytes::new()),
-                // A missing bucket has 404 too, and so has a proxy without a route.
-                Err(error) if refusal(&error).is_some_and(|refusal| refusal.code == "NoSuchKey") => {
-                    return Err(BucketError::NotFound);
-                }
+                Err(error) if is_no_such_key(&error) => return Err(BucketError::NotFound),
                 found => found.map_err(failed)?,
             };
             let bytes = (found.range.end - found.range.start) as usize;
@@ -203,21 +235,15 @@ impl Bucket for S3 {
         })
     }
 
-    fn delete(&self, names: Vec<String>) -> Reply<()> {
-        let (client, limits) = self.writes.clone();
-        let paths: Result<Vec<_>, _> = names.iter().map(|name| self.path(name)).collect();
-        let requests = u32::try_from(names.len() / DELETE_KEYS_MAX + 1).unwrap_or(u32::MAX);
-        self.worker.run(limits.total(0) * requests, async move {
-            for batch in paths?.chunks(DELETE_KEYS_MAX) {
-                let batch: Vec<_> = batch.iter().cloned().map(Ok).collect();
-                client.delete_stream(stream::iter(batch).boxed()).try_collect::<Vec<_>>().await.map_err(failed)?;
-            }
-            Ok(())
-        })
+    fn delete(&self, names: Vec<String>) -> Reply<Vec<Kept>> {
+        // They may take a request each.
+        let (deleter, time) = (self.deleter.clone(), self.writes.1.total(0) + Duration::from_secs(names.len() as u64));
+        let objects: Result<_, _> = names.into_iter().map(|name| self.path(&name).map(|path| (name, path))).collect();
+        self.worker.run(time, async move { deleter.delete(objects?).await })
     }
 
     fn list(&self, folder: &str) -> Reply<Vec<Listed>> {
-        let (client, path, prefix) = (self.writes.0.clone(), self.path(folder), self.prefix.clone());
+        let (client, path, prefix) = (built(self.writes.0.clone()), self.path(folder), self.prefix.clone());
         self.worker.run(LIST_TIME_MAX, async move {
             let (mut listed, mut objects) = (Vec::new(), client.list(Some(&path?)));
             let folder_itself = |name: &str| !name.contains('/');

@@ -62,7 +62,7 @@ fn scripted(answers: &[(u16, &str)]) -> (S3, Seen) {
 
 fn config(url: &str, endpoint: &str, credentials: Option<Credentials>) -> BucketConfig {
     let (location, endpoint) = (Location::parse(url).unwrap(), Endpoint::parse(endpoint));
-    BucketConfig { location, endpoint, region: Region::default(), credentials }
+    BucketConfig { location, endpoint, is_virtual_hosted: false, region: Region::default(), credentials }
 }
 
 fn with_keys(url: &str, limits: Limits) -> S3 {
@@ -137,16 +137,49 @@ fn a_creation_is_repeated_after_a_conflict_and_only_412_says_that_the_object_exi
 }
 
 #[test]
-fn a_deletion_has_1000_keys_a_request_and_fails_if_one_key_does() {
+fn a_deletion_has_1000_keys_a_request() {
     let done = "<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>";
     let (bucket, seen) = scripted(&[(200, done)]);
     wait(bucket.delete(Vec::new())).unwrap();
     wait(bucket.delete((0..2001).map(|number| number.to_string()).collect())).unwrap();
     let keys: Vec<_> = seen.lock().unwrap().iter().map(|text| text.matches("<Key>p/").count()).collect();
     assert_eq!(keys, [1000, 1000, 1]);
+}
+
+#[test]
+fn a_key_that_is_gone_counts_as_deleted_and_one_that_is_refused_holds_up_no_other() {
     let one = |code| format!("<DeleteResult>{}</DeleteResult>", error(code));
-    let (bucket, _) = scripted(&[(200, &one("InternalError")), (200, &one("AccessDenied"))]);
-    assert!(reason(bucket.delete(vec!["o".into()])).contains("s3:DeleteObject"));
+    let (bucket, seen) = scripted(&[(200, &one("InternalError")), (200, &one("NoSuchKey"))]);
+    assert_eq!((wait(bucket.delete(vec!["o".into()])), seen.lock().unwrap().len()), (Ok(Vec::new()), 2));
+    for (status, body) in [(200, one("AccessDenied")), (501, error("NotImplemented")), (405, String::new())] {
+        let (url, seen) = server(move |_, text, to| match text.split(" HTTP").next().unwrap() {
+            "DELETE /b/p/locked" => send(to, 403, &error("AccessDenied")),
+            "DELETE /b/p/gone" => send(to, 404, &error("NoSuchKey")),
+            "DELETE /b/p/o" => send(to, 204, ""),
+            _ => send(to, status, &body),
+        });
+        let kept = wait(with_keys(&url, PATIENT).delete(["locked", "gone", "o"].map(String::from).into())).unwrap();
+        assert_eq!((kept.len(), &*kept[0].name, seen.lock().unwrap().len()), (1, "locked", 4));
+        assert!(kept[0].reason.to_string().contains("s3:DeleteObject"));
+    }
+}
+
+#[test]
+fn every_write_has_a_signed_checksum_and_is_repeated_if_that_does_not_hold() {
+    let (bucket, seen) = scripted(&[(400, &error("BadDigest")), (200, "")]);
+    wait(bucket.put("o", vec!["a".into(), "bc".into()], None)).unwrap();
+    wait(bucket.create("o", "abc".into())).unwrap();
+    let has_sum =
+        |text: &&String| text.contains("content-md5: kAFQmDzST7DWlj99KOF/cg==") && text.contains("=content-md5;");
+    assert_eq!(seen.lock().unwrap().iter().filter(has_sum).count(), 3);
+}
+
+#[test]
+fn a_store_without_conditional_writes_is_asked_before_an_object_is_created() {
+    let lacking = (501, &*error("NotImplemented"));
+    let (bucket, seen) = scripted(&[lacking, (404, &error("NoSuchKey")), (200, ""), lacking, (200, "x")]);
+    assert_eq!([(); 2].map(|()| wait(bucket.create("o", "x".into()))), [Ok(true), Ok(false)]);
+    assert_eq!(seen.lock().unwrap().len(), 5);
 }
 
 #[test]

@@ -37,7 +37,7 @@ use tokio::{
 use super::{
     Limits,
     bursts::{Bursts, Pause},
-    fault::{Fault, Kind, Peer, Refusal, cause},
+    fault::{Fault, Kind, NO_SUCH_KEY, Peer, Refusal, cause},
 };
 
 /// S3 closes a connection that is idle for some 20 s.
@@ -47,6 +47,9 @@ const REFUSAL_BYTES_MAX: usize = 64 << 10;
 
 /// The limit of every answer but a range. A page of a listing has 1,000 keys of at most 1 KiB.
 const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
+
+/// What `object_store` is told of a deletion in which no key has failed.
+const ALL_DELETED: &str = "<DeleteResult><Deleted><Key>all</Key></Deleted></DeleteResult>";
 
 /// A pool of connections. Its clones share it.
 #[derive(Clone, Debug)]
@@ -62,6 +65,8 @@ impl Transport {
         let mut tcp = connect::HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
+        // It is divided among the addresses of a name, so a silent one leaves time for the next.
+        tcp.set_connect_timeout(Some(limits.stall.min(Limits::READS.stall * 2)));
         // Ends a connection that was given up while it had bytes to send.
         tcp.set_tcp_user_timeout(Some(limits.stall * 2));
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
@@ -107,10 +112,13 @@ impl Transport {
         // has failed, and panics if that is spelled otherwise than in the request.
         if is_deletion {
             let outcomes = body.bytes().await?;
-            if let Some((_, error)) = String::from_utf8_lossy(&outcomes).split_once("<Error") {
-                return Err(fault(Kind::Refused(Refusal::read(head.status, &head.headers, error, &secrets))).into());
+            let text = String::from_utf8_lossy(&outcomes);
+            let read = |error| Refusal::read(head.status, &head.headers, error, &secrets);
+            // Garage reports a key that is gone already.
+            if let Some(refusal) = text.split("<Error").skip(1).map(read).find(|it| it.code != NO_SUCH_KEY) {
+                return Err(fault(Kind::Refused(refusal)).into());
             }
-            body = outcomes.into();
+            body = if text.contains("<DeleteResult") { Bytes::from(ALL_DELETED) } else { outcomes.clone() }.into();
         }
         Ok(Response::from_parts(head, body))
     }

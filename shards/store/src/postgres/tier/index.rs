@@ -42,6 +42,23 @@ impl PostgresIndex {
         self.call(async |session| session.query(sql, parameters).await?.iter().map(read).collect()).await
     }
 
+    /// `None` if the server refuses to tell. It is asked once on each connection.
+    async fn system_identifier(&self) -> Outcome<Option<String>> {
+        self.call(async |session| {
+            if let Some(known) = self.system.borrow().clone() {
+                return Ok(known);
+            }
+            let told = match session.query_quietly(&sql::SYSTEM).await {
+                Ok(rows) => rows.first().map(|row| get(row, 0)).transpose()?,
+                Err(error @ QueryError::ConnectionLost(_)) => return Err(error),
+                Err(_) => None,
+            };
+            self.system.replace(Some(told.clone()));
+            Ok(told)
+        })
+        .await
+    }
+
     /// Returns whether it has returned a row.
     async fn run(&self, sql: &Sql, parameters: Parameters<'_>) -> Outcome<bool> {
         Ok(!self.all(sql, parameters, |_| Ok(())).await?.is_empty())
@@ -70,8 +87,11 @@ fn body(row: &Row) -> Result<Body, QueryError> {
 
 impl Catalog for PostgresIndex {
     async fn deed(&self) -> Outcome<Deed> {
+        let system_identifier = self.system_identifier().await?;
         let deed = |row: &Row| {
-            Ok(Deed { cluster: get(row, 0)?, identity: get(row, 1)?, tokens: get(row, 2)?, has_objects: get(row, 3)? })
+            let (cluster, identity, tokens, instance) = (get(row, 0)?, get(row, 1)?, get(row, 2)?, get(row, 4)?);
+            let system_identifier = system_identifier.clone();
+            Ok(Deed { cluster, identity, system_identifier, instance, tokens, has_objects: get(row, 3)? })
         };
         the_row(self.all(&sql::DEED, &[], deed).await?)
     }
@@ -219,6 +239,11 @@ impl Index for PostgresIndex {
 
     async fn condemned(&self, since_us: i64, limit: u32) -> Outcome<Vec<ObjectId>> {
         self.all(&sql::CONDEMNED, &[&since_us, &i64::from(limit)], object_id).await
+    }
+
+    async fn postpone(&self, objects: &[ObjectId], since_us: i64) -> Outcome<()> {
+        let numbers: Vec<_> = objects.iter().map(|object| object.number).collect();
+        self.run(&sql::POSTPONE, &[&numbers, &since_us]).await.map(drop)
     }
 
     async fn forget(&self, objects: &[ObjectId]) -> Outcome<()> {

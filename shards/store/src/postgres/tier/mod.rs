@@ -100,13 +100,22 @@ struct PostgresIndex {
     session: RefCell<Option<Rc<Session>>>,
     /// [`Link::primary`] when that was opened.
     opened_for: Cell<Option<Location>>,
+    /// What that has said about its server's system identifier, once it was asked.
+    system: RefCell<Option<Option<String>>>,
     freed: RefCell<Sender<()>>,
 }
 
 impl PostgresIndex {
     fn new(link: Link) -> Self {
         let freed = RefCell::new(link.freed.clone());
-        Self { link, token: random::number(), session: RefCell::default(), opened_for: Cell::default(), freed }
+        Self {
+            link,
+            token: random::number(),
+            session: RefCell::default(),
+            opened_for: Cell::default(),
+            system: RefCell::default(),
+            freed,
+        }
     }
 
     async fn call<T>(&self, run: impl AsyncFnOnce(&Session) -> Result<T, QueryError>) -> Outcome<T> {
@@ -137,6 +146,7 @@ impl PostgresIndex {
         let access = Access::new(config.clone(), Arc::clone(tls), faults, Primary::at(location));
         let session = access.connect(Purpose::Change).await.map_err(|error| TierError::Database(error.reason))?;
         self.opened_for.set(location);
+        self.system.take();
         self.session.replace(Some(Rc::clone(&session)));
         Ok(session)
     }

@@ -31,12 +31,15 @@ macro_rules! body_columns {
     };
 }
 
-/// A dump keeps neither number. An upgrade in place and a standby keep both.
+/// A dump keeps neither number, but may get the same ones on a new server. A standby keeps both.
 pub(super) const DEED: Sql = Sql {
     text: "SELECT cluster, (SELECT oid FROM pg_database WHERE datname = current_database()) || '-' || tableoid, tokens,
-        EXISTS (SELECT FROM queen.object WHERE state = 'sealed') FROM queen.tier",
+        EXISTS (SELECT FROM queen.object WHERE state = 'sealed'),
+        (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8::text FROM queen.tier",
     types: &[],
 };
+/// Some managed services refuse it.
+pub(super) const SYSTEM: Sql = Sql { text: "SELECT system_identifier::text FROM pg_control_system()", types: &[] };
 pub(super) const SET_TOKENS: Sql = Sql {
     text: "UPDATE queen.tier SET tokens = $2, location = $3 WHERE tokens = $1",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT],
@@ -210,6 +213,10 @@ pub(super) const CONDEMNED: Sql = Sql {
         " ORDER BY changed_us LIMIT $2"
     ),
     types: &[Type::INT8, Type::INT8],
+};
+pub(super) const POSTPONE: Sql = Sql {
+    text: "UPDATE queen.object SET changed_us = greatest(changed_us, $2) WHERE number = ANY($1) AND state = 'condemned'",
+    types: &[Type::INT4_ARRAY, Type::INT8],
 };
 pub(super) const FORGET: Sql =
     Sql { text: "DELETE FROM queen.object WHERE number = ANY($1) AND state = 'condemned'", types: &[Type::INT4_ARRAY] };

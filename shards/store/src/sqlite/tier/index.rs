@@ -270,6 +270,15 @@ impl Index for SqliteIndex {
         self.catalog.all(&sql, params![since_us, limit], object_id)
     }
 
+    async fn postpone(&self, objects: &[ObjectId], since_us: i64) -> Outcome<()> {
+        let objects = objects.to_vec();
+        self.write(move |writer| {
+            let sql = "UPDATE object SET changed_us = max(changed_us, ?2) WHERE number = ?1 AND state = 'condemned'";
+            let mut postpone = writer.prepare_cached(sql)?;
+            objects.iter().try_for_each(|object| postpone.execute((object.number, since_us)).map(drop))
+        })
+    }
+
     async fn forget(&self, objects: &[ObjectId]) -> Outcome<()> {
         let objects = objects.to_vec();
         self.write(move |writer| {

@@ -3,9 +3,10 @@
 
 mod index;
 
-use std::path::Path;
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 use rusqlite::{Connection, Params, Row, params};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::index::SqliteIndex;
 use super::{DATABASE_FILE, VERSION, columns, identity, readers::open_query_only};
@@ -89,7 +90,8 @@ impl Catalog for SqliteCatalog {
     async fn deed(&self) -> Outcome<Deed> {
         let has_objects = "EXISTS (SELECT 1 FROM object WHERE state = 'sealed')";
         self.one(&format!("SELECT cluster, lower(hex(store_id)), tokens, {has_objects} FROM tier, state"), [], |row| {
-            Ok(Deed { cluster: row.get(0)?, identity: row.get(1)?, tokens: row.get(2)?, has_objects: row.get(3)? })
+            let (cluster, identity, tokens, has_objects) = (row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?);
+            Ok(Deed { cluster, identity, system_identifier: None, instance: instance(&self.0), tokens, has_objects })
         })
     }
 
@@ -110,6 +112,13 @@ impl Catalog for SqliteCatalog {
     async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>> {
         self.bodies("s.holder = ?1", [object.holder()])
     }
+}
+
+/// No two files that are in use at the same time have the same kernel, device and inode.
+fn instance(connection: &Connection) -> String {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let file = connection.path().and_then(|path| fs::metadata(path).ok()).map(|file| (file.dev(), file.ino()));
+    format!("{:016x}", xxh3_64(format!("{boot} {file:?}").as_bytes()))
 }
 
 fn object_id(row: &Row<'_>) -> rusqlite::Result<ObjectId> {
