@@ -44,6 +44,7 @@ fn body(data: &[u8]) {
         assert_eq!(is.records.len(), was.records.len());
         for at in 0..was.records.len() {
             let (mut expected, id) = (was.records.get(at), ids.of(index, at).text());
+            expected.time_ms = expected.id.map(|_| 1);
             expected.id.get_or_insert(&id);
             assert_eq!(is.records.get(at), expected);
         }

@@ -305,6 +305,14 @@ impl Database {
         }
     }
 
+    /// What checks of the server have shown since the start.
+    pub(crate) fn observed(&self) -> crate::postgres::Observed {
+        match &self.0 {
+            Kind::Sqlite(_) => Default::default(),
+            Kind::Postgres(postgres) => postgres.observed(),
+        }
+    }
+
     /// The last event in which [cached](queen_log::store::Batch::may_be_cached) commits may have been lost. It is known here
     /// before any outcome from after it.
     #[must_use]

@@ -68,9 +68,7 @@ options! {
 /// Whether a queue with these options removes old messages. This is stored in a column of its own, for
 /// [`Load::RetentionQueues`](queen_log::store::Load::RetentionQueues).
 pub(crate) fn retains(options: &QueueOptions) -> bool {
-    options.max_wait_s > 0
-        || options.size_limit_bytes().is_some()
-        || options.retention_enabled && (options.retention_s > 0 || options.completed_retention_s > 0)
+    options.age_limit_s().or(options.consumed_age_limit_s()).is_some() || options.size_limit_bytes().is_some()
 }
 
 /// What the text of a queue contains if it has the topic config `retention.bytes`, as a pattern for `LIKE`.

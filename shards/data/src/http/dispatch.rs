@@ -24,6 +24,7 @@ use crate::{
         reply::{Reply, StopSignal, reply_channel},
         routes::{Route, RouteMatch, Surface, resolve},
     },
+    net::stream::Stream,
     shard::error::ApiError,
 };
 
@@ -61,6 +62,8 @@ pub(crate) struct Call<'r> {
     pub(crate) now_ms: Millis,
     /// The variable segments of the path, not decoded.
     pub(crate) segments: [Option<&'r str>; 3],
+    /// Whether the client has closed its side of the connection. Asking costs a system call.
+    pub(crate) has_client_ended: &'r dyn Fn() -> bool,
     /// The deepest nesting of JSON that the node accepts.
     json_depth_max: u32,
     /// Header lines that the handler adds to the response.
@@ -138,12 +141,12 @@ fn audit(frame: &Frame) -> Option<&AuditEntry> {
 
 impl Edge {
     /// Handles one request, and writes its response to `out` if that is complete already. Also returns the route.
-    /// `client` finds the address of the client.
+    /// `stream` is the connection of its client.
     pub(crate) fn handle(
         self: &Rc<Self>,
         request: &Request<'_>,
         now: Instant,
-        client: impl FnOnce() -> Option<SocketAddr>,
+        stream: &Stream,
         out: &mut ResponseBuffer,
     ) -> (Route, HandlerOutcome) {
         let route_match = resolve(request.method, request.path);
@@ -157,7 +160,7 @@ impl Edge {
             keep_alive: request.keep_alive && !self.node.is_stopping(),
             http10: request.http10,
             head_only: request.method == Method::Head,
-            extra: extra(route, request, client),
+            extra: extra(route, request, || stream.tcp().peer_addr().ok()),
         };
         self.last_tenant.set(None);
         let mark = out.mark();
@@ -197,6 +200,7 @@ impl Edge {
                 now,
                 now_ms: self.clock.engine_millis(now),
                 segments,
+                has_client_ended: &|| stream.has_ended_now(),
                 json_depth_max: self.node.config.json_depth_max,
                 header_lines: &header_lines,
             };

@@ -179,6 +179,27 @@ impl QueueOptions {
         Self { lease_s: LEASE_IMPLICIT_S, ..Self::default() }
     }
 
+    /// The age in seconds at which messages are removed, consumed or not, if there is such a limit.
+    #[must_use]
+    pub fn age_limit_s(&self) -> Option<i64> {
+        let ages_s = [self.max_wait_s, if self.retention_enabled { self.retention_s } else { 0 }];
+        ages_s.into_iter().filter(|&age_s| age_s > 0).min().filter(|_| self.topic.allows_deletion())
+    }
+
+    /// The same for messages that every group has consumed.
+    #[must_use]
+    pub fn consumed_age_limit_s(&self) -> Option<i64> {
+        let age_s = self.completed_retention_s;
+        (self.retention_enabled && age_s > 0 && self.topic.allows_deletion()).then_some(age_s)
+    }
+
+    /// Whether it has options that would remove messages, and a cleanup policy that forbids that.
+    #[must_use]
+    pub fn is_retention_overruled(&self) -> bool {
+        let by_age = self.retention_enabled && (self.retention_s > 0 || self.completed_retention_s > 0);
+        (by_age || self.max_wait_s > 0 || self.retention_bytes > 0) && !self.topic.allows_deletion()
+    }
+
     /// The stored bytes beyond which a partition loses its oldest messages, if there is such a limit.
     #[must_use]
     pub fn size_limit_bytes(&self) -> Option<u64> {

@@ -3,7 +3,7 @@
 //! ```text
 //! record  := flags:u8 [more:u8] [id] [key] [headers] [time] [producer] [trace] [sub] [own] payload
 //! id, key, headers, sub, payload := length:varint bytes
-//! time    := zigzag varint, milliseconds since 1970 by the producer's clock
+//! time    := zigzag varint, milliseconds since 1970
 //! producer:= id:varint epoch:varint sequence:varint
 //! trace, own := 16 bytes
 //! ```
@@ -59,7 +59,7 @@ pub struct Record<'a> {
     pub key: Option<&'a [u8]>,
     /// Kafka's headers, encoded as Kafka encodes them.
     pub headers: Option<&'a [u8]>,
-    /// The producer's timestamp in milliseconds since 1970.
+    /// When it was pushed, if it has waited in a spool: milliseconds since 1970 by the store's clock.
     pub time_ms: Option<i64>,
     /// Kafka's idempotent producer.
     pub producer: Option<Producer>,
@@ -75,6 +75,14 @@ pub struct Record<'a> {
     pub content: Content,
     /// The payload.
     pub payload: &'a [u8],
+}
+
+impl Record<'_> {
+    /// Its [time](Self::time_ms) in microseconds.
+    #[must_use]
+    pub fn pushed_us(&self) -> Option<i64> {
+        self.time_ms.map(|time_ms| time_ms.saturating_mul(1000))
+    }
 }
 
 /// The encoded records of one push to one partition, with the data that the log needs about each.

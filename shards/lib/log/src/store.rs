@@ -41,6 +41,9 @@ use crate::{
 /// Identifies a piece of work. The store reports the outcome under this number.
 pub type JobId = u64;
 
+/// A cursor's partition and group.
+pub type CursorName = (PartitionId, Arc<str>);
+
 /// A request to read rows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Load {
@@ -164,6 +167,8 @@ pub enum Load {
         tenant: TenantId,
         /// The lease.
         lease: LeaseId,
+        /// The only cursors that may have it, sorted. If there are none, all have to be looked at.
+        among: Vec<CursorName>,
     },
     /// Timers: [`Loaded::Timers`].
     Timers(TimerLoad),
@@ -503,6 +508,8 @@ pub enum Admin {
         tenant: TenantId,
         /// The lease.
         lease: LeaseId,
+        /// As in [`Load::Lease`].
+        among: Vec<CursorName>,
         /// The new duration, from now.
         for_us: i64,
     },
@@ -524,7 +531,8 @@ pub enum Admin {
     /// Reads or writes Kafka's transactions: [`AdminOutcome::KafkaTransactions`].
     KafkaTransactions(Arc<TransactionJob>),
     /// Stores the [epochs](SuspectedLoss::epochs_after) of partitions of a queue: [`AdminOutcome::EpochsBegun`]. A
-    /// partition whose row is lost gets a new one, with the id beside it.
+    /// partition whose row is lost gets a new one, with the id beside it. A store that can lose commits while a broker
+    /// runs also moves back the cursors that have passed lost messages.
     BeginEpochs(QueueId, Vec<(PartitionId, SuspectedLoss)>),
     /// Notes that these queues are popped without a group: [`AdminOutcome::QueueModeNoted`].
     NoteQueueMode(Vec<QueueId>),

@@ -146,6 +146,9 @@ pub struct TimerRow {
     pub last_error: Option<Box<str>>,
     /// When its name was first scheduled.
     pub created_us: i64,
+    /// Whether it was scheduled in a transaction that acked a message with its transaction id. That happens once for each
+    /// delivery, so its message is never a duplicate.
+    pub follows_ack: bool,
 }
 
 /// When a timer is due, and which broker waits for that.
@@ -244,6 +247,8 @@ pub enum TimerChange {
         /// The queue's id, if it encrypts its payloads. The write does not fit if that queue is gone: keys are listed by
         /// queue, so nothing would tell that the timer needs one.
         encrypted_in: Option<QueueId>,
+        /// As in [`TimerRow`].
+        follows_ack: bool,
     },
     /// It has failed to fire, and is tried again later, by whichever broker comes first.
     Postpone {

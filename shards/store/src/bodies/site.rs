@@ -61,6 +61,9 @@ pub(crate) trait Site {
     /// As [`Load::Aborted`](queen_log::store::Load::Aborted).
     fn aborted(&mut self, partition: PartitionId, from: u64) -> Result<Vec<AbortedRange>, StoreFailure>;
 
+    /// The times from which the groups start that have no cursor in a partition.
+    fn group_starts(&mut self, partition: PartitionId) -> Result<Vec<i64>, StoreFailure>;
+
     /// Removes a page of the aborted ranges that end below an offset, but never a partition's newest.
     fn forget_aborted(&mut self, partition: PartitionId, below: u64) -> Result<(), StoreFailure>;
 

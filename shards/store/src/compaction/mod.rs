@@ -248,6 +248,7 @@ impl Compactor {
         }
         let limits = Limits::new(self.merge_age_us, random::number().cast_unsigned());
         let mut run = Run::new(policy, progress, head, reason, limits);
+        run.keep_apart_at(site.group_starts(id)?);
         let (mut renewed, removed_before) = (began, self.figures.removed_messages);
         while !pace.is_stopped() {
             if renewed.elapsed() >= RENEW_INTERVAL {

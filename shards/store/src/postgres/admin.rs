@@ -4,7 +4,7 @@ use queen_ids::TenantId;
 use queen_log::{
     id::{LeaseId, QueueId},
     options::{OptionsPatch, QueueOptions},
-    store::{Admin, AdminOutcome},
+    store::{Admin, AdminOutcome, CursorName},
 };
 use tokio_postgres::types::Type;
 
@@ -61,30 +61,42 @@ const DELETE: Sql = Sql {
     ),
     types: &[Type::UUID, Type::TEXT],
 };
-/// Extends a lease, and never shortens it. Takes locks in the same order as [`super::commit`].
-const EXTEND: Sql = Sql {
-    text: concat!(
-        "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
+/// Extends a lease on the cursors `c` in `$from`, and never shortens it. Takes locks in the same order as [`super::commit`].
+macro_rules! extend {
+    ($from:expr) => {
+        concat!(
+            "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
         held AS MATERIALIZED (
-            SELECT c.partition_id, c.group_name FROM queen.cursor c
-            WHERE c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now)
+            SELECT c.partition_id, c.group_name FROM ",
+            $from,
+            " WHERE c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now)
             ORDER BY c.partition_id, c.group_name FOR UPDATE OF c),
         own AS MATERIALIZED (SELECT h.*, (SELECT us FROM now) FROM held h CROSS JOIN LATERAL ",
-        partition_by_id!("h.partition_id"),
-        " p CROSS JOIN LATERAL ",
-        queue_by_id!("p.queue_id"),
-        " q WHERE q.tenant = $1),
+            partition_by_id!("h.partition_id"),
+            " p CROSS JOIN LATERAL ",
+            queue_by_id!("p.queue_id"),
+            " q WHERE q.tenant = $1),
         extended AS (
             UPDATE queen.cursor c SET lease_until_us = greatest(c.lease_until_us, h.us + $3), version = $4,
                 lease_length_us = CASE WHEN c.lease_length_us < $3 THEN $3 ELSE c.lease_length_us END,
                 as_of_version = CASE WHEN c.as_of_version = c.version THEN $4 END
             FROM own h WHERE c.partition_id BETWEEN h.partition_id AND h.partition_id AND c.group_name = h.group_name
             RETURNING ",
-        cursor_columns!(),
-        ")
+            cursor_columns!(),
+            ")
         SELECT c.*, now.us FROM now LEFT JOIN extended c ON true ORDER BY c.partition_id, c.group_name"
+        )
+    };
+}
+const EXTEND: Sql = Sql { text: extend!("queen.cursor c"), types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8] };
+/// The same among the cursors that `$5` and `$6` name. They are joined by their keys: a place would not lead to a row that
+/// is written while this waits for its lock.
+const EXTEND_AMONG: Sql = Sql {
+    text: extend!(
+        "unnest($5, $6) AS w(partition_id, group_name) JOIN queen.cursor c
+            ON c.partition_id BETWEEN w.partition_id AND w.partition_id AND c.group_name BETWEEN w.group_name AND w.group_name"
     ),
-    types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
 
 /// Runs one job.
@@ -99,7 +111,7 @@ pub(super) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
             }
             Ok(AdminOutcome::Deleted(delete(session, *tenant, name).await?))
         }
-        Admin::Extend { tenant, lease, for_us } => extend(session, *tenant, *lease, *for_us).await,
+        Admin::Extend { tenant, lease, among, for_us } => extend(session, *tenant, *lease, among, *for_us).await,
         Admin::Retain(step) => retain::retain(session, step).await,
         Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(session, step).await?)),
         Admin::DeleteRecords(deletion) => {
@@ -185,8 +197,18 @@ async fn delete(session: &Session, tenant: TenantId, name: &str) -> Result<Optio
     Ok(Some(queue))
 }
 
-async fn extend(session: &Session, tenant: TenantId, lease: LeaseId, for_us: i64) -> Result<AdminOutcome, QueryError> {
-    let rows = session.query(&EXTEND, &[&Id::from(tenant), &Id(lease), &for_us, &random::number()]).await?;
+async fn extend(
+    session: &Session,
+    tenant: TenantId,
+    lease: LeaseId,
+    among: &[CursorName],
+    for_us: i64,
+) -> Result<AdminOutcome, QueryError> {
+    let (partitions, groups): (Vec<_>, Vec<_>) = among.iter().map(|(id, group)| (Id(*id), &**group)).unzip();
+    let parameters: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =
+        [&Id::from(tenant), &Id(lease), &for_us, &random::number(), &partitions, &groups];
+    let sql = if among.is_empty() { &EXTEND } else { &EXTEND_AMONG };
+    let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
     let now_us = rows.first().map_or(Ok(0), |row| get(row, 13))?;
     let mut cursors = Vec::with_capacity(rows.len());
     for row in &rows {

@@ -1,4 +1,5 @@
 //! Stores the [leader epochs](queen_log::kafka::epochs) of partitions that have lost messages, and lists them.
+//! Groups that have passed lost messages are moved back.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,6 +20,7 @@ use super::{
     session::{QueryError, Session, Sql},
     values::{self, Id, count, get, partition_columns, partition_from},
 };
+use crate::random;
 
 const STORED: Sql = Sql {
     text: concat!(
@@ -38,6 +40,26 @@ const CUT: Sql = Sql {
             (SELECT base FROM queen.segment WHERE partition_id = $1 ORDER BY base LIMIT 1), 0) AS at OFFSET 0) c"
     ),
     types: &[Type::UUID, Type::INT8],
+};
+/// Moves the cursors of the partition `$1` in the queue `$3` back to `$2`, where its messages are lost, if they have been
+/// over such messages since: a broker has delivered them from its memory. Such a cursor reaches beyond the end, or is
+/// behind a message that was stored after it had last moved. Those of Kafka's consumers, who go by epochs, count no messages.
+const MOVE_BACK: Sql = Sql {
+    text: "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us),
+        log_end AS MATERIALIZED (
+            SELECT coalesce((SELECT next FROM queen.segment WHERE partition_id = $1 ORDER BY base DESC LIMIT 1), 0) AS next),
+        moved AS (
+            UPDATE queen.cursor c SET next = least(c.next, $2), run_end = least(c.next, $2), version = $4,
+                as_of_version = $4, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
+                failed_at = 0, failures = 0, expiries = NULL, moved_us = (SELECT now_us FROM clock)
+            WHERE c.partition_id = $1 AND (c.consumed > 0 OR c.lease_id IS NOT NULL) AND (c.run_end > (SELECT next FROM log_end) OR c.next > $2
+                AND c.moved_us + 1000 < (SELECT s.stamp_us FROM queen.segment s
+                    WHERE s.partition_id = $1 AND s.base < c.next ORDER BY s.base DESC LIMIT 1))
+            RETURNING c.group_name)
+        INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)
+        SELECT $3, group_name, (SELECT now_us FROM clock) FROM moved ORDER BY group_name
+        ON CONFLICT (queue_id, group_name) DO UPDATE SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)",
+    types: &[Type::UUID, Type::INT8, Type::UUID, Type::INT8],
 };
 /// Returns the partitions whose epochs were still `before`.
 const REPLACE: Sql = Sql {
@@ -102,7 +124,7 @@ pub(super) async fn begin(
     Ok(rows)
 }
 
-/// The epochs of a partition after these losses.
+/// The epochs of a partition after these losses. Moves its cursors back on the way.
 async fn epochs_after(
     session: &Session,
     row: &PartitionRow,
@@ -114,7 +136,12 @@ async fn epochs_after(
         let mut cuts = Vec::new();
         for end in &loss.ends {
             let cut = session.query(&CUT, &[&Id(row.id), &end.stamp_us]).await?.pop().expect("it returns one row");
-            cuts.push(Cut { offset: count(&cut, 0)?, next_stamp_us: get(&cut, 1)? });
+            let cut = Cut { offset: count(&cut, 0)?, next_stamp_us: get(&cut, 1)? };
+            if cut.offset < end.next {
+                let offset = cut.offset.cast_signed();
+                session.query(&MOVE_BACK, &[&Id(row.id), &offset, &Id(row.queue), &random::number()]).await?;
+            }
+            cuts.push(cut);
         }
         epochs = loss.epochs_after(&epochs, row.next, &cuts, now_us).unwrap_or(epochs);
     }

@@ -120,6 +120,21 @@ const LEASE: Sql = Sql {
     ),
     types: &[Type::UUID, Type::UUID],
 };
+/// The same among the cursors that `$3` and `$4` name.
+const LEASE_AMONG: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        cursor_columns!(),
+        ", p.number FROM unnest($3, $4) AS w(partition_id, group_name) CROSS JOIN LATERAL (SELECT * FROM queen.cursor c WHERE ",
+        newest_cursor!("w.partition_id", "w.group_name"),
+        ") c CROSS JOIN LATERAL ",
+        partition_by_id!("c.partition_id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::UUID, Type::UUID_ARRAY, Type::TEXT_ARRAY],
+};
 /// The server knows the length of a segment without reading its data. The first segment is returned whatever its
 /// length.
 const SEGMENTS: Sql = Sql {
@@ -225,8 +240,11 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::OffsetAt { partition, stamp_us } => {
             Loaded::Offset(super::groups::offset_at(session, *partition, *stamp_us).await?)
         }
-        Load::Lease { tenant, lease } => {
-            let rows = session.query(&LEASE, &[&Id::from(*tenant), &Id(*lease)]).await?;
+        Load::Lease { tenant, lease, among } => {
+            let (partitions, groups): (Vec<_>, Vec<_>) = among.iter().map(|(id, group)| (Id(*id), &**group)).unzip();
+            let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &Id(*lease), &partitions, &groups];
+            let sql = if among.is_empty() { &LEASE } else { &LEASE_AMONG };
+            let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
             let row = |row| Ok((count(row, 13)?, values::cursor(row, 0)?));
             Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
         }

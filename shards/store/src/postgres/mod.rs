@@ -64,6 +64,7 @@ mod load;
 mod locks;
 mod lookup;
 mod messages;
+mod observations;
 mod parameters;
 mod pool;
 mod primary;
@@ -138,6 +139,7 @@ pub use self::{
 pub(crate) use self::{
     encoding::{REMEDY as ENCODING_REMEDY, blame_name},
     lane::FAILED_OVER,
+    observations::Observed,
 };
 use crate::{
     StoreError,
@@ -301,6 +303,7 @@ struct Server {
     packing: Packing,
     lanes: RefCell<Lanes>,
     upkeep: Upkeep,
+    observer: observations::Observer,
     changer: SharedConnection,
     /// For Kafka's groups, and for its registry and the list of encryption keys. Neither may wait behind retention, nor one behind the other.
     kafka_groups: SharedConnection,
@@ -358,6 +361,7 @@ impl Postgres {
             schema_is_unusable: Cell::new(false),
             recovering: Cell::new(false),
             is_sweeping: Cell::new(false),
+            observer: observations::Observer::default(),
             is_reachable: Cell::new(!was_unavailable),
             failed_size: Cell::default(),
             waiting: RefCell::default(),
@@ -388,6 +392,10 @@ impl Postgres {
 
     pub(crate) fn failovers(&self) -> u64 {
         self.server.access.primary.failovers()
+    }
+
+    pub(crate) fn observed(&self) -> Observed {
+        self.server.observer.observed()
     }
 
     pub(crate) fn last_restart(&self) -> Restart {

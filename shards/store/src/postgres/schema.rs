@@ -50,6 +50,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_21.sql")),
     Migration::Additive(include_str!("schema_3_22.sql")),
     Migration::Additive(include_str!("schema_3_23.sql")),
+    Migration::Additive(include_str!("schema_3_24.sql")),
 ];
 
 /// The version that this broker writes.

@@ -7,7 +7,7 @@ use queen_log::timer::{TimerChange, TimerMessage, TimerWrite, counter_of, target
 
 use super::{columns::Columns, values::Id};
 
-/// The writes, each with the row that it meets. Parameters: 46-63.
+/// The writes, each with the row that it meets. Parameters: 46-64.
 macro_rules! find_timers {
     () => {
         concat!(
@@ -15,9 +15,9 @@ macro_rules! find_timers {
     SELECT w.*, clock.now_us, t.at, t.number AS held, t.target AS held_target, t.partition_name AS held_partition,
         t.due_us, t.created_us, t.bytes AS held_bytes
     FROM clock CROSS JOIN unnest($46, $47, $48, $49, $50, $51, $52, $53, $54, $55, $56, $57, $58, $59, $60, $61, $62,
-            $63)
+            $63, $64)
         WITH ORDINALITY AS w(bundle, tenant, queue, key, counter, expect, change, for_us, attempts, error, broker, bytes,
-            target, partition_name, sub, transaction_id, payload, encrypted_in, place)
+            target, partition_name, sub, transaction_id, payload, encrypted_in, follows_ack, place)
     LEFT JOIN LATERAL ",
             $crate::postgres::timers::timer_by_name!("w.tenant", "w.queue", "w.key"),
             " t ON true
@@ -55,9 +55,9 @@ macro_rules! write_timers {
     SELECT * FROM timers WHERE bundle NOT IN (SELECT bundle FROM rejected)
 ), scheduled AS (
     INSERT INTO queen.timer (target, due_us, broker, written_us, deliver_us, created_us, attempts, bytes, tenant, queue,
-        key, partition_name, sub, transaction_id, payload)
+        key, partition_name, sub, transaction_id, payload, follows_ack)
     SELECT target, ((now_us + greatest(for_us, 0)) / 1000 + 1) * 1000, broker, now_us, now_us + for_us,
-        coalesce(created_us, now_us), 0, bytes, tenant, queue, key, partition_name, sub, transaction_id, payload
+        coalesce(created_us, now_us), 0, bytes, tenant, queue, key, partition_name, sub, transaction_id, payload, follows_ack
     FROM fitting WHERE change = 'schedule' ORDER BY place
     RETURNING number
 ), postponed AS (
@@ -79,7 +79,7 @@ pub(super) use find_timers;
 pub(super) use timer_misfits;
 pub(super) use write_timers;
 
-/// Adds the eighteen columns of writes, each of which comes with the place of its bundle.
+/// Adds the nineteen columns of writes, each of which comes with the place of its bundle.
 pub(super) fn add<'a>(columns: &mut Columns<'a>, writes: &'a [(i64, &'a TimerWrite)]) {
     columns.add(writes, |(bundle, _)| *bundle);
     let writes = || writes.iter().map(|(_, write)| *write);
@@ -112,6 +112,7 @@ pub(super) fn add<'a>(columns: &mut Columns<'a>, writes: &'a [(i64, &'a TimerWri
         TimerChange::Schedule { encrypted_in, .. } => encrypted_in.map(Id),
         TimerChange::Postpone { .. } | TimerChange::Remove | TimerChange::RemoveInOrder => None,
     });
+    columns.add(writes(), |write| matches!(write.change, TimerChange::Schedule { follows_ack: true, .. }));
 }
 
 /// The attempts and the error of a timer that is postponed.

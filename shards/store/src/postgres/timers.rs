@@ -27,7 +27,7 @@ macro_rules! select {
                 t.transaction_id, t.sub, t.bytes, t.deliver_us, t.attempts, t.last_error, t.created_us,
                 octet_length(t.payload) + octet_length(t.transaction_id) > t.bytes, ",
             $payload,
-            " FROM "
+            ", coalesce(t.follows_ack, false) FROM "
         )
     };
 }
@@ -207,6 +207,7 @@ fn row(row: &Row) -> Result<TimerRow, QueryError> {
         last_error: bytes_as_text(13)?.map(Box::from),
         created_us: get(row, 14)?,
         is_encrypted: get(row, 15)?,
+        follows_ack: get(row, 17)?,
         unreadable: None,
     })
 }

@@ -9,7 +9,7 @@ use std::{
     mem,
     pin::pin,
     rc::{Rc, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures_util::future::{Either, select};
@@ -19,6 +19,7 @@ use super::{
     Server,
     access::Purpose,
     dial::{Address, ConnectError},
+    observations::Sample,
     pool::PooledSession,
     search::{self, Wanted},
     session::{QueryError, Session, Sql},
@@ -37,7 +38,12 @@ const STALLED: Duration = Duration::from_millis(2500);
 
 const STATUS: Sql = Sql {
     text: "SELECT current_setting('transaction_read_only') = 'off', current_setting('synchronous_standby_names') <> '',
-        (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8",
+        (extract(epoch FROM pg_conf_load_time()) * 1000000)::int8,
+        (SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 # c.oid::int8
+                # ((SELECT oid::int8 FROM pg_database WHERE datname = current_database()) << 31)
+            FROM pg_class c WHERE c.relname = 'segment' AND c.relnamespace = to_regnamespace('queen')),
+        (extract(epoch FROM clock_timestamp()) * 1000000)::int8,
+        current_setting('server_encoding') NOT IN ('UTF8', 'SQL_ASCII')",
     types: &[],
 };
 
@@ -46,6 +52,7 @@ struct Status {
     has_standby: bool,
     /// When the server has read its configuration.
     configured_us: i64,
+    sample: Sample,
 }
 
 /// Checks the primary until the database is dropped.
@@ -93,6 +100,7 @@ impl Watch {
         if !status.can_write {
             return give_up(server, "the server has become read-only".into());
         }
+        server.observer.note(&status.sample);
         let was_reloaded =
             self.configured_us.replace(status.configured_us).is_some_and(|us| us != status.configured_us);
         if was_reloaded && !server.access.config.options.allow_lost_commits() {
@@ -145,9 +153,12 @@ fn address_of(server: &Server) -> Option<Address> {
 }
 
 async fn status(session: &Session) -> Result<Status, QueryError> {
+    let asked = Instant::now();
     let rows = session.query(&STATUS, &[]).await?;
     let row = rows.first().ok_or_else(|| QueryError::Unavailable("the server does not tell its state".into()))?;
-    Ok(Status { can_write: get(row, 0)?, has_standby: get(row, 1)?, configured_us: get(row, 2)? })
+    let (incarnation, now_us, lacks_characters) = (get(row, 3)?, get(row, 4)?, get(row, 5)?);
+    let sample = Sample { incarnation, now_us, lacks_characters, asked, arrived: Instant::now() };
+    Ok(Status { can_write: get(row, 0)?, has_standby: get(row, 1)?, configured_us: get(row, 2)?, sample })
 }
 
 /// Waits for `check`. If that is slow, `remedy` runs beside it, and the first to end counts.

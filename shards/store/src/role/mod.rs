@@ -192,6 +192,8 @@ struct Role {
     unconfirmed: UnconfirmedAnswers,
     /// How many failovers of the database the log knows of.
     failovers: u64,
+    /// What it has been told of the checks of the server.
+    observed: crate::postgres::Observed,
     declarations: DeclarationRequests,
     control: ControlState,
     features: FeatureWatch,
@@ -273,6 +275,7 @@ impl Role {
             operations: HashMap::new(),
             unconfirmed: UnconfirmedAnswers::default(),
             failovers: 0,
+            observed: Default::default(),
             declarations: DeclarationRequests::default(),
             control,
             features: FeatureWatch::new(config.new_store_features),
@@ -655,6 +658,14 @@ impl Role {
 
     fn check_failover(&mut self) {
         self.log.store_has_restarted(self.database.last_restart());
+        let before = std::mem::replace(&mut self.observed, self.database.observed());
+        if self.observed.restores != before.restores {
+            tracing::info!("PostgreSQL has restarted or was restored, so partitions and cursors are read again");
+            self.log.store_was_replaced();
+        }
+        if self.observed.clock_back_us != before.clock_back_us {
+            self.log.store_clock_was_set_back(self.observed.clock_back_us - before.clock_back_us);
+        }
         let failovers = self.database.failovers();
         if std::mem::replace(&mut self.failovers, failovers) != failovers {
             self.log.store_was_replaced();

@@ -162,6 +162,11 @@ impl Role {
             Way::Spool if push.tenant != TenantId::DEFAULT && self.control.known().is_none() => {
                 StoreAnswer::Unavailable("the tenant's limits could not be read yet, so nothing was spooled".into())
             }
+            // The drain could only set it aside.
+            Way::Spool if self.observed.lacks_characters && !has_ascii_names(&push) => StoreAnswer::Unavailable(
+                "the database's encoding is not UTF-8, so names with other than ASCII characters are not spooled"
+                    .into(),
+            ),
             Way::Spool if self.spool.overdue > 0 => slow_disk(),
             Way::Spool => {
                 if self.counts_usage() {
@@ -169,7 +174,7 @@ impl Role {
                 }
                 self.spool.is_idle = false;
                 self.spool.writing.push_back((ticket, Instant::now()));
-                return self.spool.spool.write(push);
+                return self.spool.spool.write(push, self.log.store_time_us(self.now_us()));
             }
         };
         self.port.answer(ticket, refusal);
@@ -243,6 +248,10 @@ impl Role {
             self.log.submit(Caller::Drain(index), request, self.now_us());
         }
     }
+}
+
+fn has_ascii_names(push: &PushRequest) -> bool {
+    push.parts.iter().all(|part| part.queue.is_ascii() && part.partition.is_ascii())
 }
 
 fn slow_disk() -> StoreAnswer {

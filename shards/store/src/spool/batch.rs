@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use queen_log::request::PushPart;
 
 /// The pushes of a transaction.
@@ -11,20 +11,22 @@ pub(super) struct Batch {
     parts: Vec<PushPart>,
     /// The place in `parts` of each queue and partition.
     places: HashMap<(Arc<str>, Arc<str>), usize>,
-    /// The place of each message's part, with the hash of its transaction id.
-    ids: HashSet<(usize, u64)>,
+    /// The place of each message's part, with the hash of its transaction id. The first with that was pushed at this time.
+    ids: HashMap<(usize, u64), i64>,
 }
 
 impl Batch {
-    /// Whether it may have the transaction id of one of this part's messages, in the same partition.
-    pub(super) fn repeats(&self, part: &PushPart) -> bool {
-        let place = self.places.get(&names(part));
-        place.is_some_and(|&place| part.records.hashes.iter().any(|&hash| self.ids.contains(&(place, hash))))
+    /// If it may have transaction ids of this part's messages, in the same partition: the longest time between two such pushes.
+    pub(super) fn repeats_after_ms(&self, part: &PushPart) -> Option<u64> {
+        let place = *self.places.get(&names(part))?;
+        ids(part).filter_map(|(hash, time_ms)| Some(time_ms.abs_diff(*self.ids.get(&(place, hash))?))).max()
     }
 
     pub(super) fn add(&mut self, part: PushPart) {
         let place = *self.places.entry(names(&part)).or_insert(self.parts.len());
-        self.ids.extend(part.records.hashes.iter().map(|&hash| (place, hash)));
+        for (hash, time_ms) in ids(&part) {
+            self.ids.entry((place, hash)).or_insert(time_ms);
+        }
         let Some(joined) = self.parts.get_mut(place) else { return self.parts.push(part) };
         joined.time_max_ms = joined.time_max_ms.max(part.time_max_ms);
         (0..part.records.len()).for_each(|index| joined.records.push(&part.records.get(index)));
@@ -33,6 +35,11 @@ impl Batch {
     pub(super) fn into_parts(self) -> Vec<PushPart> {
         self.parts
     }
+}
+
+/// The hash of each message's id, and the time of its push. Older brokers did not note that.
+fn ids(part: &PushPart) -> impl Iterator<Item = (u64, i64)> {
+    (0..part.records.len()).map(|at| (part.records.hashes[at], part.records.get(at).time_ms.unwrap_or(0)))
 }
 
 fn names(part: &PushPart) -> (Arc<str>, Arc<str>) {

@@ -245,11 +245,11 @@ impl Drain {
     /// Joins the pushes that are not stored yet.
     fn join(&self, entries: Vec<Entry<'_>>) -> Result<Round, Setback> {
         let mut round = Round::default();
-        let mut deduplicating = HashSet::new();
+        let mut windows_ms = HashMap::new();
         for Entry { place, frame, push: PushRequest { tenant, parts } } in entries {
             let batch = round.batches.entry(tenant).or_default();
             if place.start >= self.positions.of(tenant) {
-                if !self.may_join(batch, tenant, &parts, &mut deduplicating)? {
+                if !self.may_join(batch, tenant, &parts, &mut windows_ms)? {
                     break;
                 }
                 round.new_messages += DurableUsage::of_messages(&parts).messages;
@@ -262,18 +262,21 @@ impl Drain {
     }
 
     /// Within one push, a transaction id counts once. So a push that repeats one of an earlier push may only be joined with
-    /// that if the queue would drop it anyway. `deduplicating` remembers such queues.
+    /// that if the queue would drop it anyway. `windows_ms` remembers the queues' deduplication windows.
     fn may_join(
         &self,
         batch: &Batch,
         tenant: TenantId,
         parts: &[PushPart],
-        deduplicating: &mut HashSet<(TenantId, Arc<str>)>,
+        windows_ms: &mut HashMap<(TenantId, Arc<str>), u64>,
     ) -> Result<bool, Setback> {
-        for part in parts.iter().filter(|part| batch.repeats(part)) {
-            if deduplicating.insert((tenant, Arc::clone(&part.queue)))
-                && !self.positions.deduplicates(tenant, &part.queue)?
-            {
+        for (part, after_ms) in parts.iter().filter_map(|part| Some((part, batch.repeats_after_ms(part)?))) {
+            let queue = (tenant, Arc::clone(&part.queue));
+            let window_ms = match windows_ms.get(&queue) {
+                Some(&known_ms) => known_ms,
+                None => *windows_ms.entry(queue).or_insert(self.positions.dedup_window_ms(tenant, &part.queue)?),
+            };
+            if after_ms >= window_ms {
                 return Ok(false);
             }
         }

@@ -161,7 +161,8 @@ impl fmt::Display for FileName {
     }
 }
 
-/// Encodes a push as a body. Messages without a transaction id get theirs from `ids`.
+/// Encodes a push as a body. Messages without a transaction id get theirs from `ids`. The others get the time of the
+/// push, from which their deduplication window counts.
 #[must_use]
 pub fn encode_push(push: &PushRequest, ids: BufferedIds) -> Vec<u8> {
     let mut body = Vec::with_capacity(push.parts.iter().map(|part| part.records.bytes.len() + 128).sum());
@@ -177,7 +178,8 @@ pub fn encode_push(push: &PushRequest, ids: BufferedIds) -> Vec<u8> {
         put_varint(&mut body, part.records.len() as u64);
         for at in 0..part.records.len() {
             let (message, id) = (part.records.get(at), ids.of(index, at).text());
-            record::encode(&mut body, &Record { id: message.id.or(Some(&id)), ..message });
+            let time_ms = message.id.map(|_| ids.time_ms.cast_signed());
+            record::encode(&mut body, &Record { id: message.id.or(Some(&id)), time_ms, ..message });
         }
     }
     body

@@ -26,6 +26,7 @@ use std::{
     sync::{Arc, mpsc},
     task::{Context, Poll},
     thread::{self, JoinHandle},
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use futures_channel::mpsc::{UnboundedReceiver, unbounded};
@@ -122,7 +123,7 @@ struct Shared {
 /// The open spool. Dropping it waits for its threads, so a [`Call`] must not outlive it.
 pub(crate) struct Spool {
     // The threads end when the channels are dropped, so those come first.
-    pushes: mpsc::Sender<PushRequest>,
+    pushes: mpsc::Sender<(PushRequest, u64)>,
     events: UnboundedReceiver<Event>,
     threads: Threads,
 }
@@ -160,10 +161,12 @@ impl Spool {
         Ok((spool, progress))
     }
 
-    /// Hands a push in. Its outcome comes as [`Event::Written`].
-    pub(crate) fn write(&self, push: PushRequest) {
+    /// Hands a push in. Its outcome comes as [`Event::Written`]. Without the store's time, the broker's own counts.
+    pub(crate) fn write(&self, push: PushRequest, store_us: Option<i64>) {
+        let own_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let time_ms = store_us.map_or_else(own_ms, |store_us| store_us.max(0).cast_unsigned() / 1000);
         // Sending fails only if the thread has panicked, and a panic ends the process.
-        let _sent = self.pushes.send(push);
+        let _sent = self.pushes.send((push, time_ms));
     }
 
     pub(crate) fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {

@@ -12,6 +12,7 @@ use queen_contracts::store::store_id_ops;
 use queen_ids::TenantId;
 use queen_log::{
     key::{Change, Expiry, KeyName, KeyOp, KeyResult},
+    options::QueueOptions,
     request::{Answer, PushPart, Request},
     transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -144,10 +145,13 @@ impl Positions {
         }
     }
 
-    /// Whether a queue takes a transaction id only once, over several pushes. One that does not exist yet will.
-    pub(super) fn deduplicates(&self, tenant: TenantId, queue: &Arc<str>) -> Result<bool, Setback> {
+    /// The deduplication window that a queue has, or will have when it is created.
+    pub(super) fn dedup_window_ms(&self, tenant: TenantId, queue: &Arc<str>) -> Result<u64, Setback> {
         match self.call_one(Request::Queue { tenant, name: Arc::clone(queue) })? {
-            Answer::Queue(row) => Ok(row.is_none_or(|row| row.options.dedup_window_s > 0)),
+            Answer::Queue(row) => {
+                let options = row.map_or_else(QueueOptions::implicit, |row| row.options);
+                Ok(options.dedup_window_s.unsigned_abs().saturating_mul(1000))
+            }
             Answer::Failed(failure) => Err(Setback::Failed(failure.to_string())),
             other => unreachable!("asked for a queue, got {other:?}"),
         }

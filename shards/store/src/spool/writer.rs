@@ -5,7 +5,7 @@ use std::{
     io, iter,
     os::unix::fs::FileExt as _,
     sync::{Arc, mpsc::Receiver},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use queen_contracts::{
@@ -56,21 +56,21 @@ impl Writer {
         Self { shared, reserve_bytes, last_number, appends_to: None, complained_at: None }
     }
 
-    /// Writes until the sender is gone.
-    pub(super) fn run(mut self, pushes: &Receiver<PushRequest>) {
+    /// Writes until the sender is gone. Each push comes with its time, in milliseconds since 1970.
+    pub(super) fn run(mut self, pushes: &Receiver<(PushRequest, u64)>) {
         for first in pushes {
             self.write_group(iter::once(first).chain(pushes.try_iter()));
         }
     }
 
-    fn write_group(&mut self, pushes: impl Iterator<Item = PushRequest>) {
+    fn write_group(&mut self, pushes: impl Iterator<Item = (PushRequest, u64)>) {
         let tail = self.shared.backlog.begin_write();
         let mut group = self.begin_group(&tail);
         let free_bytes =
             self.shared.directory.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(self.reserve_bytes));
         let mut outcomes = Vec::new();
-        for push in pushes {
-            outcomes.push(self.add(&mut group, &push, tail.room_bytes, free_bytes));
+        for (push, time_ms) in pushes {
+            outcomes.push(self.add(&mut group, &push, time_ms, tail.room_bytes, free_bytes));
             if group.bytes.len() >= GROUP_BYTES {
                 break;
             }
@@ -99,8 +99,14 @@ impl Writer {
     }
 
     /// Adds a push to a group, if the limit and the disk have room for both.
-    fn add(&self, group: &mut Group, push: &PushRequest, room_bytes: u64, free_bytes: u64) -> SpoolOutcome {
-        let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    fn add(
+        &self,
+        group: &mut Group,
+        push: &PushRequest,
+        time_ms: u64,
+        room_bytes: u64,
+        free_bytes: u64,
+    ) -> SpoolOutcome {
         let ids = BufferedIds { time_ms, random: u128::from_ne_bytes(random::bytes()) };
         let mut body = encode_push(push, ids);
         // Only the database knows which queues are encrypted, so all are if there is a key.

@@ -5,7 +5,7 @@ use queen_log::{
     id::{LeaseId, QueueId},
     options::{OptionsPatch, QueueOptions},
     row::QueueRow,
-    store::{Admin, AdminOutcome},
+    store::{Admin, AdminOutcome, CursorName},
 };
 use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
@@ -14,6 +14,7 @@ use super::{
     create::{self, NewQueue},
     epochs,
     facade::with_tables,
+    filter::{equals_if, names_or_any},
     kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, timers, traces,
 };
 use crate::{facade, options_text, random};
@@ -32,7 +33,7 @@ pub(super) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
             Ok(AdminOutcome::TimersRemoved)
         }
         Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
-        Admin::Extend { tenant, lease, for_us } => extend(connection, *tenant, *lease, *for_us, now_us),
+        Admin::Extend { tenant, lease, among, for_us } => extend(connection, *tenant, *lease, among, *for_us, now_us),
         Admin::Retain(step) => retain::retain(connection, step, now_us),
         Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(connection, step)?)),
         Admin::DeleteRecords(deletion) => {
@@ -146,22 +147,29 @@ fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Optio
 }
 
 /// Never shortens a lease.
-fn extend(connection: &Connection, tenant: TenantId, lease: LeaseId, for_us: i64, now_us: i64) -> Result<AdminOutcome> {
-    let cursors = connection
-        .prepare_cached(&format!(
-            "UPDATE cursor AS c SET lease_until_us = max(c.lease_until_us, ?3), version = ?4,
-                 lease_length_us = max(c.lease_length_us, ?6),
-                 as_of_version = CASE WHEN c.as_of_version = c.version THEN ?4 END
-             WHERE c.lease_id = ?1 AND c.lease_until_us > ?5 AND EXISTS (
-                 SELECT 1 FROM partition p JOIN queue q ON q.id = p.queue_id
-                 WHERE p.id = c.partition_id AND q.tenant = ?2)
-             RETURNING {}",
-            CURSOR.replace("c.", "")
-        ))?
-        .query_map(
-            params![lease.0, tenant.0, now_us.saturating_add(for_us), random::number(), now_us, for_us],
-            columns::cursor,
-        )?
-        .collect::<Result<_>>()?;
+fn extend(
+    connection: &Connection,
+    tenant: TenantId,
+    lease: LeaseId,
+    among: &[CursorName],
+    for_us: i64,
+    now_us: i64,
+) -> Result<AdminOutcome> {
+    let mut extend = connection.prepare_cached(&format!(
+        "UPDATE cursor AS c SET lease_until_us = max(c.lease_until_us, ?3), version = ?4,
+             lease_length_us = max(c.lease_length_us, ?6),
+             as_of_version = CASE WHEN c.as_of_version = c.version THEN ?4 END
+         WHERE {} AND {} AND c.lease_id = ?1 AND c.lease_until_us > ?5 AND EXISTS (
+             SELECT 1 FROM partition p JOIN queue q ON q.id = p.queue_id WHERE p.id = c.partition_id AND q.tenant = ?2)
+         RETURNING {}",
+        equals_if("c.partition_id", "?7", !among.is_empty()),
+        equals_if("c.group_name", "?8", !among.is_empty()),
+        CURSOR.replace("c.", "")
+    ))?;
+    let (until_us, version, mut cursors) = (now_us.saturating_add(for_us), random::number(), Vec::new());
+    for (partition, group) in names_or_any(among) {
+        let parameters = params![lease.0, tenant.0, until_us, version, now_us, for_us, partition, group];
+        cursors.extend(extend.query_map(parameters, columns::cursor)?.collect::<Result<Vec<_>>>()?);
+    }
     Ok(AdminOutcome::Extended { now_us, cursors })
 }

@@ -1,7 +1,15 @@
 //! Conditions for parameters that may be missing.
 
+use queen_log::store::CursorName;
+
 /// The condition that `column` is `parameter`, if that has a value. SQLite plans a statement without its values, so it
 /// would use no index for `parameter IS NULL OR column = parameter`.
 pub(super) fn equals_if(column: &str, parameter: &str, has_value: bool) -> String {
     if has_value { format!("{column} = {parameter}") } else { format!("{parameter} IS NULL") }
+}
+
+/// The parameters for two such conditions on a cursor: those of each name, or nulls once if there are no names.
+pub(super) fn names_or_any(names: &[CursorName]) -> impl Iterator<Item = (Option<[u8; 16]>, Option<&str>)> {
+    let named = names.iter().map(|(partition, group)| (Some(partition.0), Some(&**group)));
+    named.chain(names.is_empty().then_some((None, None)))
 }

@@ -13,7 +13,7 @@ use super::{
     aborted,
     columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
     facade::with_tables,
-    kafka_groups, keys,
+    filter, kafka_groups, keys,
 };
 use crate::facade::groups::facade_use;
 use crate::options_text::HAS_RETENTION_BYTES;
@@ -94,15 +94,21 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Tails { partition, below } => tails(connection, *partition, *below)?,
         Load::Aborted { partition, from } => aborted::load(connection, *partition, *from)?,
         Load::OffsetAt { partition, stamp_us } => Loaded::Offset(offset_at(connection, *partition, *stamp_us)?),
-        Load::Lease { tenant, lease } => Loaded::Cursors(
-            connection
-                .prepare_cached(&format!(
-                    "SELECT {CURSOR}, p.number FROM cursor c JOIN partition p ON p.id = c.partition_id
-                     JOIN queue q ON q.id = p.queue_id WHERE c.lease_id = ?1 AND q.tenant = ?2 LIMIT 1000"
-                ))?
-                .query_map(params![lease.0, tenant.0], |row| Ok((columns::count(row, 13)?, columns::cursor(row)?)))?
-                .collect::<Result<_>>()?,
-        ),
+        Load::Lease { tenant, lease, among } => {
+            let mut held = connection.prepare_cached(&format!(
+                "SELECT {CURSOR}, p.number FROM cursor c CROSS JOIN partition p ON p.id = c.partition_id
+                 CROSS JOIN queue q ON q.id = p.queue_id WHERE {} AND {} AND c.lease_id = ?1 AND q.tenant = ?2 LIMIT 1000",
+                filter::equals_if("c.partition_id", "?3", !among.is_empty()),
+                filter::equals_if("c.group_name", "?4", !among.is_empty()),
+            ))?;
+            let mut cursors = Vec::new();
+            for (partition, group) in filter::names_or_any(among) {
+                let row = |row: &rusqlite::Row<'_>| Ok((columns::count(row, 13)?, columns::cursor(row)?));
+                let rows = held.query_map(params![lease.0, tenant.0, partition, group], row)?;
+                cursors.extend(rows.collect::<Result<Vec<_>>>()?);
+            }
+            Loaded::Cursors(cursors)
+        }
         Load::FacadeUse(group) => {
             Loaded::FacadeUse(with_tables(connection, now_us, async |file| facade_use(file, group).await)?)
         }

@@ -148,6 +148,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_21.sql")),
     // 5.22: bodies in object storage.
     Migration::Additive(include_str!("schema_5_22.sql")),
+    // 5.23: timers that bring an acked message back.
+    Migration::Additive(include_str!("schema_5_23.sql")),
 ];
 
 /// The version that this broker writes.

@@ -21,7 +21,7 @@ macro_rules! select {
             "SELECT due_us, broker, written_us, tenant, queue, key, number, partition_name, transaction_id, sub, bytes,
                 deliver_us, attempts, last_error, created_us, length(payload) + octet_length(transaction_id) > bytes, ",
             $payload,
-            " FROM timer ",
+            ", coalesce(follows_ack, 0) FROM timer ",
             $rest
         )
     };
@@ -102,6 +102,7 @@ fn row(row: &Row<'_>) -> Result<TimerRow> {
         last_error: row.get(13)?,
         created_us: row.get(14)?,
         is_encrypted: row.get::<_, Option<bool>>(15)?.unwrap_or(false),
+        follows_ack: row.get(17)?,
         unreadable: None,
     })
 }
@@ -152,12 +153,12 @@ pub(super) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
             connection.prepare_cached("DELETE FROM timer WHERE number = ?1")?.execute([held.number])?;
             add(connection, *tenant, &name.queue, -1, -held.bytes)?;
         }
-        if let TimerChange::Schedule { delay_us, message, bytes, broker, .. } = change {
+        if let TimerChange::Schedule { delay_us, message, bytes, broker, follows_ack, .. } = change {
             connection
                 .prepare_cached(
                     "INSERT INTO timer (tenant, queue, key, partition_name, target, due_us, broker, written_us,
-                        deliver_us, created_us, attempts, bytes, sub, transaction_id, payload)
-                     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, 0, ?11, ?12, ?13, ?14)",
+                        deliver_us, created_us, attempts, bytes, sub, transaction_id, payload, follows_ack)
+                     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, 0, ?11, ?12, ?13, ?14, ?15)",
                 )?
                 .execute(params![
                     tenant.0,
@@ -173,7 +174,8 @@ pub(super) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
                     bytes.cast_signed(),
                     message.sub,
                     message.transaction_id,
-                    &*message.payload
+                    &*message.payload,
+                    follows_ack
                 ])?;
             numbers.push(connection.last_insert_rowid().cast_unsigned());
             add(connection, *tenant, &name.queue, 1, bytes.cast_signed())?;

@@ -338,8 +338,7 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } => {
                     self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
-                    let (route, outcome) =
-                        edge.handle(&request, started, || self.stream.tcp().peer_addr().ok(), &mut out);
+                    let (route, outcome) = edge.handle(&request, started, &self.stream, &mut out);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.
                     self.timer.activity = Activity::Serving;

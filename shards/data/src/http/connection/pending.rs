@@ -56,6 +56,8 @@ pub(crate) enum WaitKind {
     /// For the messages of a durable pop or fetch, or for a long task. The connection also ends this wait on shutdown;
     /// the waits for ephemeral messages are ended by their engine.
     ForStore,
+    /// For the messages of a durable pop with autoAck that does not wait. They must not be used up for a client that is gone.
+    ForAutoAck,
     /// The wait has ended, but the store may still answer with messages, and the task with what it has done.
     Ended,
 }
@@ -114,7 +116,7 @@ impl PendingResponse {
             WaitKind::No | WaitKind::Ended => return,
             WaitKind::ForMessages => Outcome::nothing(),
             WaitKind::ForReply => Outcome::Refused(ApiError::no_reply()),
-            WaitKind::ForStore => {
+            WaitKind::ForStore | WaitKind::ForAutoAck => {
                 match &mut self.work {
                     Work::Stored(stored) => match stored.end_wait() {
                         Some(work) => self.work = work,
@@ -224,7 +226,7 @@ impl Connection {
                     }
                     self.timer.arm_for_shutdown(cx);
                 }
-                WaitKind::ForMessages | WaitKind::ForReply => {}
+                WaitKind::ForMessages | WaitKind::ForReply | WaitKind::ForAutoAck => {}
             }
             ready!(self.poll_ahead(cx))?;
             pending.end_wait();

@@ -265,6 +265,10 @@ impl ConfigurePlan {
             let queue = &*row.name;
             tracing::warn!(queue, "encryptionEnabled is stored and shown, but payloads are not encrypted: {reason}");
         }
+        if row.options.is_retention_overruled() {
+            let queue = &*row.name;
+            tracing::warn!(queue, "retention is stored and shown, but removes nothing: cleanup.policy lacks delete");
+        }
         member(body, "configured").boolean(true);
         member(body, "queueId").plain(row.id.text());
         member(body, "queue").text(&row.name);

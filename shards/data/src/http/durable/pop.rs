@@ -53,6 +53,10 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
         match parse_pop(call) {
+            Ok((pop, _)) if pop.auto_ack && (call.has_client_ended)() => {
+                out.no_content(&call.frame);
+                Ok(HandlerOutcome::Done)
+            }
             Ok((pop, plan)) => self.start_pop(call, pop, plan),
             Err(message) => {
                 let names_no_queue = call.segments[0].is_none();
@@ -74,6 +78,11 @@ impl Edge {
         pop.yields_to_kafka &= self.kafka.is_some();
         if self.node.is_stopping() {
             pop.wait_ms = 0;
+        }
+        if pop.wait_ms == 0 && pop.auto_ack {
+            let (work, frame) = (self.ask_store(Request::Pop(pop), Plan::Pop(plan))?, call.frame.clone());
+            let waits = WaitKind::ForAutoAck;
+            return Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits, queue: Box::default() }));
         }
         if pop.wait_ms == 0 {
             return self.serve_from_store(call, Request::Pop(pop), Plan::Pop(plan));

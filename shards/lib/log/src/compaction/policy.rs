@@ -23,10 +23,15 @@ const DIRTY_RATIO_DEFAULT: f64 = 0.5;
 /// What stands for Apache Kafka's active segment: a consumer that is no further behind gets every record.
 const GRACE_MAX_US: i64 = 10_000_000;
 
-/// Unless a topic sets the ratio, a partition without new records is due from this one on, or at once if its clean part is
-/// small. Otherwise it would stay at up to twice its size for good.
+/// Unless a topic sets the ratio, a partition without new records is due from this one on. Otherwise it would stay at up to
+/// twice its size for good.
 const QUIET_DIRTY_RATIO: f64 = 0.1;
+
+/// Below that ratio, it is due at once if its clean part is tiny, and after a delay if that is small. A run reads all of the
+/// clean part, so one must not follow each update.
+const TINY_BYTES: u64 = 32 * 1024;
 const SMALL_BYTES: u64 = 1024 * 1024;
+const SMALL_DELAY_US: i64 = 3600 * 1_000_000;
 
 /// Retention takes a merged row by its last timestamp, and tombstones wait for a run. Either may add one part in this many
 /// to their time.
@@ -55,8 +60,7 @@ impl Policy {
         configs.get(CLEANUP_POLICY)?.split(',').find(|item| item.trim() == "compact")?;
         let time_us = |name: &str| Some(configs.get(name)?.parse::<i64>().ok()?.max(0).saturating_mul(1000));
         let max_lag_us = time_us(MAX_LAG_MS).unwrap_or(i64::MAX);
-        let if_enabled = |age_s| if options.retention_enabled { age_s } else { 0 };
-        let ages_s = [options.max_wait_s, if_enabled(options.retention_s), if_enabled(options.completed_retention_s)];
+        let ages_s = [options.age_limit_s(), options.consumed_age_limit_s()];
         Some(Self {
             grace_us: time_us(SEGMENT_MS).unwrap_or(i64::MAX).min(max_lag_us).min(GRACE_MAX_US),
             min_lag_us: time_us(MIN_LAG_MS).unwrap_or(0),
@@ -64,7 +68,7 @@ impl Policy {
             tombstone_us: time_us(DELETE_RETENTION_MS).unwrap_or(DELETE_RETENTION_DEFAULT_US),
             dirty_ratio: configs.get(DIRTY_RATIO).and_then(|ratio| ratio.parse().ok()),
             dedup_window_us: options.dedup_window_s.saturating_mul(1_000_000),
-            retention_us: ages_s.into_iter().filter(|&age_s| age_s > 0).min().map(|s| s.saturating_mul(1_000_000)),
+            retention_us: ages_s.into_iter().flatten().min().map(|s| s.saturating_mul(1_000_000)),
         })
     }
 
@@ -84,14 +88,14 @@ impl Policy {
     #[expect(clippy::cast_precision_loss, reason = "only their ratio counts")]
     pub(super) fn is_due(&self, dirty_bytes: u64, clean_bytes: u64, oldest_us: i64, head: &Head) -> bool {
         let is_quiet = head.now_us.saturating_sub(head.stamp_us) >= self.grace_us;
+        let dirty_us = head.now_us.saturating_sub(oldest_us);
         let ratio = match self.dirty_ratio {
             Some(ratio) => ratio,
             None if !is_quiet => DIRTY_RATIO_DEFAULT,
-            None if clean_bytes <= SMALL_BYTES => 0.0,
+            None if clean_bytes <= TINY_BYTES || clean_bytes <= SMALL_BYTES && dirty_us >= SMALL_DELAY_US => 0.0,
             None => QUIET_DIRTY_RATIO,
         };
-        dirty_bytes as f64 > ratio * (dirty_bytes + clean_bytes) as f64
-            || head.now_us.saturating_sub(oldest_us) >= self.max_lag_us
+        dirty_bytes as f64 > ratio * (dirty_bytes + clean_bytes) as f64 || dirty_us >= self.max_lag_us
     }
 
     /// When a tombstone may go whose older records go now. Caches may have those for a little longer.
@@ -109,5 +113,28 @@ impl Policy {
     pub(super) fn may_share_row(&self, one_us: i64, other_us: i64) -> bool {
         let period_us = self.retention_us.map(|retention_us| retention_us / LATENESS_SHARE);
         period_us.is_none_or(|period_us| one_us.div_euclid(period_us) == other_us.div_euclid(period_us))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::kafka::{epochs::LeaderEpochs, transactions::Visibility};
+
+    #[test]
+    fn one_small_update_makes_only_a_tiny_partition_due_at_once() {
+        let mut options = QueueOptions::default();
+        Arc::make_mut(&mut options.topic).configs.insert(CLEANUP_POLICY.into(), "compact".into());
+        let policy = Policy::of(&options).expect("it is compacted");
+        let is_due = |dirty_bytes, clean_bytes, age_s: i64| {
+            let (visibility, epochs, now_us) = (Visibility::of_plain(1), LeaderEpochs::default(), age_s * 1_000_000);
+            let head = Head { log_start: 0, next: 1, visibility, stamp_us: 0, snapshot_base: 0, epochs, now_us };
+            policy.is_due(dirty_bytes, clean_bytes, 0, &head)
+        };
+        assert!(is_due(100, 30_000, 10) && is_due(110_000, 900_000, 10));
+        assert!(!is_due(100, 900_000, 3599) && is_due(100, 900_000, 3600));
+        assert!(!is_due(100, 2_000_000, 3600));
     }
 }

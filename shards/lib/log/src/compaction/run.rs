@@ -72,6 +72,8 @@ pub struct Run {
     /// What is stored at the end.
     progress: Progress,
     keys: KeyMap,
+    /// See [`Run::keep_apart_at`]. Sorted.
+    starts_us: Vec<i64>,
     /// `None` during the first pass.
     sweep: Option<Sweep>,
     packer: Packer,
@@ -129,7 +131,15 @@ impl Run {
         let undecodable = progress.undecodable.clone().filter(|offsets| offsets.end > head.log_start);
         let progress = Progress { clean, undecodable, is_unfinished: false, ..progress };
         let keys = KeyMap::new(from, offsets, limits.map_bytes, limits.seed);
-        Self { policy, limits, head, reason, progress, keys, sweep, packer: Packer::default(), removed: 0 }
+        let (starts_us, packer) = (Vec::new(), Packer::default());
+        Self { policy, limits, head, reason, progress, keys, starts_us, sweep, packer, removed: 0 }
+    }
+
+    /// Names the times from which groups start that have no cursor here yet. No rows are merged across one: only the end of
+    /// a row tells which transactions were open then, and such a group gets all of them.
+    pub fn keep_apart_at(&mut self, mut starts_us: Vec<i64>) {
+        starts_us.sort_unstable();
+        self.starts_us = starts_us;
     }
 
     /// How many messages it has removed so far, without aborted ones.
@@ -265,10 +275,12 @@ impl Run {
     /// Whether a row may be merged into those before it, once it is old enough.
     fn may_join(&self, output: &Output, Row { segment, key, .. }: &Row) -> bool {
         let Some((first, _)) = output.sources.first() else { return false };
+        let started_by = |stamp_us: i64| self.starts_us.partition_point(|&start_us| start_us <= stamp_us);
         output.builder.len_bytes() < self.limits.row_bytes
             && segment.next <= self.head.snapshot_base
             && segment.next - first.base <= ROW_OFFSETS_MAX
             && *key == output.key
+            && started_by(output.stamp_us) == started_by(segment.stamp_us)
             && self.head.epochs.at(first.base) == self.head.epochs.at(segment.base)
             && (!output.has_messages || self.policy.may_share_row(output.stamp_us, segment.stamp_us))
     }

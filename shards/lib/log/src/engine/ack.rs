@@ -12,39 +12,23 @@ use queen_ids::TenantId;
 
 use super::{
     Log, StepResult,
+    ack_search::{AckSearch, AckTarget},
     batch::WritePurpose,
-    cache::Partition,
     group::{CursorState, Position},
-    ids::Lookup,
     kind::{AckGroup, AckOp, AckState, RequeueOp},
     operations::{OpKey, Wait},
-    read_ahead::{segment_at, segments_from},
+    read_ahead::segment_at,
     settle::{CursorUpdate, apply_acks},
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
-    id::{PartitionId, hash_of_id, message_id, offset_of_message_id},
-    record::encode,
+    id::{PartitionId, message_id},
+    record::{Record, encode},
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
     store::{KEEP_LEASE, LeaseWrite, Load, Loaded},
     stored::is_encrypted,
 };
-
-/// Acks find messages that are up to this old, even if the queue's deduplication window is shorter.
-const ACK_INDEX_S: i64 = 900;
-
-/// Where the message of an ack is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AckTarget {
-    /// In the delivered run, at this offset.
-    InRun(u64),
-    /// Below the cursor.
-    Passed,
-    /// Presumably in one of the run's holes. Its id went with it.
-    Removed,
-    NotFound,
-}
 
 /// The cursor that acks apply to.
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +74,7 @@ impl AckOp {
             };
             let place = *places.entry((partition, ack.lease)).or_insert_with(|| {
                 let (lease, state) = (ack.lease, AckState::Todo);
-                groups.push(AckGroup { partition, lease, items: Vec::new(), state, targets: None });
+                groups.push(AckGroup { partition, lease, items: Vec::new(), state, search: None });
                 groups.len() - 1
             });
             groups[place].items.push(item);
@@ -170,17 +154,7 @@ impl<T: Copy> Log<T> {
             let is_confirmed = self.is_cursor_confirmed(key, group, partition);
             return if is_confirmed { AckDecision::Refused(AckRefusal::Lease) } else { AckDecision::Pending };
         }
-        let known = ack.groups[index].targets.take().filter(|(version, _)| *version == position.version);
-        let found = known.map(|(_, found)| found).or_else(|| self.find_targets(key, ack, index, partition, &position));
-        let Some(mut found) = found else { return AckDecision::Pending };
-        if found.iter().any(|(_, found)| *found == AckTarget::NotFound) {
-            // Another broker may have stored the messages, or delivered them, since the rows were read.
-            let is_cursor_confirmed = self.is_cursor_confirmed(key, group, partition);
-            if !self.is_confirmed(key, partition) || !is_cursor_confirmed {
-                return AckDecision::Pending;
-            }
-            find_removed(&self.cache[partition], &position, &mut found);
-        }
+        let Some(found) = self.find_targets(key, ack, index, cursor) else { return AckDecision::Pending };
         let acks: Vec<(u64, AckStatus)> = found
             .iter()
             .filter_map(|(item, found)| match found {
@@ -195,17 +169,22 @@ impl<T: Copy> Log<T> {
         }
         let queue = &self.cache.queue_of(partition).row.options;
         let update = apply_acks(&position, position.retry_limit(queue, &acks), &acks);
+        // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
+        let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
+        let keeps_dead = queue.keeps_dead_letters();
+        if update.dead.is_some_and(|offset| !is_asked_for(&offset)) && !self.are_options_confirmed(key, partition) {
+            return AckDecision::Pending;
+        }
         let row = &self.cache[partition];
         // Markers and aborted records behind the last message that is done must not count as pending.
         let (next, passed) = (row.past_gaps(update.next), row.count_messages(position.next..update.next));
         // The acks of removed messages may still come, and the last one has to find its place in the run.
         let next = if !update.released && row.has_hole_in(update.next..next) { update.next } else { next };
-        // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
-        let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
-        let keeps_dead = queue.keeps_dead_letters();
+        let kept_letter = ack.groups[index].search.as_mut().and_then(|search| search.letter.take());
         let dead =
             match update.dead.filter(|offset| (keeps_dead || is_asked_for(offset)) && row.hole(*offset).is_none()) {
                 None => None,
+                Some(offset) if kept_letter.as_ref().is_some_and(|letter| letter.offset == offset) => kept_letter,
                 Some(offset) => match self.dead_letter(key, ack, &found, cursor, offset) {
                     Some(letter) => Some(letter),
                     None => return AckDecision::Pending,
@@ -220,10 +199,6 @@ impl<T: Copy> Log<T> {
             failures: update.failures,
             consumed: position.consumed + passed,
         };
-        // A dead letter needs its message anyway.
-        if update.dead.is_none() && found.iter().all(|(_, found)| *found != AckTarget::NotFound) {
-            ack.groups[index].targets = Some((position.version, found));
-        }
         let lease = position.lease.filter(|_| !update.released).map(kept);
         AckDecision::Write(Box::new(AckWrite { cursor, after, lease, dead, results }))
     }
@@ -273,74 +248,31 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Finds the messages of one group of acks. Returns `None` while something is being read.
+    /// Finds the messages of one group of acks, each with the ack's place in the request. Returns `None` while something is
+    /// being read.
     fn find_targets(
         &mut self,
         key: OpKey,
-        ack: &AckOp,
+        ack: &mut AckOp,
         index: usize,
-        partition: PartitionSlot,
-        position: &Position,
+        CursorRef { group, partition, position }: CursorRef,
     ) -> Option<Vec<(usize, AckTarget)>> {
-        let items = &ack.groups[index].items;
-        let mut found = Vec::with_capacity(items.len());
-        let options = &self.cache.queue_of(partition).row.options;
-        let reach_s = options.dedup_window_s.max(options.completed_retention_s).max(ACK_INDEX_S);
-        let since_us = self.now_us() - reach_s * 1_000_000;
-        let run = self.ids_of_run(key, partition, position)?;
-        let mut waits = false;
-        for &item in items {
-            let id = ack.request.acks[item].transaction_id.as_deref().expect("acks without an id are in no group");
-            if let Some(offset) = run.find(self, partition, id.as_bytes()) {
-                found.push((item, AckTarget::InRun(offset)));
-                continue;
-            }
-            match self.find_id(key, partition, id.as_bytes(), since_us) {
-                Lookup::At { offset, .. } if offset < position.next => found.push((item, AckTarget::Passed)),
-                Lookup::At { offset, .. } if offset < position.run_end => found.push((item, AckTarget::InRun(offset))),
-                Lookup::NotFound if hole_of(&self.cache[partition], id).is_some_and(|at| at < position.next) => {
-                    found.push((item, AckTarget::Passed));
-                }
-                Lookup::At { .. } | Lookup::NotFound => found.push((item, AckTarget::NotFound)),
-                Lookup::Need(load) => {
-                    if matches!(load, Load::Indexes { .. }) {
-                        let ids = items.iter().filter_map(|&item| ack.request.acks[item].transaction_id.as_deref());
-                        let hashes = ids.map(|id| hash_of_id(id.as_bytes())).collect();
-                        self.start_probe(key, partition, hashes);
-                    }
-                    self.need(key, load);
-                    waits = true;
-                }
-            }
+        let AckGroup { items, search: known, .. } = &mut ack.groups[index];
+        let id = |&item: &usize| ack.request.acks[item].transaction_id.as_deref().expect("it is in a group");
+        let ids: Vec<&str> = items.iter().map(id).collect();
+        let search = AckSearch::resume(known, ids.len(), &position);
+        if !self.search_acked(key, search, &ids, partition, &position) {
+            return None;
         }
-        (!waits).then_some(found)
-    }
-
-    /// The ids of the messages that are delivered and not done. Returns `None` while their segments are being read.
-    fn ids_of_run(&mut self, key: OpKey, partition: PartitionSlot, position: &Position) -> Option<RunIds> {
-        let row = &self.cache[partition];
-        let mut ids = hashbrown::HashMap::new();
-        let (from, to) = (position.next.max(row.log_start), position.run_end.min(row.stable()));
-        let mut offset = from;
-        while offset < to {
-            let Some(cached) = row.segment(offset) else {
-                let load = segments_from(row.id, offset);
-                if self.is_absent(key, &load) {
-                    break;
-                }
-                self.need(key, load);
+        if search.has_unknown_id() {
+            // Another broker may have stored the messages, or delivered them, since the rows were read.
+            let is_cursor_confirmed = self.is_cursor_confirmed(key, group, partition);
+            if !self.is_confirmed(key, partition) || !is_cursor_confirmed {
+                *known = None;
                 return None;
-            };
-            let end = cached.segment.next().min(to);
-            if !cached.hashes.is_empty() {
-                for run in cached.segment.runs_in(offset..end) {
-                    let hashes = cached.hashes[cached.segment.index_of(run.from)..].iter().copied();
-                    ids.extend(hashes.zip(run.from..run.to).filter(|&(hash, _)| hash != 0));
-                }
             }
-            offset = end;
         }
-        Some(RunIds { from, to, ids })
+        Some(items.iter().copied().zip(search.targets(&position)).collect())
     }
 
     fn dead_letter(
@@ -354,7 +286,7 @@ impl<T: Copy> Log<T> {
         let row = &self.cache[cursor.partition];
         if row.segment(offset).is_none() {
             let load = segment_at(row.id, offset);
-            self.need(key, load);
+            self.need_in_turn(key, load);
             return None;
         }
         let error = |ack: &Ack| ack.error.as_deref().filter(|error| !error.is_empty()).map(str::to_owned);
@@ -380,7 +312,8 @@ impl<T: Copy> Log<T> {
         let segment = &row.segment(offset).expect("the caller has checked").segment;
         let stored = segment.record(offset);
         let mut record = Vec::with_capacity(stored.payload.len() + 64);
-        encode(&mut record, &stored);
+        // If it is put back, that is a push of its own time.
+        encode(&mut record, &Record { time_ms: None, ..stored });
         let transaction_id = match stored.id {
             Some(own) => String::from_utf8_lossy(own).into_owned(),
             None => message_id(row.number, offset, segment.stamp_at(offset)).to_string(),
@@ -453,45 +386,6 @@ impl<T: Copy> Log<T> {
             (false, 0) => StepResult::Stalled,
             (false, _) => StepResult::Pending,
         }
-    }
-}
-
-/// The offsets of a run's messages, by the hash of their ids.
-struct RunIds {
-    from: u64,
-    to: u64,
-    ids: hashbrown::HashMap<u64, u64>,
-}
-
-impl RunIds {
-    fn find<T: Copy>(&self, log: &Log<T>, partition: PartitionSlot, id: &[u8]) -> Option<u64> {
-        let row = &log.cache[partition];
-        let by_message_id = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, row.number));
-        let by_message_id = by_message_id.filter(|offset| (self.from..self.to).contains(offset));
-        let own = self.ids.get(&hash_of_id(id)).copied();
-        let is =
-            |offset: &u64| row.segment(*offset).is_some_and(|cached| cached.segment.has_id(*offset, id, row.number));
-        own.filter(is).or_else(|| by_message_id.filter(|offset| is(offset) || row.hole(*offset).is_some()))
-    }
-}
-
-/// The offset in a message id, if there is a cached hole.
-fn hole_of(partition: &Partition, id: &str) -> Option<u64> {
-    offset_of_message_id(id, partition.number).filter(|&offset| partition.hole(offset).is_some())
-}
-
-/// Takes ids that were not found for those of removed messages, if the run has holes. If nothing but holes is left of it
-/// behind the other acks, they stand for its end, so that the lease ends with them.
-fn find_removed(partition: &Partition, position: &Position, found: &mut [(usize, AckTarget)]) {
-    let start = position.next.max(partition.log_start);
-    if !partition.has_hole_in(start..position.run_end) {
-        return;
-    }
-    let in_run = |(_, target): &(usize, AckTarget)| if let AckTarget::InRun(at) = target { Some(at + 1) } else { None };
-    let acked = found.iter().filter_map(in_run).max().unwrap_or(start);
-    let is_rest_removed = acked < position.run_end && partition.past_gaps(acked) >= position.run_end;
-    for (_, target) in found.iter_mut().filter(|(_, target)| *target == AckTarget::NotFound) {
-        *target = if is_rest_removed { AckTarget::InRun(position.run_end - 1) } else { AckTarget::Removed };
     }
 }
 

@@ -30,7 +30,8 @@ impl<T: Copy> Log<T> {
             return StepResult::Answer(Answer::Extended(Extended { renewed: 0, until_us: None }));
         };
         let for_us = i64::try_from(extend.seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000);
-        self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, for_us })
+        let among = self.leases.cursors(lease);
+        self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, among, for_us })
     }
 
     /// Has a deletion take its next step. Each step has a timeout of its own.
@@ -76,6 +77,7 @@ impl<T: Copy> Log<T> {
             }
             AdminOutcome::Extended { now_us, cursors } => {
                 self.read_clock(now_us);
+                self.leases.add_rows(&cursors);
                 let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
                 for row in &cursors {
                     let Some(partition) = self.cache.partition_by_id(row.partition) else { continue };

@@ -69,6 +69,9 @@ impl<T: Copy> Log<T> {
     /// Moves a cursor past a cached message that has used up the delivery limit. The pop waits for that.
     pub(super) fn give_up(&mut self, key: OpKey, cursor: CursorRef, offset: u64) {
         let CursorRef { group, partition, position } = cursor;
+        if !self.are_options_confirmed(key, partition) {
+            return;
+        }
         let deliveries = position.failures.attempts(offset);
         let options = &self.cache.queue_of(partition).row.options;
         let letter = options.keeps_dead_letters().then(|| {

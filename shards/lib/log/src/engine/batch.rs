@@ -44,6 +44,8 @@ pub(super) struct AppendPlan {
     pub(super) ahead_us: i64,
     /// The store's time, as known when the last push joined.
     pub(super) planned_us: i64,
+    /// The earliest timestamp that its ids allow, and those of the segment that it follows.
+    pub(super) floor_us: i64,
     pub(super) mark: i64,
     pub(super) follows: Option<i64>,
     /// Whether its timestamp has to be in a later millisecond than that of the segment before. Clients sort the messages
@@ -128,6 +130,8 @@ pub(super) struct PopPlan {
     pub(super) op: OpKey,
     pub(super) lease: Option<LeaseId>,
     pub(super) runs: Vec<RunPlan>,
+    /// Whether the writes [take back](super::unclaim) its claims.
+    pub(super) is_undone: bool,
 }
 
 /// A claim of a pop.
@@ -135,7 +139,11 @@ pub(super) struct PopPlan {
 pub(super) struct RunPlan {
     /// The tag of its cursor write.
     pub(super) tag: usize,
+    pub(super) group: GroupSlot,
     pub(super) partition: PartitionSlot,
+    /// The cursor without the claim, and its version with it.
+    pub(super) before: Position,
+    pub(super) version: i64,
     pub(super) from: u64,
     pub(super) to: u64,
     /// When the group was registered, or last changed by an operator; 0 if neither.
@@ -285,11 +293,11 @@ impl<T: Copy> Log<T> {
             queue,
             base: append.base,
             next: append.next(),
-            floor_us: if append.begins_millisecond {
+            floor_us: append.floor_us.max(if append.begins_millisecond {
                 (partition.stamp_us / 1000 + 1) * 1000
             } else {
                 partition.stamp_us
-            },
+            }),
             ahead_us: append.ahead_us,
             mark: append.mark,
             follows: append.follows,
@@ -320,7 +328,8 @@ impl<T: Copy> Log<T> {
         self.commits.started(job, behind, self.mono_us);
         for append in &self.jobs.plan_of(job).appends {
             let (next, visibility) = (append.next(), append.transactions.visibility);
-            let sent = InflightAppend { job, mark: append.mark, next, ahead_us: append.ahead_us, visibility };
+            let &AppendPlan { mark, ahead_us, floor_us, .. } = append;
+            let sent = InflightAppend { job, mark, next, ahead_us, floor_us, visibility };
             self.cache[append.partition].inflight.sent(sent);
         }
     }

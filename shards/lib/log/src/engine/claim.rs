@@ -76,10 +76,13 @@ impl<T: Copy> Log<T> {
             let group = &self.groups[claim.group];
             let group_since_us = group.row.as_ref().map_or(0, |row| row.created_us).max(group.changed_us);
             let (partition, from, to) = (claim.partition, claim.next, claim.end);
-            runs.push(RunPlan { tag, partition, from, to, group_since_us, run });
+            let (failures, consumed) = (Failures::default(), 0);
+            let before = before.unwrap_or(Position { next: from, run_end: from, failures, consumed, ..after });
+            let (group, version, before) = (claim.group, after.version, Position { lease: None, ..before });
+            runs.push(RunPlan { tag, group, partition, before, version, from, to, group_since_us, run });
         }
         self.ops[key].committing = true;
-        self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs });
+        self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs, is_undone: false });
     }
 
     /// Lets waiting pops claim messages in the commit that appends them, so that a message is delivered after one

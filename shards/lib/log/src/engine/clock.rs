@@ -13,6 +13,7 @@ use super::{
     Log,
     group::{CursorState, Position},
 };
+use crate::store::JobId;
 
 /// Without a reading for this long, the store is asked for its time explicitly: its clock may have been set.
 const READING_MAX_AGE_US: u64 = 10_000_000;
@@ -28,6 +29,8 @@ pub(super) struct StoreClock {
     reading: Option<Reading>,
     /// When the last reading arrived.
     last_reading_us: u64,
+    /// The latest job that has brought one.
+    read_by: JobId,
     /// Whether the request for the first reading is in flight.
     is_requested: bool,
 }
@@ -85,6 +88,11 @@ impl StoreClock {
         mono_us > self.last_reading_us + READING_MAX_AGE_US
     }
 
+    /// Whether this job or a later one has brought a reading.
+    pub(super) fn was_read_since(&self, job: JobId) -> bool {
+        self.read_by >= job
+    }
+
     /// The earliest possible store time; 0 before the first reading.
     pub(super) fn now_us(&self, mono_us: u64) -> i64 {
         self.reading.map_or(0, |reading| reading.least_us + mono_us.cast_signed())
@@ -104,6 +112,7 @@ impl StoreClock {
 impl<T: Copy> Log<T> {
     /// Takes the store's time from the outcome that is being processed.
     pub(super) fn read_clock(&mut self, store_us: i64) {
+        self.clock.read_by = self.clock.read_by.max(self.jobs.current());
         if let Some(back_us) = self.clock.read(store_us, self.jobs.current_started_us(), self.mono_us) {
             // Whatever other brokers write from now on has timestamps that are earlier by this much.
             self.refresh.rewind(back_us);
@@ -111,6 +120,18 @@ impl<T: Copy> Log<T> {
                 self.shorten_leases();
             }
         }
+    }
+
+    /// Tells the log that the store's clock was set back by at most this much. It may be set forward again before any
+    /// outcome shows that, and what other brokers have written meanwhile would look old.
+    pub fn store_clock_was_set_back(&mut self, back_us: i64) {
+        self.refresh.rewind(back_us);
+    }
+
+    /// The store's time in microseconds since 1970, as far as it is known.
+    #[must_use]
+    pub fn store_time_us(&self, mono_us: u64) -> Option<i64> {
+        self.clock.is_known().then(|| self.clock.now_us(mono_us))
     }
 
     /// Shortens leases that were granted before the store's clock was set back, so that they last no longer than

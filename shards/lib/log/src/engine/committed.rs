@@ -225,6 +225,11 @@ impl<T: Copy> Log<T> {
         let cursor = self.groups[plan.group].cursor(plan.partition);
         match now_us {
             Some(now_us) => {
+                if let CursorState::Row(Position { lease: Some(ended), .. }) = cursor.state
+                    && plan.lease.is_none_or(|lease| lease.id != ended.id)
+                {
+                    self.leases.remove(ended.id, plan.id);
+                }
                 let lease = plan.lease.map(|lease| Lease {
                     id: lease.id,
                     until_us: lease.floor_us.max(now_us.saturating_add(lease.for_us)),
@@ -287,17 +292,29 @@ impl<T: Copy> Log<T> {
     }
 
     fn claimed(&mut self, pop: PopPlan, written: &[bool]) {
-        let written = pop.runs.into_iter().filter(|plan| written[plan.tag]);
-        let runs: Vec<_> = written.map(|plan| self.delivered_run(plan)).collect();
+        let mut runs = pop.runs;
+        runs.retain(|plan| written[plan.tag] != pop.is_undone);
+        for RunPlan { partition, from, to, run, .. } in runs.iter_mut().filter(|plan| plan.run.slices.is_empty()) {
+            let cached = self.cache[*partition].segment(*from).expect("the same batch appended it");
+            run.slices.push(Slice { segment: Arc::clone(&cached.segment), from: *from, to: *to });
+        }
+        let is_cancelled = self.ops.get(pop.op).is_some_and(|op| op.is_cancelled);
+        if let Some(lease) = pop.lease {
+            let name = |plan: &RunPlan| (plan.run.partition_id, Arc::clone(&self.groups[plan.group].name));
+            self.leases.add(lease, runs.iter().map(name));
+        } else if is_cancelled && !pop.is_undone && !runs.is_empty() && self.can_unclaim(&runs) {
+            return self.unclaim(pop.op, runs);
+        }
+        let runs: Vec<_> = runs.into_iter().map(|plan| self.delivered_run(plan)).collect();
         let Some(op) = self.ops.get_mut(pop.op) else { return };
         op.committing = false;
         let Kind::Pop(asked) = &op.kind else { unreachable!("a pop is a pop") };
-        if runs.is_empty() {
+        if runs.is_empty() && !is_cancelled {
             // Other pops have claimed all of it.
             self.ops.make_ready(pop.op);
             return;
         }
-        let popped = Popped { lease: pop.lease, runs, ..asked.empty() };
+        let popped = Popped { lease: pop.lease.filter(|_| !runs.is_empty()), runs, ..asked.empty() };
         let slices = popped.runs.iter().flat_map(|run| &run.slices);
         self.counters.messages_out += slices.map(|slice| slice.to - slice.from).sum::<u64>();
         self.finish(pop.op, Answer::Popped(popped));
@@ -306,11 +323,7 @@ impl<T: Copy> Log<T> {
     /// The messages of a claim that was written. Those that the group gets for the first time are measured, unless they
     /// are older than the group or than an operator's last change of it.
     fn delivered_run(&mut self, plan: RunPlan) -> Run {
-        let RunPlan { partition, from, to, group_since_us, mut run, .. } = plan;
-        if run.slices.is_empty() {
-            let cached = self.cache[partition].segment(from).expect("the same batch appended it");
-            run.slices.push(Slice { segment: Arc::clone(&cached.segment), from, to });
-        }
+        let RunPlan { partition, group_since_us, run, .. } = plan;
         for Slice { segment, from, to } in &run.slices {
             let stamp_us = segment.stamp_at(*from);
             if stamp_us >= group_since_us {

@@ -13,7 +13,7 @@ use super::{
     table::{PartitionSlot, QueueSlot},
     waitlists::Awaited,
 };
-use crate::{id::PartitionId, row::IndexRow, segment::compacted::is_compacted};
+use crate::{id::PartitionId, row::IndexRow, segment::compacted};
 
 impl<T: Copy> Log<T> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
@@ -135,9 +135,14 @@ impl<T: Copy> Log<T> {
             cached
                 .is_none_or(|cached| cached.segment.base == newest.base && dedup::pack(&cached.hashes) == newest.hashes)
         };
-        // One that was compacted cannot be compared. The cached ones expire instead.
-        let newest = newest.filter(|newest| !is_compacted(&newest.hashes));
-        if newest.is_some_and(|newest| (newest.next, newest.stamp_us) != known || !is_cached(newest)) {
+        let differs = |newest: &IndexRow| {
+            if compacted::is_compacted(&newest.hashes) {
+                // What has replaced lost messages is newer than they. If none of that is left, nobody can miss it.
+                return compacted::last_stamp_below(&newest.hashes, newest.base..newest.next, end) > Some(known.1);
+            }
+            (newest.next, newest.stamp_us) != known || !is_cached(newest)
+        };
+        if newest.is_some_and(differs) {
             let (next, stamp_us, mark) = (partition.next, partition.stamp_us, partition.mark);
             self.suspect_loss(key);
             self.forget_messages(key, next, stamp_us);

@@ -5,18 +5,18 @@
 //! message can be as old as the deduplication window. Indexes that are not in memory are read from the store, searched,
 //! and kept if there is room.
 
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 
 use super::{Log, operations::OpKey, table::PartitionSlot};
 use crate::{
     id::{PartitionId, Uuid, hash_of_id, offset_of_message_id},
     row::IndexRow,
-    segment::{compacted, layout},
-    store::Load,
+    segment::{Segment, compacted, layout},
+    store::{JobId, Load},
 };
 
 /// How much more the clocks may differ than has been observed.
-const CLOCK_SKEW_US: i64 = 1_000_000;
+pub(super) const CLOCK_SKEW_US: i64 = 1_000_000;
 
 /// A search for transaction ids in the stored indexes of a partition, starting with the newest.
 #[derive(Debug)]
@@ -30,6 +30,16 @@ pub(super) struct Probe {
     pub(super) before_us: i64,
     /// Hash and offset of the ids that were found.
     pub(super) hits: Vec<(u64, u64)>,
+}
+
+/// Stored messages of a partition that have the ids of an operation's, whose segments may have left the cache again.
+#[derive(Debug)]
+pub(super) struct Originals {
+    pub(super) partition: PartitionId,
+    /// As in the partition when they were found. If that has changed, the store may have lost them.
+    pub(super) forgotten_by: JobId,
+    /// The offset and the timestamp of each, by its id.
+    pub(super) found: HashMap<Box<[u8]>, (u64, i64)>,
 }
 
 /// The result of looking up an id.
@@ -50,9 +60,16 @@ pub(super) fn time_of_id(id: &[u8]) -> Option<i64> {
 }
 
 impl<T: Copy> Log<T> {
-    /// Looks for a stored message of a partition by its id, among those with a timestamp of `since_us` or later. One
-    /// whose segment cannot be decoded is not found.
-    pub(super) fn find_id(&self, op: OpKey, key: PartitionSlot, id: &[u8], since_us: i64) -> Lookup {
+    /// Looks for a stored message of a partition by its id, among those with a timestamp of `since_us` or later for
+    /// whose time of push `counts` holds. One whose segment cannot be decoded is not found.
+    pub(super) fn find_id(
+        &self,
+        op: OpKey,
+        key: PartitionSlot,
+        id: &[u8],
+        since_us: i64,
+        counts: impl Fn(i64) -> bool,
+    ) -> Lookup {
         let partition = &self.cache[key];
         let segment_at = |from| super::read_ahead::segment_at(partition.id, from);
         if let Some(offset) = std::str::from_utf8(id).ok().and_then(|id| offset_of_message_id(id, partition.number))
@@ -61,7 +78,9 @@ impl<T: Copy> Log<T> {
             // It may be a message id. Messages that are identified by it are in no index.
             match partition.segment(offset) {
                 Some(cached) if cached.segment.has_id(offset, id, partition.number) => {
-                    return at_if_within(offset, cached.segment.stamp_at(offset), since_us);
+                    if let Some(found) = at_if_within(&cached.segment, offset, since_us, &counts) {
+                        return found;
+                    }
                 }
                 Some(_) => {}
                 None if self.is_absent(op, &segment_at(offset)) || partition.is_withheld(offset) => {}
@@ -81,7 +100,7 @@ impl<T: Copy> Log<T> {
             }
             match partition.segment(offset) {
                 Some(cached) if cached.segment.has_id(offset, id, partition.number) => {
-                    if let found @ Lookup::At { .. } = at_if_within(offset, cached.segment.stamp_at(offset), since_us) {
+                    if let Some(found) = at_if_within(&cached.segment, offset, since_us, &counts) {
                         return found;
                     }
                 }
@@ -180,6 +199,8 @@ impl<T: Copy> Log<T> {
 /// Maximum number of rows that a store returns for [`Load::Indexes`].
 const INDEX_ROWS_MAX: usize = 10_000;
 
-fn at_if_within(offset: u64, stamp_us: i64, since_us: i64) -> Lookup {
-    if stamp_us >= since_us { Lookup::At { offset, stamp_us } } else { Lookup::NotFound }
+fn at_if_within(segment: &Segment, offset: u64, since_us: i64, counts: impl Fn(i64) -> bool) -> Option<Lookup> {
+    let stamp_us = segment.stamp_at(offset);
+    let pushed_us = segment.record(offset).pushed_us().unwrap_or(stamp_us);
+    (stamp_us >= since_us && counts(pushed_us)).then_some(Lookup::At { offset, stamp_us })
 }

@@ -37,6 +37,7 @@ pub(super) struct InflightAppend {
     /// The offset after its last record.
     pub(super) next: u64,
     pub(super) ahead_us: i64,
+    pub(super) floor_us: i64,
     pub(super) visibility: Visibility,
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 
 use super::{
-    ack::AckTarget,
+    ack_search::AckSearch,
     changes::ChangeOp,
     first_read::FirstRead,
     kafka_transactions::Task,
@@ -116,9 +116,8 @@ pub(super) struct AckGroup {
     /// Indexes of the acks in the request.
     pub(super) items: Vec<usize>,
     pub(super) state: AckState,
-    /// Where its messages are, and the version of the cursor for which that holds. A transaction decides all its acks in
-    /// one step, and their segments may not fit into the cache together.
-    pub(super) targets: Option<(i64, Vec<(usize, AckTarget)>)>,
+    /// Where its messages are, as far as that is known.
+    pub(super) search: Option<AckSearch>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

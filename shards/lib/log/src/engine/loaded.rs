@@ -55,6 +55,7 @@ impl<T: Copy> Log<T> {
             },
             (Load::PartitionById(id), Loaded::PartitionById(found)) => match found {
                 Some((row, queue, groups)) => {
+                    confirmed = Some(queue.id);
                     let queue = self.put_queue(&queue, groups);
                     self.put_partition(&row, queue);
                 }
@@ -98,7 +99,9 @@ impl<T: Copy> Log<T> {
                 let job = self.jobs.current();
                 if let Some(op) = self.ops.get_mut(*key).filter(|op| op.last_job_before < job) {
                     op.absent.extend(absent.then(|| load.clone()));
-                    op.confirmed.extend(confirmed);
+                    if let Some(queue) = confirmed.filter(|queue| !op.confirmed.contains(queue)) {
+                        op.confirmed.push(queue);
+                    }
                 }
             }
         }

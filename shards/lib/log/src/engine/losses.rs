@@ -184,6 +184,10 @@ impl<T: Copy> Log<T> {
             for row in rows {
                 self.put_partition(row, queue);
             }
+            if self.losses.queues[&id].stops_queue {
+                // The store has moved back those that had passed lost messages.
+                self.cache.groups_of(queue).into_iter().for_each(|group| self.forget_cursors(group));
+            }
             let row = &self.cache[queue].row;
             self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
         }

@@ -20,6 +20,7 @@
 //! into `check_invariants`, which the simulation calls between turns.
 
 mod ack;
+mod ack_search;
 mod admin;
 mod attempts;
 mod batch;
@@ -60,11 +61,13 @@ mod kafka_transactions;
 mod key_reads;
 mod keys;
 mod kind;
+mod leases;
 mod loaded;
 mod locks;
 mod losses;
 mod members;
 mod operations;
+mod paced_loads;
 mod park;
 mod permits;
 mod pinned;
@@ -90,6 +93,7 @@ mod targets;
 mod timers;
 mod topics;
 mod transaction;
+mod unclaim;
 mod use_order;
 mod waitlists;
 
@@ -107,6 +111,7 @@ use self::{
     kafka_transactions::{KafkaTransactions, Task},
     key_reads::KeyReads,
     kind::{AckOp, FetchOp, Kind, PartState, PopOp, PushOp, RequeueOp},
+    leases::Leases,
     locks::Locks,
     losses::Losses,
     members::KafkaMembers,
@@ -180,6 +185,7 @@ pub struct Log<T> {
     // What is known of the store's rows.
     cache: Cache,
     groups: Table<GroupSlot, Group>,
+    leases: Leases,
     topics: Topics,
     kafka_members: KafkaMembers,
     kafka_transactions: KafkaTransactions,
@@ -280,6 +286,7 @@ impl<T: Copy> Log<T> {
             random: config.seed | 1,
             cache: Cache::default(),
             groups: Table::default(),
+            leases: Leases::default(),
             topics: Topics::default(),
             kafka_members: KafkaMembers::default(),
             kafka_transactions: KafkaTransactions::default(),
@@ -390,13 +397,18 @@ impl<T: Copy> Log<T> {
     }
 
     /// Cancels an operation whose client is gone. A pop or a fetch that waits for messages is answered without any. A
-    /// pop whose claims are being committed is answered when that is done. All other operations run to their end.
+    /// pop whose claims are being committed is answered when that is done, and with autoAck when they are
+    /// taken back. All other operations run to their end.
     pub fn cancel(&mut self, key: OpKey, mono_us: u64) {
         self.mono_us = mono_us;
         let Some(op) = self.ops.get_mut(key) else { return };
         match &mut op.kind {
             // If the commit yields no messages, the pop must not wait for others.
-            Kind::Pop(pop) if op.committing => pop.request.wait_ms = 0,
+            Kind::Pop(pop) if op.committing => (pop.request.wait_ms, op.is_cancelled) = (0, true),
+            Kind::Pop(pop) if pop.request.auto_ack => {
+                let nothing = Answer::Popped(pop.empty());
+                self.finish(key, nothing);
+            }
             Kind::Pop(pop) if pop.request.wait_ms > 0 => self.finish_early(key),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 => self.finish_early(key),
             Kind::Topic(_) | Kind::Consume(_) => self.finish_early(key),
@@ -518,6 +530,9 @@ impl<T: Copy> Log<T> {
                     return StepResult::Pending;
                 }
             }
+        }
+        if let Some(paced) = &mut self.ops[key].paced {
+            paced.begin_step();
         }
         // Taken out, so that the step can borrow `self`. It reaches the rest of its operation through `self.ops`.
         let mut kind = mem::replace(&mut self.ops[key].kind, Kind::Read(None));

@@ -8,10 +8,11 @@ use queen_ids::TenantId;
 use slab::Slab;
 
 use super::{
-    ids::Probe,
+    ids::{Originals, Probe},
     kafka_transactions::Task,
     kind::Kind,
     locks::Lock,
+    paced_loads::PacedLoads,
     table::{GroupSlot, PartitionSlot},
 };
 use crate::{
@@ -44,6 +45,8 @@ pub(super) struct Op<T> {
     pub(super) parked: bool,
     /// Whether it is a pop whose claims are in a commit. Only the outcome of that decides its answer.
     pub(super) committing: bool,
+    /// Whether it was cancelled during such a commit.
+    pub(super) is_cancelled: bool,
     /// The last job that started before the operation came.
     pub(super) last_job_before: JobId,
     /// When it has to be answered at the latest: the end of its wait for messages, or its timeout.
@@ -57,6 +60,9 @@ pub(super) struct Op<T> {
     pub(super) rounds: u32,
     /// Its searches for ids that are older than the indexes in memory.
     pub(super) probes: Vec<Probe>,
+    /// The originals of its duplicates that it has found before it had to wait for more.
+    pub(super) originals: Vec<Originals>,
+    pub(super) paced: Option<Box<PacedLoads>>,
 }
 
 /// What an operation waits for.
@@ -134,12 +140,15 @@ impl<T> Operations<T> {
             queued: false,
             parked: false,
             committing: false,
+            is_cancelled: false,
             last_job_before,
             due_us,
             absent: Vec::new(),
             confirmed: Vec::new(),
             rounds: 0,
             probes: Vec::new(),
+            originals: Vec::new(),
+            paced: None,
         });
         OpKey { slot, serial }
     }

@@ -8,7 +8,7 @@ use super::{
     batch::{AppendPlan, MessagePlan, PartPlan},
     body::AppendBody,
     cache::Partition,
-    ids::{Lookup, time_of_id},
+    ids::{CLOCK_SKEW_US, Lookup, Originals, time_of_id},
     inflight::InflightAppend,
     kind::{PartState, PushOp},
     operations::{OpKey, Wait},
@@ -51,9 +51,9 @@ impl<T: Copy> Log<T> {
                 }
                 PartCheck::Ready(partition, known) => {
                     let repeats = known.iter().any(Option::is_some);
-                    if repeats && !self.is_confirmed(key, partition) {
+                    if repeats && !(self.is_confirmed(key, partition) && self.are_options_confirmed(key, partition)) {
                         // The store is asked first. It may have lost the originals, or another broker may have deleted
-                        // the queue.
+                        // the queue or shortened its window.
                         continue;
                     }
                     if repeats {
@@ -128,7 +128,8 @@ impl<T: Copy> Log<T> {
     }
 
     /// Looks for duplicates of stored messages. For each record that is a duplicate, returns the original's offset and
-    /// timestamp. Returns `None` while the store is asked.
+    /// timestamp. Returns `None` while the store is asked. The window lies between the two pushes, however long either has
+    /// waited in a spool.
     pub(super) fn known_ids(
         &mut self,
         key: OpKey,
@@ -146,8 +147,21 @@ impl<T: Copy> Log<T> {
             self.need(key, Load::Clock);
             return None;
         }
-        let since_us = self.now_us() - window_us;
-        self.cache.forget_ids_before(partition, since_us);
+        let (now_us, row) = (self.now_us(), &self.cache[partition]);
+        let is_idle = row.next > 0 && row.stamp_us < now_us - window_us;
+        if is_idle && self.is_store_shared() && !self.clock.was_read_since(row.confirmed_by) {
+            // Another broker may just have written here, after the store's clock was set back.
+            self.need(key, Load::Clock);
+            return None;
+        }
+        let first_us = records.get(0).pushed_us().map_or(now_us, |pushed_us| pushed_us.min(now_us));
+        let is_own = |it: &Originals| (it.partition, it.forgotten_by) == (row.id, row.forgotten_by);
+        let kept = self.ops[key].originals.iter().position(is_own);
+        let mut originals = match kept {
+            Some(at) => self.ops[key].originals.swap_remove(at),
+            None => Originals { partition: row.id, forgotten_by: row.forgotten_by, found: Default::default() },
+        };
+        self.cache.forget_ids_before(partition, first_us.saturating_sub(window_us));
         let mut known = vec![None; records.len()];
         let mut indexes: Option<Load> = None;
         let mut waits = false;
@@ -155,9 +169,15 @@ impl<T: Copy> Log<T> {
             if records.hashes[index] == 0 {
                 continue;
             }
-            let id = records.get(index).id.expect("a record with a hash has an id");
-            match self.find_id(key, partition, id, since_us) {
+            let record = records.get(index);
+            let id = record.id.expect("a record with a hash has an id");
+            let since_us = record.pushed_us().unwrap_or(now_us).saturating_sub(window_us);
+            let until_us = record.pushed_us().map_or(i64::MAX, |pushed_us| pushed_us.saturating_add(window_us));
+            match self.find_id(key, partition, id, since_us, |pushed_us| (since_us..=until_us).contains(&pushed_us)) {
                 Lookup::At { offset, stamp_us } => *known = Some((offset, stamp_us)),
+                Lookup::Need(_) if originals.found.get(id).is_some_and(|&(_, stamp_us)| stamp_us >= since_us) => {
+                    *known = Some(originals.found[id]);
+                }
                 Lookup::NotFound => {}
                 Lookup::Need(load @ Load::Indexes { .. }) => {
                     // The read that goes back the furthest serves all records.
@@ -167,7 +187,7 @@ impl<T: Copy> Log<T> {
                     });
                 }
                 Lookup::Need(load) => {
-                    self.need(key, load);
+                    self.need_in_turn(key, load);
                     waits = true;
                 }
             }
@@ -177,11 +197,18 @@ impl<T: Copy> Log<T> {
             self.need(key, load);
             waits = true;
         }
+        if self.ops[key].paced.is_some() {
+            let ids = known.iter().enumerate().filter_map(|(at, known)| Some((records.get(at).id?, (*known)?)));
+            for (id, original) in ids {
+                originals.found.insert(id.into(), original);
+            }
+            self.ops[key].originals.extend(Some(originals).filter(|originals| !originals.found.is_empty()));
+        }
         (!waits).then_some(known)
     }
 
-    /// The ids of those originals of duplicates that timers have appended, by their offsets. The originals were just found,
-    /// so they are cached.
+    /// The ids of those originals of duplicates that timers have appended, by their offsets. Only cached ones are looked
+    /// at.
     pub(super) fn own_ids(&self, partition: PartitionSlot, known: &[Option<(u64, i64)>]) -> Vec<(u64, Uuid)> {
         let own_id = |&(offset, _): &(u64, i64)| {
             let segment = &self.cache[partition].segment(offset)?.segment;
@@ -250,6 +277,7 @@ impl AppendPlan {
             base: follows.map_or(partition.next, |sent| sent.next),
             ahead_us: follows.map_or(partition.ahead_us, |sent| sent.ahead_us),
             planned_us: 0,
+            floor_us: follows.map_or(0, |sent| sent.floor_us),
             mark,
             follows: follows.map_or(partition.mark, |sent| Some(sent.mark)),
             begins_millisecond: false,
@@ -304,8 +332,10 @@ impl AppendPlan {
             }
             self.ids.entry(hash).or_default().push(self.ends.len() as u32);
             if let Some(made_us) = time_of_id(id) {
-                // The message's timestamp will be `now_us` or later, so the id is ahead of it by at most this much.
+                // Searches rely on how far the id is ahead of the timestamp. The floor keeps that true if the store's
+                // clock has been set back unnoticed.
                 self.ahead_us = self.ahead_us.max(made_us - now_us);
+                self.floor_us = self.floor_us.max(now_us - CLOCK_SKEW_US);
             }
         }
         let offset = self.base + self.ends.len() as u64;

@@ -92,6 +92,17 @@ impl<T: Copy> Log<T> {
         false
     }
 
+    /// The same for the options of a partition's queue. Nothing is dropped by options that another broker has changed.
+    pub(super) fn are_options_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+        let row = &self.cache.queue_of(partition).row;
+        if !self.is_store_shared() || self.ops[key].confirmed.contains(&row.id) {
+            return true;
+        }
+        let (tenant, name) = (row.tenant, Arc::clone(&row.name));
+        // If the queue is gone, the store skips whatever is written to it.
+        !matches!(self.confirm_queue(key, tenant, &name), Resolution::Pending)
+    }
+
     /// Whether an operation that has found messages may still wait for more to be read.
     pub(super) fn may_wait_for_more(&mut self, key: OpKey) -> bool {
         let op = &mut self.ops[key];

@@ -90,7 +90,7 @@ pub struct QueueJson {
 impl From<&QueueRow> for QueueJson {
     fn from(row: &QueueRow) -> Self {
         let options = &row.options;
-        let removes_by_age = options.retention_enabled && options.retention_s > 0;
+        let removes_by_age = options.retention_enabled && options.retention_s > 0 && options.topic.allows_deletion();
         Self {
             id: row.id,
             name: row.name.to_string(),

@@ -294,6 +294,11 @@ pub fn offset_at(index: &[u8], offsets: Range<u64>, stamp_us: i64) -> Option<u64
     layout.runs_in(offsets).take_while(|run| run.stamp_us < stamp_us).last().map(|run| run.to)
 }
 
+/// When the last message below an offset was stored that a compacted row has left.
+pub(crate) fn last_stamp_below(index: &[u8], offsets: Range<u64>, below: u64) -> Option<i64> {
+    Some(Layout::decode(index, offsets)?.run_below(below)?.stamp_us)
+}
+
 /// The hash of each id in a compacted row's index, with the offset of its message.
 pub(crate) fn ids_in(index: &[u8], offsets: Range<u64>) -> Vec<(u64, u64)> {
     let (hashes, _) = layout::hashes_in(index).as_chunks();

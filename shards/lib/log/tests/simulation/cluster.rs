@@ -215,7 +215,10 @@ impl Cluster {
     /// Does one piece of a broker's work, or delivers its outcome.
     pub fn move_work(&mut self, at: usize) {
         if !self.orphans.is_empty() && self.random.chance(3) {
-            self.store.work(&self.orphans.remove(0), self.now_us.cast_signed());
+            let orphan = self.orphans.remove(0);
+            if !(self.refuses)(&self.store, &orphan) {
+                self.store.work(&orphan, self.now_us.cast_signed());
+            }
             return;
         }
         let Some(job) = self.pick_job(at) else { return };

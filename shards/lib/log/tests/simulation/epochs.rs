@@ -1,6 +1,9 @@
 //! Leader epochs: what Kafka's consumers are told after the store has lost messages.
 
+use std::sync::Arc;
+
 use queen_log::{
+    compaction::{Limits, Policy, Progress, Reason, Run, Step},
     kafka::{
         batch::RecordBatch,
         epochs::{EpochEnd, LeaderEpochs},
@@ -9,12 +12,15 @@ use queen_log::{
             TopicPartition, TopicRequest, TopicWait,
         },
     },
-    options::{Indexing, TopicPatch},
+    options::{CLEANUP_POLICY, Indexing, QueueOptions, TopicPatch},
     request::{Answer, Request},
     store::{Admin, StoreFailure, Work},
 };
 
-use crate::directed::{Node, TENANT};
+use crate::{
+    directed::{Node, TENANT},
+    store::compaction::PartitionRows,
+};
 
 /// Brokers with the topic `q`, whose only partition is `p`. The first one has written offsets 0 to 9.
 fn ten_records(brokers: usize) -> Node {
@@ -182,4 +188,25 @@ fn an_epoch_that_cannot_be_stored_is_tried_again() {
     node.now_us = node.brokers[0].next_time_us().expect("a time for the next attempt");
     node.run_until_idle();
     assert_eq!(stored_epochs(&node).current(), 1);
+}
+
+#[test]
+fn a_loss_is_noticed_although_compaction_has_merged_the_rows_around_it() {
+    for is_lost in [false, true] {
+        let mut node = ten_records(2);
+        if is_lost {
+            node.lose(5);
+        }
+        write(&mut node, 1, 8);
+        let mut options = QueueOptions { dedup_window_s: 0, ..QueueOptions::default() };
+        Arc::make_mut(&mut options.topic).configs.insert(CLEANUP_POLICY.into(), "compact".into());
+        let policy = Policy::of(&options).expect("it is compacted");
+        let (id, now_us) = (node.store.partition(TENANT, "q", "p").expect("it exists").id, i64::MAX / 2);
+        let mut rows = PartitionRows { store: &mut node.store, id, rows_per_read: 50 };
+        let mut run = Run::new(policy, Progress::default(), rows.head(now_us), Reason::Records, Limits::new(0, 1));
+        while run.step(&mut rows, now_us) == Ok(Step::More) {}
+        assert_eq!(node.store.segments.len(), 2, "all but the newest are merged");
+        write(&mut node, 0, 1);
+        assert_eq!(stored_epochs(&node).current(), i32::from(is_lost));
+    }
 }

@@ -7,8 +7,10 @@
 
 mod buffers;
 mod caching;
+mod cancelled;
 mod changes;
 mod clients;
+mod clock_steps;
 mod cluster;
 mod compaction;
 mod damage;
@@ -23,7 +25,9 @@ mod pipeline;
 mod read_ahead;
 mod retention;
 mod retries;
+mod searches;
 mod short_waits;
+mod stale_options;
 mod starts;
 mod store;
 mod timers;
@@ -45,9 +49,16 @@ fn for_seeds<R: Sum>(seeds: Range<u64>, run: impl Fn(u64) -> R + RefUnwindSafe) 
 
 /// Runs simulations with this many brokers on one store.
 fn run(brokers: usize, steps: u64, seeds: Range<u64>) {
-    let totals: Totals = for_seeds(seeds, |seed| World::new(seed, brokers).run(steps));
+    let run = |seeds: Range<u64>| -> Totals { for_seeds(seeds, |seed| World::new(seed, brokers).run(steps)) };
+    let mut totals = run(seeds.clone());
     if is_one_seed() {
         return;
+    }
+    // The store is so slow here that a run may commit no transaction at all.
+    for seed in seeds.end..seeds.end + 10 {
+        if totals.transactions == 0 || totals.redriven == 0 {
+            totals = [totals, run(seed..seed + 1)].into_iter().sum();
+        }
     }
     // With many brokers, a pop seldom waits on the broker that gets the message. With two, it takes many runs.
     assert!(

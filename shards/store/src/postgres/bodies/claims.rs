@@ -13,7 +13,7 @@ use crate::{
     bodies::site::{Claim, PAGE_ROWS, PartitionState},
     compaction::CLAIM_US,
     postgres::{
-        lookup::queue_by_id,
+        lookup::{groups_of, has_no_cursor, partition_by_id, queue_by_id},
         session::{QueryError, Session, Sql},
         values::{
             self, Id, PARTITION_COLUMNS, count, get, is_snapshot, partition_columns, partition_from, queue_columns,
@@ -27,6 +27,17 @@ macro_rules! now_us {
     };
 }
 
+const GROUP_STARTS: Sql = Sql {
+    text: concat!(
+        "SELECT g.from_us FROM ",
+        partition_by_id!("$1"),
+        " p CROSS JOIN LATERAL ",
+        groups_of!("p.queue_id"),
+        " g WHERE g.from_us > 0 AND ",
+        has_no_cursor!("p.id", "g.group_name")
+    ),
+    types: &[Type::UUID],
+};
 const QUEUES: Sql = Sql {
     text: concat!(
         "SELECT ",
@@ -168,4 +179,8 @@ fn state(row: &Row) -> Result<PartitionState, QueryError> {
     };
     let progress = get(row, PARTITION_COLUMNS)?;
     Ok(PartitionState { id: partition.id, number: partition.number, name: partition.name, head, progress })
+}
+
+pub(super) async fn group_starts(session: &Session, partition: PartitionId) -> Result<Vec<i64>, QueryError> {
+    session.query(&GROUP_STARTS, &[&Id(partition)]).await?.iter().map(|row| get(row, 0)).collect()
 }

@@ -129,6 +129,10 @@ impl Site for PostgresSite {
         }
     }
 
+    fn group_starts(&mut self, partition: PartitionId) -> Result<Vec<i64>, StoreFailure> {
+        query!(self, reader, |session| claims::group_starts(session, partition))
+    }
+
     fn forget_aborted(&mut self, partition: PartitionId, below: u64) -> Result<(), StoreFailure> {
         query!(self, changer, |session| claims::forget_aborted(session, partition, below))
     }

@@ -258,7 +258,8 @@ pub(super) const WRITE_WITH_TIMERS: Sql = write_all!(
     find_timers!(), timer_misfits!(), write_timers!(), " || (SELECT array_agg(number ORDER BY number) FROM scheduled)",
     [
         INT8_ARRAY, UUID_ARRAY, TEXT_ARRAY, TEXT_ARRAY, INT8_ARRAY, INT8_ARRAY, TEXT_ARRAY, INT8_ARRAY, INT8_ARRAY,
-        BYTEA_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, TEXT_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, UUID_ARRAY
+        BYTEA_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, TEXT_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, UUID_ARRAY,
+        BOOL_ARRAY
     ]
 );
 /// The same for bundles that have only keys. PostgreSQL starts it in a fraction of the time.

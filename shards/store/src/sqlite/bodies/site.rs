@@ -140,6 +140,14 @@ impl Site for SqliteSite {
         }
     }
 
+    fn group_starts(&mut self, partition: PartitionId) -> Result<Vec<i64>, StoreFailure> {
+        let sql = "SELECT g.from_us FROM partition p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
+            WHERE p.id = ?1 AND g.from_us > 0
+            AND NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)";
+        let mut starts = self.connection.prepare_cached(sql).map_err(failure)?;
+        starts.query_map([partition.0], |row| row.get(0)).and_then(Iterator::collect).map_err(failure)
+    }
+
     fn forget_aborted(&mut self, partition: PartitionId, below: u64) -> Result<(), StoreFailure> {
         let forget = move |writer: &Connection| {
             writer.prepare_cached(FORGET_ABORTED)?.execute(params![partition.0, below.cast_signed(), PAGE_ROWS])

@@ -444,12 +444,15 @@ impl Subject<'_> {
             Load::Discover { tenant, namespace: Some("ns".into()), task: None },
             Load::RetentionQueues { after: Uuid::default() },
             Load::TopicsWithRetentionBytes { after: Uuid::default() },
-            Load::Lease { tenant, lease },
+            Load::Lease { tenant, lease, among: Vec::new() },
             Load::Changed { since_us: 0 },
         ] {
             self.meter.load(OTHERS, load).await;
         }
-        self.meter.admin(OTHERS, Admin::Extend { tenant, lease, for_us: 1 }).await;
+        self.meter.admin(OTHERS, Admin::Extend { tenant, lease, among: Vec::new(), for_us: 1 }).await;
+        let among = vec![(row.id, "leased".into())];
+        self.meter.load(1, Load::Lease { tenant, lease, among: among.clone() }).await;
+        self.meter.admin(1, Admin::Extend { tenant, lease, among, for_us: 1 }).await;
         self.meter.read(OTHERS, Read::Queues { tenant }).await;
         self.meter.read(OTHERS, Read::Topics { tenant, id: None }).await;
     }

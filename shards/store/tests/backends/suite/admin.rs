@@ -78,7 +78,7 @@ pub async fn extending_covers_every_live_lease_of_the_id_and_shortens_none(rig: 
     cursors.sort_by(|one, other| (one.partition, &one.group).cmp(&(other.partition, &other.group)));
     rig.commit(Batch { cursors, ..Batch::default() }).await;
 
-    let extend = |tenant, lease| Admin::Extend { tenant, lease, for_us: 600_000_000 };
+    let extend = |tenant, lease| Admin::Extend { tenant, lease, among: Vec::new(), for_us: 600_000_000 };
     let AdminOutcome::Extended { now_us, cursors } = rig.admin(extend(TENANT, lease)).await else { panic!("extended") };
     let mut ends: Vec<_> =
         cursors.iter().map(|cursor| (cursor.partition, cursor.lease.expect("kept").until_us)).collect();

@@ -170,7 +170,7 @@ pub async fn failures_written_by_an_older_broker_count_for_the_next_message(rig:
     let read = rig.cursor_now(partition.id, "g").await.expect("there");
     assert_eq!(read.failures, Failures { offset: 5, count: 3, since_move: 3, expiries });
     assert_eq!(read.lease.expect("kept").length_us, None);
-    let extend = Admin::Extend { tenant: rig::TENANT, lease: lease.id, for_us: 90_000_000 };
+    let extend = Admin::Extend { tenant: rig::TENANT, lease: lease.id, among: Vec::new(), for_us: 90_000_000 };
     let AdminOutcome::Extended { cursors, .. } = rig.admin(extend).await else { panic!("extended") };
     assert_eq!(cursors[0].failures, read.failures, "extending the lease does not change them");
 

@@ -25,7 +25,14 @@ fn message(partition: &str, payload: &[u8]) -> TimerMessage {
 }
 
 fn schedule_message(name: TimerName, delay_us: i64, message: TimerMessage) -> TimerWrite {
-    let change = TimerChange::Schedule { delay_us, bytes: message.bytes(), message, broker: 7, encrypted_in: None };
+    let change = TimerChange::Schedule {
+        delay_us,
+        bytes: message.bytes(),
+        message,
+        broker: 7,
+        encrypted_in: None,
+        follows_ack: false,
+    };
     TimerWrite { tenant: TENANT, name, expect: None, change }
 }
 

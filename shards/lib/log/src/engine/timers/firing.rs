@@ -74,6 +74,15 @@ impl Firing {
         self.outcome = Outcome::Done(appended as u64);
     }
 
+    /// Makes the timers that [follow an ack](TimerRow::follows_ack) no duplicates. `known` has the originals of its messages.
+    pub(in crate::engine) fn ignore_acked_originals(&self, known: &mut [Option<(u64, i64)>]) {
+        if self.rows.iter().any(|row| row.follows_ack) {
+            for (row, known) in in_order_of_ids(&self.rows).into_iter().zip(known) {
+                known.take_if(|_| row.follows_ack);
+            }
+        }
+    }
+
     fn writes(&self) -> Vec<TimerWrite> {
         let write = |(at, row): (usize, &TimerRow)| {
             let is_last = at + 1 == self.rows.len();
@@ -107,12 +116,16 @@ pub(super) fn by_partition(rows: Vec<TimerRow>) -> Vec<Vec<TimerRow>> {
     groups
 }
 
-/// The messages of timers, in the order of their ids. That differs from the order of the rows if a delay was negative.
-fn push_of(rows: &[TimerRow]) -> PushPart {
+/// Timers in the order of their messages. That differs from the order of the rows if a delay was negative.
+fn in_order_of_ids(rows: &[TimerRow]) -> Vec<&TimerRow> {
     let mut sorted: Vec<_> = rows.iter().collect();
     sorted.sort_by_key(|row| row.message_id());
+    sorted
+}
+
+fn push_of(rows: &[TimerRow]) -> PushPart {
     let mut records = Records::default();
-    sorted.into_iter().for_each(|row| records.push(&row.record()));
+    in_order_of_ids(rows).into_iter().for_each(|row| records.push(&row.record()));
     PushPart::new(Arc::clone(&rows[0].name.queue), Arc::clone(&rows[0].message.partition), records)
 }
 

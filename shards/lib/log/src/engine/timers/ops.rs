@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use queen_ids::TenantId;
 
 use crate::{
     engine::{Log, operations::OpKey, resolve::Resolution},
     id::{QueueId, Uuid},
+    request::{Ack, Acked},
     row::DeadLetter,
     store::Load,
     timer::{
@@ -39,6 +40,18 @@ impl TimerPlan {
             (TimerOp::Cancel(_), _) => TimerResult::Absent,
         };
         Self { results: ops.iter().map(result).collect(), ..Self::default() }
+    }
+
+    /// Marks the timers that bring back a message which their transaction acks. An ack that changes nothing and has no live
+    /// lease does not count: its request may be a repeated one.
+    pub(in crate::engine) fn follow_acks<'a>(&mut self, acks: impl Iterator<Item = (&'a Ack, &'a Acked)>) {
+        let acks = acks.filter(|(ack, acked)| ack.lease.is_some() || acked.result.is_ok_and(|done| !done.noop));
+        let ids: HashSet<&str> = acks.filter_map(|(ack, _)| ack.transaction_id.as_deref()).collect();
+        for write in &mut self.writes {
+            if let TimerChange::Schedule { message, follows_ack, .. } = &mut write.change {
+                *follows_ack |= ids.contains(&*message.transaction_id);
+            }
+        }
     }
 
     /// Adds the ids and times to the results of schedules, which were committed at `now_us` with these numbers.
@@ -152,6 +165,8 @@ impl<T: Copy> Log<T> {
                         bytes: message.bytes(),
                         broker: self.timers.broker,
                         encrypted_in: encrypted[&name.queue],
+                        follows_ack: row
+                            .is_some_and(|row| row.follows_ack && row.message.transaction_id == message.transaction_id),
                     },
                     TimerResult::Scheduled { has_replaced: row.is_some(), message_id: Uuid::default(), deliver_us: 0 },
                 ),

@@ -299,15 +299,26 @@ impl<T: Copy> Log<T> {
         let Some(timers) = timers else { return Ok(None) };
         writes.timers = timers;
         is_ready &= self.decide_all_acks(key, tx, &mut writes)?;
+        if is_ready && !writes.timers.writes.is_empty() {
+            writes
+                .timers
+                .follow_acks(tx.acks.iter().flat_map(|acks| &acks.request.acks).zip(writes.results.iter().flatten()));
+        }
         is_ready &= self.check_leases(key, tx, &mut writes)?;
         for (index, part) in tx.request.pushes.iter().enumerate() {
-            match self.check_bundled_part(key, tx, part, is_ready) {
+            let mut check = self.check_bundled_part(key, tx, part, is_ready);
+            if let (PartCheck::Ready(_, known), Some(firing)) = (&mut check, &tx.firing) {
+                firing.ignore_acked_originals(known);
+            }
+            match check {
                 PartCheck::Pending => is_ready = false,
                 PartCheck::QueueGone => return Err(Rollback::QueueGone { part: index }),
                 PartCheck::Ready(partition, known) => match known.iter().position(Option::is_some) {
                     None => writes.parts.push(PartWrite { index, partition, known }),
-                    // The store may have lost the original.
-                    Some(_) if !self.is_confirmed(key, partition) => is_ready = false,
+                    // The store may have lost the original, or another broker may have shortened the window.
+                    Some(_) if !(self.is_confirmed(key, partition) && self.are_options_confirmed(key, partition)) => {
+                        is_ready = false;
+                    }
                     Some(message) if !tx.request.skips_duplicates => {
                         return Err(Rollback::Duplicate { part: index, message });
                     }
@@ -367,6 +378,9 @@ impl<T: Copy> Log<T> {
                             if !is_first && letter_bytes > bytes_max {
                                 return Err(Rollback::LetterBytes { bytes_max });
                             }
+                            if let Some(search) = &mut acks.groups[index].search {
+                                search.letter = Some(letter.clone());
+                            }
                         }
                         writes.acks.push(*write);
                     }
@@ -396,7 +410,7 @@ impl<T: Copy> Log<T> {
                 continue;
             }
             let Some(rows) = tx.leases.get(&lease) else {
-                self.read_own(key, Load::Lease { tenant: tx.tenant(), lease });
+                self.read_own(key, Load::Lease { tenant: tx.tenant(), lease, among: self.leases.cursors(lease) });
                 return Ok(false);
             };
             let mut guard = None;

@@ -93,8 +93,7 @@ fn transactional_id(producer: u64) -> TransactionalId {
 
 impl World {
     fn new(seed: u64) -> Self {
-        // An ack needs all of its run in the cache.
-        let setup = Setup { brokers: 1 + (seed % 3) as usize, cache_bytes_min: 12_000, ..Setup::default() };
+        let setup = Setup { brokers: 1 + (seed % 3) as usize, ..Setup::default() };
         let mut cluster = Cluster::new(seed, setup);
         let options = &mut cluster.store.queues.get_mut(&QUEUE_ID).expect("the queue").options;
         let tombstone_ms = (TOMBSTONE_US / 1000).to_string();

@@ -226,7 +226,8 @@ impl Store {
                 rows.truncate(*limit as usize);
                 Loaded::Cursors(rows)
             }
-            Load::Lease { lease, .. } => {
+            Load::Lease { lease, among, .. } => {
+                self.check_among(*lease, among);
                 let held = self.cursors.values().filter(|row| row.lease.is_some_and(|held| held.id == *lease));
                 Loaded::Cursors(held.map(|row| (self.partitions[&row.partition].number, row.clone())).collect())
             }
@@ -303,6 +304,12 @@ impl Store {
             Load::TopicsWithRetentionBytes { .. } => unreachable!("the log does not ask for them"),
             Load::Changed { since_us } => self.changes(*since_us, now_us),
         }
+    }
+
+    fn check_among(&self, lease: Uuid, among: &[Key]) {
+        let mut held = self.cursors.iter().filter(|(_, row)| row.lease.is_some_and(|held| held.id == lease));
+        let is_complete = among.is_empty() || held.all(|(key, _)| among.contains(key));
+        assert!(is_complete || self.has_lost, "the log names all cursors of a lease, or none");
     }
 
     fn changes(&self, since_us: i64, now_us: i64) -> Loaded {
@@ -399,7 +406,8 @@ impl Store {
                 write.lease.map(|lease| Lease { id: lease.id, until_us: until_us(lease), length_us: lease.length_us });
             assert!(write.next <= write.run_end && write.run_end <= partition.next.max(write.next), "{write:?}");
             if let Some(before) = before {
-                assert!(before.next <= write.next, "a cursor never goes back: {before:?} {write:?}");
+                let is_taken_back = before.lease.is_none() && lease.is_none() && write.consumed < before.consumed;
+                assert!(before.next <= write.next || is_taken_back, "a cursor never goes back: {before:?} {write:?}");
                 let end_us = self.lease_ends_us.get(&key).copied().unwrap_or(0);
                 let may_be_wrong = self.clock_was_set(self.true_us, self.true_us);
                 let live = before.lease.filter(|_| end_us > self.true_us && !may_be_wrong);
@@ -657,7 +665,8 @@ impl Store {
                 }
                 AdminOutcome::Deleted(id)
             }
-            Admin::Extend { lease, for_us, .. } => {
+            Admin::Extend { lease, among, for_us, .. } => {
+                self.check_among(*lease, among);
                 let mut cursors = Vec::new();
                 for (key, row) in &mut self.cursors {
                     if let Some(held) = &mut row.lease

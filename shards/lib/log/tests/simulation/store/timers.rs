@@ -92,9 +92,10 @@ impl TimerTable {
         for TimerWrite { tenant, name, change, .. } in writes {
             let held = self.rows.remove(&(*tenant, name.clone()));
             let row = match change {
-                TimerChange::Schedule { delay_us, message, bytes, broker, .. } => {
+                TimerChange::Schedule { delay_us, message, bytes, broker, follows_ack, .. } => {
                     self.last_number += 1;
                     TimerRow {
+                        follows_ack: *follows_ack,
                         tenant: *tenant,
                         name: name.clone(),
                         number: self.last_number,
