@@ -61,16 +61,14 @@ const DELETE: Sql = Sql {
     ),
     types: &[Type::UUID, Type::TEXT],
 };
-/// Extends a lease on the cursors `c` in `$from`, and never shortens it. Takes locks in the same order as [`super::commit`].
+/// Extends a lease on the cursors that `$held` locks, in the same order as [`super::commit`]. Never shortens it.
 macro_rules! extend {
-    ($from:expr) => {
+    ($held:literal) => {
         concat!(
             "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
-        held AS MATERIALIZED (
-            SELECT c.partition_id, c.group_name FROM ",
-            $from,
-            " WHERE c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now)
-            ORDER BY c.partition_id, c.group_name FOR UPDATE OF c),
+        held AS MATERIALIZED (",
+            $held,
+            "),
         own AS MATERIALIZED (SELECT h.*, (SELECT us FROM now) FROM held h CROSS JOIN LATERAL ",
             partition_by_id!("h.partition_id"),
             " p CROSS JOIN LATERAL ",
@@ -88,13 +86,21 @@ macro_rules! extend {
         )
     };
 }
-const EXTEND: Sql = Sql { text: extend!("queen.cursor c"), types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8] };
-/// The same among the cursors that `$5` and `$6` name. They are joined by their keys: a place would not lead to a row that
-/// is written while this waits for its lock.
+const EXTEND: Sql = Sql {
+    text: extend!(
+        "SELECT c.partition_id, c.group_name FROM queen.cursor c
+            WHERE c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now)
+            ORDER BY c.partition_id, c.group_name FOR UPDATE OF c"
+    ),
+    types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8],
+};
+/// The same among the cursors that `$5` and `$6` name, which are sorted.
 const EXTEND_AMONG: Sql = Sql {
     text: extend!(
-        "unnest($5, $6) AS w(partition_id, group_name) JOIN queen.cursor c
-            ON c.partition_id BETWEEN w.partition_id AND w.partition_id AND c.group_name BETWEEN w.group_name AND w.group_name"
+        "SELECT c.* FROM unnest($5, $6) AS w(partition_id, group_name) CROSS JOIN LATERAL (
+            SELECT c.partition_id, c.group_name FROM queen.cursor c
+            WHERE c.partition_id = w.partition_id AND c.group_name = w.group_name
+            AND c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now) FOR UPDATE) c"
     ),
     types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };

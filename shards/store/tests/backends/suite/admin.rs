@@ -76,9 +76,11 @@ pub async fn extending_covers_every_live_lease_of_the_id_and_shortens_none(rig: 
         vec![leased(&one, lease, 0, 60_000_000), leased(&two, lease, far_us, 0), leased(&three, lease, 0, -1)];
     cursors.push(CursorWrite { group: "other".into(), ..leased(&one, id(), 0, 60_000_000) });
     cursors.sort_by(|one, other| (one.partition, &one.group).cmp(&(other.partition, &other.group)));
+    let names: Vec<_> = cursors.iter().map(|cursor| (cursor.partition, cursor.group.clone())).collect();
     rig.commit(Batch { cursors, ..Batch::default() }).await;
 
-    let extend = |tenant, lease| Admin::Extend { tenant, lease, among: Vec::new(), for_us: 600_000_000 };
+    let among: Vec<_> = names.into_iter().filter(|_| names_cursors).collect();
+    let extend = |tenant, lease| Admin::Extend { tenant, lease, among: among.clone(), for_us: 600_000_000 };
     let AdminOutcome::Extended { now_us, cursors } = rig.admin(extend(TENANT, lease)).await else { panic!("extended") };
     let mut ends: Vec<_> =
         cursors.iter().map(|cursor| (cursor.partition, cursor.lease.expect("kept").until_us)).collect();
