@@ -141,6 +141,19 @@ fn a_job_for_a_group_or_a_late_page_reads_no_rows_before_it() {
     meter.assert_cheap(&"usage", |connection| usage::load(connection, Some(TenantId(*b"0000000000004000")), 10));
 }
 
+#[test]
+fn a_job_for_a_known_lease_reads_no_other_cursors() {
+    let meter = Meter::new();
+    let cursors = "INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed)
+        SELECT id, 'g', 1, 0, 0, 0, 0 FROM other";
+    meter.connection.execute_batch(cursors).unwrap();
+    let (tenant, lease, among) = (TENANT, Uuid([1; 16]), vec![(Uuid(*b"0000000000000001"), Arc::from("g"))]);
+    let extend = Admin::Extend { tenant, lease, among: among.clone(), for_us: 1 };
+    meter.assert_cheap(&extend, |connection| admin::admin(connection, &extend, 0, 1));
+    let check = Load::Lease { tenant, lease, among };
+    meter.assert_cheap(&check, |connection| load::load(connection, &check, 0, 0));
+}
+
 /// The partition of `small` gets as many segments, each with an aborted transaction.
 const TRANSACTIONS: &str = "
     INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)

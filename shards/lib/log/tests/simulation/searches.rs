@@ -1,10 +1,14 @@
-//! Acks and duplicates whose messages do not fit into the cache together, and ids that a run has twice.
+//! Acks and duplicates whose messages do not fit into the cache together, ids that a run has twice, and
+//! where leases are.
 
 use queen_log::{
     options::{Change, OptionsPatch},
     record::{Record, Records},
-    request::{Ack, AckRequest, AckStatus, Answer, PopRequest, Popped, PushPart, PushRequest, Pushed, Request},
+    request::{
+        Ack, AckRequest, AckStatus, Answer, ExtendRequest, PopRequest, Popped, PushPart, PushRequest, Pushed, Request,
+    },
     row::QUEUE_MODE,
+    store::{Admin, Work},
     transaction::{TransactionOutcome, TransactionRequest},
 };
 
@@ -93,4 +97,20 @@ fn the_ack_of_an_id_that_a_run_has_twice_completes_no_message_behind_the_first()
         let again = node.pop(0);
         assert_eq!((!again.runs.is_empty()).then(|| payload(&again)).as_deref(), left);
     }
+}
+
+#[test]
+fn the_store_searches_for_a_lease_only_at_its_first_extension_at_another_broker() {
+    let mut node = Node::new(2);
+    ["p", "q"].into_iter().for_each(|partition| drop(node.ask(0, push(partition, &["a"], 1))));
+    let lease = pop_all(&mut node, 0).lease;
+    let named = [0, 1, 1].map(|broker| {
+        node.holds = Some((broker, |work| matches!(work, Work::Admin(Admin::Extend { .. }))));
+        node.start(broker, Request::Extend(ExtendRequest { tenant: TENANT, lease, seconds: 100 }));
+        let [(_, Work::Admin(Admin::Extend { among, .. }))] = &node.held[..] else { panic!("one extension") };
+        let named = among.len();
+        node.release();
+        named
+    });
+    assert_eq!(named, [2, 0, 2]);
 }

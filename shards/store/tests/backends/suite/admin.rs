@@ -65,7 +65,12 @@ pub async fn deleting_a_queue_removes_everything_in_it(rig: &Rig) {
 }
 
 pub async fn extending_covers_every_live_lease_of_the_id_and_shortens_none(rig: &Rig) {
-    let (one, two, three) = (rig.partition("one").await, rig.partition("two").await, rig.partition("three").await);
+    extend_a_lease(rig, ["one", "two", "three"], false).await;
+    extend_a_lease(rig, ["four", "five", "six"], true).await;
+}
+
+async fn extend_a_lease(rig: &Rig, [one, two, three]: [&str; 3], names_cursors: bool) {
+    let (one, two, three) = (rig.partition(one).await, rig.partition(two).await, rig.partition(three).await);
     let lease = id();
     let leased = |partition, id, floor_us, for_us| CursorWrite {
         lease: Some(LeaseWrite { id, floor_us, for_us, length_us: Some(60_000_000) }),
