@@ -11,7 +11,7 @@ use queen_log::{
 };
 
 /// The key's id is 992a1954.
-static KEYS: LazyLock<KeyRing> = LazyLock::new(|| KeyRing::new(Key::new(&[1; 32]), [], [7; 16]));
+static KEYS: LazyLock<KeyRing> = LazyLock::new(|| KeyRing::new(Key::new(&[1; 32]), [], || [7; 16]));
 
 /// Any bytes are read without a panic, and none opens: that would be a forgery. Once they are sealed, they open as they
 /// were, but not with one byte less.

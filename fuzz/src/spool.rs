@@ -1,6 +1,6 @@
 //! The files of a spool.
 
-use queen_store::spool_format::{BufferedIds, FileName, Frame, Item, PLAIN, decode_push, encode_push};
+use queen_store::spool_format::{BufferedIds, FileName, Frame, Item, PLAIN, decode_push, encode_push, for_each_queue};
 
 const NAME: FileName = FileName { number: 1, store: 0, id: 7 };
 
@@ -35,7 +35,10 @@ fn between_records(data: &[u8]) {
 }
 
 fn body(data: &[u8]) {
+    let mut queues = Vec::new();
+    for_each_queue(data, |_, queue| queues.push(queue));
     let Some(push) = decode_push(data) else { return };
+    assert!(queues.iter().eq(push.parts.iter().map(|part| &part.queue)));
     let ids = BufferedIds { time_ms: 1, random: 2 };
     let again = decode_push(&encode_push(&push, ids)).expect("what was written is read");
     assert_eq!((again.tenant, again.parts.len()), (push.tenant, push.parts.len()));

@@ -69,6 +69,7 @@ pub(super) fn store_config(settings: &Settings, tier: Option<TierConfig>) -> Sto
         files: storage.files,
         keys: settings.encryption.key_ring(),
         malformed_key: settings.encryption.malformed_key(),
+        requires_encryption: settings.encryption.is_required,
         spool: SpoolConfig {
             directory: settings.spool.directory.as_ref().map(Into::into),
             bytes_max: settings.spool.max_bytes,

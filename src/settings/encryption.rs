@@ -7,6 +7,7 @@ use super::{Secret, SettingError};
 
 const KEY: &str = "QUEEN_ENCRYPTION_KEY";
 const PREVIOUS: &str = "QUEEN_ENCRYPTION_KEY_PREVIOUS";
+const REQUIRED: &str = "QUEEN_ENCRYPTION_REQUIRED";
 
 /// The keys as they were given.
 #[derive(Clone, Debug, Default)]
@@ -15,13 +16,15 @@ pub struct Encryption {
     pub key: Option<Secret>,
     /// `QUEEN_ENCRYPTION_KEY_PREVIOUS`: keys, separated by commas.
     pub previous: Option<Secret>,
+    /// `QUEEN_ENCRYPTION_REQUIRED`: whether every queue is encrypted.
+    pub is_required: bool,
 }
 
 impl Encryption {
-    /// The keys, with a new salt. There are none if the present one is [malformed](Self::malformed_key).
+    /// The keys. There are none if the present one is [malformed](Self::malformed_key).
     #[must_use]
     pub fn key_ring(&self) -> KeyRing {
-        let ring = |present| KeyRing::new(present, self.previous().flatten(), rt::random::bytes());
+        let ring = |present| KeyRing::new(present, self.previous().flatten(), rt::random::salt);
         self.present().and_then(Result::ok).map(ring).unwrap_or_default()
     }
 
@@ -45,9 +48,15 @@ impl Encryption {
         self.malformed_key().map(|fault| format!("{KEY} {fault}: {consequence}"))
     }
 
-    /// What is wrong with a set-up that has previous keys.
+    /// What is wrong with a set-up that has previous keys, or requires encryption.
     pub(super) fn error(&self) -> Option<SettingError> {
-        self.previous.as_ref()?;
+        if self.is_required && self.key.is_none() {
+            let expected = format!("false, or {KEY} set to 64 hex digits, such as `openssl rand -hex 32` prints");
+            return Some(SettingError { name: REQUIRED, value: "true".to_owned(), expected });
+        }
+        if !self.is_required && self.previous.is_none() {
+            return None;
+        }
         let wrong_previous = || (1..).zip(self.previous()).find_map(|(place, key)| Some((place, key.err()?)));
         let (name, expected) = match self.present() {
             None => {

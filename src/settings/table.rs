@@ -422,6 +422,14 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::Secret(field!(encryption.previous)),
     },
     Setting {
+        name: "QUEEN_ENCRYPTION_REQUIRED",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether every durable queue gets `encryptionEnabled`, whatever clients say. The broker then does not start without a key.",
+        kind: Kind::Boolean(field!(encryption.is_required)),
+    },
+    Setting {
         name: "FILE_BUFFER_DIR",
         aliases: &[],
         unset: Unset::Derived("`spool` in the data directory"),

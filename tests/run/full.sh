@@ -212,7 +212,7 @@ full_spool() {
 full_encryption() {
     build_older "${RELEASES[1]}"
     build_all
-    QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" python_tests tests/python/storage/test_encryption.py
+    QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" python_tests tests/python/storage/test_encryption*.py
 }
 
 full_timers() {

@@ -117,6 +117,11 @@ pub enum StoreError {
     /// The store has the feature `encryption`, and the key is none.
     #[error("QUEEN_ENCRYPTION_KEY {0}: set it to 64 hex digits, such as `openssl rand -hex 32` prints, or unset it")]
     MalformedKey(MalformedKey),
+    /// Encryption is required, and the store lacks the feature.
+    #[error(
+        "QUEEN_ENCRYPTION_REQUIRED needs the store feature encryption: start without that setting, and run `queen features enable encryption`"
+    )]
+    EncryptionIsOff,
     /// The spool could not be opened.
     #[error(transparent)]
     Spool(#[from] crate::SpoolError),
@@ -179,6 +184,7 @@ impl StoreError {
             | Self::Newer { .. }
             | Self::UnknownFeatures { .. }
             | Self::MalformedKey(_)
+            | Self::EncryptionIsOff
             | Self::Tls(_)
             | Self::Encoding { .. }
             | Self::NewerSchema { .. }

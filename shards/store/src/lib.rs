@@ -31,7 +31,7 @@ mod transaction_row;
 
 pub use bodies::Reference;
 pub use database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, Outcome};
-pub use encryption::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, QueueKeyRow, Seal, TimerCopy};
+pub use encryption::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PlainWrites, QueueKeyRow, Seal, TimerCopy};
 pub use error::StoreError;
 pub use migration::SchemaVersion;
 pub use postgres::{

@@ -57,6 +57,7 @@ def test_a_dump_on_another_server_is_a_copy_although_its_oids_are_the_same(tmp_p
             assert owner(copy)["system_identifier"] == query(url, "SELECT system_identifier FROM pg_control_system()")
 
 
+@pytest.mark.full
 def test_a_bucket_that_an_older_broker_has_claimed_stays_its_stores(tmp_path, database):
     with Site(tmp_path, database) as site:
         node = with_an_object(site)

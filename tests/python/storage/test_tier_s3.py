@@ -15,7 +15,7 @@ from tier_checks import fetch_until_error
 from tier_s3 import MemoryBucket, error
 from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, Site, digests, noise
 
-BOTH_STORES = pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
+BOTH_STORES = pytest.mark.parametrize("site", ["sqlite", pytest.param("postgres", marks=pytest.mark.full)], indirect=True)
 
 
 @pytest.fixture
@@ -70,6 +70,7 @@ def test_an_object_that_cannot_be_read_is_named_and_takes_no_other_with_it(site,
     eventually("the restored object", lambda: wire.fetch(1).error_code == 0)
 
 
+@pytest.mark.full
 def test_an_object_that_cannot_be_recalled_is_named_and_the_others_come_back(site):
     node, (stuck, other) = site.start(), noise(2)
     node.fill([stuck])

@@ -152,6 +152,8 @@ pub struct PushPart {
     pub partition: Arc<str>,
     /// Its messages.
     pub records: Records,
+    /// Whether they come from encrypted storage. A queue that is created for them is encrypted then.
+    pub was_encrypted: bool,
     /// The id that the queue must have. Such a queue is never created.
     pub queue_id: Option<QueueId>,
     /// The latest timestamp in the envelopes of its messages, in milliseconds since 1970. Without it, a search by time finds
@@ -163,7 +165,7 @@ impl PushPart {
     /// A part for whichever queue has this name.
     #[must_use]
     pub fn new(queue: Arc<str>, partition: Arc<str>, records: Records) -> Self {
-        Self { queue, partition, records, queue_id: None, time_max_ms: None }
+        Self { queue, partition, records, was_encrypted: false, queue_id: None, time_max_ms: None }
     }
 }
 

@@ -184,6 +184,14 @@ pub(crate) fn warnings(live: &Value) -> Vec<String> {
     }
     let missing = elements(&live["encryption"]["keysInUse"]).iter().filter(|key| key["missing"] == true);
     warnings.extend(missing.map(|key| format!("the encryption key {} is missing", plain(&key["id"]))));
+    if let (plain @ 1.., true) =
+        (count(&live["encryption"]["queuesWithPlaintext"]), live["encryption"]["presentKey"].is_null())
+    {
+        warnings.push(format!(
+            "this broker has no encryption key, and {} may have plaintext",
+            counted(plain, "encrypted queue")
+        ));
+    }
     let tier = &live["tier"];
     if !tier["problem"].is_null() {
         warnings.push(format!("tiering has stopped: {}", plain(&tier["problem"])));

@@ -34,6 +34,19 @@ pub fn bytes<const N: usize>() -> [u8; N] {
     })
 }
 
+/// Random bytes that a clone of this machine does not repeat: they come from no buffer, since the kernel reseeds when it is
+/// told of a clone. The time is mixed in for a kernel that is not.
+///
+/// # Panics
+/// As [`bytes`].
+#[must_use]
+pub fn salt() -> [u8; 16] {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the operating system has random numbers");
+    let time_ns = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    (u128::from_ne_bytes(bytes) ^ time_ns).to_ne_bytes()
+}
+
 /// A random number.
 ///
 /// # Panics

@@ -2,29 +2,35 @@
 //!
 //! A commit with payloads to encrypt waits here until the broker's key is listed for their queues, which takes one job for
 //! each queue's first commit. One for a queue that needs a key which the broker lacks is refused. All other work goes
-//! straight through.
+//! straight through. Where encryption is required, no work leaves a queue without the option.
 
 use std::{
     collections::VecDeque,
+    mem,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use queen_contracts::{Control, Feature};
+use queen_ids::TenantId;
 use queen_log::{
     encryption::{EncryptionStatus, KeyRing},
     id::QueueId,
+    options::Change,
     request::{PushPart, PushRequest, Request, Scope},
-    store::{JobId, StoreFailure, Work},
+    store::{Admin, Create, JobId, StoreFailure, Work},
 };
 
 use super::{
-    INTERVAL, KeyJob, KeyOutcome, KeyTable, TERM,
+    INTERVAL, KeyJob, KeyOutcome, KeyTable, PlainWrites, TERM,
     ledger::Ledger,
     payloads::{Writes, for_each_queue},
 };
 use crate::{
+    StoreError,
     database::{Database, Job, JobOutput},
     postgres::FAILED_OVER,
+    spool::Seals,
 };
 
 /// The number of the gate's job.
@@ -59,6 +65,18 @@ pub(crate) struct Gate {
     /// When the last job has failed, and why.
     failed: Option<(Instant, Box<str>)>,
     failovers: u64,
+    /// `QUEEN_ENCRYPTION_REQUIRED`
+    is_required: bool,
+    /// When queues without the option are looked for next.
+    require_at: Option<Instant>,
+    plain: PlainWrites,
+    /// When the database may be asked about those next.
+    relist_at: Instant,
+    /// A job of the log that may switch a queue's encryption.
+    switching: Option<JobId>,
+    /// Whether the list has changed since it was last asked for.
+    is_outdated: bool,
+    warned_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -85,7 +103,7 @@ enum Verdict {
 }
 
 impl Gate {
-    pub(crate) fn new(keys: KeyRing) -> Self {
+    pub(crate) fn new(keys: KeyRing, is_required: bool) -> Self {
         Self {
             ledger: Ledger::new(keys.clone()),
             keys,
@@ -97,6 +115,13 @@ impl Gate {
             renewed_at: None,
             failed: None,
             failovers: 0,
+            is_required,
+            require_at: is_required.then(Instant::now),
+            plain: PlainWrites::default(),
+            relist_at: Instant::now(),
+            switching: None,
+            is_outdated: false,
+            warned_at: None,
         }
     }
 
@@ -133,8 +158,25 @@ impl Gate {
         missing.map(|missing| missing.to_string().into())
     }
 
+    /// Warns that a queue's encryption ends with it. `is_known` tells whether the log knows it as encrypted.
+    pub(crate) fn note_deletion(&self, tenant: TenantId, queue: &Arc<str>, is_known: bool) {
+        if !self.is_required && (is_known || self.ledger.lists(tenant, queue)) {
+            tracing::warn!(
+                %tenant,
+                queue = &**queue,
+                "an encrypted queue is being deleted: one that is made with its name is not encrypted until it gets encryptionEnabled"
+            );
+        }
+    }
+
     /// Starts work of the log, now or later, or has it fail.
-    pub(crate) fn start(&mut self, job: JobId, work: Work, database: &Database) {
+    pub(crate) fn start(&mut self, job: JobId, mut work: Work, database: &Database) {
+        if settle_option(&mut work, self.is_required) {
+            self.switching = Some(job);
+        }
+        if database.is_shared() && self.is_on != Some(false) {
+            self.plain.note(&work);
+        }
         let mut has_marks = false;
         for_each_queue(&work, |_, is_marked| has_marks |= is_marked);
         if !has_marks && self.held.is_empty() && !self.ledger.has_locked() {
@@ -145,16 +187,21 @@ impl Gate {
 
     /// `just_listed` are the queues of a job that has just ended. Deleted ones among them have no rows.
     fn decide(&mut self, mut commit: Held, just_listed: &[QueueId], database: &Database) {
-        if self.is_on == Some(false) {
+        if self.is_on == Some(false) && !self.is_required {
             Writes::of(&mut commit.work).leave_plain();
         }
         let failure = match self.verdict(&commit, just_listed, database) {
             Verdict::Pass => {
+                let mut has_marks = false;
                 for_each_queue(&commit.work, |queue, is_marked| {
                     if is_marked {
                         self.ledger.note_use(queue);
                     }
+                    has_marks |= is_marked;
                 });
+                if has_marks {
+                    self.warn_without_key();
+                }
                 return database.start(commit.job, Job::Log(commit.work));
             }
             Verdict::Hold if commit.since.elapsed() < HOLD_MAX => None,
@@ -172,8 +219,20 @@ impl Gate {
         }
     }
 
+    /// Says now and then that an encrypted queue has got plaintext, if that is for want of a key.
+    fn warn_without_key(&mut self) {
+        if self.keys.present().is_none() && self.warned_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!(
+                "a queue with encryptionEnabled has got payloads in plain, because QUEEN_ENCRYPTION_KEY has no key here; they are \
+                 encrypted once every broker has one"
+            );
+        }
+    }
+
     /// Notes that a job of the log has ended.
     pub(crate) fn job_ended(&mut self, job: JobId, database: &Database) {
+        self.is_outdated |= self.switching.take_if(|switching| *switching == job).is_some();
         let follower = self.held.iter_mut().find(|held| held.behind() == Some(job));
         if let Some(Held { work: Work::Commit(batch), .. }) = follower {
             batch.behind = None;
@@ -199,6 +258,9 @@ impl Gate {
         if let Some(missing) = missing {
             return Verdict::Fail(StoreFailure::Refused(missing.to_string().into()));
         }
+        if has_marks && self.is_on == Some(false) {
+            return Verdict::Fail(StoreFailure::Unavailable(StoreError::EncryptionIsOff.to_string().into()));
+        }
         if has_marks && !self.is_current(Instant::now(), database) {
             return Verdict::Hold;
         }
@@ -213,26 +275,26 @@ impl Gate {
     }
 
     fn decide_held(&mut self, just_listed: &[QueueId], database: &Database) {
-        for commit in std::mem::take(&mut self.held) {
+        for commit in mem::take(&mut self.held) {
             self.decide(commit, just_listed, database);
         }
     }
 
     /// Follows the store's feature, and starts the next job if one is due. Returns when to call this again.
-    pub(crate) fn turn(&mut self, control: Option<&Control>, database: &Database) -> Option<Instant> {
+    pub(crate) fn turn(&mut self, control: Option<&Control>, spooled: &Seals, database: &Database) -> Option<Instant> {
         let now = Instant::now();
         let is_on = control.map(|control| control.features.contains(Feature::Encryption));
-        let has_changed = std::mem::replace(&mut self.is_on, is_on) != is_on;
-        if std::mem::replace(&mut self.failovers, database.failovers()) != self.failovers {
+        let has_changed = mem::replace(&mut self.is_on, is_on) != is_on;
+        if mem::replace(&mut self.failovers, database.failovers()) != self.failovers {
             // The new server may lack rows of the list.
             self.renewed_at = None;
         }
         if has_changed || self.timeout().is_some_and(|timeout| timeout <= now) {
             self.decide_held(&[], database);
         }
-        let mut next_job = self.next_job_at(now, database);
+        let mut next_job = self.next_job_at(now, spooled, database);
         if next_job.take_if(|due| *due <= now).is_some() {
-            self.start_job(now, database);
+            self.start_job(now, spooled, database);
         }
         next_job.into_iter().chain(self.timeout()).min()
     }
@@ -246,29 +308,52 @@ impl Gate {
         self.is_on == Some(true) && (self.keys.present().is_some() || self.ledger.is_used() || !self.held.is_empty())
     }
 
-    fn next_job_at(&self, now: Instant, database: &Database) -> Option<Instant> {
-        if self.running.is_some() || !self.is_on? && self.keys.present().is_none() {
+    fn next_job_at(&self, now: Instant, spooled: &Seals, database: &Database) -> Option<Instant> {
+        if self.running.is_some() || self.is_on.is_none() {
             return None;
         }
         if let Some((failed_at, _)) = self.failed {
             return Some(failed_at + if self.held.is_empty() { INTERVAL } else { RETRY_AFTER });
         }
-        let is_urgent = !self.unlisted.is_empty() || self.is_writer() && !self.is_current(now, database);
-        let interval = if self.is_writer() || self.ledger.has_locked() { INTERVAL } else { IDLE_INTERVAL };
-        Some(self.read_at.filter(|_| !is_urgent).map_or(now, |read_at| read_at + interval))
+        self.chores_at(spooled).into_iter().flatten().chain([self.list_at(now, database)]).min()
     }
 
-    fn start_job(&mut self, now: Instant, database: &Database) {
-        let job = if self.is_current(now, database) && !self.unlisted.is_empty() {
+    /// When the list is to be read or added to. That goes before the chores.
+    fn list_at(&self, now: Instant, database: &Database) -> Instant {
+        let is_urgent = !self.unlisted.is_empty() || self.is_writer() && !self.is_current(now, database);
+        let is_concerned = self.is_writer() || self.ledger.has_locked();
+        let due =
+            self.read_at.filter(|_| !is_urgent).map(|at| at + if is_concerned { INTERVAL } else { IDLE_INTERVAL });
+        // A writer reads it often enough, and its copy may be large.
+        due.filter(|_| is_concerned || !self.is_outdated).unwrap_or(now)
+    }
+
+    /// When [`KeyJob::Relist`] is due, and when [`KeyJob::Require`].
+    fn chores_at(&self, spooled: &Seals) -> [Option<Instant>; 2] {
+        let has_plain = !self.plain.is_empty() || !spooled.plain.is_empty();
+        [has_plain.then_some(self.relist_at), self.require_at].map(|due| due.filter(|_| self.is_on == Some(true)))
+    }
+
+    fn start_job(&mut self, now: Instant, spooled: &Seals, database: &Database) {
+        let has_time = now < self.list_at(now, database);
+        let [relists, requires] = self.chores_at(spooled).map(|due| has_time && due.is_some_and(|due| due <= now));
+        let job = if relists {
+            self.relist_at = now + INTERVAL;
+            self.plain.merge(spooled.plain.clone());
+            KeyJob::Relist(mem::take(&mut self.plain))
+        } else if requires {
+            KeyJob::Require
+        } else if self.is_current(now, database) && !self.unlisted.is_empty() {
             self.unlisted.sort_unstable();
             self.unlisted.dedup();
-            let queues = std::mem::take(&mut self.unlisted);
+            let queues = mem::take(&mut self.unlisted);
             KeyJob::Register { seal: self.keys.present(), known: self.keys.ids().collect(), queues }
         } else if self.is_writer() || !self.unlisted.is_empty() {
             KeyJob::Renew(self.keys.present())
         } else {
             KeyJob::List { except: None }
         };
+        self.is_outdated &= !matches!(job, KeyJob::Renew(_) | KeyJob::List { .. });
         database.start(JOB, Job::Encryption(job.clone()));
         self.running = Some((job, now));
     }
@@ -290,10 +375,21 @@ impl Gate {
                 has_switched_queues = self.take_list(table, started);
                 self.decide_held(&[], database);
             }
+            (job, Ok(JobOutput::Encryption(KeyOutcome::Changed(has_changed)))) => {
+                (has_switched_queues, self.is_outdated) = (has_changed, self.is_outdated || has_changed);
+                if job == KeyJob::Require && !has_changed {
+                    // A broker without the setting may make further ones.
+                    self.require_at = database.is_shared().then(|| started + IDLE_INTERVAL);
+                } else if has_changed {
+                    self.warn_without_key();
+                }
+            }
             (_, Ok(other)) => panic!("a job about keys was answered with {other:?}"),
             (job, Err(failure)) => {
-                if let KeyJob::Register { queues, .. } = job {
-                    self.unlisted.extend(queues);
+                match job {
+                    KeyJob::Register { queues, .. } => self.unlisted.extend(queues),
+                    KeyJob::Relist(plain) => self.plain.merge(plain),
+                    _ => {}
                 }
                 self.failed = Some((Instant::now(), failure.into_reason()));
             }
@@ -310,7 +406,30 @@ impl Gate {
     }
 
     /// The keys, for operators.
-    pub(crate) fn status(&self) -> EncryptionStatus {
-        self.ledger.status()
+    pub(crate) fn status(&self, spooled: &Seals) -> EncryptionStatus {
+        self.ledger.status(&spooled.keys)
     }
+}
+
+/// Sets the option in work that creates or changes queues, if it `is_required`. Returns whether the work may switch it.
+fn settle_option(work: &mut Work, is_required: bool) -> bool {
+    let mut may_switch = false;
+    match work {
+        Work::Admin(Admin::Configure { patch, .. }) => {
+            if is_required {
+                patch.encryption_enabled = Change::Set(true);
+            }
+            may_switch = patch.encryption_enabled == Change::Set(true);
+        }
+        Work::Create(creates) => {
+            for create in creates {
+                if let Create::Queue { options, .. } = create {
+                    options.encryption_enabled |= is_required;
+                    may_switch |= options.encryption_enabled;
+                }
+            }
+        }
+        _ => {}
+    }
+    may_switch
 }

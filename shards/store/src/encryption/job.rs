@@ -8,7 +8,9 @@ use queen_log::{
     id::{PartitionId, QueueId, Uuid},
 };
 
-/// The maximum number of dead letters or timers in a page.
+use super::PlainWrites;
+
+/// The maximum number of dead letters, timers or queues in a page.
 pub(crate) const PAGE_ROWS: u32 = 500;
 
 /// A page ends with the row that brings it to this size.
@@ -47,6 +49,10 @@ pub enum KeyJob {
         /// The queues.
         queues: Vec<QueueId>,
     },
+    /// Lists plaintext anew for those of these queues that ask for encryption: [`KeyOutcome::Changed`].
+    Relist(PlainWrites),
+    /// Gives `encryptionEnabled` to a page of the queues that lack it: [`KeyOutcome::Changed`].
+    Require,
     /// Takes or keeps the lead in moving payloads to a key: [`KeyOutcome::Leads`].
     Lead {
         /// The key.
@@ -87,7 +93,10 @@ impl KeyJob {
     /// Whether it writes nothing on SQLite, where no other broker has to be told anything.
     #[must_use]
     pub fn is_read(&self) -> bool {
-        !matches!(self, Self::Register { .. } | Self::Retire { .. } | Self::Replace(_))
+        !matches!(
+            self,
+            Self::Register { .. } | Self::Relist(_) | Self::Require | Self::Retire { .. } | Self::Replace(_)
+        )
     }
 }
 
@@ -98,6 +107,8 @@ pub enum KeyOutcome {
     Table(KeyTable),
     /// Whether this broker has the lead.
     Leads(bool),
+    /// Whether there was any such queue.
+    Changed(bool),
     /// A page. It is empty at the end.
     Copies(Copies),
     /// It is done.

@@ -116,16 +116,27 @@ impl Ledger {
         self.locked_names.remove(&(tenant, Arc::clone(name)));
     }
 
-    pub(super) fn status(&self) -> EncryptionStatus {
+    /// Whether a queue with this name is listed.
+    pub(super) fn lists(&self, tenant: TenantId, name: &str) -> bool {
+        self.queues.values().flatten().any(|row| row.tenant == tenant && &*row.name == name)
+    }
+
+    /// `spooled` are the keys that this broker's spool needs.
+    pub(super) fn status(&self, spooled: &[KeyId]) -> EncryptionStatus {
         let present = self.keys.present();
         let written: Vec<_> = self.written.iter().copied().flatten().chain(present).collect();
-        let mut counts: BTreeMap<KeyId, u64> = written.iter().map(|&key| (key, 0)).collect();
+        let mut counts: BTreeMap<KeyId, u64> = written.iter().chain(spooled).map(|&key| (key, 0)).collect();
         let mut queues_with_plaintext = 0;
         for row in self.queues.values().flatten() {
             *row.seal.map_or(&mut queues_with_plaintext, |key| counts.entry(key).or_default()) += 1;
         }
-        let key_use =
-            |(id, queues)| KeyUse { id, queues, is_written: written.contains(&id), is_missing: !self.keys.has(id) };
+        let key_use = |(id, queues)| KeyUse {
+            id,
+            queues,
+            is_written: written.contains(&id),
+            is_spooled: spooled.contains(&id),
+            is_missing: !self.keys.has(id),
+        };
         EncryptionStatus {
             present,
             previous: self.keys.ids().skip(1).collect(),
@@ -145,7 +156,7 @@ mod tests {
     const QUEUE: QueueId = Uuid([1; 16]);
 
     fn ledger() -> (Ledger, Seal) {
-        let keys = KeyRing::new(Key::new(&[1; 32]), [], [0; 16]);
+        let keys = KeyRing::new(Key::new(&[1; 32]), [], || [0; 16]);
         (Ledger::new(keys.clone()), keys.present())
     }
 
@@ -173,7 +184,7 @@ mod tests {
     fn a_queue_that_is_switched_on_again_is_news_again() {
         let (mut ledger, _) = ledger();
         let news = [1, 1, 2].map(|since_us| ledger.replace(table(&[(None, since_us)])).has_switched_queues);
-        assert_eq!((news, ledger.status().queues_with_plaintext), ([true, false, true], 1));
+        assert_eq!((news, ledger.status(&[]).queues_with_plaintext), ([true, false, true], 1));
     }
 
     #[test]
@@ -181,7 +192,7 @@ mod tests {
         let ((mut ledger, own), other) = (ledger(), KeyId::of(7));
         ledger.replace(table(&[(other, 1), (own, 1)]));
         assert_eq!(ledger.missing(QUEUE), other.map(MissingKey));
-        let in_use: Vec<_> = ledger.status().in_use.iter().map(|key| (key.is_missing, key.is_written)).collect();
+        let in_use: Vec<_> = ledger.status(&[]).in_use.iter().map(|key| (key.is_missing, key.is_written)).collect();
         assert_eq!(in_use, [(true, false), (false, true)]);
         ledger.replace(table(&[(own, 1)]));
         assert!(!ledger.has_locked() && ledger.missing_by_name(TenantId::DEFAULT, &"q".into()).is_none());

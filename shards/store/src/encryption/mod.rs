@@ -4,6 +4,7 @@
 //! payloads  seals what a commit writes, and opens what a job has read
 //! gate      the part of the store role that lets a commit through, holds it back or refuses it
 //! ledger    what the gate knows of the keys that queues need
+//! plain     has plaintext listed that this broker may have written to encrypted queues
 //! rotation  moves old payloads to the present key
 //! job       what those ask of a database
 //! ```
@@ -19,20 +20,24 @@ mod gate;
 mod job;
 mod ledger;
 pub(crate) mod payloads;
+mod plain;
 mod rotation;
 
 use std::time::Duration;
 
 use queen_contracts::{Control, Feature};
-use queen_log::encryption::{KeyRing, MalformedKey};
+use queen_log::{options::QueueOptions, row::QueueRow};
 
-pub use self::job::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, QueueKeyRow, Seal, TimerCopy};
 pub(crate) use self::{
     gate::{Gate, JOB},
     job::{PAGE_BYTES, PAGE_ROWS, number_of, seal_of},
     rotation::Rotation,
 };
-use crate::StoreError;
+pub use self::{
+    job::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, QueueKeyRow, Seal, TimerCopy},
+    plain::PlainWrites,
+};
+use crate::{StoreConfig, StoreError};
 
 /// How often a broker reads the list, and tells which key it writes with.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -44,17 +49,29 @@ const TERM: Duration = Duration::from_secs(10);
 /// learn that a queue asks for encryption.
 pub(crate) const SILENCE_MAX_US: i64 = 15_000_000;
 
+/// Warns if new options end a queue's encryption. Some clients send every option, also those that their user never named.
+pub(crate) fn warn_if_turned_off(queue: &QueueRow, new: &QueueOptions) {
+    if queue.options.encryption_enabled && !new.encryption_enabled {
+        tracing::warn!(
+            tenant = %queue.tenant,
+            queue = &*queue.name,
+            "encryptionEnabled is turned off, so new messages are not encrypted; QUEEN_ENCRYPTION_REQUIRED would prevent that"
+        );
+    }
+}
+
 /// Says at the start which keys the broker has. `control` is `None` if the database is unavailable.
 ///
 /// # Errors
 /// If the key is malformed and the store has the feature. No release has opened such a store. With any other, they started
-/// whatever the key was, and so does this one: without a key, it refuses what needs one.
-pub(crate) fn check_keys(
-    keys: &KeyRing,
-    malformed: Option<MalformedKey>,
-    control: Option<&Control>,
-) -> Result<(), StoreError> {
+/// whatever the key was, and so does this one: without a key, it refuses what needs one. Also if encryption is required
+/// and the store lacks the feature.
+pub(crate) fn check_keys(config: &StoreConfig, control: Option<&Control>) -> Result<(), StoreError> {
+    let (keys, malformed) = (&config.keys, config.malformed_key);
     let is_on = control.map(|control| control.features.contains(Feature::Encryption));
+    if config.requires_encryption && is_on == Some(false) {
+        return Err(StoreError::EncryptionIsOff);
+    }
     match (malformed.map(StoreError::MalformedKey), keys.present()) {
         (Some(error), _) if is_on == Some(true) => return Err(error),
         (Some(error), _) => tracing::error!("nothing is encrypted: {error}"),

@@ -171,7 +171,8 @@ pub(crate) fn open_timers(keys: &KeyRing, rows: &mut [TimerRow]) {
 pub(crate) fn open_answer(keys: &KeyRing, answer: &mut ReadAnswer) -> Result<(), MissingKey> {
     match answer {
         ReadAnswer::SegmentAt(found) => found.iter_mut().try_for_each(|found| keys.open_row(&mut found.row).map(drop)),
-        ReadAnswer::Letters(page) => open_letters(keys, &mut page.rows, None),
+        // A redrive only asks whether they were encrypted, and a page does not have the ids of its queues.
+        ReadAnswer::Letters(page) => open_letters(keys, &mut page.rows, Some(QueueId::default())),
         _ => Ok(()),
     }
 }

@@ -179,6 +179,7 @@ async fn configure(
                     return Ok(AdminOutcome::Outdated);
                 }
                 let (options, namespace, task) = patch.clone().apply(&old.options, &old.namespace, &old.task);
+                crate::encryption::warn_if_turned_off(&old, &options);
                 let (retains, options) = (options_text::retains(&options), options_text::write(&options));
                 let parameters: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =
                     [&Id(old.id), &revision, &namespace, &task, &retains, &options];

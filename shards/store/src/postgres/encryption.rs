@@ -12,7 +12,7 @@ use tokio_postgres::{
 use super::{
     columns::Columns,
     locks::Locks,
-    lookup::{letter_place, queue_by_id},
+    lookup::{letter_place, partition_by_id, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{self, Id, get},
 };
@@ -81,6 +81,39 @@ const REGISTER: Sql = Sql {
         ON CONFLICT DO NOTHING"#
     ),
     types: &[Type::INT8, Type::INT8_ARRAY, Type::UUID_ARRAY],
+};
+
+/// Lists plaintext from now on for those queues that ask for encryption: `$1`, those of the partitions `$2`, and those with
+/// the tenants `$3` and the names `$4`. The order keeps it out of deadlocks with itself.
+const RELIST: Sql = Sql {
+    text: concat!(
+        "INSERT INTO queen.queue_key SELECT id, 0, ",
+        now_us!(),
+        " FROM (SELECT q.id, q.options FROM unnest($1) AS w(id) CROSS JOIN LATERAL ",
+        queue_by_id!("w.id"),
+        " q UNION SELECT q.id, q.options FROM unnest($2) AS w(id) CROSS JOIN LATERAL ",
+        partition_by_id!("w.id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q UNION SELECT q.id, q.options FROM unnest($3, $4) AS w(tenant, name) CROSS JOIN LATERAL ",
+        queue_by_name!("w.tenant", "w.name"),
+        r#" q) q WHERE options LIKE '%"encryption_enabled":true%' ORDER BY id
+        ON CONFLICT (queue_id, key_id) DO UPDATE SET since_us = excluded.since_us RETURNING 1"#
+    ),
+    types: &[Type::UUID_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY],
+};
+
+/// Turns encryption on for `$1` queues. It reads all of them, once a minute.
+const REQUIRE: Sql = Sql {
+    text: concat!(
+        r#"UPDATE queen.queue SET options = replace(options, '"encryption_enabled":false', '"encryption_enabled":true'),
+            revision = revision + 1, changed_us = "#,
+        now_us!(),
+        r#" WHERE ctid = ANY(ARRAY(
+            SELECT ctid FROM queen.queue WHERE options LIKE '%"encryption_enabled":false%' LIMIT $1 FOR NO KEY UPDATE SKIP LOCKED))
+        RETURNING 1"#
+    ),
+    types: &[Type::INT8],
 };
 
 /// Returns a row if the broker `$2` has the lead for the key `$1`. Another one loses it after `$3` microseconds.
@@ -171,6 +204,15 @@ pub(super) async fn run(session: &Session, job: &KeyJob) -> Result<KeyOutcome, Q
             session.query(&REGISTER, &[&number_of(*seal), &known, &queues]).await?;
             table(session, &OF_QUEUES, &queues).await?
         }
+        KeyJob::Relist(plain) => {
+            let mut columns = Columns::default();
+            columns.add(&plain.queues, |queue| Id(*queue));
+            columns.add(&plain.partitions, |partition| Id(*partition));
+            columns.add(&plain.names, |(tenant, _)| Id::from(*tenant));
+            columns.add(&plain.names, |(_, name)| &**name);
+            KeyOutcome::Changed(!session.query(&RELIST, &columns.after(&[])).await?.is_empty())
+        }
+        KeyJob::Require => KeyOutcome::Changed(!session.query(&REQUIRE, &[&rows_max]).await?.is_empty()),
         KeyJob::Lead { key, broker } => {
             let led = session.query(&LEAD, &[&number_of(Some(*key)), broker, &SILENCE_MAX_US]).await?;
             KeyOutcome::Leads(!led.is_empty())

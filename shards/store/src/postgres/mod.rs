@@ -454,6 +454,8 @@ impl Server {
                 GroupJob::Heartbeat(..) | GroupJob::Leave(..) => &self.registry,
             },
             Job::Encryption(KeyJob::Renew(_) | KeyJob::Register { .. }) => &self.registry,
+            // Those two wait for any other job about keys. A broker without a key need not open that connection.
+            Job::Encryption(_) if self.keys.present().is_some() => &self.registry,
             _ => &self.changer,
         };
         let mut may_be_done = matches!(job, Job::Remove(_));

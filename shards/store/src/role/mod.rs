@@ -92,6 +92,8 @@ pub struct StoreConfig {
     pub keys: crate::KeyRing,
     /// What is wrong with the key that was given, if there are none for that reason.
     pub malformed_key: Option<crate::MalformedKey>,
+    /// Whether every queue is encrypted, whatever clients say.
+    pub requires_encryption: bool,
     /// Where pushes wait while the database cannot take them, and when they do.
     pub spool: SpoolConfig,
     /// How many bytes of the newest messages stay in memory.
@@ -156,7 +158,7 @@ impl Store {
         let (features, keys) = (config.new_store_features, config.keys.clone());
         let OpenDatabase { init, declarations, control } =
             DatabaseInit::open_with_keys(&config.database, dir, features, config.files, keys, config.tier.clone())?;
-        encryption::check_keys(&config.keys, config.malformed_key, control.as_ref())?;
+        encryption::check_keys(&config, control.as_ref())?;
         let spool = SpoolGate::open(&config, dir)?;
         on_event(spool.report());
         if declarations.is_none() {
@@ -257,6 +259,9 @@ impl Role {
             seed: config.seed,
         });
         log.set_large_commit_bytes(database.large_commit_bytes());
+        if config.requires_encryption {
+            log.require_encryption();
+        }
         log.set_retention_interval(micros(config.retention_interval), 0);
         let reconcile_interval = config.reconcile_interval.max(RECONCILE_MIN);
         let control = ControlState::new(control, database.is_shared().then_some(reconcile_interval));
@@ -283,7 +288,7 @@ impl Role {
             survey: SurveyState::new(config.metrics_names_max),
             overview: Overview::new(),
             dormant_limits,
-            encryption: Gate::new(config.keys),
+            encryption: Gate::new(config.keys, config.requires_encryption),
             spool,
             switches: None,
             timer_mode: None,
@@ -368,7 +373,7 @@ impl Role {
             more = true;
         }
         let features = self.features.turn(&mut self.control, &self.database);
-        let keys = self.encryption.turn(self.control.known(), &self.database);
+        let keys = self.encryption.turn(self.control.known(), self.spool.seals(), &self.database);
         let surveys = self.count_and_survey();
         let overview = self.answer_overviews();
         let timeout = self.expire_requests();
@@ -503,7 +508,7 @@ impl Role {
                     let figures = StoreFigures {
                         timers: self.log.timer_figures(),
                         compaction: self.database.compaction(),
-                        encryption: self.encryption.status(),
+                        encryption: self.encryption.status(self.spool.seals()),
                         tier: self.database.tier(),
                     };
                     self.port.answer(ticket, StoreAnswer::Figures(Box::new(figures)));
@@ -528,6 +533,9 @@ impl Role {
 
     /// Hands a shard's request to the log.
     fn submit(&mut self, ticket: Ticket, request: Request) {
+        if let Request::Delete { tenant, queue } = &request {
+            self.encryption.note_deletion(*tenant, queue, self.log.is_known_as_encrypted(*tenant, queue));
+        }
         if let Some(why) = self.encryption.refusal(&request) {
             return self.port.answer(ticket, StoreAnswer::Unavailable(why));
         }

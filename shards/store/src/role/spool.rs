@@ -24,7 +24,7 @@ use queen_log::request::{Answer, PushRequest, Request};
 use super::{Caller, Role, StoreConfig};
 use crate::{
     database::{DatabaseConfig, Health},
-    spool::{Call, Event, Progress, ROUND_BYTES, Spool, SpoolError},
+    spool::{Call, Event, Progress, ROUND_BYTES, Seals, Spool, SpoolError},
 };
 
 /// How long a push waits for the drain's last rounds before it is spooled after all.
@@ -40,6 +40,7 @@ pub(super) struct SpoolGate {
     on_maintenance: bool,
     on_outage: bool,
     progress: Progress,
+    seals: Seals,
     /// Whether the threads have nothing to say until they get a push.
     is_idle: bool,
     /// Pushes that are being written, and since when.
@@ -78,7 +79,7 @@ impl SpoolGate {
     /// Opens the spool of a broker with this data directory. This blocks.
     pub(super) fn open(config: &StoreConfig, data_dir: &Path) -> Result<Self, SpoolError> {
         let has_store = matches!(config.database, DatabaseConfig::Sqlite);
-        let (spool, progress) = Spool::open(&config.spool, config.keys.clone(), data_dir, has_store)?;
+        let (spool, progress, seals) = Spool::open(&config.spool, config.keys.clone(), data_dir, has_store)?;
         Ok(Self {
             paused: None,
             serving: None,
@@ -86,6 +87,7 @@ impl SpoolGate {
             on_maintenance: config.spool.on_maintenance,
             on_outage: config.spool.on_outage,
             progress,
+            seals,
             is_idle: false,
             writing: VecDeque::new(),
             overdue: 0,
@@ -97,6 +99,11 @@ impl SpoolGate {
     /// Its state, for the node.
     pub(super) fn report(&self) -> StoreEvent {
         StoreEvent::Spool(self.progress.status)
+    }
+
+    /// What its pushes may be encrypted with.
+    pub(super) fn seals(&self) -> &Seals {
+        &self.seals
     }
 
     /// Takes the log's answer to a request of the drain.
@@ -173,6 +180,7 @@ impl Role {
                     self.usage.count_spooled(&push, &self.on_event);
                 }
                 self.spool.is_idle = false;
+                self.spool.seals.note(&push);
                 self.spool.writing.push_back((ticket, Instant::now()));
                 return self.spool.spool.write(push, self.log.store_time_us(self.now_us()));
             }
@@ -187,6 +195,9 @@ impl Role {
         }
         while let Poll::Ready(event) = self.spool.spool.poll_event(cx) {
             self.on_spool_event(event);
+        }
+        if self.spool.is_empty() && self.spool.progress.status.failed_files == 0 {
+            self.spool.seals.clear();
         }
         self.serve_drain();
         while let Some((ticket, _)) = self.spool.writing.pop_front_if(|(_, since)| since.elapsed() >= self.timeout) {

@@ -14,7 +14,7 @@ use super::{
 };
 
 const LOCK_FILE: &str = "spool.lock";
-const FAILED_DIRECTORY: &str = "failed";
+pub(super) const FAILED_DIRECTORY: &str = "failed";
 
 /// Only the broker's user reads payloads.
 const FILE_MODE: u32 = 0o600;

@@ -24,6 +24,7 @@ use super::{
     batch::Batch,
     format::{FileName, Frame, Item, PLAIN, SEALED, decode_push},
     positions::{Positions, Setback, TENANTS_MAX},
+    seals,
 };
 
 /// A round takes no more pushes once it has this many messages, or this many partitions.
@@ -183,7 +184,7 @@ impl Drain {
                 self.pushes_max = pushes / 2;
                 Ok(())
             }
-            Err(Setback::Refused(why)) if self.refusals + 1 >= REFUSALS_MAX => {
+            Err(Setback::Refused(why)) if self.refusals + 1 >= REFUSALS_MAX || seals::is_for_a_key(&why) => {
                 self.set_refused_aside(file, first_place, first_frame, first_tenant, &why)
             }
             Err(setback) => {
@@ -233,7 +234,7 @@ impl Drain {
             SEALED => {
                 let mut body = frame.body.to_vec();
                 match self.shared.keys.open(Purpose::Spool, &mut body) {
-                    Ok(Some(_)) => Ok(decode_push(&body)),
+                    Ok(Some(_)) => Ok(decode_push(&body).map(seals::as_encrypted)),
                     Ok(None) | Err(OpenError::Damaged) => Ok(None),
                     Err(OpenError::Missing(key)) => Err(key.to_string()),
                 }
@@ -313,7 +314,7 @@ impl Drain {
         self.positions.commit(file, vec![(tenant, Vec::new())], place.start)?;
         let (name, mut record) = (file.of_record(place.start), Vec::new());
         name.append(&mut record, 0, frame);
-        let path = self.shared.directory.set_aside(&name.to_string(), &record)?;
+        let path = self.shared.directory.set_aside(&seals::name_aside(name, why), &record)?;
         self.positions.commit(file, vec![(tenant, Vec::new())], place.end)?;
         tracing::error!(%tenant, messages = frame.messages, "spool: a push is set aside in {path:?}, because the database refuses it: {why}");
         self.refusals = 0;

@@ -124,6 +124,11 @@ impl FileName {
         })
     }
 
+    /// The form and the size of the body of the record at `offset`, from its head.
+    pub(super) fn outline(self, head: &[u8; HEAD_BYTES], offset: u64) -> Option<(u32, usize)> {
+        self.head(head, offset).map(|head| (head.form, head.body_bytes))
+    }
+
     /// The first item and its length.
     fn item(self, bytes: &[u8], offset: u64) -> (usize, Item<'_>) {
         let Some(Head { form, messages, body_bytes, body_sum }) = self.head(bytes, offset) else {
@@ -192,6 +197,17 @@ pub fn decode_push(mut body: &[u8]) -> Option<PushRequest> {
     let mut reader = Reader(body);
     let parts = (0..reader.varint()?).map(|_| part(&mut reader)).collect::<Option<_>>()?;
     reader.0.is_empty().then_some(PushRequest { tenant, parts })
+}
+
+/// Calls `each` with the queues of a body, as far as these first bytes of it tell. `None` if they end early.
+pub fn for_each_queue(mut start: &[u8], mut each: impl FnMut(TenantId, Arc<str>)) -> Option<()> {
+    let tenant = TenantId(take(&mut start)?);
+    let mut reader = Reader(start);
+    for _ in 0..reader.varint()? {
+        each(tenant, name(&mut Reader(reader.0))?);
+        part(&mut reader)?;
+    }
+    Some(())
 }
 
 fn part(reader: &mut Reader<'_>) -> Option<PushPart> {

@@ -7,6 +7,7 @@
 //! | `writer` | appends pushes and syncs them, on a thread of its own |
 //! | `drain` | reads them back and has them stored, on another thread |
 //! | `batch`, `positions` | make the drain's transactions |
+//! | `seals` | knows what the records are encrypted with, and puts back those that have waited for a key |
 //! | `backlog` | is what the two threads share |
 //!
 //! The store role decides which pushes come here (`role/spool.rs`). It only ever talks to the threads through channels.
@@ -17,6 +18,7 @@ mod directory;
 mod drain;
 pub mod format;
 mod positions;
+mod seals;
 mod writer;
 
 use std::{
@@ -38,6 +40,7 @@ use queen_log::{
 };
 
 pub use self::directory::{create_durably, spooled_bytes};
+pub(crate) use self::seals::Seals;
 use self::{backlog::Backlog, directory::Directory, drain::Drain, writer::Writer};
 
 /// Where the spool is in the data directory, unless a setting says otherwise.
@@ -141,8 +144,9 @@ impl Spool {
         keys: KeyRing,
         data_dir: &Path,
         has_store: bool,
-    ) -> Result<(Self, Progress), SpoolError> {
+    ) -> Result<(Self, Progress, Seals), SpoolError> {
         let directory = Directory::open(&config.directory.clone().unwrap_or_else(|| data_dir.join(SPOOL_DIRECTORY)))?;
+        let seals = Seals::at_start(directory.path(), &keys)?;
         let (sender, events) = unbounded();
         let backlog = Backlog::new(directory.recover()?, config.bytes_max, sender);
         let failed = directory.measure_failed(&[]);
@@ -158,7 +162,7 @@ impl Spool {
         let mut spool = Self { pushes, events, threads: Threads { shared, handles: Vec::new() } };
         spool.threads.start("queen-spool", move || writer.run(&incoming))?;
         spool.threads.start("queen-drain", move || drain.run())?;
-        Ok((spool, progress))
+        Ok((spool, progress, seals))
     }
 
     /// Hands a push in. Its outcome comes as [`Event::Written`]. Without the store's time, the broker's own counts.

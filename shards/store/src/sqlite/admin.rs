@@ -82,6 +82,7 @@ fn configure(
     if !create::queue(connection, new, now_us)? {
         let old = columns::queue_named(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
         let (options, namespace, task) = patch.clone().apply(&old.options, &old.namespace, &old.task);
+        crate::encryption::warn_if_turned_off(&old, &options);
         connection
             .prepare_cached(
                 "UPDATE queue SET namespace = ?2, task = ?3, changed_us = ?4, retains = ?5, options = ?6 WHERE id = ?1",

@@ -36,6 +36,21 @@ pub(super) fn run(connection: &Connection, job: &KeyJob) -> Result<KeyOutcome> {
         KeyJob::List { except } => table(list(connection, *except)?),
         KeyJob::Renew(_) => table(list(connection, None)?),
         KeyJob::Register { seal, known, queues } => table(register(connection, *seal, known, queues, now_us)?),
+        // The log always knows the options here, so only the spool reports queues.
+        KeyJob::Relist(plain) => {
+            let mut list = connection.prepare_cached(
+                r#"INSERT OR REPLACE INTO queue_key SELECT id, 0, ?3 FROM queue
+                   WHERE tenant = ?1 AND name = ?2 AND options LIKE '%"encryption_enabled":true%'"#,
+            )?;
+            let listed = plain.names.iter().map(|(tenant, name)| list.execute(params![tenant.0, name, now_us]));
+            KeyOutcome::Changed(listed.sum::<Result<usize>>()? > 0)
+        }
+        KeyJob::Require => {
+            let sql = r#"UPDATE queue SET changed_us = ?2,
+                    options = replace(options, '"encryption_enabled":false', '"encryption_enabled":true')
+                WHERE id IN (SELECT id FROM queue WHERE options LIKE '%"encryption_enabled":false%' LIMIT ?1)"#;
+            KeyOutcome::Changed(connection.execute(sql, params![PAGE_ROWS, now_us])? > 0)
+        }
         KeyJob::Lead { .. } => KeyOutcome::Leads(true),
         KeyJob::Retire { row, .. } => {
             connection

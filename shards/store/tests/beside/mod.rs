@@ -70,6 +70,7 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
         files: queen_store::FileOptions::DEFAULT,
         keys: queen_store::KeyRing::default(),
         malformed_key: None,
+        requires_encryption: false,
         database,
         spool: SpoolConfig { directory: None, bytes_max: 1 << 20, on_maintenance: true, on_outage: false },
         cache_bytes: 1 << 20,

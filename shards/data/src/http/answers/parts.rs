@@ -59,11 +59,12 @@ const LOCKS: Kind = shape(
 
 const KEY_USE: Kind = shape(
     "EncryptionKeyUse",
-    "A key that the store needs.",
+    "A key that the store or this broker's spool needs.",
     &[
         always("id", Text, "Its id."),
         always("queues", Count, "The number of queues that may have payloads under it."),
         always("written", Boolean, "Whether a running broker writes with it."),
+        always("spooled", Boolean, "Whether this broker's spool may have pushes under it from before its start."),
         always("missing", Boolean, "Whether this broker lacks it."),
     ],
 );

@@ -87,6 +87,12 @@ impl Edge {
                 OptionsPatch { namespace: Change::Set(namespace), task: Change::Set(task), ..OptionsPatch::default() };
             return self.change_queue(tenant, name, Some(id), &labels).await;
         }
+        // With QUEEN_ENCRYPTION_REQUIRED, it has more than was asked for.
+        if self.node.config.has_encryption_key
+            && let Ok(Some(row)) = self.queue_row(tenant, &name, Some(id)).await
+        {
+            return Ok(*row);
+        }
         Ok(QueueRow { id, tenant, name, namespace: namespace.into(), task: task.into(), created_us: 0, options })
     }
 

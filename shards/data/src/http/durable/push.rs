@@ -140,6 +140,7 @@ pub(super) fn plan<'m>(
                 ends: Vec::with_capacity(size.records),
                 hashes: Vec::with_capacity(size.records),
             },
+            was_encrypted: false,
             queue_id: queue_ids.get(queue).copied(),
             time_max_ms: None,
         })

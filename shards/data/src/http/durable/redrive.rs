@@ -18,6 +18,7 @@ use queen_log::{
     read::{Read, ReadAnswer},
     record::{Record, Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed, Request},
+    row::QueueRow,
     timer::DEAD_OFFSET,
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -170,6 +171,19 @@ impl Edge {
         }
     }
 
+    /// Whether letters of one queue are encrypted, or are about to be. It warns if they go to a queue that is not.
+    async fn check_encryption(&self, tenant: TenantId, letters: &[LetterRow], to: &Arc<str>) -> Result<bool, ApiError> {
+        let Some(LetterRow { queue: from, .. }) = letters.first() else { return Ok(false) };
+        let is_on = |row: Option<Box<QueueRow>>| row.map(|row| row.options.encryption_enabled);
+        let was_encrypted = letters.iter().any(|row| row.letter.encrypted_in.is_some())
+            || from != to && is_on(self.queue_row(tenant, from, None).await?) == Some(true);
+        if was_encrypted && is_on(self.queue_row(tenant, to, None).await?) == Some(false) {
+            let (from, to) = (&**from, &**to);
+            tracing::warn!(%tenant, from, to, "encrypted dead letters are put back into a queue without encryptionEnabled");
+        }
+        Ok(was_encrypted)
+    }
+
     /// Puts letters back or deletes them, all or none. They have to be sorted by place. `None` if a letter is gone.
     async fn settle(
         &self,
@@ -178,7 +192,12 @@ impl Edge {
         action: &Action,
     ) -> Result<Option<Settled>, ApiError> {
         let (pushes, letters) = match action {
-            Action::PutBack(queue) => pushes(queue, letters),
+            Action::PutBack(queue) => {
+                let (mut parts, ids) = pushes(queue, letters);
+                let was_encrypted = self.check_encryption(tenant, letters, queue).await?;
+                parts.iter_mut().for_each(|part| part.was_encrypted = was_encrypted);
+                (parts, ids)
+            }
             Action::Delete => (Vec::new(), letters.iter().map(|row| row.letter.id).collect()),
         };
         self.check_durable_push(tenant, &pushes, Instant::now())?;

@@ -126,6 +126,7 @@ impl PartsReport {
                     member(body, "id").plain(key.id.to_string());
                     member(body, "queues").number(key.queues);
                     member(body, "written").boolean(key.is_written);
+                    member(body, "spooled").boolean(key.is_spooled);
                     member(body, "missing").boolean(key.is_missing);
                 });
             });

@@ -9,7 +9,7 @@ use ring::{
 
 const KEY_BYTES: usize = 32;
 
-/// What a process derives its subkeys with.
+/// What a subkey is derived with.
 pub(super) type Salt = [u8; 16];
 
 /// Names a key without telling anything about it. It is displayed as 8 hex digits.

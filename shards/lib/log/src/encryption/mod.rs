@@ -6,10 +6,10 @@
 //! trailer      := key_id:u32be salt:16 counter:u64be tag:16
 //! ```
 //!
-//! The cipher is AES-256-GCM. Each process draws a salt, derives a subkey from it with HKDF-SHA-256, and counts its
-//! nonces. So none is used twice with a subkey, however many brokers write for however long. The tag also covers the
-//! header and the place that the bytes belong to, so they cannot be opened in another row. The trailer comes last, so
-//! that a buffer is opened where it is.
+//! The cipher is AES-256-GCM. Each seal draws a salt, and derives a subkey of its own from it with HKDF-SHA-256. So no subkey
+//! comes near the cipher's limits, and a cloned machine repeats no nonce. The tag also covers the header and the place that
+//! the bytes belong to, so they cannot be opened in another row. The trailer comes last, so that a buffer is opened where
+//! it is.
 //!
 //! The log only marks what is to be encrypted. A store seals it, and opens it before the log sees it again.
 
@@ -27,7 +27,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce, Tag};
+use ring::aead::{Aad, NONCE_LEN, Nonce, Tag};
 
 use self::key::Salt;
 pub use self::{
@@ -148,6 +148,12 @@ pub fn key_of(bytes: &[u8]) -> Option<KeyId> {
     Some(Trailer::at_end_of(bytes.strip_prefix(&SEALED_BYTES_START)?)?.key)
 }
 
+/// The key in the trailer that sealed bytes end with.
+#[must_use]
+pub fn key_of_trailer(trailer: &[u8; TRAILER_BYTES]) -> Option<KeyId> {
+    Some(Trailer::at_end_of(trailer)?.key)
+}
+
 /// The key that a body in its stored form is sealed with, if it is.
 #[must_use]
 pub fn key_of_body(stored: &[u8]) -> Option<KeyId> {
@@ -161,9 +167,10 @@ pub struct KeyRing(Arc<Ring>);
 
 #[derive(Default)]
 struct Ring {
-    /// The present key comes first. Each has its subkey for `salt`.
-    keys: Vec<(Key, LessSafeKey)>,
-    salt: Salt,
+    /// The present key comes first.
+    keys: Vec<Key>,
+    /// `None` without keys.
+    draw_salt: Option<Box<dyn Fn() -> Salt + Send + Sync>>,
     nonces_used: AtomicU64,
 }
 
@@ -174,17 +181,20 @@ impl fmt::Debug for KeyRing {
 }
 
 impl KeyRing {
-    /// `salt` must be random, and new for each call. A key that is given twice counts once.
+    /// `draw_salt` must give new random bytes at each call. A key that is given twice counts once.
     #[must_use]
-    pub fn new(present: Key, previous: impl IntoIterator<Item = Key>, salt: [u8; 16]) -> Self {
-        let mut keys: Vec<(Key, LessSafeKey)> = Vec::new();
+    pub fn new(
+        present: Key,
+        previous: impl IntoIterator<Item = Key>,
+        draw_salt: impl Fn() -> [u8; 16] + Send + Sync + 'static,
+    ) -> Self {
+        let mut keys: Vec<Key> = Vec::new();
         for key in std::iter::once(present).chain(previous) {
-            if keys.iter().all(|(known, _)| known.id() != key.id()) {
-                let subkey = key.subkey(&salt);
-                keys.push((key, subkey));
+            if keys.iter().all(|known| known.id() != key.id()) {
+                keys.push(key);
             }
         }
-        Self(Arc::new(Ring { keys, salt, nonces_used: AtomicU64::new(0) }))
+        Self(Arc::new(Ring { keys, draw_salt: Some(Box::new(draw_salt)), nonces_used: AtomicU64::new(0) }))
     }
 
     /// The key with which the broker writes.
@@ -195,7 +205,7 @@ impl KeyRing {
 
     /// All keys, the present one first.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> {
-        self.0.keys.iter().map(|(key, _)| key.id())
+        self.0.keys.iter().map(Key::id)
     }
 
     /// Whether it has this key.
@@ -256,25 +266,24 @@ impl KeyRing {
         }
     }
 
-    fn find(&self, id: KeyId) -> Result<&(Key, LessSafeKey), MissingKey> {
-        self.0.keys.iter().find(|(key, _)| key.id() == id).ok_or(MissingKey(id))
+    fn find(&self, id: KeyId) -> Result<&Key, MissingKey> {
+        self.0.keys.iter().find(|key| key.id() == id).ok_or(MissingKey(id))
     }
 
     /// Encrypts the bytes from `start` on, and appends the trailer.
     fn encrypt(&self, key: KeyId, context: &[u8], bytes: &mut Vec<u8>, start: usize) {
-        let (_, subkey) = self.find(key).expect("the key is one of this ring");
+        let salt = self.0.draw_salt.as_ref().expect("a ring with keys has it")();
+        let subkey = self.find(key).expect("the key is one of this ring").subkey(&salt);
         let counter = self.0.nonces_used.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let tag = subkey.seal_in_place_separate_tag(nonce(counter), Aad::from(context), &mut bytes[start..]);
         let tag = tag.ok().and_then(|tag| tag.as_ref().try_into().ok()).expect("the cipher takes up to 64 GiB");
-        Trailer { key, salt: self.0.salt, counter, tag }.append_to(bytes);
+        Trailer { key, salt, counter, tag }.append_to(bytes);
     }
 
     /// Decrypts the bytes from `start` on, and removes the trailer.
     fn decrypt(&self, context: &[u8], bytes: &mut Vec<u8>, start: usize) -> Result<KeyId, OpenError> {
         let trailer = Trailer::at_end_of(&bytes[start..]).ok_or(OpenError::Damaged)?;
-        let (key, own_subkey) = self.find(trailer.key)?;
-        let other_subkey = (trailer.salt != self.0.salt).then(|| key.subkey(&trailer.salt));
-        let (subkey, end) = (other_subkey.as_ref().unwrap_or(own_subkey), bytes.len() - TRAILER_BYTES);
+        let (subkey, end) = (self.find(trailer.key)?.subkey(&trailer.salt), bytes.len() - TRAILER_BYTES);
         let (nonce, tag) = (nonce(trailer.counter), Tag::from(trailer.tag));
         subkey
             .open_in_place_separate_tag(nonce, Aad::from(context), tag, &mut bytes[start..end], 0..)

@@ -26,6 +26,8 @@ pub struct KeyUse {
     pub queues: u64,
     /// Whether a running broker writes with it.
     pub is_written: bool,
+    /// Whether this broker's spool may have pushes from an earlier run that are encrypted with it.
+    pub is_spooled: bool,
     /// Whether this broker lacks it.
     pub is_missing: bool,
 }

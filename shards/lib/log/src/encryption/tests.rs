@@ -12,7 +12,7 @@ const PARTITION: Uuid = Uuid([9; 16]);
 /// Its keys consist of one repeated byte each.
 fn ring(present: u8, previous: &[u8], salt: u8) -> KeyRing {
     let key = |&byte: &u8| Key::new(&[byte; 32]);
-    KeyRing::new(key(&present), previous.iter().map(key), [salt; 16])
+    KeyRing::new(key(&present), previous.iter().map(key), move || [salt; 16])
 }
 
 fn sealed_row(keys: &KeyRing, payload: &[u8]) -> SegmentRow {
@@ -107,6 +107,15 @@ fn neither_a_clone_nor_another_process_repeats_a_key_stream() {
     let keys = ring(1, &[], 7);
     let streams = [keys.clone(), keys, ring(1, &[], 8)].map(|keys| sealed_row(&keys, &[0; 16]).data[..21].to_vec());
     assert!(streams[0] != streams[1] && streams[0] != streams[2]);
+}
+
+#[test]
+fn no_subkey_seals_twice() {
+    let drawn = AtomicU64::new(0);
+    let keys = KeyRing::new(Key::new(&[1; 32]), [], move || [drawn.fetch_add(1, Ordering::Relaxed) as u8; 16]);
+    let mut rows = [(); 2].map(|()| sealed_row(&keys, b"abc"));
+    assert_eq!(rows.each_ref().map(|row| Trailer::at_end_of(&row.data).expect("sealed").salt), [[0; 16], [1; 16]]);
+    assert!(rows.iter_mut().all(|row| keys.open_row(row) == Ok(keys.present())));
 }
 
 #[test]

@@ -320,7 +320,7 @@ impl<T: Copy> Log<T> {
         };
         let (group, retries) = (Arc::clone(&self.groups[cursor.group].name), cursor.position.failures.of(offset));
         let queue = self.cache.queue_of(cursor.partition);
-        let encrypted_in = queue.may_be_encrypted.then_some(queue.row.id);
+        let encrypted_in = (queue.may_be_encrypted || self.encrypts(&queue.row)).then_some(queue.row.id);
         DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record, encrypted_in }
     }
 

@@ -285,7 +285,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn segment_to_append(&mut self, append: &mut AppendPlan) -> Append {
         let now_s = self.now_s();
         let row = &self.cache.queue_of(append.partition).row;
-        let (queue, is_encrypted) = (row.id, row.options.encryption_enabled);
+        let (queue, is_encrypted) = (row.id, self.encrypts(row));
         let partition = &mut self.cache[append.partition];
         append.seal_visibility(partition.producers.known().and_then(Producers::first_open), partition.log_start);
         Append {

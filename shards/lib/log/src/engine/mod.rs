@@ -46,6 +46,7 @@ mod deadlines;
 mod dedup;
 mod deliveries;
 mod done;
+mod encryption;
 mod facades;
 mod fetch;
 mod first_read;
@@ -178,6 +179,7 @@ pub struct LogConfig {
 /// [`next_time_us`](Self::next_time_us).
 pub struct Log<T> {
     config: LogConfig,
+    requires_encryption: bool,
     mono_us: u64,
     clock: StoreClock,
     random: u64,
@@ -281,6 +283,7 @@ impl<T: Copy> Log<T> {
     pub fn new(config: LogConfig) -> Self {
         Self {
             config,
+            requires_encryption: false,
             mono_us: 0,
             clock: StoreClock::default(),
             random: config.seed | 1,

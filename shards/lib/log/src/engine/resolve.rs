@@ -176,6 +176,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn resolve_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> Resolution<PartitionSlot> {
         let queue = match part.queue_id {
             Some(id) => self.resolve_queue_with_id(key, tenant, &part.queue, id),
+            None if part.was_encrypted => self.resolve_or_create_encrypted(key, tenant, &part.queue),
             None => self.resolve_queue(key, tenant, &part.queue, true),
         };
         match queue {

@@ -136,6 +136,11 @@ impl Set {
             return Err(Error::Failed(fault));
         }
         let mut configured: Map<String, Value> = answer.json()?;
+        if configured.get("encryptionActive") == Some(&Value::Bool(false)) {
+            note(
+                "payloads are not encrypted: the broker lacks QUEEN_ENCRYPTION_KEY, or its store the feature encryption",
+            );
+        }
         let mut options = configured.get("options").and_then(Value::as_object).cloned().unwrap_or_default();
         options.extend(["namespace", "task"].into_iter().filter_map(|name| configured.remove_entry(name)));
         Ok(options.into())

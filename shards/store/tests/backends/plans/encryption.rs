@@ -5,7 +5,7 @@ use queen_log::{
     id::Uuid,
     store::{Done, Load, Loaded, Work},
 };
-use queen_store::{Copies, Job, JobOutput, KeyJob, KeyOutcome};
+use queen_store::{Copies, Job, JobOutput, KeyJob, KeyOutcome, PlainWrites};
 
 use super::{OTHERS, meter::Meter};
 use crate::rig::TENANT;
@@ -31,6 +31,8 @@ pub async fn run_all(meter: &Meter<'_>) {
     let KeyOutcome::Table(mut table) = run(1, register).await else { panic!("no table") };
     run(OTHERS, KeyJob::List { except: Some(key) }).await;
     run(OTHERS, KeyJob::Renew(Some(key))).await;
+    let names = [(TENANT, "wide".into())].into();
+    run(3, KeyJob::Relist(PlainWrites { queues: [queue.id].into(), partitions: [partition.id].into(), names })).await;
     assert_eq!(run(1, KeyJob::Lead { key, broker: 1 }).await, KeyOutcome::Leads(true));
     let row = table.rows.pop().expect("it is listed");
     run(1, KeyJob::Retire { row, started_us: table.now_us, server: table.server }).await;

@@ -186,7 +186,7 @@ impl<T: Copy> Log<T> {
                 error: error.to_string(),
                 retries: row.attempts.into(),
                 record,
-                encrypted_in: (row.is_encrypted || queue.options.encryption_enabled).then_some(queue.id),
+                encrypted_in: (row.is_encrypted || self.encrypts(queue)).then_some(queue.id),
             });
         }
         Ok(Some(TimerPlan { writes: firing.writes(), results: Vec::new(), letter }))

@@ -107,14 +107,19 @@ impl<T: Copy> Log<T> {
         was_rejected: bool,
     ) -> Resolution<QueueId> {
         let found = match self.resolve_queue(key, tenant, name, false) {
-            Resolution::Found(queue) if was_rejected && self.cache[queue].row.options.encryption_enabled => {
+            Resolution::Found(queue) if was_rejected && self.encrypts(&self.cache[queue].row) => {
                 self.confirm_queue(key, tenant, name)
             }
             found => found,
         };
         match found {
-            Resolution::Found(queue) if self.cache[queue].row.options.encryption_enabled => {
+            Resolution::Found(queue) if self.encrypts(&self.cache[queue].row) => {
                 Resolution::Found(self.cache[queue].row.id)
+            }
+            // A timer can only be encrypted for a queue that exists.
+            Resolution::Absent if self.requires_encryption => {
+                self.create_queue(key, tenant, name, crate::options::QueueOptions::implicit());
+                Resolution::Pending
             }
             Resolution::Found(_) | Resolution::Absent => Resolution::Absent,
             Resolution::Pending => Resolution::Pending,
