@@ -1,25 +1,22 @@
 """Transactions through a facade, which holds them in memory and commits each in one call."""
 
-import json
 import os
 import random
 import threading
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka
 import pytest
-from conftest import TIMEOUT_S, eventually
+from conftest import TIMEOUT_S
 from kafka_batches import batch
+from kafka_facade_cell import Cell, settled
 from kafka_keys import keys
-from kafka_proxy import CONSUME, KEYS, READ, TRANSACTION, Answer, Proxy, forbidden, throttled
+from kafka_proxy import CONSUME, KEYS, READ, TRANSACTION, Proxy, forbidden, throttled
 from kafka_transactions import TRANSACTION_KEY, UNCOMMITTED, V1, V2, Brokers, Producer
 from kafka_wire import TOPIC, Code, ok, request, retried
 
 ABORTABLE, FORBIDDEN = Code.TRANSACTION_ABORTABLE, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-TRY_AGAIN = Code.COORDINATOR_NOT_AVAILABLE
-BAD_GATEWAY = Answer(502, b"Bad Gateway")
 
 protocols = pytest.mark.parametrize("versions", [pytest.param(V1, id="v1"), pytest.param(V2, id="v2")])
 v2_in_full = pytest.mark.parametrize("versions", [V1, pytest.param(V2, marks=pytest.mark.full)], ids=["v1", "v2"])
@@ -202,10 +199,14 @@ def test_a_transaction_has_200_partitions_and_62_offsets(start_brokers):
         ok(producer.stage(group, 1))
 
     fill()
-    assert producer.add_partitions(200) == [Code.INVALID_TXN_STATE]
+    assert producer.add_partitions(200) == [0]
+    assert producer.produce(b"b", partition=200).error_code == Code.MESSAGE_TOO_LARGE
     check_only_an_abort_is_left(producer)
     fill()
-    assert producer.stage(group, 1, partition=62).error_code == Code.INVALID_COMMIT_OFFSET_SIZE
+    assert producer.stage(group, 1, version=3, partition=62).error_code == Code.INVALID_COMMIT_OFFSET_SIZE
+    check_only_an_abort_is_left(producer)
+    fill()
+    assert producer.stage(group, 1, partition=62).error_code == ABORTABLE
     check_only_an_abort_is_left(producer)
     assert group.offsets() == {}
     fill()
@@ -237,42 +238,10 @@ def test_a_commit_that_queen_finds_too_large_can_be_aborted(start_brokers):
 # Behind a proxy.
 
 
-class Cell:
-    """A facade behind a proxy, with one key and a topic."""
-
-    def __init__(self, proxy, start_facade):
-        self.proxy, self.key = proxy, proxy.issue()
-        self.facade = start_facade(proxy.url, QUEEN_KAFKA_SASL="plain")
-        self.brokers = self.brokers_of(self.key)
-        ok(self.brokers.wires[0].create())
-
-    def brokers_of(self, key):
-        return Brokers([self.facade], TOPIC, key.token)
-
-    def delay_commit(self, producer):
-        """The facade gets no answer to its commit. Returns a function that lets it arrive, and says if it was taken."""
-        with self.key.answered(BAD_GATEWAY, TRANSACTION):
-            assert settled(producer, True) == TRY_AGAIN
-        body, headers = self.proxy.calls_of(self.key, TRANSACTION)[-1].body, {"Authorization": f"Bearer {self.key.token}"}
-
-        def arrive():
-            late = urllib.request.Request(self.proxy.url + TRANSACTION, body, headers)
-            with urllib.request.urlopen(late, timeout=TIMEOUT_S) as response:
-                return json.load(response)["success"]
-
-        return arrive
-
-
 @pytest.fixture
 def cell(start_node, start_facade):
     with Proxy(start_node(mode="http", QUEEN_TENANCY_HEADER="true").url) as proxy:
         yield Cell(proxy, start_facade)
-
-
-def settled(producer, commits):
-    """The first code for an end that is not CONCURRENT_TRANSACTIONS, which a slow machine may cause."""
-    busy = Code.CONCURRENT_TRANSACTIONS
-    return eventually("an answer", lambda: [code] if (code := producer.end(commits).error_code) != busy else None)[0]
 
 
 @v2_in_full

@@ -245,7 +245,7 @@ def test_the_limits_delay_a_transaction_too_many_and_refuse_a_long_timeout(start
 
 def test_a_transaction_has_at_most_10000_partitions(node):
     producer = Producer(with_topic(node, width=10_001), V2).start()
-    assert set(producer.add_partitions(*range(10_001))) == {Code.INVALID_TXN_STATE}
+    assert set(producer.add_partitions(*range(10_001))) == {Code.UNKNOWN_PRODUCER_ID}
     has_logged(node, "at most 10000 partitions")
     assert set(producer.add_partitions(*range(10_000))) == {0}
     assert producer.produce(b"a", partition=10_000).error_code == Code.TRANSACTION_ABORTABLE

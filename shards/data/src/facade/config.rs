@@ -36,3 +36,10 @@ pub struct StagingLimits {
     /// How many the process holds (`QUEEN_KAFKA_TXN_MAX_OPEN`).
     pub open: u64,
 }
+
+impl StagingLimits {
+    /// The most records that Queen takes in a transaction.
+    pub const RECORDS_MAX: u64 = queen_wire::durable::STEPS_MAX as u64;
+    /// The most bytes of records that fit into a transaction with Queen's default limit for a body.
+    pub const USUAL_BYTES_MAX: u64 = 31 << 20;
+}

@@ -9,9 +9,9 @@ use futures_util::future::{try_join, try_join3};
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_log::{
-    groups::{GroupAction, GroupChanged, GroupStep},
+    groups::{GroupAction, GroupChange, GroupChanged, GroupStep},
     kafka::{
-        facade_keys::{self, GROUPS_PREFIX, Group, LIVE_PREFIX, Live, OFFSETS_PREFIX, group_offsets_prefix},
+        facade_keys::{self, GROUPS_PREFIX, Group, LIVE_PREFIX, Live, OFFSETS_PREFIX, group_offsets_prefix, stage_key},
         groups::{CommittedOffset, FacadeUse, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
     },
     key::KeyRow,
@@ -183,23 +183,62 @@ async fn idle<T: Tables>(
             (FacadeUse { committed_us: Some(at_us), .. }, Some(idle_us)) => at_us < tables.now_us().await? - idle_us,
             (FacadeUse { committed_us: None, .. }, _) => true,
         };
-        idle.extend(is_idle.then_some(group));
+        if is_idle && !keys::any(tables, group.tenant, &stage_key(&group_offsets_prefix(&group.name))).await? {
+            idle.push(group);
+        }
     }
     Ok(idle)
 }
 
-/// Does one step of an operator's change. A deletion begins with the keys. A seek leaves them, as its cursors are later.
+/// Does one step of an operator's change.
 pub(crate) async fn change<T: Tables>(tables: &T, step: &GroupStep) -> Result<GroupChanged, T::Error> {
+    let changed = change_offsets(tables, step).await?;
+    if step.after.is_none() {
+        drop_staged(tables, &step.change).await?;
+    }
+    Ok(changed)
+}
+
+/// How the keys of the offsets in the queues of a change begin.
+fn prefix_of(change: &GroupChange) -> String {
+    match &change.queue {
+        Some(queue) => facade_keys::topic_offsets_prefix(&change.group, queue),
+        None => group_offsets_prefix(&change.group),
+    }
+}
+
+/// Keeps the open transactions of facades from committing their offsets over a change.
+async fn drop_staged<T: Tables>(tables: &T, change: &GroupChange) -> Result<(), T::Error> {
+    let partition = match &change.action {
+        GroupAction::StartFrom(_) => return Ok(()),
+        GroupAction::Delete { .. } => None,
+        GroupAction::Seek { partition, .. } => partition.as_ref(),
+    };
+    let (tenant, prefix) = (change.tenant, stage_key(&prefix_of(change)));
+    let mut staged = keys::with_prefix(tables, tenant, &prefix, deletion).await?;
+    if let (Some(name), Some(queue), false) = (partition, &change.queue, staged.is_empty()) {
+        let Some(queue) = tables.queue_named(tenant, queue).await? else { return Ok(()) };
+        let rows = tables.partitions(queue.id, 0, u32::MAX).await?;
+        let moved = rows.iter().find(|row| row.name == *name).map(|row| row.id);
+        let index = offsets::indexed(offsets::indexing(&queue, &rows), 0, &rows).find(|(_, id)| Some(*id) == moved);
+        let own = index.map(|(index, _)| format!("{prefix}{index}"));
+        staged.retain(|(key, _)| Some(&**key) == own.as_deref());
+    }
+    keys::delete(tables, tenant, &staged).await
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is given to what reads keys")]
+fn deletion(row: &KeyRow) -> Option<(Arc<str>, u64)> {
+    Some((Arc::clone(&row.key), row.version))
+}
+
+/// A deletion begins with the keys. A seek leaves them, as its cursors are later.
+async fn change_offsets<T: Tables>(tables: &T, step: &GroupStep) -> Result<GroupChanged, T::Error> {
     let (change, tenant) = (&step.change, step.change.tenant);
     let (GroupAction::Delete { registration }, None) = (&change.action, &step.after) else {
         return tables.change_group(step).await;
     };
-    let prefix = match &change.queue {
-        Some(queue) => facade_keys::topic_offsets_prefix(&change.group, queue),
-        None => group_offsets_prefix(&change.group),
-    };
-    let deletion = |row: &KeyRow| Some((Arc::clone(&row.key), row.version));
-    let deleted = keys::with_prefix(tables, tenant, &prefix, deletion).await?;
+    let deleted = keys::with_prefix(tables, tenant, &prefix_of(change), deletion).await?;
     let offsets = deleted.len() as u64;
     keys::delete(tables, tenant, &deleted).await?;
     // A group with members stays listed by its live key. Their coordinator misses the group's own key at its next write,

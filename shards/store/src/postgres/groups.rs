@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use queen_ids::TenantId;
 use queen_log::{
     groups::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
@@ -353,14 +354,14 @@ pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupC
     let rows = match action {
         GroupAction::Seek { partition, to } => {
             let Some(queue) = queues.first() else { return Ok(changed) };
-            seek(session, *queue, group, partition.as_deref(), *to).await?
+            seek(session, *queue, (*tenant, group), partition.as_deref(), *to).await?
         }
         GroupAction::Delete { registration } => {
             if &**group == QUEUE_MODE {
                 super::queue_mode::set(session, &queues, false).await?;
             }
             let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
-            staged_offsets::forget_group_with(session, (*tenant, group), &queues, (&DELETE, &deletion)).await?
+            staged_offsets::forget_group_with(session, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
         }
         GroupAction::StartFrom(from_us) => session.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
     };
@@ -379,7 +380,7 @@ pub(super) async fn change(session: &Session, step: &GroupStep) -> Result<GroupC
 async fn seek(
     session: &Session,
     queue: Id,
-    group: &str,
+    (tenant, group): (TenantId, &str),
     partition: Option<&str>,
     to: SeekTarget,
 ) -> Result<Vec<Row>, QueryError> {
@@ -395,7 +396,9 @@ async fn seek(
             offsets.push(exact_offset(row, time_us)?.cast_signed());
         }
     }
-    session.query(&SEEK, &[&queue, &group, &partition, &time_us, &offset, &random::number(), &ids, &offsets]).await
+    let version = random::number();
+    let seek: [&(dyn ToSql + Sync); 8] = [&queue, &group, &partition, &time_us, &offset, &version, &ids, &offsets];
+    staged_offsets::forget_group_with(session, (tenant, group), (&[queue], partition), (&SEEK, &seek)).await
 }
 
 /// The answer to a [`Load::OffsetAt`](queen_log::store::Load::OffsetAt).

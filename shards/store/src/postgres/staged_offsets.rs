@@ -30,7 +30,7 @@ use super::{
     columns::Columns,
     groups::{locked_cursor, noted_us},
     kafka_groups::{self, now_us, write_offsets},
-    lookup::{group_by_name, queue_by_id},
+    lookup::{group_by_name, partitions_of, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, group_columns, id, text},
 };
@@ -194,13 +194,16 @@ const SETTLE: Sql = Sql {
     ],
 };
 
+/// Parameters: 1 tenant, 2 group, 3 queues, 4 the name of a partition or null.
 const FORGET_GROUP: Sql = Sql {
     text: concat!(
         "DELETE FROM queen.kafka_staged_offset WHERE ctid = ANY(ARRAY(SELECT at FROM ",
         staged_by_group!(),
-        " s WHERE (queue_id IN (SELECT unnest($3))) IS TRUE))"
+        " s WHERE (queue_id IN (SELECT unnest($3))) IS TRUE AND ($4 IS NULL OR partition_id = (SELECT id FROM ",
+        partitions_of!("($3)[1]", "$4"),
+        " p LIMIT 1))))"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::UUID_ARRAY],
+    types: &[Type::UUID, Type::TEXT, Type::UUID_ARRAY, Type::TEXT],
 };
 
 /// It waits for no lock. What it skips goes with its transaction.
@@ -380,18 +383,18 @@ fn cursors_of(settlements: &[Settlement]) -> Columns<'_> {
     columns
 }
 
-/// Removes what a group has staged in these queues, in one commit with a statement that deletes its cursors there. Returns
-/// the rows of that.
+/// Removes what a group has staged in these queues, or in one partition of the only one. That is one commit with a
+/// statement that moves or deletes its cursors there, whose rows are returned.
 pub(super) async fn forget_group_with(
     session: &Session,
     (tenant, group): (TenantId, &str),
-    queues: &[Id],
-    deletion: (&Sql, &[&(dyn ToSql + Sync)]),
+    (queues, partition): (&[Id], Option<&str>),
+    change: (&Sql, &[&(dyn ToSql + Sync)]),
 ) -> Result<Vec<Row>, QueryError> {
     let tenant = Id::from(tenant);
     let lock: [&(dyn ToSql + Sync); 2] = [&vec![tenant], &vec![group]];
-    let forget: [&(dyn ToSql + Sync); 3] = [&tenant, &group, &queues];
-    Ok(session.transaction(&[(&LOCK_GROUPS, &lock), (&FORGET_GROUP, &forget), deletion]).await?.swap_remove(2))
+    let forget: [&(dyn ToSql + Sync); 4] = [&tenant, &group, &queues, &partition];
+    Ok(session.transaction(&[(&LOCK_GROUPS, &lock), (&FORGET_GROUP, &forget), change]).await?.swap_remove(2))
 }
 
 /// Removes what is staged in a queue that was deleted.

@@ -187,8 +187,12 @@ pub(super) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> 
     let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
     let mut changed = GroupChanged { next, ..GroupChanged::default() };
     for (queue, queue_name) in queues {
-        if matches!(action, GroupAction::Delete { .. }) {
-            staged_offsets::forget_group(connection, *tenant, group, queue)?;
+        match action {
+            GroupAction::Delete { .. } => staged_offsets::forget_group(connection, *tenant, group, queue, None)?,
+            GroupAction::Seek { partition, .. } => {
+                staged_offsets::forget_group(connection, *tenant, group, queue, partition.as_deref())?;
+            }
+            GroupAction::StartFrom(_) => {}
         }
         let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
         changed.cursors += cursors;

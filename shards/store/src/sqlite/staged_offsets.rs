@@ -139,11 +139,20 @@ fn remove_before(connection: &Connection, group: &GroupId, offset: &OffsetWrite,
         .map(drop)
 }
 
-/// Removes what a group has staged in a queue.
-pub(super) fn forget_group(connection: &Connection, tenant: TenantId, group: &str, queue: QueueId) -> Result<()> {
+/// Removes what a group has staged in a queue, or in its partition with this name.
+pub(super) fn forget_group(
+    connection: &Connection,
+    tenant: TenantId,
+    group: &str,
+    queue: QueueId,
+    partition: Option<&str>,
+) -> Result<()> {
     connection
-        .prepare_cached("DELETE FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2 AND queue_id = ?3")?
-        .execute(params![tenant.0, group, queue.0])
+        .prepare_cached(
+            "DELETE FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2 AND queue_id = ?3
+             AND (?4 IS NULL OR partition_id = (SELECT id FROM partition WHERE queue_id = ?3 AND name = ?4))",
+        )?
+        .execute(params![tenant.0, group, queue.0, partition])
         .map(drop)
 }
 

@@ -123,7 +123,7 @@ pub(in crate::facade) fn release_group(backend: &Backend, group: &GroupId) {
 }
 
 /// The put of a group's own key.
-pub(super) fn put_group(name: &Arc<str>, presence: &Presence) -> Op {
+pub(in crate::facade) fn put_group(name: &Arc<str>, presence: &Presence) -> Op {
     let (protocol_type, generation) = (Arc::clone(&presence.protocol_type), presence.generation);
     let group = Group { name: Arc::clone(name), protocol_type, generation, group_type: presence.group_type };
     Op::put(group.key(), group.value(unix_ms().unsigned_abs()))

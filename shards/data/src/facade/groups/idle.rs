@@ -2,7 +2,7 @@
 //!
 //! No client is at hand, so this sees only the tenant of the process's own token.
 
-use std::time::Duration;
+use std::{rc::Rc, time::Duration};
 
 use queen_log::kafka::{
     facade_keys::{self, GROUPS_PREFIX, Group},
@@ -10,7 +10,7 @@ use queen_log::kafka::{
 };
 
 use crate::{
-    facade::{Backend, keys},
+    facade::{Backend, keys, transactions},
     kafka::{
         storage::{Credential, Refusal},
         unix_ms,
@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub(in crate::facade) async fn idle_groups(
-    backend: &Backend,
+    backend: &Rc<Backend>,
     after: Option<GroupId>,
     with_offsets: Option<Duration>,
     without_offsets: Duration,
@@ -41,7 +41,11 @@ pub(in crate::facade) async fn idle_groups(
         let have_offsets = keys::are_used(backend, &credential, &prefixes).await?;
         let due =
             aged.into_iter().zip(have_offsets).filter(|((_, is_overdue), has_offsets)| *is_overdue || !has_offsets);
-        idle.extend(due.map(|((name, _), _)| GroupId { tenant: credential.tenant, name }));
+        for group in due.map(|((name, _), _)| GroupId { tenant: credential.tenant, name }) {
+            if transactions::staged_keys(backend, &group).await?.is_empty() {
+                idle.push(group);
+            }
+        }
         after = page.next;
         if after.is_none() || !idle.is_empty() {
             return Ok(idle);

@@ -24,10 +24,10 @@ use queen_log::kafka::groups::GroupId;
 
 use self::held::Held;
 pub(super) use self::{
-    held::{release_group, take_group},
+    held::{put_group, release_group, take_group},
     idle::idle_groups,
     read::{group, list_groups, offsets},
-    write::{delete_group, transaction_ops, write_group},
+    write::{delete_group, name_offsets, write_group, write_with_group},
 };
 
 /// The groups whose coordinators run on this executor.

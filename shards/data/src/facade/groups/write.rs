@@ -9,21 +9,21 @@ use std::{
 use queen_log::{
     id::QueueId,
     kafka::{
-        facade_keys::{self, Group, Live, Offset},
+        facade_keys::{self, Live, Offset},
         group_json::PartitionOffset,
         groups::{CommittedOffset, GroupId, GroupWrite, OffsetWrite, Presence},
     },
 };
 
 use super::{
-    held::{GUARDED_OPS_MAX, Guard, Held, Stopped, put_group},
+    held::{GUARDED_OPS_MAX, Guard, Held, Stopped},
     read,
 };
 use crate::{
     facade::{
         Backend,
         keys::{self, Op},
-        topics,
+        topics, transactions,
     },
     kafka::{
         storage::{Cause, Credential, Fenced, GroupWritten, Refusal},
@@ -51,19 +51,51 @@ pub(in crate::facade) async fn write_group(
     let held = Held::of(backend, &group);
     note_presence(&held, presence);
     let offsets = name_offsets(backend, credential, &group, &offsets).await?;
+    let staged = if offsets.is_empty() { HashSet::new() } else { transactions::staged_keys(backend, &group).await? };
+    let written = async {
+        write_guarded(backend, credential, &held, &offsets, renews_presence).await?;
+        // Only a write that has succeeded removes staged offsets. One of them may be committed before it is gone.
+        let overtaken = offsets.iter().filter(|_| !staged.is_empty()).map(Offset::key);
+        let overtaken = Vec::from_iter(overtaken.filter(|key| staged.contains(key)));
+        if !overtaken.is_empty() {
+            held.commits.borrow_mut().clear();
+            transactions::overtake(backend, credential, overtaken).await?;
+            write_guarded(backend, credential, &held, &offsets, false).await?;
+        }
+        Ok(())
+    };
+    match written.await {
+        Ok(()) => Ok(Ok(GroupWritten { lacks_snapshot: false })),
+        Err(Stopped::Fenced(fenced)) => Ok(Err(fenced)),
+        Err(stopped) => Err(refusal_for(stopped)),
+    }
+}
+
+async fn write_guarded(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    held: &Held,
+    offsets: &[Offset],
+    renews_presence: bool,
+) -> Result<(), Stopped> {
     let mut attempts = 0;
     loop {
         let guard = if attempts < GUARDED_ATTEMPTS_MAX { Guard::Renew } else { Guard::Overwrite };
-        let written = write_once(backend, credential, &held, guard, &offsets, renews_presence).await;
+        let written = write_once(backend, credential, held, guard, offsets, renews_presence).await;
         if written.is_err() || guard == Guard::Overwrite {
             held.commits.borrow_mut().clear();
         }
         match written {
-            Ok(()) => return Ok(Ok(GroupWritten { lacks_snapshot: false })),
             Err(Stopped::Overtaken) => attempts += 1,
-            Err(Stopped::Fenced(fenced)) => return Ok(Err(fenced)),
-            Err(Stopped::Refused(refusal)) => return Err(refusal),
+            written => return written,
         }
+    }
+}
+
+fn refusal_for(stopped: Stopped) -> Refusal {
+    match stopped {
+        Stopped::Refused(refusal) => refusal,
+        Stopped::Fenced(_) | Stopped::Overtaken => Refusal::new(Cause::Unavailable, "another facade has the group"),
     }
 }
 
@@ -156,7 +188,7 @@ async fn changes<'o>(
 }
 
 /// The last write of each partition, with the name of its topic. Those of topics that are gone are left out.
-async fn name_offsets(
+pub(in crate::facade) async fn name_offsets(
     backend: &Rc<Backend>,
     credential: &Credential,
     group: &GroupId,
@@ -186,18 +218,17 @@ async fn name_offsets(
     Ok(offsets.collect())
 }
 
-/// What a transaction has to write to commit these offsets: one key for each partition, and the group's own.
-pub(in crate::facade) async fn transaction_ops(
-    backend: &Rc<Backend>,
+/// Makes one call that also writes the group's own key, so the group exists from then on.
+pub(in crate::facade) async fn write_with_group(
+    backend: &Backend,
     credential: &Credential,
     group: &GroupId,
-    writes: &[OffsetWrite],
-) -> Result<Vec<Op>, Refusal> {
-    let own = keys::get(backend, credential, &facade_keys::group_key(&group.name)).await?;
-    let presence = own.and_then(|row| Group::read(&row.key, row.json())).map(|group| group.presence());
-    let (offsets, now_ms) = (name_offsets(backend, credential, group, writes).await?, unix_ms().unsigned_abs());
-    let puts = offsets.iter().map(|offset| Op::put(offset.key(), offset.value(now_ms)));
-    Ok(puts.chain([put_group(&group.name, &presence.unwrap_or_default())]).collect())
+    ops: impl IntoIterator<Item = Op>,
+) -> Result<(), Refusal> {
+    let held = Held::of(backend, group);
+    // Overwriting hides that somebody else has committed.
+    held.commits.borrow_mut().clear();
+    held.write(backend, credential, Guard::Overwrite, ops).await.map_err(refusal_for)
 }
 
 /// The group's own key goes last, so a deletion that is interrupted can be made again.
@@ -206,15 +237,17 @@ pub(in crate::facade) async fn delete_group(
     credential: &Credential,
     name: Arc<str>,
 ) -> Result<(), Refusal> {
-    let held = Held::of(backend, &GroupId { tenant: credential.tenant, name });
+    let group = GroupId { tenant: credential.tenant, name };
+    let (held, staged) = (Held::of(backend, &group), transactions::staged_keys(backend, &group).await?);
     let deleted = async {
         delete_offsets(backend, credential, &held).await?;
+        if !staged.is_empty() {
+            transactions::overtake(backend, credential, Vec::from_iter(staged)).await?;
+            delete_offsets(backend, credential, &held).await?;
+        }
         held.delete(backend, credential).await
     };
-    deleted.await.map_err(|stopped| match stopped {
-        Stopped::Refused(refusal) => refusal,
-        Stopped::Fenced(_) | Stopped::Overtaken => Refusal::new(Cause::Unavailable, "another facade has the group"),
-    })
+    deleted.await.map_err(refusal_for)
 }
 
 /// Hides the group's cursors behind tombstones, and then deletes its other offsets.

@@ -99,7 +99,8 @@ impl Batches {
             (part.batch().producer().ok_or(PartitionError::UnknownTransaction)?, part.batch().count());
         self.admit(state, credential, ProducerEpoch { id: producer.id, epoch: producer.epoch }, &part.to).await?;
         if state.is_doomed() {
-            return Err(PartitionError::TransactionDoomed.into());
+            let error = if state.take_excess() { PartitionError::TooLarge } else { PartitionError::TransactionDoomed };
+            return Err(error.into());
         }
         let backend = Rc::clone(state.backend());
         let stage = state.open_stage().ok_or(PartitionError::NotInTransaction)?;
@@ -159,7 +160,6 @@ impl Batches {
             match state.write(credential, Some(row.version), row).await? {
                 TransactionAnswer::Conflict => {}
                 TransactionAnswer::TooManyOpen => return Err(PartitionError::TransactionBusy.into()),
-                TransactionAnswer::TooManyPartitions => return Err(PartitionError::TransactionFull.into()),
                 _ => return Ok(()),
             }
         }

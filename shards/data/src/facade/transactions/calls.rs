@@ -28,7 +28,7 @@ const THROTTLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// What has become of a commit.
 pub(super) enum Commit {
     Done,
-    /// The key of the transactional id has another version.
+    /// The key of the transactional id has another version, or another commit has to end first.
     Conflict,
     /// Queen will never take it, for this reason.
     Impossible(String),

@@ -14,12 +14,15 @@
 //! | `state` | keeps the row of an id in step with its key |
 //! | `batches` | checks a producer's batches, and stages them |
 //! | `stage` | holds the records and offsets of a transaction, within the limits |
+//! | `offsets`, `order` | find out which staged offsets still count, and which are unstable |
 //! | `predecessor` | stops the commits that an earlier process has left on their way |
 //! | `calls`, `key` | call Queen, and give the key its value |
 
 mod batches;
 mod calls;
 mod key;
+mod offsets;
+mod order;
 mod owner;
 mod predecessor;
 mod stage;
@@ -28,15 +31,13 @@ mod state;
 use std::{rc::Rc, sync::Arc};
 
 use futures_channel::oneshot;
-use futures_util::future::try_join_all;
-use queen_fabric::{ShardId, slice};
+use queen_fabric::slice;
 use queen_log::kafka::{
     facade_keys::{TRANSACTIONS_PREFIX, transaction_key},
-    groups::GroupId,
     request::{BatchOffsets, ProducePart},
     transactions::{
-        Decision, ListedTransaction, PAGE_ROWS, ProduceTransaction, StagedOffsets, TransactionAnswer,
-        TransactionRequest, TransactionRow, TransactionState, TransactionalId, UnstableOffsets,
+        Decision, ListedTransaction, PAGE_ROWS, ProduceTransaction, TransactionAnswer, TransactionRequest,
+        TransactionRow, TransactionState, TransactionalId,
     },
 };
 
@@ -45,10 +46,14 @@ use self::{
     key::Stored,
     owner::{Job, Reply},
 };
-pub(super) use self::{owner::Transactions, stage::StagingBudget};
+pub(super) use self::{
+    offsets::{overtake, stage_offsets, staged_keys, unstable_offsets},
+    owner::Transactions,
+    stage::StagingBudget,
+};
 use super::{Backend, keys, topics};
 use crate::kafka::{
-    storage::{Cause, Credential, Fenced, PerPartition, Refusal, Staging},
+    storage::{Cause, Credential, PerPartition, Refusal},
     unix_ms,
 };
 
@@ -129,31 +134,6 @@ pub(super) fn stage(
     let is_queen_older = parts.iter().any(is_of_older_queen);
     let batches = Batches { parts, adds_partitions: transaction.adds_partitions, is_queen_older };
     backend.ask_owner(credential.clone(), transaction.id, Box::new(|reply| Job::Batches(batches, reply)))
-}
-
-/// There is no cluster, so no other coordinator has the group.
-pub(super) async fn stage_offsets(
-    backend: &Rc<Backend>,
-    credential: &Credential,
-    offsets: StagedOffsets,
-) -> Result<Result<Staging, Fenced>, Refusal> {
-    ask(backend, credential, Arc::clone(&offsets.id), |reply| Job::Offsets(offsets, reply)).await.map(Ok)
-}
-
-pub(super) async fn unstable_offsets(
-    backend: &Rc<Backend>,
-    credential: &Credential,
-    group: GroupId,
-) -> Result<UnstableOffsets, Refusal> {
-    predecessor::stop_commits(backend, credential).await?;
-    if backend.shards.facade().staging.is_unused() {
-        return Ok(UnstableOffsets::new());
-    }
-    let asked = (0..backend.shards.count() as ShardId).map(|shard| {
-        let group = group.clone();
-        backend.on_shard(shard, move |backend| async move { backend.transactions.unstable_offsets(&group) })
-    });
-    Ok(try_join_all(asked).await?.into_iter().flatten().collect())
 }
 
 async fn ask<T: Send + 'static>(

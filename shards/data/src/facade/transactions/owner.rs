@@ -9,18 +9,16 @@ use std::{
 };
 
 use futures_channel::oneshot::Sender;
-use queen_log::{
-    id::QueueId,
-    kafka::{
-        groups::GroupId,
-        request::BatchOffsets,
-        transactions::{RowWrite, StagedOffsets, TransactionAnswer, TransactionalId},
-    },
+use queen_log::kafka::{
+    facade_keys::Offset,
+    request::BatchOffsets,
+    transactions::{RowWrite, Serial, TransactionAnswer, TransactionalId},
 };
 use queen_runtime::{self as rt, Notify};
 
 use super::{
     batches::{Batches, Sequences},
+    order::Order,
     predecessor::Settled,
     state::IdState,
 };
@@ -47,7 +45,7 @@ pub(super) enum Job {
     Read(Reply<TransactionAnswer>),
     Write(Box<RowWrite>, Reply<TransactionAnswer>),
     Batches(Batches, Reply<PerPartition<BatchOffsets>>),
-    Offsets(StagedOffsets, Reply<Staging>),
+    Offsets(Serial, Vec<Offset>, Reply<Staging>),
     StopCommit(Reply<()>),
 }
 
@@ -56,7 +54,7 @@ impl Job {
         !match self {
             Self::Read(reply) | Self::Write(_, reply) => reply.is_canceled(),
             Self::Batches(_, reply) => reply.is_canceled(),
-            Self::Offsets(_, reply) => reply.is_canceled(),
+            Self::Offsets(.., reply) => reply.is_canceled(),
             Self::StopCommit(reply) => reply.is_canceled(),
         }
     }
@@ -68,32 +66,13 @@ struct Mailbox {
     arrived: Notify,
 }
 
-/// A partition in which a transaction has staged the offset of a group.
-pub(super) type Unstable = (Arc<str>, QueueId, u32);
-
 /// The transactional ids that an executor owns and remembers.
 #[derive(Default)]
 pub(in crate::facade) struct Transactions {
     mailboxes: RefCell<HashMap<TransactionalId, Rc<Mailbox>>>,
-    /// Those with staged offsets. A job changes this when it is done, so a commit's offsets are in Queen by then.
-    unstable: RefCell<HashMap<TransactionalId, Vec<Unstable>>>,
+    /// That of the tenants whose order this executor keeps.
+    pub(super) order: RefCell<Order>,
     pub(super) settled: Settled,
-}
-
-impl Transactions {
-    pub(super) fn unstable_offsets(&self, group: &GroupId) -> Vec<(QueueId, u32)> {
-        let unstable = self.unstable.borrow();
-        let of_tenant = unstable.iter().filter(|(id, _)| id.tenant == group.tenant).flat_map(|(_, offsets)| offsets);
-        of_tenant.filter(|(name, ..)| *name == group.name).map(|&(_, queue, index)| (queue, index)).collect()
-    }
-
-    fn set_unstable(&self, id: &TransactionalId, offsets: Vec<Unstable>) {
-        if offsets.is_empty() {
-            self.unstable.borrow_mut().remove(id);
-        } else {
-            self.unstable.borrow_mut().insert(id.clone(), offsets);
-        }
-    }
 }
 
 /// Queues a job, or drops it if too many wait.
@@ -122,11 +101,14 @@ async fn run(backend: Rc<Backend>, id: TransactionalId, mailbox: Rc<Mailbox>) {
         } else if state.has_stage() {
             rt::timeout(SWEEP_INTERVAL, mailbox.arrived.wait()).await;
             state.sweep().await;
+        } else if state.has_offsets() {
+            if is_idle(&mailbox).await {
+                state.sweep().await;
+            }
         } else if transactions.mailboxes.borrow().len() > IDS_MAX || is_idle(&mailbox).await {
             transactions.mailboxes.borrow_mut().remove(&id);
             return;
         }
-        transactions.set_unstable(&id, state.unstable_offsets());
     }
 }
 
@@ -137,10 +119,16 @@ async fn is_idle(mailbox: &Mailbox) -> bool {
 async fn serve(state: &mut IdState, sequences: &mut Sequences, credential: &Credential, job: Job) {
     match job {
         job if !job.is_awaited() => {}
-        Job::Read(reply) => drop(reply.send(state.read(credential).await)),
-        Job::Write(write, reply) => drop(reply.send(state.write(credential, write.expect, write.row).await)),
-        Job::Batches(batches, reply) => drop(reply.send(batches.stage(state, sequences, credential).await)),
-        Job::Offsets(offsets, reply) => drop(reply.send(Ok(state.stage_offsets(offsets)))),
-        Job::StopCommit(reply) => drop(reply.send(state.stop_commit(credential).await)),
+        Job::Read(reply) => answer(reply, state.read(credential).await, state).await,
+        Job::Write(write, reply) => answer(reply, state.write(credential, write.expect, write.row).await, state).await,
+        Job::Batches(batches, reply) => answer(reply, batches.stage(state, sequences, credential).await, state).await,
+        Job::Offsets(serial, offsets, reply) => answer(reply, state.stage_offsets(serial, offsets).await, state).await,
+        Job::StopCommit(reply) => answer(reply, state.stop_commit(credential).await, state).await,
     }
+}
+
+/// Whoever hears of the end of a transaction finds its offsets stable.
+async fn answer<T>(reply: Reply<T>, result: Result<T, Refusal>, state: &mut IdState) {
+    let _or_next_time = state.settle_offsets().await;
+    drop(reply.send(result));
 }

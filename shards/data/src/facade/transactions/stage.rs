@@ -1,15 +1,17 @@
 //! What a transaction holds until its commit, and the limits on that.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use queen_fabric::budget::Pool;
 use queen_log::{
     id::QueueId,
-    kafka::{groups::OffsetWrite, request::TopicPartition, transactions::Serial},
+    kafka::{facade_keys::Offset, request::TopicPartition, transactions::Serial},
 };
 use queen_wire::json::write::{Value, element, member};
 
-use super::owner::Unstable;
 use crate::{
     facade::{
         StagingLimits,
@@ -23,11 +25,11 @@ use crate::{
 pub(super) const PARTITIONS_MAX: usize = 200;
 
 /// The most items that Queen takes in a transaction, and those of a release without routes for the facade.
-const ITEMS_MAX: u64 = 50_000;
+const ITEMS_MAX: u64 = StagingLimits::RECORDS_MAX;
 const OLDER_ITEMS_MAX: u64 = 20_000;
 
 /// What Queen's default limit for a body leaves for items, beside the largest offsets and all names.
-const ITEMS_BYTES_MAX: u64 = 62 << 20;
+const ITEMS_BYTES_MAX: u64 = JSON_FACTOR * StagingLimits::USUAL_BYTES_MAX;
 
 /// Records count by their own size. Their JSON may take this many times as much before it counts instead.
 const JSON_FACTOR: u64 = 2;
@@ -57,10 +59,6 @@ impl StagingBudget {
     pub(in crate::facade) fn new(limits: StagingLimits) -> Self {
         Self { limits, open: Pool::new(limits.open), bytes: Pool::new(limits.process_bytes) }
     }
-
-    pub(super) fn is_unused(&self) -> bool {
-        self.open.free() == self.open.total()
-    }
 }
 
 /// The records and offsets of an open transaction. Dropping it returns its part of the budget.
@@ -74,7 +72,7 @@ pub(super) struct Stage {
     /// The items of each batch, in the order of their arrival.
     items: Vec<Box<[u8]>>,
     topics: BTreeMap<Arc<str>, QueueId>,
-    offsets: BTreeMap<Arc<str>, Vec<OffsetWrite>>,
+    offsets: BTreeMap<String, Offset>,
     records: u64,
     record_bytes: u64,
     json_bytes: u64,
@@ -134,23 +132,16 @@ impl Stage {
     }
 
     /// Adds offsets, which replace earlier ones of their partitions. After an error it has only some of them.
-    pub(super) fn add_offsets(&mut self, group: &Arc<str>, offsets: Vec<OffsetWrite>) -> Result<(), Excess> {
+    pub(super) fn add_offsets(&mut self, offsets: &[Offset]) -> Result<(), Excess> {
         let metadata_bytes =
-            |write: &OffsetWrite| write.offset.as_ref().map_or(0, |offset| offset.metadata.len() as u64);
-        for write in offsets {
-            let staged = self.offsets.entry(Arc::clone(group)).or_default();
-            let earlier =
-                staged.iter().position(|earlier| (earlier.queue, earlier.index) == (write.queue, write.index));
-            let freed_bytes = earlier.map_or(0, |earlier| metadata_bytes(&staged.swap_remove(earlier)));
-            let more_bytes = metadata_bytes(&write).saturating_sub(freed_bytes);
-            staged.push(write);
-            self.charge(more_bytes)?;
-            // Each group has a key of its own, and so has the transactional id.
-            if self.offsets.values().map(|offsets| offsets.len() + 1).sum::<usize>() >= TRANSACTION_OPS_MAX {
-                return Err(TOO_MANY_OFFSETS);
-            }
+            |offset: &Offset| offset.committed.as_ref().map_or(0, |offset| offset.metadata.len() as u64);
+        for offset in offsets {
+            let freed_bytes = self.offsets.insert(offset.key(), offset.clone()).as_ref().map_or(0, metadata_bytes);
+            self.charge(metadata_bytes(offset).saturating_sub(freed_bytes))?;
         }
-        Ok(())
+        // Each group has a key of its own, and so has the transactional id.
+        let groups = BTreeSet::from_iter(self.offsets.values().map(|offset| &offset.group));
+        if self.offsets.len() + groups.len() < TRANSACTION_OPS_MAX { Ok(()) } else { Err(TOO_MANY_OFFSETS) }
     }
 
     fn charge(&mut self, bytes: u64) -> Result<(), Excess> {
@@ -159,16 +150,9 @@ impl Stage {
         if taken == bytes { Ok(()) } else { Err(NO_ROOM) }
     }
 
-    /// Its offsets, by group.
-    pub(super) fn offsets(&self) -> &BTreeMap<Arc<str>, Vec<OffsetWrite>> {
+    /// Its offsets, by their keys.
+    pub(super) fn offsets(&self) -> &BTreeMap<String, Offset> {
         &self.offsets
-    }
-
-    pub(super) fn unstable_offsets(&self) -> Vec<Unstable> {
-        let by_group = self.offsets.iter();
-        by_group
-            .flat_map(|(group, all)| all.iter().map(|write| (Arc::clone(group), write.queue, write.index)))
-            .collect()
     }
 
     /// The body of its commit, with these operations on keys.

@@ -2,12 +2,12 @@
 //!
 //! The partitions and groups of a row are only in memory. Without the stage they are of no use.
 
-use std::{fmt, rc::Rc, sync::Arc};
+use std::{fmt, mem, rc::Rc};
 
 use queen_log::kafka::{
-    groups::GroupId,
+    facade_keys::Offset,
     transactions::{
-        Decision, StagedOffsets, TransactionAnswer, TransactionRow,
+        Decision, Serial, TransactionAnswer, TransactionRow,
         TransactionState::{Ending, Open},
         TransactionalId,
     },
@@ -19,11 +19,11 @@ use super::{
     is_overdue,
     key::{self, Stored},
     now_us,
-    owner::Unstable,
+    offsets::OwnEntries,
     stage::{PARTITIONS_MAX, Stage, TOO_MANY_PARTITIONS},
 };
 use crate::{
-    facade::{Backend, groups},
+    facade::Backend,
     kafka::storage::{Cause, Credential, Refusal, Staging},
 };
 
@@ -41,12 +41,16 @@ pub(super) struct IdState {
     row: Option<TransactionRow>,
     /// An open row without one is doomed. One without an open row waits to hear whether its beginning was stored.
     stage: Option<Stage>,
+    offsets: OwnEntries,
+    /// Whether the open transaction has too many partitions, and its producer has not been told yet.
+    has_untold_excess: bool,
 }
 
 impl IdState {
     pub(super) fn new(backend: Rc<Backend>, id: TransactionalId) -> Self {
         // Every reader of JSON keeps a number of 53 bits.
-        Self { backend, id, incarnation: random::number() >> 11, version: None, row: None, stage: None }
+        let (incarnation, offsets) = (random::number() >> 11, OwnEntries::new(id.clone()));
+        Self { backend, id, incarnation, version: None, row: None, stage: None, offsets, has_untold_excess: false }
     }
 
     pub(super) fn backend(&self) -> &Rc<Backend> {
@@ -83,8 +87,18 @@ impl IdState {
         self.backend.queen.warn(&subject, &format!("transactional id {:?}", self.id.name));
     }
 
-    pub(super) fn unstable_offsets(&self) -> Vec<Unstable> {
-        self.stage.as_ref().map(Stage::unstable_offsets).unwrap_or_default()
+    /// Whether the next batch of a doomed transaction is the one that exceeds a limit.
+    pub(super) fn take_excess(&mut self) -> bool {
+        mem::take(&mut self.has_untold_excess)
+    }
+
+    /// Whether some offsets are unstable because of it.
+    pub(super) fn has_offsets(&self) -> bool {
+        !self.offsets.is_empty()
+    }
+
+    pub(super) async fn settle_offsets(&mut self) -> Result<(), Refusal> {
+        self.offsets.settle(&self.backend, self.stage.as_ref().map(|stage| stage.serial)).await
     }
 
     /// Reads the key, and aborts a transaction whose time is over.
@@ -104,10 +118,15 @@ impl IdState {
         Err(contended())
     }
 
-    /// Writes the key of a doomed transaction again, which stops a commit that another process has sent for it.
+    /// Writes the key again if a commit may be on its way, which stops that. Another process may have sent one for a
+    /// doomed transaction.
     pub(super) async fn stop_commit(&mut self, credential: &Credential) -> Result<(), Refusal> {
         for _ in 0..READS_MAX {
-            let TransactionAnswer::Doomed(row) = self.read(credential).await? else { return Ok(()) };
+            let row = match self.read(credential).await? {
+                TransactionAnswer::Doomed(row) => row,
+                TransactionAnswer::Row(Some(row)) if self.offsets.in_doubt().is_some() => row,
+                _ => return Ok(()),
+            };
             if self.store(credential, row).await? {
                 return Ok(());
             }
@@ -115,14 +134,18 @@ impl IdState {
         Err(contended())
     }
 
-    /// Ends a transaction whose time is over. If Queen is away, its memory is freed all the same, and the next read ends it.
+    /// Ends a transaction whose time is over. If Queen is away, its memory is freed all the same, and the next read ends
+    /// it. The offsets of a commit that was sent stay unstable until then.
     pub(super) async fn sweep(&mut self) {
-        if let Some(credential) =
-            self.stage.as_ref().filter(|stage| stage.due_us <= now_us()).map(|stage| stage.credential.clone())
-        {
+        let due = match &self.stage {
+            Some(stage) => (stage.due_us <= now_us()).then_some(&stage.credential),
+            None => self.offsets.in_doubt(),
+        };
+        if let Some(credential) = due.cloned() {
             let _ = self.read(&credential).await;
             self.stage = None;
         }
+        let _or_next_time = self.settle_offsets().await;
     }
 
     /// Replaces the row that has the version `expect`.
@@ -145,20 +168,18 @@ impl IdState {
         }
     }
 
-    pub(super) fn stage_offsets(&mut self, offsets: StagedOffsets) -> Staging {
-        let StagedOffsets { group, serial, offsets, .. } = offsets;
+    pub(super) async fn stage_offsets(&mut self, serial: Serial, offsets: Vec<Offset>) -> Result<Staging, Refusal> {
         // Not all clients survive a refusal here. The commit tells them.
         if self.is_doomed() {
-            return Staging::Stored;
+            return Ok(Staging::Stored);
         }
-        let Some(stage) = self.open_stage().filter(|stage| stage.serial == serial) else { return Staging::NotOpen };
-        match stage.add_offsets(&group.name, offsets) {
-            Ok(()) => Staging::Stored,
-            Err(excess) => {
-                self.doom(excess);
-                Staging::TooMany
-            }
+        self.settle_offsets().await?;
+        let Some(stage) = self.open_stage().filter(|stage| stage.serial == serial) else { return Ok(Staging::NotOpen) };
+        if let Err(excess) = stage.add_offsets(&offsets) {
+            self.doom(excess);
+            return Ok(Staging::TooMany);
         }
+        self.offsets.add(&self.backend, serial, &offsets).await.map(|()| Staging::Stored)
     }
 
     /// Takes a row with more partitions or groups, and begins its transaction unless that is open.
@@ -168,7 +189,7 @@ impl IdState {
         mut row: TransactionRow,
     ) -> Result<TransactionAnswer, Refusal> {
         if !self.is_open() {
-            row.started_us = now_us();
+            (row.started_us, self.has_untold_excess) = (now_us(), false);
             let (budget, due_us) = (&self.backend.shards.facade().staging, row.due_us().expect("it is open"));
             // That of an earlier attempt makes room first.
             self.stage = None;
@@ -186,8 +207,10 @@ impl IdState {
             }
         }
         if row.partitions.len() > PARTITIONS_MAX {
+            // Not all clients survive a refusal here. Their next batch or their commit tells them.
+            self.has_untold_excess |= self.has_stage();
             self.doom(TOO_MANY_PARTITIONS);
-            return Ok(TransactionAnswer::TooManyPartitions);
+            return Ok(TransactionAnswer::Row(self.row.clone()));
         }
         row.version = random::number().cast_signed() | i64::MIN;
         self.row = Some(row);
@@ -198,6 +221,7 @@ impl IdState {
         row.finish();
         match self.send_commit(credential, &row).await? {
             Commit::Done => {
+                self.offsets.key_has_changed(Some(&row));
                 (self.version, self.row, self.stage) = (None, None, None);
                 Ok(TransactionAnswer::Row(Some(row)))
             }
@@ -225,9 +249,9 @@ impl IdState {
             }
         }
         let mut ops = vec![key::put(&self.id.name, row, self.incarnation, self.version.unwrap_or_default())];
-        for (name, offsets) in stage.offsets() {
-            let group = GroupId { tenant: self.id.tenant, name: Arc::clone(name) };
-            ops.extend(groups::transaction_ops(backend, credential, &group, offsets).await?);
+        match self.offsets.prepare_commit(backend, credential, stage.offsets()).await? {
+            Some(puts) => ops.extend(puts),
+            None => return Ok(Commit::Conflict),
         }
         stage.is_sealed = true;
         calls::commit(backend, credential, stage.body(&ops).into()).await
@@ -258,6 +282,7 @@ impl IdState {
     fn adopt(&mut self, version: u64, row: Option<TransactionRow>, is_own: bool) {
         let open = row.as_ref().filter(|row| is_own && row.state == Open).map(|row| row.serial);
         self.stage.take_if(|stage| Some(stage.serial) != open);
+        self.offsets.key_has_changed(row.as_ref());
         (self.version, self.row) = (Some(version), row);
     }
 

@@ -76,6 +76,7 @@ async fn stage(
             call.transact(id, TransactionCall::CheckGroup(producer, request.group_id.into())).await?;
             Err(call.code_for(Refusal::GroupNotAdded))
         }
+        Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) => Err(call.code_for(Refusal::TooManyOffsets)),
         staged => staged,
     }
 }

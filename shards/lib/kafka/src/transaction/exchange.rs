@@ -61,7 +61,6 @@ impl Exchange {
                 }
                 self.advance(TransactionAnswer::Row(Some(row)))
             }
-            (TransactionAnswer::TooManyPartitions, _) => Next::Done(Err(Refusal::TooManyPartitions)),
             (TransactionAnswer::Conflict, _) => Next::Ask(self.read()),
             (TransactionAnswer::TooManyOpen, _) => Next::Done(Err(Refusal::TooManyOpen)),
             (TransactionAnswer::Page(_) | TransactionAnswer::Producers(_), _) => unreachable!("it asks for neither"),

@@ -33,6 +33,8 @@ pub enum Refusal {
     TooManyPartitions,
     /// It would have too many groups.
     TooManyGroups,
+    /// It has more offsets than storage that stages them can commit.
+    TooManyOffsets,
     /// It cannot be committed, because storage has dropped its records. The client aborts it, and goes on.
     Doomed,
     /// Too many transactions are open to begin another. The client tries again.
@@ -57,13 +59,13 @@ impl Refusal {
             Self::UnknownProducer => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
             Self::Fenced if has_fenced => ErrorCode::PRODUCER_FENCED,
             Self::Fenced => ErrorCode::INVALID_PRODUCER_EPOCH,
-            Self::GroupNotAdded | Self::TooManyGroups | Self::Doomed if has_abortable => {
+            Self::GroupNotAdded | Self::TooManyGroups | Self::TooManyOffsets | Self::Doomed if has_abortable => {
                 ErrorCode::TRANSACTION_ABORTABLE
             }
             // Older clients abort after this one, and give up after the next.
-            Self::Doomed => ErrorCode::UNKNOWN_PRODUCER_ID,
-            Self::NotOpen | Self::GroupNotAdded | Self::TooManyPartitions => ErrorCode::INVALID_TXN_STATE,
-            Self::TooManyGroups => ErrorCode::INVALID_COMMIT_OFFSET_SIZE,
+            Self::Doomed | Self::TooManyPartitions | Self::TooManyGroups => ErrorCode::UNKNOWN_PRODUCER_ID,
+            Self::NotOpen | Self::GroupNotAdded => ErrorCode::INVALID_TXN_STATE,
+            Self::TooManyOffsets => ErrorCode::INVALID_COMMIT_OFFSET_SIZE,
             // Older clients do not expect the next code from a group's coordinator.
             Self::TooManyOpen | Self::Busy if api == Api::TxnOffsetCommit => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             Self::TooManyOpen | Self::Busy => ErrorCode::CONCURRENT_TRANSACTIONS,
@@ -87,14 +89,12 @@ impl fmt::Display for Refusal {
             Self::NotOpen => f.write_str("No transaction is open, or it has ended the other way"),
             Self::GroupNotAdded => f.write_str("The group has not been added to an open transaction"),
             Self::TooManyPartitions => {
-                write!(
-                    f,
-                    "A transaction can write to at most {TRANSACTION_PARTITIONS_MAX} partitions, and through a facade to 200"
-                )
+                write!(f, "A transaction can write to at most {TRANSACTION_PARTITIONS_MAX} partitions")
             }
             Self::TooManyGroups => {
                 write!(f, "A transaction can commit offsets of at most {TRANSACTION_GROUPS_MAX} groups")
             }
+            Self::TooManyOffsets => f.write_str("A transaction can commit at most 62 offsets through a facade"),
             Self::Doomed => {
                 f.write_str("The transaction has met a limit, or has lost its records in a restart; abort it")
             }

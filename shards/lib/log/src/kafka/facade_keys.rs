@@ -30,6 +30,8 @@ pub const GROUPS_PREFIX: &str = "qk:groups:";
 pub const LIVE_PREFIX: &str = "qk:live:";
 /// How the keys of transactional ids begin.
 pub const TRANSACTIONS_PREFIX: &str = "qk:txn:";
+/// As long as [`OFFSETS_PREFIX`], whose place it takes.
+const STAGE_PREFIX: &str = "qk:stage:";
 const FENCE_PREFIX: &str = "qk:fence:";
 const NODE_PREFIX: &str = "qk:node:";
 
@@ -59,6 +61,13 @@ pub fn group_offsets_prefix(group: &str) -> String {
 #[must_use]
 pub fn topic_offsets_prefix(group: &str, topic: &str) -> String {
     with_name(&group_offsets_prefix(group), topic, INDEX_BYTES_MAX) + ":"
+}
+
+/// The key that a facade writes when a transaction stages the offset with this key. Without it, the transaction leaves that
+/// offset out. Given a prefix of offsets' keys, this is the prefix of theirs.
+#[must_use]
+pub fn stage_key(offset_key: &str) -> String {
+    offset_key.replacen(OFFSETS_PREFIX, STAGE_PREFIX, 1)
 }
 
 /// The key of a [`Group`].

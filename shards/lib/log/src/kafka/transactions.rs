@@ -190,8 +190,6 @@ pub enum TransactionAnswer {
     Conflict,
     /// Nothing is written, because that would begin a transaction beyond the limit.
     TooManyOpen,
-    /// The partitions are not added, because storage that stages records takes no more of them.
-    TooManyPartitions,
     /// The row of an open transaction that can only be aborted, because storage that stages records has dropped them. As
     /// the answer to a commit, it says that this has not happened and never will.
     Doomed(TransactionRow),

@@ -59,7 +59,7 @@ pub(super) fn explain(call: Call<'_, impl Host>, error: PartitionError, is_trans
         PartitionError::TransactionDoomed => KafkaError::new(abortable, Refusal::Doomed),
         PartitionError::TooLarge if is_transactional => KafkaError::new(
             code,
-            "The transaction is too large (QUEEN_KAFKA_TXN_MAX_BYTES, _MAX_RECORDS, _MAX_STAGED_BYTES); abort it",
+            "The transaction is too large (QUEEN_KAFKA_TXN_MAX_BYTES, _MAX_RECORDS, _MAX_STAGED_BYTES, 200 partitions); abort it",
         ),
         PartitionError::TransactionBusy => {
             let reason = "Too many transactions are open (QUEEN_KAFKA_TXN_MAX_OPEN), or the last one is still ending";
