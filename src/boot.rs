@@ -225,6 +225,9 @@ pub fn print_warnings(settings: &mut Settings) {
     for warning in budgets.iter().chain(&key).chain(&env_file_warnings()).chain(&settings.kafka.overridden) {
         print_error(settings.program, &format!("warning: {warning}"));
     }
+    for warning in settings::ineffective_settings(settings, variable) {
+        print_error(settings.program, &format!("warning: {warning}"));
+    }
 }
 
 fn env_file_warnings() -> Vec<String> {
@@ -249,6 +252,10 @@ pub fn log_start(settings: &mut Settings) {
     }
     for (name, value) in settings::non_default(settings) {
         tracing::info!("setting {name}={value}");
+    }
+    // A broker has said this for its child.
+    if !settings.facade.is_child {
+        settings::ineffective_settings(settings, variable).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
 }
 

@@ -9,6 +9,9 @@ use super::{Contradiction, Program, SettingError, Settings, half_a_certificate};
 /// How the names of these settings begin, except for `QUEEN_KAFKA` itself.
 pub(super) const PREFIX: &str = "QUEEN_KAFKA_";
 
+/// These play no part without a node id, whatever their values.
+pub(super) const CLUSTER_TIMING: [&str; 2] = ["QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS", "QUEEN_KAFKA_CLUSTER_TTL_MS"];
+
 /// How Kafka's clients are served.
 #[derive(Clone, Debug, Default)]
 pub struct Kafka {
@@ -147,7 +150,7 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             other,
         );
     }
-    if kafka.ttl_ms < 3 * kafka.heartbeat_ms {
+    if kafka.node_id.is_some() && kafka.ttl_ms < 3 * kafka.heartbeat_ms {
         let other = "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS";
         refuse(
             "QUEEN_KAFKA_CLUSTER_TTL_MS",

@@ -7,6 +7,7 @@
 mod encryption;
 mod env_file;
 mod facade;
+mod ineffective;
 pub mod jwt;
 pub mod kafka;
 mod kafka_flag;
@@ -29,6 +30,7 @@ use std::{net::IpAddr, path::PathBuf};
 pub use encryption::Encryption;
 pub use env_file::env_file_warnings;
 pub use facade::Facade;
+pub use ineffective::ineffective_settings;
 use jwt::Jwt;
 pub use kafka::Kafka;
 pub use kafka_flag::{BadKafkaFlag, KafkaFlag};
@@ -296,7 +298,11 @@ impl Settings {
             // Without a facade, these are there for a client. QUEEN_KAFKA_EMBEDDED comes before them in the table.
             let is_for_client = facade::CLIENT_VARIABLES.contains(&row.name) && !settings.has_facade();
             if !is_for_client && let Err(error) = row.read(lookup, &mut settings) {
-                errors.push(error);
+                if kafka::CLUSTER_TIMING.contains(&row.name) && lookup("QUEEN_KAFKA_NODE_ID").is_none() {
+                    errors.extend(row.read(|_: &str| None, &mut settings).err());
+                } else {
+                    errors.push(error);
+                }
             }
         }
         settings.kafka.enabled |= program == Program::Facade;

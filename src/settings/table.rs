@@ -1239,7 +1239,7 @@ pub(super) const TABLE: &[Setting] = &[
         "records",
         1..=1_000_000_000,
         facade.transaction_records,
-        "The most records of one transaction through the facade; beyond that, MESSAGE_TOO_LARGE."
+        "The most records of one transaction through the facade; beyond that, MESSAGE_TOO_LARGE. More than 50000 count as 50000."
     ),
     integer!(
         "QUEEN_KAFKA_TXN_MAX_STAGED_BYTES",

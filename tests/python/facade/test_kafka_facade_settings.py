@@ -37,8 +37,8 @@ VARIABLES = {
     "QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS": ("900000", ["1", "3600000"], ["0"]),
     "QUEEN_KAFKA_NODE_ID": (None, [], ["0", "65", "1"]),
     "QUEEN_KAFKA_CLUSTER": (None, [], ["without-a-node-id"]),
-    "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS": ("2000", ["500", "3333"], ["499", "3334", "30001"]),
-    "QUEEN_KAFKA_CLUSTER_TTL_MS": ("10000", ["6000", "120000"], ["2999", "5999", "120001"]),
+    "QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS": ("2000", ["500", "30000"], []),
+    "QUEEN_KAFKA_CLUSTER_TTL_MS": ("10000", ["3000", "120000"], []),
     "LOG_LEVEL": ("info", ["debug", "off", "warn,queen_data=debug", "info,[call{id=1}]=trace"], ["loud", "queen=loud"]),
     "RUST_LOG": (None, ["debug", "queen[call]=debug"], ["a=b=c"]),
     "QUEEN_LOG_JSON": ("false", ["true"], []),
@@ -124,6 +124,35 @@ def test_a_cluster_needs_a_token_and_a_plain_name_but_no_database():
     assert (found["QUEEN_KAFKA_NODE_ID"], found["QUEEN_KAFKA_CLUSTER"]) == ("64", "a._-" * 16)
     for name in "a b", "a:b", "a" * 65:
         assert "QUEEN_KAFKA_CLUSTER" in refusal(**CLUSTER, QUEEN_KAFKA_CLUSTER=name)
+
+
+@pytest.mark.parametrize(("name", "values"), [
+    ("QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS", ["499", "3334", "30001", "often"]),
+    ("QUEEN_KAFKA_CLUSTER_TTL_MS", ["2999", "5999", "120001"]),
+])
+def test_the_timing_of_a_cluster_only_has_to_be_right_with_a_node_id(name, values):
+    for value in values:
+        assert name in refusal(**CLUSTER, **{name: value})
+        status, output = run("--check-config", **ADVERTISED, **{name: value})
+        assert status == 0 and f'{name}="{value}" has no effect without QUEEN_KAFKA_NODE_ID' in output
+
+
+@pytest.mark.parametrize(("name", "applies", "is_capped", "others"), [
+    ("QUEEN_KAFKA_TXN_MAX_RECORDS", 50_000, 60_000, {"QUEEN_KAFKA_EMBEDDED": "true"}),
+    ("QUEEN_KAFKA_TXN_MAX_BYTES", 31 << 20, 64 << 20, {"QUEEN_KAFKA_EMBEDDED": "true"}),
+    ("QUEEN_KAFKA_SHUTDOWN_GRACE_MS", 100, 99, {"QUEEN_KAFKA_EMBEDDED": "true"}),
+    ("QUEEN_KAFKA_MAX_BUFFERED_BYTES", 64 << 20, 65 << 20, {"QUEEN_KAFKA": "true", "QUEEN_HTTP_MAX_BUFFERED_BYTES": "67108864"}),
+    ("QUEEN_HTTP_MAX_ANSWER_BYTES", 8 << 20, 9 << 20, {"QUEEN_HTTP_MAX_UNSENT_BYTES": "16777216"}),
+])
+def test_a_setting_applies_or_the_broker_warns(tmp_path, name, applies, is_capped, others):
+    for value in applies, is_capped:
+        settings = {**ADVERTISED, **others, "QUEEN_DATA_DIR": tmp_path, name: str(value)}
+        status, output = run("--check-config", program=os.environ["QUEEN_BIN"], **settings)
+        assert (status, f'warning: {name}="{value}"' in output) == (0, value == is_capped), output
+
+
+def test_the_boot_warns_of_more_records_than_a_transaction_can_have(start_facade, away):
+    assert "WARN" in start_facade(away, QUEEN_KAFKA_TXN_MAX_RECORDS="60000").wait_for_log("counts as 50000")
 
 
 def test_a_boot_fails_on_a_bad_value_or_key_before_it_tries_the_port(away, tls, tmp_path):

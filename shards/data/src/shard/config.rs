@@ -65,7 +65,13 @@ impl DataConfig {
     /// The size at which a response stops growing if the client can ask for the rest: a quarter of the budget for
     /// unsent responses. It matters when a response has many small items, each of which gets its names and numbers.
     pub(crate) fn rendered_bytes_max(&self) -> usize {
-        (self.max_unsent_bytes / 4).max(8 << 20) as usize
+        Self::rendered_bytes_within(self.max_unsent_bytes) as usize
+    }
+
+    /// The same for any budget.
+    #[must_use]
+    pub fn rendered_bytes_within(max_unsent_bytes: u64) -> u64 {
+        (max_unsent_bytes / 4).max(8 << 20)
     }
 }
 
