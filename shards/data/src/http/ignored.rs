@@ -54,6 +54,9 @@ fn invalid_number(name: &str, value: &str, least: i64) -> Option<String> {
 
 /// What to say about a parameter that a route does not have.
 fn unknown_parameter(name: &str, route: &Row) -> Option<String> {
+    if name == "kafka" {
+        return Some("kafka (this route shows Kafka's records in their envelopes)".into());
+    }
     let misplaced = || names(route.body).contains(&name).then(|| format!("{name} (it belongs into the body)"));
     suggestion(name, route.query.iter().map(|field| field.name))
         .or_else(misplaced)

@@ -26,6 +26,8 @@ const TRACE: u8 = 1;
 const SUB: u8 = 1 << 1;
 const NULL: u8 = 1 << 2;
 const OWN_ID: u8 = 1 << 3;
+/// Older brokers ignore it.
+const UNTIMED: u8 = 1 << 4;
 
 /// The kind of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -69,6 +71,8 @@ pub struct Record<'a> {
     pub sub: Option<&'a [u8]>,
     /// The id that a timer has promised for its message. Other messages' ids follow from where they lie.
     pub message_id: Option<Uuid>,
+    /// Whether the payload is the envelope of a Kafka record that has no timestamp.
+    pub is_untimed: bool,
     /// Whether this is a control record: a marker, not a message.
     pub control: bool,
     /// The kind of the payload.
@@ -143,6 +147,7 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>) {
     more |= if record.sub.is_some() { SUB } else { 0 };
     more |= if record.content == Content::Null { NULL } else { 0 };
     more |= if record.message_id.is_some() { OWN_ID } else { 0 };
+    more |= if record.is_untimed { UNTIMED } else { 0 };
     let mut flags = 0;
     flags |= if record.content == Content::Bytes { BYTES } else { 0 };
     flags |= if record.id.is_some() { ID } else { 0 };
@@ -200,8 +205,9 @@ pub fn decode(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
         (true, false) => Content::Bytes,
         (false, false) => Content::Json,
     };
-    let control = flags & CONTROL != 0;
-    let record = Record { id, key, headers, time_ms, producer, trace, sub, message_id, control, content, payload };
+    let (control, is_untimed) = (flags & CONTROL != 0, more & UNTIMED != 0);
+    let record =
+        Record { id, key, headers, time_ms, producer, trace, sub, message_id, is_untimed, control, content, payload };
     Some((record, bytes.len() - reader.0.len()))
 }
 
@@ -304,6 +310,7 @@ mod tests {
             trace: Some(Uuid([9; 16])),
             sub: Some(b"me"),
             message_id: Some(Uuid([8; 16])),
+            is_untimed: true,
             control: true,
             content: Content::Bytes,
             payload: b"\0\xff",

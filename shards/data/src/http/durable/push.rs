@@ -8,6 +8,7 @@ use queen_contracts::{
 };
 use queen_log::{
     id::Uuid,
+    kafka::batch::NO_TIME,
     record::{Record, Records},
     request::{PushPart, PushPartResult, PushRequest, Pushed, QueueIds, Request},
 };
@@ -150,6 +151,7 @@ pub(super) fn plan<'m>(
         part.time_max_ms = part.time_max_ms.max(message.kafka_time_ms);
         part.records.push(&Record {
             id: message.id.map(str::as_bytes),
+            is_untimed: message.kafka_time_ms == Some(NO_TIME),
             trace: message.trace,
             sub: producer.map(str::as_bytes),
             payload: message.payload,

@@ -13,6 +13,7 @@ use queen_ids::TenantId;
 use queen_log::{
     browse::MessageAddress,
     id::{Uuid, message_id},
+    kafka::{batch::NO_TIME, envelope::EnvelopeReader},
     letter::{LetterPage, LetterPlace, LetterRow, LetterSelection},
     placement::{Subject, placement_of},
     read::{Read, ReadAnswer},
@@ -226,18 +227,24 @@ struct Settled {
 /// read stays.
 fn pushes(queue: &Arc<str>, letters: &[LetterRow]) -> (Vec<PushPart>, Vec<Uuid>) {
     let (mut parts, mut ids) = (Vec::new(), Vec::with_capacity(letters.len()));
+    let mut envelopes = EnvelopeReader::default();
     for of_partition in letters.chunk_by(|one, other| one.number == other.number) {
-        let mut records = Records::default();
+        let (mut records, mut times_ms) = (Records::default(), Vec::new());
         for of_message in of_partition.chunk_by(is_same_message) {
             if let Some((record, _)) = decode(&of_message[0].letter.record) {
+                let own_ms = envelopes.read(record.payload).map(|kafka| kafka.time_ms);
+                times_ms.push(own_ms);
+                let is_untimed = own_ms == Some(NO_TIME);
                 // With its old id, it would be a duplicate of itself.
-                records.push(&Record { id: None, message_id: None, producer: None, ..record });
+                records.push(&Record { id: None, message_id: None, producer: None, is_untimed, ..record });
                 ids.extend(of_message.iter().map(|row| row.letter.id));
             }
         }
         if !records.is_empty() {
             let partition = Arc::clone(&of_partition[0].partition);
-            parts.push(PushPart::new(Arc::clone(queue), partition, records));
+            // Kafka's records are found by their own timestamps, unless other messages are beside them.
+            let time_max_ms = if times_ms.contains(&None) { None } else { times_ms.into_iter().flatten().max() };
+            parts.push(PushPart { time_max_ms, ..PushPart::new(Arc::clone(queue), partition, records) });
         }
     }
     (parts, ids)

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use super::{
     aborted::range_with,
-    batch::{BatchRecord, BatchWriter, RecordBatch},
+    batch::{BatchRecord, BatchWriter, Headers, RecordBatch},
     compression::{Codec, DecodeError},
     envelope::{self, EnvelopeReader},
     sparse::{Packing, SparseWriter},
@@ -100,13 +100,16 @@ pub(crate) fn decode(batch: RecordBatch<'_>, source: &Segment) -> Segment {
     let (mut records, mut payload) = (Records::default(), Vec::new());
     let (mut bytes, bytes_max) = (0, envelopes_bytes_max());
     let decoded = batch.for_each_record(|_, record| {
-        bytes += envelope::bytes_max(&record);
+        // An envelope has the names of headers as text. A dead letter has to keep their bytes for its redrive.
+        let has_other_bytes = { record.headers }.any(|(name, _)| str::from_utf8(name).is_err());
+        let headers = has_other_bytes.then_some(record.headers.0);
+        bytes += envelope::bytes_max(&record) + headers.map_or(0, <[u8]>::len);
         if bytes > bytes_max {
             return;
         }
         payload.clear();
         envelope::write(&mut payload, &record);
-        records.push(&Record { payload: &payload, ..Record::default() });
+        records.push(&Record { payload: &payload, headers, ..Record::default() });
     });
     let (offsets, stamp_us) = (batch.base()..batch.base() + batch.offsets(), source.stamp_at(batch.base()));
     match decoded {
@@ -145,8 +148,9 @@ fn render(segment: &Segment) -> Segment {
 
 /// The Kafka record for a message. A payload that is not an envelope becomes its value.
 fn as_kafka<'a>(record: Record<'a>, stamp_us: i64, envelopes: &'a mut EnvelopeReader) -> BatchRecord<'a> {
-    let Record { content, payload, .. } = record;
+    let Record { content, payload, headers, .. } = record;
     let value = (content != Content::Null).then_some(payload);
     let unwrapped = if content == Content::Json { envelopes.read(payload) } else { None };
+    let unwrapped = unwrapped.map(|kafka| BatchRecord { headers: headers.map_or(kafka.headers, Headers), ..kafka });
     unwrapped.unwrap_or(BatchRecord { time_ms: stamp_us / 1000, value, ..BatchRecord::default() })
 }

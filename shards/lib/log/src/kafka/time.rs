@@ -101,15 +101,21 @@ impl TimedSegment {
 /// Finds the record among a segment's messages from the offset `start` on.
 fn find_envelope(segment: &Segment, start: u64, target: TimeTarget) -> Option<(u64, i64)> {
     let mut envelopes = EnvelopeReader::default();
-    let mut timed = segment.messages_in(start..segment.next()).map(|(offset, stamp_us)| {
-        let own_ms = envelopes.read(segment.record(offset).payload).map(|record| record.time_ms);
-        // A compacted row may have been found by the time of its commit before.
-        (offset, own_ms.filter(|&own_ms| own_ms != NO_TIME || !segment.is_compacted()).unwrap_or(stamp_us / 1000))
-    });
-    match target {
-        TimeTarget::From(from_ms) => timed.find(|&(_, time_ms)| time_ms >= from_ms),
-        TimeTarget::Latest => timed.min_by_key(|&(_, time_ms)| Reverse(time_ms)),
-    }
+    let mut find = |stamps_all: bool| {
+        let mut timed = segment.messages_in(start..segment.next()).map(|(offset, stamp_us)| {
+            let record = segment.record(offset);
+            // A compacted row may have been found by the time of its commit before, unless it was a Kafka record.
+            let is_stamped = segment.is_compacted() && (stamps_all || !record.is_untimed);
+            let own_ms = envelopes.read(record.payload).map(|record| record.time_ms);
+            (offset, own_ms.filter(|&own_ms| own_ms != NO_TIME || !is_stamped).unwrap_or(stamp_us / 1000))
+        });
+        match target {
+            TimeTarget::From(from_ms) => timed.find(|&(_, time_ms)| time_ms >= from_ms),
+            TimeTarget::Latest => timed.min_by_key(|&(_, time_ms)| Reverse(time_ms)),
+        }
+    };
+    // An older broker that compacts gives the row the times of all commits.
+    find(false).or_else(|| segment.is_compacted().then(|| find(true))?)
 }
 
 /// The offset of a record. Only in a batch with holes does it count what the record claims.

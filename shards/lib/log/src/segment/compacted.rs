@@ -36,7 +36,8 @@ pub struct Message<'a> {
     pub offset: u64,
     /// When it was stored.
     pub stamp_us: i64,
-    /// Its producer's timestamp in milliseconds since 1970. A pushed message without one has that of its commit.
+    /// Its producer's timestamp in milliseconds since 1970. A pushed message without one has that of its commit,
+    /// unless it was a Kafka record.
     pub time_ms: i64,
     /// Its key. A pushed message has one only in an envelope.
     pub key: Option<&'a [u8]>,
@@ -108,7 +109,7 @@ fn for_each_pushed(segment: &Segment, mut each: impl FnMut(&Message<'_>)) {
     for (offset, stamp_us) in segment.messages_in(segment.base..segment.next()) {
         let record = segment.record(offset);
         let envelope = if record.content == Content::Json { envelopes.read(record.payload) } else { None };
-        let time_ms = envelope.map(|record| record.time_ms).filter(|&time_ms| time_ms != NO_TIME);
+        let time_ms = envelope.map(|record| record.time_ms).filter(|&time_ms| time_ms != NO_TIME || record.is_untimed);
         let record = BatchRecord { time_ms: time_ms.unwrap_or(stamp_us / 1000), ..envelope.unwrap_or_default() };
         each(&Message::of(segment, offset, &record));
     }
