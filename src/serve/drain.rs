@@ -34,6 +34,7 @@ impl Drain {
             rt::sleep(self.time).await;
             tracing::info!("drained: no new clients from now on");
         }
+        self.node.leave_kafka_cluster().await;
         if let Some(child) = self.child {
             child.stop().await;
         }

@@ -9,9 +9,10 @@ use std::{
 };
 
 use queen_fabric::ShardId;
+use queen_ids::TenantId;
 use queen_wire::kafka::ErrorCode;
 
-use super::{Backend, storage::HttpStorage};
+use super::{Backend, access::may_be_of_tenant, storage::HttpStorage};
 use crate::{
     kafka::{GroupAsk, GroupResult, Host, Kafka, KafkaShared},
     net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
@@ -93,8 +94,8 @@ impl Host for FacadeHost {
     }
 
     /// With SASL, each connection has the tenant of its own token.
-    fn has_tenants(&self) -> bool {
-        !self.backend().config.kafka.sasl.is_empty()
+    fn is_one_of_many(&self, tenant: TenantId) -> bool {
+        !self.backend().config.kafka.sasl.is_empty() && may_be_of_tenant(tenant)
     }
 
     fn requests(&self) -> &Rc<RequestBudget> {

@@ -76,7 +76,8 @@ impl NodeValue {
     /// The row of another process.
     fn into_row(self, own: &NodeRow, fence: i64, age_us: i64) -> NodeRow {
         let ttl_us = self.ttl_ms.map_or(own.lease_us, |ttl_ms| i64::from(ttl_ms) * 1000);
-        let (id, incarnation) = (self.node_id, !own.incarnation);
+        let drawn = self.incarnation.as_str().and_then(|text| u64::from_str_radix(text, 16).ok()).map(u64::cast_signed);
+        let (id, incarnation) = (self.node_id, drawn.filter(|_| !self.is_of(own)).unwrap_or(!own.incarnation));
         // A row from the future shows that the clock was set back. That must not keep a dead node alive.
         NodeRow { id, host: self.host, port: self.port, incarnation, fence, lease_us: ttl_us - age_us.abs() }
     }

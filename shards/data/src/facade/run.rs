@@ -38,6 +38,7 @@ pub fn run_facade(
         listening();
 
         stop.await;
+        facade.kafka.departure.leave(facade.config.shutdown_grace_ms).await;
         facade.stop();
         let deadline_ms = kafka.host().now_ms() + facade.config.shutdown_grace_ms;
         // The connections drain while the node id is handed back.

@@ -22,6 +22,7 @@ use super::{
     handlers::{IdleFetch, ProducerState, SaslState},
     storage::{Credential, Storage},
     throttle::Throttle,
+    unknown_topics::UnknownTopics,
 };
 use crate::slow::Cause;
 
@@ -51,6 +52,8 @@ pub(super) struct Client<'k, H: Host> {
     /// What its running request waits for, and the first topic that this has found. Both are for the list of slow requests.
     pub(super) wait: Cell<Wait>,
     pub(super) topic: Cell<Option<Arc<str>>>,
+    /// Those of its running request.
+    pub(super) unknown_topics: UnknownTopics,
     sessions: RefCell<Sessions>,
 }
 
@@ -87,6 +90,7 @@ impl<'k, H: Host> Client<'k, H> {
             is_leaving: Cell::new(false),
             wait: Cell::new(Wait::For(Cause::Store)),
             topic: Cell::new(None),
+            unknown_topics: UnknownTopics::default(),
             sessions: RefCell::default(),
         }
     }

@@ -4,6 +4,7 @@
 use std::{cell::RefCell, io, rc::Rc, time::Instant};
 
 use queen_fabric::ShardId;
+use queen_ids::TenantId;
 
 use super::{GroupAsk, GroupResult, KafkaShared, Storage};
 use crate::{
@@ -44,8 +45,8 @@ pub(crate) trait Host: 'static {
 
     fn is_stopping(&self) -> bool;
 
-    /// Whether tokens name tenants. Otherwise all clients belong to the default one.
-    fn has_tenants(&self) -> bool;
+    /// Whether a tenant shares the node with others, and so only gets a part of its limits.
+    fn is_one_of_many(&self, tenant: TenantId) -> bool;
 
     /// The shard's part of the budget for requests.
     fn requests(&self) -> &Rc<RequestBudget>;

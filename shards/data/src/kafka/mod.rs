@@ -12,6 +12,7 @@ mod client;
 mod config;
 mod connection;
 mod deliveries;
+mod departure;
 mod first_contact;
 mod groups;
 mod handlers;
@@ -24,6 +25,7 @@ pub(crate) mod storage;
 mod tests;
 mod throttle;
 mod topics;
+mod unknown_topics;
 
 use std::{
     cell::{Cell, RefCell},

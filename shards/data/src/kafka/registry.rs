@@ -8,8 +8,9 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use queen_kafka::registry::{Membership, RegistryStatus, Timing, View};
+use queen_log::kafka::groups::NodeRow;
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 
@@ -17,6 +18,9 @@ use super::{Host, Kafka, Storage, host::Millis, storage::Refusal};
 
 /// How long a stopping broker tries to hand its node id back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a broker that leaves looks whether the others know.
+const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the heartbeats have met, for the log.
 struct Contact {
@@ -34,13 +38,46 @@ impl<H: Host> Kafka<H> {
         let contact = RefCell::new(Contact { excused_until_ms: self.excuse_ends_ms(timing), refusal: None });
         let heartbeats = self.send_heartbeats(&mut membership, timing, &contact);
         let reports = self.report_lease(timing, &contact);
-        select(pin!(self.closing.wait()), select(pin!(heartbeats), pin!(reports))).await;
+        let departure = &self.shared().departure;
+        let serving = async {
+            let is_asked = {
+                let (asked, heartbeats, reports) = (pin!(departure.until_wanted()), pin!(heartbeats), pin!(reports));
+                matches!(select(asked, select(heartbeats, reports)).await, Either::Left(_))
+            };
+            if is_asked && self.view().cluster.nodes().len() > 1 {
+                // One of the others may be dead.
+                let timeout = Duration::from_millis(timing.heartbeat_ms * 2) + LEAVE_TIMEOUT;
+                rt::timeout(timeout, self.until_others_know(&row)).await;
+            }
+        };
+        departure.set_member(true);
+        select(pin!(self.closing.wait()), pin!(serving)).await;
+        departure.set_member(false);
         let leave = self.storage().remove_node(&self.config.cluster_id, row);
         if !matches!(rt::timeout(LEAVE_TIMEOUT, leave).await, Some(Ok(()))) {
             tracing::warn!(
                 "could not leave the Kafka registry; other brokers take over after QUEEN_KAFKA_CLUSTER_TTL_MS"
             );
         }
+    }
+
+    /// Ends this broker's lease in the registry, and returns when each other one has sent a heartbeat since. Until then it
+    /// serves its groups, unless their next coordinators fence it.
+    async fn until_others_know(&self, row: &NodeRow) -> Result<(), Refusal> {
+        let ended = NodeRow { lease_us: 0, ..row.clone() };
+        let renew = || self.storage().renew_node(&self.config.cluster_id, ended.clone());
+        renew().await?;
+        // A heartbeat that was under way during the first write may have missed it. Every heartbeat raises its fence.
+        let mut uninformed = renew().await?;
+        uninformed.retain(|other| other.id != row.id);
+        while !uninformed.is_empty() {
+            rt::sleep(DEPARTURE_INTERVAL).await;
+            let rows = renew().await?;
+            uninformed.retain(|other| rows.iter().any(|now| (now.id, now.fence) == (other.id, other.fence)));
+        }
+        // The last answer has yet to reach its broker.
+        rt::sleep(DEPARTURE_INTERVAL).await;
+        Ok(())
     }
 
     fn excuse_ends_ms(&self, timing: Timing) -> Millis {

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
 use queen_kafka::registry::{Duplicate, View};
 
-use super::KafkaConfig;
+use super::{KafkaConfig, departure::Departure};
 use crate::net::requests::Turns;
 
 /// The maximum number of groups that a node coordinates at a time.
@@ -31,6 +31,7 @@ pub(crate) struct KafkaShared {
     pub(super) has_hinted_at_width: AtomicBool,
     /// Another live broker with this one's node id. The node stops if there is one.
     pub(crate) duplicate: OnceLock<Duplicate>,
+    pub(crate) departure: Departure,
 }
 
 impl KafkaShared {
@@ -44,6 +45,7 @@ impl KafkaShared {
             fence_seen: AtomicI64::new(0),
             has_hinted_at_width: AtomicBool::new(false),
             duplicate: OnceLock::new(),
+            departure: Departure::default(),
         }
     }
 }

@@ -266,6 +266,13 @@ impl Node {
         self.kafka.as_ref()?.duplicate.get()
     }
 
+    /// Returns when the other brokers of a Kafka cluster no longer send clients here. The node serves on meanwhile.
+    pub async fn leave_kafka_cluster(&self) {
+        if let Some(kafka) = &self.kafka {
+            kafka.departure.leave(self.config.shutdown_grace_ms).await;
+        }
+    }
+
     /// Records that the broker knows the keys and private topics of Rembus components.
     pub(crate) fn rembus_is_ready(&self) {
         self.rembus_ready.store(true, Ordering::Release);

@@ -49,7 +49,11 @@ pub struct KafkaNode {
 
 /// The live brokers, by id. There is at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cluster(Vec<KafkaNode>);
+pub struct Cluster {
+    nodes: Vec<KafkaNode>,
+    /// Whether no broker leads more than its share of a topic.
+    has_even_leaders: bool,
+}
 
 /// What is assigned to a broker. The number is the first byte of the hash.
 #[derive(Clone, Copy)]
@@ -64,25 +68,46 @@ impl Cluster {
     pub fn new(own: KafkaNode, others: impl IntoIterator<Item = KafkaNode>) -> Self {
         let mut nodes: Vec<_> = others.into_iter().chain([own]).collect();
         nodes.sort_by_key(|node| node.id);
-        Self(nodes)
+        Self { nodes, has_even_leaders: true }
+    }
+
+    /// The same with the leaders that older releases name: each partition's best-scoring broker. If brokers disagreed,
+    /// producers would move with every Metadata response.
+    #[must_use]
+    pub fn with_uneven_leaders(self) -> Self {
+        Self { has_even_leaders: false, ..self }
     }
 
     /// The brokers.
     #[must_use]
     pub fn nodes(&self) -> &[KafkaNode] {
-        &self.0
+        &self.nodes
     }
 
     /// The id of the broker to which clients send administrative requests. Any broker would serve them.
     #[must_use]
     pub fn controller(&self) -> i32 {
-        self.0[0].id
+        self.nodes[0].id
     }
 
-    /// The leader of a partition.
-    #[must_use]
-    pub fn leader(&self, topic: &str, index: u32) -> &KafkaNode {
-        self.owner(Domain::Partition, format_args!("{topic}\0{index}"))
+    /// The ids of the leaders of a topic's partitions, by index. Each partition in turn goes to the best-scoring broker
+    /// that has less than its share, so few of them move when a broker comes or goes.
+    pub fn leaders<'a>(&'a self, topic: &'a str, width: u32) -> impl Iterator<Item = i32> + 'a {
+        let share = if self.has_even_leaders { width.div_ceil(self.nodes.len() as u32) } else { width };
+        let mut with_room = Vec::from_iter(self.nodes.iter().map(|node| (node.id, share)));
+        (0..width).map(move |index| {
+            let mut best = 0;
+            if with_room.len() > 1 {
+                let item = Fnv::of(Domain::Partition, format_args!("{topic}\0{index}"));
+                best = (0..with_room.len()).rev().max_by_key(|&at| item.score(with_room[at].0)).unwrap_or_default();
+            }
+            let (id, room) = with_room[best];
+            with_room[best].1 = room - 1;
+            if room == 1 {
+                with_room.remove(best);
+            }
+            id
+        })
     }
 
     /// The coordinator of a group. The tenant plays no part.
@@ -99,11 +124,11 @@ impl Cluster {
 
     /// Rendezvous hashing: the highest score wins, and of equal ones the lowest id.
     fn owner(&self, domain: Domain, item: fmt::Arguments<'_>) -> &KafkaNode {
-        if let [only] = &self.0[..] {
+        if let [only] = &self.nodes[..] {
             return only;
         }
         let item = Fnv::of(domain, item);
-        self.0.iter().rev().max_by_key(|node| item.score(node.id)).expect("there is at least one")
+        self.nodes.iter().rev().max_by_key(|node| item.score(node.id)).expect("there is at least one")
     }
 }
 
@@ -151,7 +176,25 @@ mod tests {
         let score = |index: u32, node| Fnv::of(Domain::Partition, format_args!("orders\0{index}")).score(node);
         assert_eq!([score(0, 1), score(0, 2)], [0x0b1a_301a_d570_4724, 0x563e_299a_5ff8_6bb6]);
         assert_eq!([score(1, 1), score(7, 3)], [0x25b3_8eb2_f1c2_1846, 0x86b9_8cd3_7f13_1fc7]);
-        assert_eq!([0, 7].map(|index| three().leader("orders", index).id), [2, 1]);
+        let leaders = Vec::from_iter(three().with_uneven_leaders().leaders("orders", 8));
+        assert_eq!([leaders[0], leaders[7]], [2, 1]);
+    }
+
+    #[test]
+    fn no_broker_leads_more_than_its_share_of_a_topic() {
+        for (topic, width) in (0..80).flat_map(|topic| [1, 3, 4, 9, 100].map(|width| (topic.to_string(), width))) {
+            let leaders = Vec::from_iter(three().leaders(&topic, width));
+            let most = (1..=3).map(|id| leaders.iter().filter(|leader| **leader == id).count()).max();
+            assert_eq!((leaders.len(), most), (width as usize, Some(width.div_ceil(3) as usize)), "{topic}");
+        }
+    }
+
+    #[test]
+    fn few_partitions_move_between_the_others_when_a_broker_leaves() {
+        let three = three();
+        let two = Cluster::new(three.nodes()[0].clone(), [three.nodes()[1].clone()]);
+        let moves = three.leaders("orders", 1024).zip(two.leaders("orders", 1024));
+        assert!(moves.filter(|&(before, after)| before != 3 && before != after).count() < 50);
     }
 
     #[test]

@@ -11,6 +11,11 @@ use queen_wire::kafka::ErrorCode;
 
 use crate::cluster::{Address, Cluster, KafkaNode};
 
+/// The highest 24 bits of the incarnation of a broker that knows even leaders. Those of older releases are random, and
+/// these rewrite all of a row that they take over, so no other column could tell.
+const EVEN_LEADERS_MARK: i64 = 0x51_4b_45;
+const RANDOM_BITS: u32 = 40;
+
 /// The intervals of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
@@ -110,9 +115,10 @@ impl Membership {
     /// One heartbeat of a crashed broker may still arrive. With more, it is alive.
     const DUPLICATE_FENCES_MAX: usize = 2;
 
-    /// A broker that has not sent a heartbeat yet. `incarnation` is a random number.
+    /// A broker that has not sent a heartbeat yet. `entropy` is a random number.
     #[must_use]
-    pub fn new(own: KafkaNode, incarnation: i64, timing: Timing) -> Self {
+    pub fn new(own: KafkaNode, entropy: i64, timing: Timing) -> Self {
+        let incarnation = (EVEN_LEADERS_MARK << RANDOM_BITS) | (entropy & ((1 << RANDOM_BITS) - 1));
         let KafkaNode { id, address: Address { host, port } } = own;
         let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
         Self { row, timing, view: None, duplicate_fences: Vec::new() }
@@ -144,7 +150,10 @@ impl Membership {
             Some(_) => now_ms + self.timing.heartbeat_ms,
         };
         let lease_ms = start_ms..sent_ms + self.timing.ttl_ms;
-        let cluster = Cluster::new(node(own), rows.iter().filter(|row| row.id != own.id).map(node));
+        let mut cluster = Cluster::new(node(own), rows.iter().filter(|row| row.id != own.id).map(node));
+        if rows.iter().any(|row| row.incarnation >> RANDOM_BITS != EVEN_LEADERS_MARK) {
+            cluster = cluster.with_uneven_leaders();
+        }
         let mut departed = Vec::new();
         if let Some(before) = self.view.take() {
             departed.extend(before.cluster.nodes().iter().map(|node| (node.clone(), now_ms)).chain(before.departed));

@@ -18,6 +18,9 @@ use crate::{
     trace::{Page, TraceFilter, TraceName, TraceRow},
 };
 
+/// The most topics of a list.
+pub const TOPICS_LISTED_MAX: usize = 200_000;
+
 /// What to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
@@ -105,7 +108,7 @@ pub enum Read {
     Messages(MessageList),
     /// One message: [`ReadAnswer::Message`].
     Message(MessageAddress),
-    /// Queues as Kafka's topics, sorted by name, at most 200,000: [`ReadAnswer::Topics`].
+    /// Queues as Kafka's topics, sorted by name, at most [`TOPICS_LISTED_MAX`]: [`ReadAnswer::Topics`].
     Topics {
         /// The tenant.
         tenant: TenantId,

@@ -17,6 +17,9 @@ use crate::facade::queen::{Answer, Call, Caller, Queen};
 /// Labels appear in the log. Without this, a guessed token could be checked against one.
 static SALT: LazyLock<[u8; 16]> = LazyLock::new(queen_runtime::random::bytes);
 
+/// In the first byte of a label: see [`may_be_of_tenant`].
+const TENANT_BIT: u8 = 0x80;
+
 /// Whose a token is.
 #[derive(Clone)]
 pub(super) struct Identity {
@@ -64,7 +67,9 @@ pub(super) async fn identify(queen: &Queen, token: &str, server_name: Option<&st
     // A broker without authentication says this to anybody, also through a proxy that keeps tenants apart. All callers
     // are one only if nobody on the way wants a token.
     match queen.send(Caller { token: None, server_name }, &Call::get(QUEUES)).await.ok().filter(is_settled) {
-        Some(answer) if answer.is_success() => Identity { label: label(&["open"], server_name), ..unnamed(true) },
+        Some(answer) if answer.is_success() => {
+            Identity { label: outside_tenants(label(&["open"], server_name)), ..unnamed(true) }
+        }
         answer => unnamed(answer.is_some()),
     }
 }
@@ -83,8 +88,10 @@ impl Me {
             Some(TenantId::DEFAULT) => claims.is_some(),
             _ => !tenant.is_empty(),
         };
+        let label = label(&["tenant", &tenant, &slug, &cluster], server_name);
+        let is_default = TenantId::parse(tenant.as_bytes()) == Some(TenantId::DEFAULT) && cluster.is_empty();
         (is_named || !cluster.is_empty()).then(|| Identity {
-            label: label(&["tenant", &tenant, &slug, &cluster], server_name),
+            label: if is_default { outside_tenants(label) } else { label },
             subject: self.user_id.as_str().map(Into::into),
             expires_s: claims.and_then(|claims| claims.exp).map(|seconds| seconds as u64),
             is_final: true,
@@ -115,7 +122,20 @@ fn label(parts: &[&str], server_name: Option<&str>) -> TenantId {
         digest.update(&part.len().to_le_bytes());
         digest.update(part.as_bytes());
     }
-    TenantId(*digest.finish().as_ref().first_chunk().expect("it has 32 bytes"))
+    let mut bytes: [u8; 16] = *digest.finish().as_ref().first_chunk().expect("it has 32 bytes");
+    bytes[0] |= TENANT_BIT;
+    TenantId(bytes)
+}
+
+/// Marks a label as that of all clients of a Queen without tenants.
+fn outside_tenants(mut label: TenantId) -> TenantId {
+    label.0[0] &= !TENANT_BIT;
+    label
+}
+
+/// Whether a label may be that of one tenant among others.
+pub(in crate::facade) fn may_be_of_tenant(label: TenantId) -> bool {
+    label.0[0] & TENANT_BIT != 0
 }
 
 #[cfg(test)]

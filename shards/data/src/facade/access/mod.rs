@@ -16,7 +16,7 @@ use queen_ids::TenantId;
 use queen_wire::kafka::error_message;
 use serde::de::IgnoredAny;
 
-pub(super) use self::recent::Recent;
+pub(super) use self::{identity::may_be_of_tenant, recent::Recent};
 use self::{
     identity::{Identity, anonymous_label, identify, own_label},
     verdicts::Verdicts,

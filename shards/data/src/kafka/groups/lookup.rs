@@ -23,6 +23,7 @@ use crate::kafka::{
     Host, Kafka,
     storage::{Credential, Refusal},
     topics::Freshness,
+    unknown_topics::UnknownTopics,
 };
 
 /// How many topics are read at the same time.
@@ -59,13 +60,16 @@ impl<H: Host> Kafka<H> {
         freshness: Freshness,
     ) -> Result<Found, Refusal> {
         let (mut found, mut named) = (Found::new(), HashMap::<Arc<str>, Option<TopicShape>>::new());
+        let unknown = &UnknownTopics::default();
         for Lookup { subscription, .. } in lookups {
             let unread = Vec::from_iter(subscription.names.iter().filter(|name| !named.contains_key(*name)));
             let reads = stream::iter(unread).map(|name| async move {
-                let copy = self.topics.find(credential, &TopicRef::Name(Arc::clone(name)), freshness).await?;
+                let topic = TopicRef::Name(Arc::clone(name));
+                let find = || self.topics.find(credential, &topic, freshness);
+                let copy = unknown.unless_known((self.storage(), credential), &topic, find).await?;
                 Ok::<_, Refusal>((Arc::clone(name), copy.map(|copy| self.shape(&copy.get().row))))
             });
-            named.extend(reads.buffer_unordered(CONCURRENT_READS).try_collect::<Vec<_>>().await?);
+            named.extend(reads.buffered(CONCURRENT_READS).try_collect::<Vec<_>>().await?);
             let mut topics = Vec::from_iter(subscription.names.iter().filter_map(|name| named[name].clone()));
             if let Some(pattern) = subscription.regex.as_deref().and_then(|regex| Pattern::new(regex).ok()) {
                 let matched = self.find_matching(credential, &pattern).await?;

@@ -152,7 +152,7 @@ impl<H: Host> Kafka<H> {
 
     fn is_within_share(&self, tenant: TenantId, of: fn(&Usage) -> u64, node_limit: u64) -> bool {
         let used = self.groups.usage.borrow().get(&tenant).map_or(0, of);
-        !self.host.has_tenants() || used * TENANT_SHARE * (self.host.shards() as u64) < node_limit
+        !self.host.is_one_of_many(tenant) || used * TENANT_SHARE * (self.host.shards() as u64) < node_limit
     }
 
     /// Whether a tenant's groups may grow.

@@ -40,9 +40,7 @@ async fn create_topic<'a>(
     let name = topic.name;
     check_name(name)?;
     let exists = || KafkaError::new(ErrorCode::TOPIC_ALREADY_EXISTS, format_args!("Topic '{name}' already exists."));
-    let found =
-        call.unthrottled(async || call.kafka.topics.row(&call.credential(), &TopicRef::Name(name.into())).await).await;
-    if found.map_err(|refusal| call.refused(refusal))?.is_some() {
+    if call.topic_row(&TopicRef::Name(name.into())).await?.is_some() {
         return Err(exists());
     }
     let width = assignment::requested_width(topic, &call.kafka.view().cluster)?.map(check_width).transpose()?;
@@ -77,6 +75,7 @@ pub(super) async fn create(
     name: &str,
     options: QueueOptions,
 ) -> Result<Option<QueueId>, KafkaError> {
+    call.client.unknown_topics.note_created(name);
     call.unthrottled(async || call.storage().create_topic(&call.credential(), name, options.clone()).await)
         .await
         .map_err(|refusal| call.refused(refusal))

@@ -41,8 +41,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 }
 
 async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
-    let found = call.unthrottled(async || call.kafka.topics.row(&call.credential(), topic).await).await;
-    let row = found.map_err(|refusal| call.refused(refusal))?.ok_or_else(|| topic.unknown())?;
+    let row = call.topic_row(topic).await?.ok_or_else(|| topic.unknown())?;
     let deleted =
         call.unthrottled(async || call.storage().delete_topic(&call.credential(), row.name.clone()).await).await;
     let has_deleted = deleted.map_err(|refusal| call.refused(refusal))?;

@@ -89,10 +89,7 @@ async fn describe(
 /// The partitions of a topic that are asked for, and that this broker leads.
 fn own_partitions(call: Call<'_, impl Host>, row: &TopicRow, named: &Named<'_>) -> Vec<u32> {
     let (name, view, config) = (&*row.queue.name, call.kafka.view(), &call.kafka.config);
-    let all = 0..width(row, config.default_partitions);
-    let is_own = |index: &u32| view.cluster.leader(name, *index).id == config.node.id;
-    match named {
-        Some(named) => named[name].range(all).copied().filter(is_own).collect(),
-        None => all.filter(is_own).collect(),
-    }
+    let leaders = (0..).zip(view.cluster.leaders(name, width(row, config.default_partitions)));
+    let own = leaders.filter_map(|(index, leader)| (leader == config.node.id).then_some(index));
+    own.filter(|index| named.as_ref().is_none_or(|named| named[name].contains(index))).collect()
 }

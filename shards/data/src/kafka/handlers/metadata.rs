@@ -86,16 +86,14 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
 }
 
 fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<'static> {
-    let partitions = (0..width(row, call.kafka.config.default_partitions)).map(|index| {
-        let leader_id = cluster.leader(&row.queue.name, index).id;
-        ResponsePartition {
-            partition_index: index.cast_signed(),
-            leader_id,
-            leader_epoch: row.leader_epoch(index),
-            replica_nodes: vec![leader_id],
-            isr_nodes: vec![leader_id],
-            ..ResponsePartition::default()
-        }
+    let leaders = cluster.leaders(&row.queue.name, width(row, call.kafka.config.default_partitions));
+    let partitions = (0_u32..).zip(leaders).map(|(index, leader_id)| ResponsePartition {
+        partition_index: index.cast_signed(),
+        leader_id,
+        leader_epoch: row.leader_epoch(index),
+        replica_nodes: vec![leader_id],
+        isr_nodes: vec![leader_id],
+        ..ResponsePartition::default()
     });
     ResponseTopic {
         name: Some(row.queue.name.to_string().into()),

@@ -50,7 +50,7 @@ use queen_kafka::{KafkaError, access, topic::TopicRef};
 use queen_log::{
     kafka::groups::{GroupId, Presence},
     options::OptionsPatch,
-    row::QUEUE_MODE,
+    row::{QUEUE_MODE, QueueRow},
 };
 use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader, ResponseBody, append_response};
 
@@ -158,7 +158,9 @@ impl<H: Host> Copy for Call<'_, H> {}
 /// Serves a frame.
 pub(super) async fn handle<'c>(client: &'c Client<'c, impl Host>, frame: Bytes) -> Result<Reply<'c>, Hangup> {
     let mut memory = None;
-    Ok(match (dispatch(client, frame, &mut memory).await?, memory) {
+    let reply = dispatch(client, frame, &mut memory).await?;
+    client.unknown_topics.clear();
+    Ok(match (reply, memory) {
         (Reply::AfterCommit(rest), Some(memory)) => Reply::AfterCommit(Box::pin(async move {
             let _memory = memory;
             rest.await
@@ -305,10 +307,24 @@ impl<'c, H: Host> Call<'c, H> {
             .inspect_err(|error| self.warn("refused a Kafka request", error.message.as_deref().unwrap_or_default()))
     }
 
+    async fn find_topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Option<Rc<TopicCopy>>, Refusal> {
+        let credential = self.credential();
+        let find = || self.kafka.topics.find(&credential, topic, freshness);
+        self.client.unknown_topics.unless_known((self.storage(), &credential), topic, find).await
+    }
+
+    /// The row of a topic, for a request that only needs to know whether it exists.
+    async fn topic_row(self, topic: &TopicRef) -> Result<Option<QueueRow>, KafkaError> {
+        let credential = self.credential();
+        let find = || self.unthrottled(|| self.kafka.topics.row(&credential, topic));
+        let found = self.client.unknown_topics.unless_known((self.storage(), &credential), topic, find).await;
+        found.map_err(|refusal| self.refused(refusal))
+    }
+
     /// Finds a topic, if the client may make this kind of request.
     async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
         self.authorize()?;
-        let found = self.unthrottled(async || self.kafka.topics.find(&self.credential(), topic, freshness).await).await;
+        let found = self.unthrottled(|| self.find_topic(topic, freshness)).await;
         let copy = found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown())?;
         self.client.topic.set(self.client.topic.take().or_else(|| Some(copy.get().row.queue.name.clone())));
         Ok(copy)

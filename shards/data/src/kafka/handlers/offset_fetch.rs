@@ -275,10 +275,8 @@ async fn find_all(
     call: Call<'_, impl Host>,
     topics: impl Iterator<Item = TopicRef>,
 ) -> Result<HashMap<QueueId, Rc<TopicCopy>>, ErrorCode> {
-    let (credential, mut copies) = (call.credential(), HashMap::new());
-    for found in
-        for_each(topics, async |topic| call.kafka.topics.find(&credential, &topic, Freshness::Confirmed).await).await
-    {
+    let mut copies = HashMap::new();
+    for found in for_each(topics, async |topic| call.find_topic(&topic, Freshness::Confirmed).await).await {
         copies.extend(found.map_err(refusal_code)?.map(|copy| (copy.get().row.queue.id, Rc::clone(&copy))));
     }
     Ok(copies)

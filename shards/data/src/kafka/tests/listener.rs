@@ -14,6 +14,7 @@ use std::{
 
 use futures_channel::oneshot;
 use queen_fabric::{ShardId, budget::Pool};
+use queen_ids::TenantId;
 use queen_kafka::{
     cluster::{Address, KafkaNode},
     group::{GroupConfig, consumer::ConsumerConfig},
@@ -179,7 +180,7 @@ impl Host for BareHost {
         false
     }
 
-    fn has_tenants(&self) -> bool {
+    fn is_one_of_many(&self, _: TenantId) -> bool {
         true
     }
 

@@ -8,6 +8,7 @@ use std::{cell::RefCell, collections::HashMap, io, rc::Rc, time::Instant};
 
 use queen_ephemeral::Millis;
 use queen_fabric::{ShardId, port::Ticket};
+use queen_ids::TenantId;
 use queen_runtime::{self as rt, Task};
 use queen_wire::kafka::ErrorCode;
 
@@ -118,7 +119,7 @@ impl Host for ShardHost {
         self.shard.node.is_stopping()
     }
 
-    fn has_tenants(&self) -> bool {
+    fn is_one_of_many(&self, _: TenantId) -> bool {
         self.shard.node.config.tenancy_header
     }
 

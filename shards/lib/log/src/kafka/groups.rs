@@ -146,7 +146,7 @@ pub struct NodeRow {
     pub host: String,
     /// Its advertised port.
     pub port: u16,
-    /// A random number, drawn at every start.
+    /// A number that is drawn at every start. Its highest bits tell a recent release from an older one.
     pub incarnation: i64,
     /// The fence for the groups that it takes over. A heartbeat raises it above this value and those of all other rows.
     pub fence: i64,

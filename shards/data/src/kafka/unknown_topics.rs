@@ -1,0 +1,89 @@
+//! Keeps a request that names many unknown topics from asking storage for each. After some of them, it lists the topics
+//! once, and only asks for those that are in the list.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashSet,
+    hash::{BuildHasher, RandomState},
+};
+
+use queen_kafka::topic::TopicRef;
+use queen_log::read::TOPICS_LISTED_MAX;
+use queen_runtime as rt;
+
+use super::storage::{Credential, Refusal, Storage};
+
+/// A list may be long, so it is only read for a request with this many unknown topics.
+const MISSES_BEFORE_LIST: usize = 100;
+
+/// Other tasks get their turn after this many topics.
+const TOPICS_PER_TURN: usize = 512;
+
+/// What one request has learnt about the topics that do not exist.
+#[derive(Default)]
+pub(super) struct UnknownTopics {
+    misses: Cell<usize>,
+    /// The hashes of the names and ids that exist or have been created. A collision only costs a read.
+    hashes: RefCell<HashSet<u64>>,
+    hasher: RandomState,
+    /// Whether that has all of them.
+    is_complete: Cell<bool>,
+}
+
+impl UnknownTopics {
+    /// Begins anew, for the next request.
+    pub(super) fn clear(&self) {
+        if self.misses.take() > 0 {
+            self.hashes.take();
+            self.is_complete.set(false);
+        }
+    }
+
+    /// Notes a topic that the request has created, or tried to.
+    pub(super) fn note_created(&self, name: &str) {
+        self.misses.update(|misses| misses.max(1));
+        self.hashes.borrow_mut().insert(self.hasher.hash_one(TopicRef::Name(name.into())));
+    }
+
+    /// Whether the list has shown that there is no such topic.
+    fn has(&self, topic: &TopicRef) -> bool {
+        self.is_complete.get() && !self.hashes.borrow().contains(&self.hasher.hash_one(topic))
+    }
+
+    /// Counts a topic that was not found.
+    async fn note_miss(&self, storage: &impl Storage, credential: &Credential) {
+        self.misses.update(|misses| misses + 1);
+        match self.misses.get() {
+            // After a refusal, each topic is asked for.
+            MISSES_BEFORE_LIST => drop(Box::pin(self.list(storage, credential)).await),
+            misses if misses % TOPICS_PER_TURN == 0 => rt::yield_now().await,
+            _ => {}
+        }
+    }
+
+    async fn list(&self, storage: &impl Storage, credential: &Credential) -> Result<(), Refusal> {
+        let rows = storage.list_topics(credential).await?;
+        for rows in rows.chunks(TOPICS_PER_TURN) {
+            let topics =
+                rows.iter().flat_map(|row| [TopicRef::Name(row.queue.name.clone()), TopicRef::Id(row.queue.id)]);
+            self.hashes.borrow_mut().extend(topics.map(|topic| self.hasher.hash_one(topic)));
+            rt::yield_now().await;
+        }
+        self.is_complete.set(rows.len() < TOPICS_LISTED_MAX);
+        Ok(())
+    }
+
+    /// Looks a topic up with `find`, unless it is known not to exist.
+    pub(super) async fn unless_known<T>(
+        &self,
+        (storage, credential): (&impl Storage, &Credential),
+        topic: &TopicRef,
+        find: impl AsyncFnOnce() -> Result<Option<T>, Refusal>,
+    ) -> Result<Option<T>, Refusal> {
+        let found = if self.has(topic) { None } else { find().await? };
+        if found.is_none() {
+            self.note_miss(storage, credential).await;
+        }
+        Ok(found)
+    }
+}
