@@ -101,6 +101,14 @@ def both(request, start_node, start_facade):
     return groups
 
 
+def test_a_listener_does_not_delete_a_group_that_has_members_at_a_facade(both):
+    listener, facade = both
+    ok(facade.enter().commit({0: 9}))
+    assert (listener.delete().error_code, facade.offsets()) == (Code.NON_EMPTY_GROUP, {0: 9})
+    ok(facade.leave())
+    ok(listener.delete())
+
+
 def test_a_group_starts_from_its_cursors_and_the_later_commit_counts(both):
     listener, facade = both
     ok(listener.commit({0: 9}, committed_metadata="note", committed_leader_epoch=0))
