@@ -16,7 +16,7 @@ FOREVER = {"ns": "shop", "forever": True}
 # Every option that an answer only has if it is set.
 RARE_OPTIONS = {
     "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
-    "kafkaPayload": "plain", "kafkaConfigs": {"max.message.bytes": "100000"},
+    "kafkaPayload": "plain", "kafkaPartitioner": "hash", "kafkaConfigs": {"max.message.bytes": "100000"},
 }
 
 
@@ -90,6 +90,11 @@ def pushes_and_pops(api):
         api.get(f"{target}consumerGroup=billing", status=204)
     api.get("pop", status=400)
     api.get("pop/parcels", status=404)
+
+    for partitioner in "none", "hash":
+        api.post("configure", {"queue": "topic", "options": {"kafkaPartitions": "numbered", "kafkaPartitioner": partitioner}})
+        push(api, "topic")
+        api.post("transaction", {"operations": [{"type": "push", "queue": "topic", "payload": 1}]})
 
     push(api, "prices", 3)
     [newest] = pop(api, "prices", query="conflation=true")

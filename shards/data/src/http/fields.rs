@@ -459,6 +459,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 Kind::Word(&["numbered", "ranked"]),
                 "Whether Kafka's partition n has the name n or is the n-th. It can be set once.",
             ),
+            field(
+                "kafkaPartitioner",
+                Kind::Word(&["none", "hash"]),
+                "With `hash`, a push without a numbered partition goes to one, by the hash of its partition's name.",
+            ),
             field("kafkaPayload", Kind::Word(&["envelope", "plain"]), "How Kafka's records come over HTTP."),
             field(
                 "kafkaWidth",

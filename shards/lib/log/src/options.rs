@@ -78,6 +78,9 @@ pub struct TopicOptions {
     pub indexing: Option<Indexing>,
     /// Whether HTTP's consumers get the values of Kafka's records instead of envelopes.
     pub plain_payloads: bool,
+    /// Whether a push to a partition whose name is no number is [hashed](crate::kafka::routing) onto a numbered one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hashes_names: bool,
     /// Whether [`WRITE_CACHING`] was on, and has been turned off.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub had_write_caching: bool,
@@ -120,6 +123,8 @@ pub struct TopicPatch {
     pub indexing: Option<Indexing>,
     /// `kafkaPayload`
     pub plain_payloads: Change<bool>,
+    /// `kafkaPartitioner`
+    pub hashes_names: Change<bool>,
 }
 
 impl From<TopicPatch> for OptionsPatch {
@@ -133,6 +138,7 @@ impl TopicPatch {
         topic.partitions = topic.partitions.or(self.first_partitions).max(self.partitions);
         topic.indexing = topic.indexing.or(self.indexing);
         self.plain_payloads.apply(&mut topic.plain_payloads, false);
+        self.hashes_names.apply(&mut topic.hashes_names, false);
         for (name, value) in self.configs {
             match value {
                 Some(value) => topic.configs.insert(name, value),

@@ -547,6 +547,8 @@ pub struct PushPartResult {
     pub messages: Vec<Pushed>,
     /// The originals of its duplicates that timers have appended: their offsets in order, each with its message id.
     pub own_ids: Vec<(u64, Uuid)>,
+    /// Where its messages have gone.
+    pub routing: crate::kafka::routing::Routing,
 }
 
 impl PushPartResult {

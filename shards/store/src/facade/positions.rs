@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use queen_contracts::observation::Backlog;
 use queen_ids::TenantId;
 use queen_log::{
@@ -67,6 +67,8 @@ enum Keyed {
     Reset,
     /// It has neither a key nor a cursor here, so it is at the start unless its registration names another.
     Unread,
+    /// The same in a partition that Kafka's consumers do not see. Its messages are not their lag.
+    Hidden,
     /// It was deleted from the queue.
     Gone,
 }
@@ -76,7 +78,7 @@ impl Keyed {
     fn offset(self) -> Option<u64> {
         match self {
             Self::At(offset) => Some(offset),
-            Self::Reset | Self::Unread => Some(0),
+            Self::Reset | Self::Unread | Self::Hidden => Some(0),
             Self::Gone => None,
         }
     }
@@ -98,6 +100,8 @@ async fn overlays<T: Tables>(
     let indexes = indexes(tables, queue, partitions).await?;
     let ids: Vec<_> = partitions.iter().map(|partition| partition.id).collect();
     let read = |row: &_| OffsetKey::read(row).filter(|key| key.offset.topic == queue.name && key.is_of(queue));
+    let seen: HashSet<_> = indexes.values().collect();
+    let unread = |id: &PartitionId| (*id, if seen.contains(id) { Keyed::Unread } else { Keyed::Hidden });
     let mut overlays = Vec::new();
     for prefix in prefixes {
         let mut name = None;
@@ -117,8 +121,7 @@ async fn overlays<T: Tables>(
         let names = indexes.keys().map(|index| format!("{prefix}{index}"));
         let found = keys::named(tables, queue.tenant, names, read).await?;
         let moves = tables.moves(&group.name, &ids).await?;
-        let mut partitions: HashMap<_, _> =
-            ids.iter().filter(|id| !moves.contains_key(*id)).map(|&id| (id, Keyed::Unread)).collect();
+        let mut partitions: HashMap<_, _> = ids.iter().filter(|id| !moves.contains_key(*id)).map(unread).collect();
         for key in found {
             let id = indexes[&key.offset.index];
             if key.is_later_than(moves.get(&id)) {
@@ -163,6 +166,7 @@ async fn lay_over<T: Tables>(
         let registration = rows.iter().find(|row| is_own(row)).and_then(|row| row.row.clone());
         keyed.retain(|_, keyed| *keyed != Keyed::Unread || registration.is_none());
         rows.retain(|row| !keyed.contains_key(&row.id) || row.group != group);
+        keyed.retain(|_, keyed| *keyed != Keyed::Hidden);
         let registration = registration.unwrap_or_else(|| GroupRow {
             group: Arc::clone(&group),
             mode: "all".into(),
@@ -228,12 +232,12 @@ pub(crate) async fn depth<T: Tables>(
     let partitions = tables.partitions(queue.id, 0, u32::MAX).await?;
     let Some(overlay) = overlays(tables, queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
     // A group that does not exist has everything before it.
-    let keyed = overlay.partitions.into_iter().filter(|(_, keyed)| *keyed != Keyed::Unread);
-    let lags = tables.lags(&Vec::from_iter(keyed.map(|(id, keyed)| (id, keyed.offset().unwrap_or(0))))).await?;
+    let keyed = overlay.partitions.iter().filter(|(_, keyed)| !matches!(keyed, Keyed::Unread | Keyed::Hidden));
+    let lags = tables.lags(&Vec::from_iter(keyed.map(|(&id, keyed)| (id, keyed.offset().unwrap_or(0))))).await?;
     let by_cursors: HashMap<_, _> = depth.pending.drain(..).collect();
     depth.pending.extend(partitions.into_iter().filter_map(|Partition { id, name, .. }| {
         let pending = lags.get(&id).map(|lag| lag.pending).or_else(|| by_cursors.get(&name).copied())?;
-        (pending > 0).then_some((name, pending))
+        (pending > 0 && overlay.partitions.get(&id) != Some(&Keyed::Hidden)).then_some((name, pending))
     }));
     Ok(())
 }

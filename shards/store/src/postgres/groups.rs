@@ -23,7 +23,8 @@ use tokio_postgres::{
 use super::{
     kafka_groups,
     lookup::{
-        cursors_of, group_by_name, groups_of, has_no_cursor, offset_at_time, partitions_of, queue_by_id, queues_of,
+        cursors_of, group_by_name, groups_of, has_no_cursor, is_hidden_from_group, offset_at_time, partitions_of,
+        queue_by_id, queues_of,
     },
     session::{QueryError, Session, Sql},
     staged_offsets,
@@ -61,6 +62,8 @@ const POSITIONS: Sql = Sql {
  groups_of!("p.queue_id"),
  " g WHERE ",
  has_no_cursor!("p.id", "g.group_name"),
+ " AND NOT ",
+ is_hidden_from_group!("p.name"),
  "
             UNION ALL
             SELECT p.*, $6, 0, 0, NULL, NULL, false FROM page p WHERE ",

@@ -103,6 +103,18 @@ macro_rules! group_by_name {
     };
 }
 
+/// The condition that the registration `g` is that of a Kafka group, and that this never reads the partition with a name.
+macro_rules! is_hidden_from_group {
+    ($name:expr) => {
+        concat!(
+            concat!("CASE WHEN g.by_kafka THEN ", $name, " !~ '^(0|[1-9][0-9]{0,4})$' AND coalesce("),
+            r#"(SELECT strpos(options, '"indexing":"numbered"') > 0 FROM "#,
+            $crate::postgres::lookup::queue_by_id!("g.queue_id"),
+            " o), false) ELSE false END"
+        )
+    };
+}
+
 /// The cursors of a partition.
 macro_rules! cursors_of {
     ($partition:expr) => {
@@ -169,6 +181,7 @@ pub(super) use cursors_of;
 pub(super) use group_by_name;
 pub(super) use groups_of;
 pub(super) use has_no_cursor;
+pub(super) use is_hidden_from_group;
 pub(super) use letter_place;
 pub(super) use offset_at_time;
 pub(super) use optional_name;

@@ -18,7 +18,7 @@ use super::{
     changes,
     facade::Schema,
     letters, load,
-    lookup::{offset_at_time, partitions_of, queues_of},
+    lookup::{group_by_name, is_hidden_from_group, offset_at_time, partitions_of, queues_of},
     messages,
     session::{QueryError, Session, Sql},
     summary, topics, traces,
@@ -119,7 +119,11 @@ const PENDING_OF: Sql = Sql {
         "SELECT name, readable_end - position FROM (
             SELECT p.number, p.name, coalesce(n.readable_end, 0) AS readable_end, greatest(p.log_start, coalesce(
                 (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $2),
-                ",
+                (SELECT 1::int8 << 62 FROM ",
+        group_by_name!("$1", "$2"),
+        " g WHERE ",
+        is_hidden_from_group!("p.name"),
+        "), ",
         offset_at_time!("p.id", "$3"),
         ", 0)) AS position
             FROM ",

@@ -6,7 +6,7 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{
     facade::Schema,
-    lookup::{cursors_of, groups_of, has_no_cursor, offset_at_time, queue_by_id},
+    lookup::{cursors_of, groups_of, has_no_cursor, is_hidden_from_group, offset_at_time, queue_by_id},
     session::{QueryError, Session, Sql},
     values::{Id, count, get, id, partition_from, tenant, text},
 };
@@ -64,6 +64,8 @@ const GROUPS: Sql = Sql {
         groups_of!("p.queue_id"),
         " g WHERE g.group_name <> $1 AND ",
         has_no_cursor!("p.id", "g.group_name"),
+        " AND NOT ",
+        is_hidden_from_group!("(SELECT name FROM queen.partition WHERE id BETWEEN p.id AND p.id ORDER BY id LIMIT 1)"),
         "
             UNION ALL
             SELECT p.id, p.queue_id, p.next, $1 COLLATE \"C\", false, p.log_start FROM page p WHERE ",

@@ -364,6 +364,10 @@ impl Role {
                 "new consumer group skips older messages; subscriptionMode=all at its first pop would have delivered them"
             );
         }
+        for (tenant, queue, partition) in self.log.take_hidden_pushes() {
+            let warning = queen_log::kafka::routing::HIDDEN_WARNING;
+            tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed, but {warning}");
+        }
         more |= self.exchange_with_peers(cx);
         if self.control.due().is_some_and(|due| due <= Instant::now()) {
             // This finds changes of other brokers even if their messages were lost.

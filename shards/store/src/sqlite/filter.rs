@@ -1,4 +1,4 @@
-//! Conditions for parameters that may be missing.
+//! Conditions that several statements share.
 
 use queen_log::store::CursorName;
 
@@ -13,3 +13,14 @@ pub(super) fn names_or_any(names: &[CursorName]) -> impl Iterator<Item = (Option
     let named = names.iter().map(|(partition, group)| (Some(partition.0), Some(&**group)));
     named.chain(names.is_empty().then_some((None, None)))
 }
+
+/// The condition that the registration `g` is that of a Kafka group, and that this never reads the partition with a name.
+macro_rules! is_hidden_from_group {
+    ($name:literal) => {
+        concat!(
+            concat!("(g.by_kafka AND ", $name, " <> CAST(abs(CAST(substr(", $name, ", 1, 5) AS INTEGER)) AS TEXT)"),
+            r#" AND (SELECT instr(options, '"indexing":"numbered"') FROM queue WHERE id = g.queue_id) > 0)"#
+        )
+    };
+}
+pub(super) use is_hidden_from_group;

@@ -15,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params}
 
 use super::{
     columns::{self, GROUP},
-    filter::equals_if,
+    filter::{equals_if, is_hidden_from_group},
     kafka_groups, staged_offsets,
 };
 use crate::{
@@ -25,7 +25,8 @@ use crate::{
 
 /// The partitions of a page with their groups, and each partition once without a group, so that its end is known.
 /// Timestamps rise with offsets, so the oldest pending message is in the segment that holds the position.
-const POSITIONS: &str = "
+const POSITIONS: &str = concat!(
+    "
     WITH page AS MATERIALIZED (
         SELECT q.id AS queue_id, q.name AS queue, p.id, p.number, p.name, p.log_start, coalesce((
             SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
@@ -40,6 +41,9 @@ const POSITIONS: &str = "
             WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0
         FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
+            AND NOT ",
+    is_hidden_from_group!("p.name"),
+    "
         UNION ALL
         SELECT p.*, :queue_mode, 0, 0, NULL, NULL, 0 FROM page p
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode)
@@ -54,7 +58,8 @@ const POSITIONS: &str = "
         SELECT p.*, max(p.log_start, p.at) AS start, max(p.readable_end - max(p.log_start, p.at), 0) AS pending
         FROM placed p WHERE p.group_name IS NULL OR :group IS NULL OR p.group_name = :group
     ) p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = p.group_name
-    ORDER BY p.queue, p.number, p.group_name";
+    ORDER BY p.queue, p.number, p.group_name"
+);
 
 /// Moves the cursors of a group, and creates those that do not exist.
 fn seek(has_partition: bool) -> String {

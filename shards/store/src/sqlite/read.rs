@@ -21,7 +21,7 @@ use super::{
     bodies::reader::BodyReader,
     columns::{self, PARTITION, PARTITION_FROM, QUEUE},
     facade::with_tables,
-    filter::equals_if,
+    filter::{equals_if, is_hidden_from_group},
     letters, messages, summary, topics, traces,
 };
 use crate::facade::positions;
@@ -194,18 +194,21 @@ fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>, now_us:
         .optional()?;
     let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
     let pending = connection
-        .prepare_cached(
+        .prepare_cached(concat!(
             "SELECT name, readable_end - position FROM (
                  SELECT p.number, p.name,
                      coalesce((SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id
                          ORDER BY s.base DESC LIMIT 1), 0) AS readable_end,
                      max(p.log_start, coalesce(
                          (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :group),
+                         (SELECT 1 << 62 FROM queue_group g WHERE g.queue_id = :queue AND g.group_name = :group AND ",
+            is_hidden_from_group!("p.name"),
+            "),
                          (SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < :from_us
                           ORDER BY e.base DESC LIMIT 1), 0)) AS position
                  FROM partition p WHERE p.queue_id = :queue)
-             WHERE readable_end > position ORDER BY number",
-        )?
+             WHERE readable_end > position ORDER BY number"
+        ))?
         .query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?
         .collect::<Result<_>>()?;
     let mut depth = Depth { pending, conflation };

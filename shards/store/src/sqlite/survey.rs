@@ -7,7 +7,7 @@ use queen_ids::TenantId;
 use queen_log::{id::QueueId, row::QUEUE_MODE};
 use rusqlite::{Connection, Result, Row, named_params, params};
 
-use super::{columns, facade::with_tables};
+use super::{columns, facade::with_tables, filter::is_hidden_from_group};
 use crate::{
     database::JobOutput,
     facade::positions,
@@ -32,7 +32,8 @@ const PARTITIONS_OF_QUEUE: &str = partitions_where!("p.queue_id = ?1 AND p.numbe
 /// The groups of a partition: their names, whether they are known, their pending messages, the timestamp of the oldest,
 /// and their dead letters. A group without a cursor starts where [`read`](super::read) says. The segment that holds a
 /// position is the last one that begins at or before it.
-const GROUPS: &str = "
+const GROUPS: &str = concat!(
+    "
     SELECT group_name, is_known, max(:end - position, 0), CASE WHEN :end > position THEN
         (SELECT s.stamp_us FROM segment s WHERE s.partition_id = :id AND s.base <= position ORDER BY s.base DESC LIMIT 1)
         END, 0
@@ -44,12 +45,15 @@ const GROUPS: &str = "
             (SELECT e.stable FROM segment_end e WHERE e.partition_id = :id AND e.stamp_us < g.from_us
              ORDER BY e.base DESC LIMIT 1), 0) ELSE 0 END)
         FROM queue_group g WHERE g.queue_id = :queue AND g.group_name <> :queue_mode AND NOT EXISTS (
-            SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = g.group_name)
+            SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = g.group_name) AND NOT ",
+    is_hidden_from_group!("(SELECT name FROM partition WHERE id = :id)"),
+    "
         UNION ALL
         SELECT :queue_mode, :has_queue_mode, :log_start WHERE NOT EXISTS (
             SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = :queue_mode))
     UNION ALL
-    SELECT d.group_name, 0, 0, NULL, count(*) FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name";
+    SELECT d.group_name, 0, 0, NULL, count(*) FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name"
+);
 
 const BYTES: &str = "SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
     WHERE s.partition_id = ?1 AND s.next > ?2";

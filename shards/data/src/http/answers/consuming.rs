@@ -10,6 +10,10 @@ use super::{
     timers,
 };
 
+const HASHED_PARTITION: Entry = maybe("partition", Text, "The partition that `kafkaPartitioner` has chosen for it.");
+const HIDDEN_WARNING: Entry =
+    maybe("warning", Text, "There if Kafka's consumers of its queue do not see its partition.");
+
 pub(super) const PUSH_RESULT: Kind = shape(
     "PushResult",
     "What became of one message of a durable push.",
@@ -24,6 +28,8 @@ pub(super) const PUSH_RESULT: Kind = shape(
             "`queued` has stored a message. One that is `buffered` is in the broker's spool, and is stored later.",
         ),
         maybe("offset", Count, "Its offset in its partition. Missing if it has failed or is `buffered`."),
+        HASHED_PARTITION,
+        HIDDEN_WARNING,
         maybe(
             "code",
             Word(&["queue_not_found"]),
@@ -152,6 +158,8 @@ const PUSH_STEP: Kind = shape(
         always("queueName", Text, "Its queue."),
         maybe("offset", Count, "With `ifQueueIds`: its offset in its partition, if that is known."),
         maybe("duplicate", Is(true), "There if it was stored before, and not again."),
+        HASHED_PARTITION,
+        HIDDEN_WARNING,
     ],
 );
 

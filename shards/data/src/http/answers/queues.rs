@@ -68,6 +68,7 @@ const OPTIONS: Kind = shape(
         always("dlqAfterMaxRetries", Boolean, "The same as `deadLetterQueue`: either keeps them."),
         AllOf(TOPIC_OPTIONS),
         KAFKA_PAYLOAD,
+        maybe("kafkaPartitioner", Word(&["hash"]), "There if pushes are hashed onto Kafka's partitions."),
         PRIORITY,
         always("maxSize", Integer, "Stored and shown, without effect."),
         always("encryptionEnabled", Boolean, "Whether payloads are stored encrypted, if the broker has a key."),

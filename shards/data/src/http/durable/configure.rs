@@ -187,6 +187,7 @@ fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
                 None | Some(Given::Default) => None,
             },
             plain_payloads: configure.plain_payloads.map_or(Change::Keep, change),
+            hashes_names: configure.hashes_names.map_or(Change::Keep, change),
             based_on: based_on.map(|options| Box::new(options.into())),
             configs: topic_configs(&configure.kafka_configs)?,
             ..TopicPatch::default()
@@ -301,6 +302,9 @@ impl ConfigurePlan {
 pub(super) fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     let options = &row.options;
     append_topic_options(body, &options.topic);
+    if options.topic.hashes_names {
+        member(body, "kafkaPartitioner").plain("hash");
+    }
     if options.topic.plain_payloads {
         member(body, "kafkaPayload").plain("plain");
     }

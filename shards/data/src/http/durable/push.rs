@@ -8,7 +8,10 @@ use queen_contracts::{
 };
 use queen_log::{
     id::Uuid,
-    kafka::batch::NO_TIME,
+    kafka::{
+        batch::NO_TIME,
+        routing::{HIDDEN_WARNING, Routing},
+    },
     record::{Record, Records},
     request::{PushPart, PushPartResult, PushRequest, Pushed, QueueIds, Request},
 };
@@ -284,6 +287,7 @@ impl PushPlan {
                 member(body, "queueName").json(result.queue);
                 member(body, "status").plain(if result.is_duplicate { "duplicate" } else { "queued" });
                 member(body, "offset").number(result.offset);
+                result.append_routing(body);
             });
         });
         queued
@@ -302,7 +306,7 @@ impl PushPlan {
             };
             // Number 0 means that the id is unknown.
             let id = if result.number == 0 { Uuid::default() } else { result.message_id(offset, stamp_us) };
-            Some(PushedMessage { id, own_id, queue: &self.queues[part], offset, is_duplicate })
+            Some(PushedMessage { id, own_id, queue: &self.queues[part], offset, is_duplicate, routing: result.routing })
         })
     }
 
@@ -322,9 +326,19 @@ pub(super) struct PushedMessage<'p> {
     pub(super) queue: &'p [u8],
     pub(super) offset: u64,
     pub(super) is_duplicate: bool,
+    routing: Routing,
 }
 
 impl PushedMessage<'_> {
+    /// Appends a member if the message is not where the producer would expect it.
+    pub(super) fn append_routing(&self, body: &mut Vec<u8>) {
+        match self.routing {
+            Routing::AsNamed => {}
+            Routing::Hidden => member(body, "warning").text(HIDDEN_WARNING),
+            Routing::Hashed(index) => member(body, "partition").plain(index.to_string()),
+        }
+    }
+
     /// Appends the transaction id. A message without one has its message id instead.
     pub(super) fn append_transaction_id(&self, value: Value<'_>) {
         append_transaction_id(self.own_id, self.id, value);

@@ -317,6 +317,7 @@ impl TransactionPlan {
                                 if message.is_duplicate {
                                     member(body, "duplicate").boolean(true);
                                 }
+                                message.append_routing(body);
                             }
                             PlannedStep::Ack { request, id_end } => {
                                 let acked = acked[*request].next().expect("every ack has a result");

@@ -82,7 +82,7 @@ impl<T: Copy> Log<T> {
                 .collect();
             let new = messages.iter().filter(|message| matches!(message, Pushed::Queued { .. })).count();
             self.counters.duplicates += (messages.len() - new) as u64;
-            self.part_done(op, part, PushPartResult { number, messages, own_ids: Vec::new() }, log_start);
+            self.part_done(op, part, PushPartResult { number, messages, ..Default::default() }, log_start);
         }
         self.ops.wake(&Wait::Append(key));
         self.tell_available(key);

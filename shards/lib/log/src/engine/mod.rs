@@ -84,6 +84,7 @@ mod refresh;
 mod reports;
 mod resolve;
 mod retention;
+mod routing;
 mod scan;
 mod segment_transactions;
 mod settle;

@@ -77,7 +77,9 @@ impl<T: Copy> Log<T> {
             }
         }
         if push.left == 0 {
-            return StepResult::Answer(push.answer());
+            let mut results = push.results();
+            self.add_routing(push.request.tenant, &push.request.parts, &mut results);
+            return StepResult::Answer(Answer::Pushed(results));
         }
         if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }
     }
@@ -353,16 +355,16 @@ impl AppendPlan {
 }
 
 impl PushOp {
-    fn answer(&mut self) -> Answer {
+    fn results(&mut self) -> Vec<PushPartResult> {
         let parts = self.parts.drain(..).map(|part| match part {
-            PartState::Done { number, messages } => PushPartResult { number, messages, own_ids: Vec::new() },
+            PartState::Done { number, messages } => PushPartResult { number, messages, ..Default::default() },
             PartState::Todo | PartState::Committing => unreachable!("nothing is left to do"),
         });
         let mut parts: Vec<_> = parts.collect();
         for (part, own_ids) in self.own_ids.drain(..) {
             parts[part].own_ids = own_ids;
         }
-        Answer::Pushed(parts)
+        parts
     }
 }
 

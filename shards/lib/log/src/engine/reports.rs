@@ -7,6 +7,7 @@ use super::{
     changed_queues::ChangedQueues,
     damage::{DamageReports, DamagedSegment},
     hints::News,
+    routing::HiddenPushes,
 };
 use crate::{
     histogram::TimeHistogram,
@@ -23,6 +24,7 @@ pub(super) struct Reports {
     lost: Vec<PartitionId>,
     /// What new groups skip.
     skipped: Vec<Skipped>,
+    pub(super) hidden_pushes: HiddenPushes,
     news: Vec<News>,
     changed_queues: ChangedQueues,
     delivery_times: TimeHistogram,

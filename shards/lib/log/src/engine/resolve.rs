@@ -180,7 +180,7 @@ impl<T: Copy> Log<T> {
             None => self.resolve_queue(key, tenant, &part.queue, true),
         };
         match queue {
-            Resolution::Found(queue) => self.resolve_partition(key, queue, &part.partition, true),
+            Resolution::Found(queue) => self.resolve_pushed(key, queue, &part.partition, true),
             Resolution::Pending => Resolution::Pending,
             Resolution::Absent => Resolution::Absent,
         }

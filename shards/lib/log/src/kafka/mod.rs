@@ -16,6 +16,7 @@ pub mod groups;
 pub(crate) mod participation;
 pub mod producers;
 pub mod request;
+pub mod routing;
 pub mod scan;
 pub(crate) mod sparse;
 pub mod time;

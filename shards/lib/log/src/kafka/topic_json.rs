@@ -319,6 +319,7 @@ mod tests {
             configs: [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
             indexing: Some(Indexing::Ranked),
             plain_payloads: true,
+            hashes_names: false,
             had_write_caching: false,
             is_from_earlier_release: true,
         };

@@ -71,14 +71,21 @@ impl Push {
         };
         // What came before a wrong line is pushed too, so that it is known where to go on.
         let outcome = producer.flush().and(outcome);
-        let Producer { kind, done, duplicates, buffered, progress, .. } = producer;
+        let Producer { kind, done, duplicates, buffered, progress, last, .. } = producer;
         drop(progress);
+        last.warning.iter().for_each(|warning| note(&format!("warning: {warning}")));
         outcome.map_err(|error| error.and(&format!("{} pushed before that", counted(done, "message"))))?;
         let (queue, pushed) = (&self.queue, done - duplicates);
         let skipped =
             if duplicates == 0 { String::new() } else { format!(", and skipped {duplicates} that it has already") };
         let mut result = json!({ "queue": queue, "kind": kind, "partition": self.partition, "pushed": pushed, "duplicates": duplicates });
         let mut line = format!("Pushed {} to the {kind} queue {queue:?}{skipped}", counted(pushed, "message"));
+        if let Some(partition) = last.partition {
+            result["partition"] = partition.into();
+        }
+        if let Some(warning) = last.warning {
+            result["warning"] = warning.into();
+        }
         if buffered > 0 {
             result["buffered"] = buffered.into();
             line = format!("{line}; the broker keeps {buffered} in its spool until it may store them");
@@ -147,11 +154,16 @@ struct Producer<'a> {
     /// How many of them are in its spool.
     buffered: u64,
     progress: Option<Progress>,
+    /// What the broker has said of the last message.
+    last: Stored,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 struct Stored {
     status: String,
+    /// The partition, if the queue has chosen it.
+    partition: Option<String>,
+    warning: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -190,6 +202,7 @@ impl<'a> Producer<'a> {
             duplicates: 0,
             buffered: 0,
             progress: None,
+            last: Stored::default(),
         })
     }
 
@@ -244,6 +257,7 @@ impl<'a> Producer<'a> {
         });
         let body = format!(r#"{{"items":[{}]}}"#, items.collect::<Vec<_>>().join(","));
         let results: Vec<Stored> = self.client.call(&Request::post("/api/v1/push", body).retrying(self.retry))?;
+        self.last = results.last().cloned().unwrap_or_default();
         let count = |status: &str| results.iter().filter(|result| result.status == status).count();
         // Without --id, a duplicate is from an attempt of this command whose answer was lost.
         if self.push.id.is_some() {

@@ -22,6 +22,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "dlqAfterMaxRetries",
     "encryptionEnabled",
     "kafkaFirstWidth",
+    "kafkaPartitioner",
     "kafkaPartitions",
     "kafkaPayload",
     "kafkaWidth",

@@ -34,6 +34,8 @@ pub struct Configure<'a> {
     pub ranked: Option<Given<bool>>,
     /// Whether `kafkaPayload` is `plain` rather than `envelope`.
     pub plain_payloads: Option<Given<bool>>,
+    /// Whether `kafkaPartitioner` is `hash` rather than `none`.
+    pub hashes_names: Option<Given<bool>>,
     /// `kafkaConfigs`. Their names and values are not checked yet.
     pub kafka_configs: KafkaConfigs<'a>,
     /// What has to hold, or nothing is changed.
@@ -235,6 +237,7 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                 task: options.task.or(task).transpose()?,
                 ranked: options.ranked.transpose()?,
                 plain_payloads: options.plain_payloads.transpose()?,
+                hashes_names: options.hashes_names.transpose()?,
                 kafka_configs: options.kafka_configs.transpose()?.unwrap_or_default(),
                 conditions,
                 numbers: given_options(options.numbers, &NUMBERS.map(|(_, number, _)| number))?,
@@ -247,6 +250,8 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
 const MODE: Choice = Choice { field: "mode", words: ["merge", "replace"], expected: r#""merge" or "replace""# };
 const KAFKA_PARTITIONS: Choice =
     Choice { field: "kafkaPartitions", words: ["numbered", "ranked"], expected: r#""numbered" or "ranked""# };
+const KAFKA_PARTITIONER: Choice =
+    Choice { field: "kafkaPartitioner", words: ["none", "hash"], expected: r#""none" or "hash""# };
 const KAFKA_PAYLOAD: Choice =
     Choice { field: "kafkaPayload", words: ["envelope", "plain"], expected: r#""envelope" or "plain""# };
 
@@ -262,6 +267,7 @@ struct Options<'a> {
     switches: [Option<Read<bool>>; SWITCHES.len()],
     ranked: Option<Read<bool>>,
     plain_payloads: Option<Read<bool>>,
+    hashes_names: Option<Read<bool>>,
     kafka_configs: Option<Result<KafkaConfigs<'a>, BodyError>>,
 }
 
@@ -284,6 +290,8 @@ impl<'a> Options<'a> {
             self.switches[at] = Some(given(fields::boolean(scanner, SWITCHES[at].0, depth_max)?));
         } else if key.is(KAFKA_PARTITIONS.field) {
             self.ranked = Some(given(KAFKA_PARTITIONS.read(scanner, depth_max)?));
+        } else if key.is(KAFKA_PARTITIONER.field) {
+            self.hashes_names = Some(given(KAFKA_PARTITIONER.read(scanner, depth_max)?));
         } else if key.is(KAFKA_PAYLOAD.field) {
             self.plain_payloads = Some(given(KAFKA_PAYLOAD.read(scanner, depth_max)?));
         } else if key.is("kafkaConfigs") {

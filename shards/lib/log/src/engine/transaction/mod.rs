@@ -324,7 +324,7 @@ impl<T: Copy> Log<T> {
                     }
                     Some(_) if known.iter().all(Option::is_some) => {
                         let (number, messages) = (self.cache[partition].number, duplicates(&known));
-                        writes.duplicates.push((index, PushPartResult { number, messages, own_ids: Vec::new() }));
+                        writes.duplicates.push((index, PushPartResult { number, messages, ..Default::default() }));
                     }
                     Some(_) => writes.parts.push(PartWrite { index, partition, known }),
                 },

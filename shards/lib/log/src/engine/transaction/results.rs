@@ -45,7 +45,7 @@ impl<T: Copy> Log<T> {
         let mut pushes = Vec::with_capacity(tx.request.pushes.len());
         for part in &tx.request.pushes {
             let partition = match self.resolve_queue(key, tx.tenant(), &part.queue, false) {
-                Resolution::Found(queue) => self.resolve_partition(key, queue, &part.partition, false),
+                Resolution::Found(queue) => self.resolve_pushed(key, queue, &part.partition, false),
                 Resolution::Pending => Resolution::Pending,
                 Resolution::Absent => Resolution::Absent,
             };
@@ -58,7 +58,7 @@ impl<T: Copy> Log<T> {
                 }
             };
             let number = if known.iter().all(Option::is_some) { number } else { 0 };
-            pushes.push(PushPartResult { number, messages: duplicates(&known), own_ids: Vec::new() });
+            pushes.push(PushPartResult { number, messages: duplicates(&known), ..Default::default() });
         }
         tx.results.pushes = pushes;
         let rows = tx.rows.take().unwrap_or_default();
@@ -107,6 +107,7 @@ impl<T: Copy> Log<T> {
             tx.partial = Partial::default();
         }
         let keys = mem::take(&mut tx.keys.results).into_iter().flatten().collect();
+        self.add_routing(tenant, &tx.request.pushes, &mut tx.results.pushes);
         let committed = Committed { keys, ..mem::take(&mut tx.results) };
         StepResult::Answer(Answer::Transaction(TransactionOutcome::Committed(committed)))
     }

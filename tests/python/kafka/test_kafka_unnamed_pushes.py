@@ -1,0 +1,81 @@
+"""An HTTP push without a numbered partition, in a queue that Kafka's clients read."""
+
+import urllib.request
+
+import pytest
+from command import Cli
+from conftest import TIMEOUT_S, eventually
+from kafka_groups import Group
+from kafka_wire import GROUP, TOPIC, ok
+
+WIDTH = 8
+# The partition in which Java's producer puts the key "foobar": its hash is -790332482.
+OF_FOOBAR = (-790332482 & 0x7FFFFFFF) % WIDTH
+
+
+def push(node, payload, **members):
+    [result] = node.call("POST", "push", {"items": [{"queue": TOPIC, "payload": payload, **members}]})
+    return result
+
+
+def transact(node, *items):
+    operations = [{"type": "push", "queue": TOPIC, **item} for item in items]
+    return node.call("POST", "transaction", {"operations": operations})["results"]
+
+
+def test_the_answer_the_command_and_the_log_say_that_kafka_does_not_get_a_push(node):
+    assert "warning" not in push(node, 0, partition="0") | push(node, 1)
+    ok(node.connect().describe())
+    assert "warning" not in push(node, 2, partition="0")
+    for result in push(node, 3), push(node, 4, partition="eu"), *transact(node, {"payload": 5}):
+        assert "kafkaPartitioner" in result.get("warning", "")
+    _, errors = Cli(node.url).run("push", TOPIC, "6")
+    assert "Kafka's consumers do not get this" in errors
+    node.stop()
+    [line] = [line for line in node.log if "kafkaPartitioner" in line]
+    assert "WARN" in line and TOPIC in line
+
+
+@pytest.mark.parametrize("path", ["shards", "facade", "postgres"])
+def test_what_kafka_does_not_get_is_the_lag_of_http_groups_only(request, start_node, path):
+    store = {"DATABASE_URL": request.getfixturevalue("database")} if path == "postgres" else {}
+    node = start_node(mode="facade" if path == "facade" else "shards", **store)
+    wire = node.connect()
+    ok(wire.create(width=WIDTH))
+    assert node.pop(group="http") == []
+    node.push(0, 1)
+    node.push(0, partition=7)
+    ok(Group(wire).commit({0: 1}))
+    for partition in "Default", "07", "-1", "100000":
+        push(node, 2, partition=partition)
+    expected = {GROUP: 2, "http": 7}
+
+    def in_metrics():
+        with urllib.request.urlopen(f"{node.url}/metrics/prometheus", timeout=TIMEOUT_S) as response:
+            lines = [line for line in response.read().decode().splitlines() if line.startswith("queen_durable_pending_messages")]
+        return {name: sum(float(line.split()[-1]) for line in lines if f'"{name}"' in line) for name in expected}
+
+    listed = {group["name"]: group["totalLag"] for group in node.call("GET", "consumer-groups")}
+    assert {name: listed[name] for name in expected} == expected
+    depths = {name: node.call("GET", f"resources/queues/{TOPIC}/depth?group={name}")["pending"] for name in expected}
+    assert depths == expected
+    eventually("the metrics", lambda: in_metrics() == expected)
+
+
+def test_a_queue_can_hash_pushes_onto_its_numbered_partitions(node):
+    wire = node.connect()
+    ok(wire.create(width=WIDTH))
+    node.configure(kafkaPartitioner="hash")
+    node.restart()
+    assert node.call("GET", f"resources/queues/{TOPIC}")["options"]["kafkaPartitioner"] == "hash"
+    first, again = (push(node, 1, transactionId="once") for _ in range(2))
+    assert (first["status"], again["status"], again["partition"]) == ("queued", "duplicate", first["partition"])
+    assert "warning" not in first
+    assert Cli(node.url).json("push", TOPIC, "2")["partition"] == first["partition"]
+    assert node.connect().values(int(first["partition"])) == [b"1", b"2"]
+
+    both = [{"payload": 3, "partition": "foobar"}, {"payload": 4, "partition": str(OF_FOOBAR)}]
+    pushed = node.call("POST", "push", {"items": [{"queue": TOPIC, **item} for item in both]})
+    for results in pushed, transact(node, *both):
+        assert [result.get("partition") for result in results] == [str(OF_FOOBAR), None]
+    assert sorted(node.connect().values(OF_FOOBAR)[-4:]) == [b"3", b"3", b"4", b"4"]
