@@ -151,6 +151,8 @@ pub struct World {
     /// How often a pop of a queue was told what its new group skips.
     told: BTreeMap<(Arc<str>, Arc<str>), u64>,
     answered: u64,
+    /// Nothing is cancelled then: the empty answer of a cancelled pop would look like an empty queue.
+    is_draining: bool,
     claims_on_append: u64,
 }
 
@@ -173,6 +175,7 @@ impl World {
             stored: Vec::new(),
             told: BTreeMap::new(),
             answered: 0,
+            is_draining: false,
             claims_on_append: 0,
         };
         for _ in 0..brokers {
@@ -303,7 +306,7 @@ impl World {
         let key = self.brokers[broker].log.submit(token, request, mono_us);
         self.brokers[broker].has_input = true;
         self.brokers[broker].pending.insert(token, (key, pending, self.now_us));
-        if self.chance(3) {
+        if self.chance(3) && !self.is_draining {
             self.brokers[broker].log.cancel(key, mono_us);
         }
     }
@@ -710,6 +713,7 @@ impl World {
     /// One consumer of each group takes all remaining messages, through any broker. Delays depend on the store's clock,
     /// which may be wrong, so they are switched off. Leases expire on time whatever the clock shows.
     fn drain(&mut self) {
+        self.is_draining = true;
         for queue in QUEUES {
             let patch =
                 OptionsPatch { delayed_s: Change::Set(0), window_buffer_s: Change::Set(0), ..OptionsPatch::default() };
