@@ -222,7 +222,10 @@ fn check_config(mut settings: Settings) -> Exit {
 /// Fits the budgets to the process, and prints the warnings that a boot would log.
 pub fn print_warnings(settings: &mut Settings) {
     let (budgets, key) = (fit_to_process(settings).warning(), settings.encryption.warning());
-    for warning in budgets.iter().chain(&key).chain(&env_file_warnings()).chain(&settings.kafka.overridden) {
+    let typed = [unknown_name_warnings(), settings::reading_warnings(settings.program, variable)].concat();
+    for warning in
+        budgets.iter().chain(&key).chain(&env_file_warnings()).chain(&typed).chain(&settings.kafka.overridden)
+    {
         print_error(settings.program, &format!("warning: {warning}"));
     }
     for warning in settings::ineffective_settings(settings, variable) {
@@ -257,21 +260,25 @@ pub fn log_start(settings: &mut Settings) {
     if !settings.facade.is_child {
         settings::ineffective_settings(settings, variable).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
+    for warning in settings::reading_warnings(settings.program, variable) {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Warns of variables that look like a mistake.
 pub fn log_odd_variables() {
-    let names = env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
-    for unknown in settings::unknown_names(names) {
-        let name = unknown.name;
-        match unknown.nearest {
-            Some(nearest) => tracing::warn!("unknown setting {name}; did you mean {nearest}?"),
-            None => tracing::warn!("unknown setting {name}; --help lists all settings"),
-        }
-    }
-    for warning in env_file_warnings() {
+    for warning in unknown_name_warnings().into_iter().chain(env_file_warnings()) {
         tracing::warn!("{warning}");
     }
+}
+
+fn unknown_name_warnings() -> Vec<String> {
+    let unknown = settings::unknown_names(env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()));
+    let warnings = unknown.into_iter().map(|unknown| match unknown.nearest {
+        Some(nearest) => format!("unknown setting {}; did you mean {nearest}?", unknown.name),
+        None => format!("unknown setting {}; --help lists all settings", unknown.name),
+    });
+    warnings.collect()
 }
 
 fn prepare(mut settings: Settings) -> Result<Ready, BootError> {

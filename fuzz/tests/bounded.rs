@@ -241,6 +241,15 @@ fn counts_of_expired_leases_keep_their_meaning_when_they_are_stored_again() {
 }
 
 #[test]
+fn typed_input_is_read_as_its_oracles_read_it() {
+    run(
+        queen_fuzz::typed_input,
+        &[b"{\n \"a\": [1,\n \"]\\\"\"]\n}\r\n2\n\n[\n]", b"1.5GiB", b"1h 30M", b"1_000", b"18446744073709551615"],
+        &[b"\n", b"\r", b",", b".", b"{", b"]", b"\"", b"k", b"\xef\xbb\xbf", b"\xc3\xa9", b"\0", b"99999999999"],
+    );
+}
+
+#[test]
 fn an_id_is_rendered_as_it_was_read() {
     run(
         queen_fuzz::message_id,

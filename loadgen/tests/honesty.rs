@@ -137,6 +137,19 @@ fn dropped_messages_are_lost() {
 }
 
 #[test]
+#[ignore = "takes long: ./test --all"]
+fn late_messages_are_not_lost() {
+    assert_eq!(findings(Fault::SlowPop(Duration::from_secs(3))), Findings::default());
+}
+
+#[test]
+fn a_backlog_that_outlasts_the_run_is_not_lost() {
+    let outcome = outcome(Plan { duration: Duration::from_millis(20), ..durable(Scenario::DurablePop, Fault::None) });
+    assert!(outcome.received < messages());
+    assert_eq!(outcome.findings, Findings::default());
+}
+
+#[test]
 fn repeated_messages_are_duplicated() {
     assert_eq!(findings(Fault::Repeat), Findings { duplicated: FAULTS, ..Findings::default() });
 }

@@ -12,7 +12,7 @@ Without an argument, the broker serves until SIGTERM or SIGINT. A second signal 
 
 const SETTINGS: &str = "\
 Settings are environment variables. An empty one counts as unset, except for a previous secret,
-which must not be empty.";
+which must not be empty. A size or a duration may have a unit, as in 64MiB or 30s.";
 
 const EXIT_CODES: &[(&str, &str)] = &[
     ("0", "The broker stopped cleanly, or the command did what was asked."),
@@ -97,7 +97,8 @@ It needs QUEEN_KAFKA_ADVERTISED_ADDR, and QUEEN_URL unless Queen is on localhost
 Exit codes: 0 after a clean stop, 2 for a wrong configuration (also a port or a node id that
 another process uses), 1 for anything else.
 
-Settings are environment variables. A blank one counts as unset.
+Settings are environment variables. A blank one counts as unset. A size or a duration may have a unit,
+as in 64MiB or 30s.
 
 {settings}",
         version = env!("CARGO_PKG_VERSION"),

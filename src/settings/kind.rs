@@ -11,6 +11,7 @@ use queen_bucket::{Endpoint, Location, Region};
 use queen_contracts::Features;
 use queen_data::CallPolicy;
 use queen_fabric::placement::CpuList;
+use queen_input::boolean;
 use queen_kafka::{cluster::Address, sasl::Mechanism};
 use queen_mesh::{PEERS_MAX, parse_peers};
 use queen_runtime::DriverChoice;
@@ -394,19 +395,11 @@ impl Kind {
     }
 }
 
-/// Only digits are accepted: no sign, no decimal point, no separators.
+/// Only digits are accepted. A value with a unit was [converted](super::readings) before.
 fn integer(text: &str, min: u64, max: u64) -> Option<u64> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let number = text.parse().ok().filter(|_| digits)?;
     (min..=max).contains(&number).then_some(number)
-}
-
-fn boolean(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "1" | "yes" | "on" => Some(true),
-        "false" | "0" | "no" | "off" => Some(false),
-        _ => None,
-    }
 }
 
 fn features(text: &str) -> Option<Features> {

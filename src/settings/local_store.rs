@@ -82,8 +82,10 @@ pub fn spool_directory(settings: &Settings, lookup: impl Fn(&str) -> Option<Stri
 }
 
 /// The value of the last line `name=value`, without quotes around it. `None` if there is none, or it is empty.
+/// For systemd, a carriage return ends a line too.
 fn value_in<'a>(file: &'a str, name: &str) -> Option<&'a str> {
-    let (_, value) = file.lines().filter_map(|line| line.split_once('=')).rfind(|(left, _)| left.trim() == name)?;
+    let (_, value) =
+        file.split(['\n', '\r']).filter_map(|line| line.split_once('=')).rfind(|(left, _)| left.trim() == name)?;
     let value = value.trim();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     Some(unquoted.unwrap_or(value)).filter(|value| !value.is_empty())
@@ -100,6 +102,7 @@ mod tests {
             ("#DATABASE_URL=postgres://db\n# QUEEN_DATA_DIR=/a\nPG_HOST=\n", embedded(PACKAGE_DATA_DIR)),
             ("QUEEN_DATA_DIR=/a\r\n QUEEN_DATA_DIR = \"/b c\" \r\n", embedded("/b c")),
             ("QUEEN_DATA_DIR=/a\nDATABASE_URL='host=db'", Some(LocalStore::Postgres)),
+            ("PORT=1\rQUEEN_DATA_DIR=/a\r", embedded("/a")),
             ("QUEEN_DATA_DIR=data", None),
             ("QUEEN_DATA_DIR=/a\\\nb", None),
         ] {

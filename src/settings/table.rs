@@ -56,9 +56,15 @@ impl Setting {
                 }
                 continue;
             }
-            if self.kind.fill(settings, &value).is_none() {
+            let quantity = self.quantity(&value);
+            let digits = quantity.as_ref().and_then(|read| read.as_ref().ok()).map(|read| read.value.to_string());
+            if self.kind.fill(settings, digits.as_deref().unwrap_or(&value)).is_none() {
                 let oddity = oddity(&value).map(|oddity| format!("; the value {oddity}"));
                 let fault = oddity.or_else(|| self.kind.fault(&value).map(|fault| format!("; {fault}")));
+                let fault = fault.or_else(|| match quantity? {
+                    Ok(read) => Some(format!("; it is read as {} {}", read.value, self.unit).trim_end().to_owned()),
+                    Err(error) => Some(format!("; {error}")),
+                });
                 let expected = self.kind.expected() + &fault.unwrap_or_default();
                 let value = shown(&value);
                 return Err(SettingError { name, value, expected });

@@ -13,7 +13,7 @@ fn the_reference_is_up_to_date() {
     let settings = Command::new(env!("CARGO_BIN_EXE_queen")).arg("--help-markdown").output().expect("the broker runs");
     let settings = format!(
         "# Settings\n\nEvery setting is an environment variable. `queen --check-config` shows what is in force, and names \
-         what is wrong.\n\n{}",
+         what is wrong. A size or a duration may have a [unit](../operate/command.md#values), as in `64MiB` or `30s`.\n\n{}",
         String::from_utf8(settings.stdout).expect("text")
     );
     let pages = [

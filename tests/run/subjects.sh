@@ -45,7 +45,7 @@ is_wanted() {
     */log/* | */durab* | */consumer_groups/* | */dead_letters/* | */exactly_once/* | */restart/* | */shared_lists/*) subject=durable ;;
     */ephemeral/* | */request_reply/* | */parked/* | */round_trips/*) subject=ephemeral ;;
     */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;
-    src/* | */operator* | */doctor/* | */boot/* | */health/* | */observability/* | */slow/*) subject=operator ;;
+    src/* | */operator* | */lib/input/* | */doctor/* | */boot/* | */health/* | */observability/* | */slow/*) subject=operator ;;
     */runtime/* | */fabric/* | */drivers/*) subject=runtime ;;
     *) subject=http ;;
     esac

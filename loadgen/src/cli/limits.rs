@@ -3,13 +3,12 @@
 use std::fmt;
 
 use clap::Args;
-use humantime::Duration;
 use serde::Deserialize;
 
 use super::{
     report::Report,
     units,
-    words::{AllowedFailures, Check, Keyword, as_flag},
+    words::{AllowedFailures, Bytes, Check, Keyword, Time, as_flag},
 };
 
 /// The limits of an SLA. Limits that are not set do not apply.
@@ -19,19 +18,19 @@ pub struct Limits {
     /// Fails the run if the median latency is longer
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
-    pub p50: Option<Duration>,
+    pub p50: Option<Time>,
     /// Fails the run if the 99th percentile of latency is longer
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
-    pub p99: Option<Duration>,
+    pub p99: Option<Time>,
     /// Fails the run if the 99.9th percentile of latency is longer
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
-    pub p999: Option<Duration>,
+    pub p999: Option<Time>,
     /// Fails the run if any latency is longer
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
-    pub max: Option<Duration>,
+    pub max: Option<Time>,
     /// The maximum number of errors; 0 if not set.
     #[arg(skip)]
     pub errors: Option<u64>,
@@ -43,7 +42,8 @@ pub struct Limits {
     pub server_cpu_us_per_message: Option<f64>,
     /// The maximum resident memory of the server, in bytes.
     #[arg(skip)]
-    pub server_rss_bytes: Option<u64>,
+    #[serde(deserialize_with = "as_flag")]
+    pub server_rss_bytes: Option<Bytes>,
 }
 
 impl Limits {
@@ -71,7 +71,7 @@ impl Limits {
     /// The same limits for a machine that is `factor` times as slow. Limits on speed are relaxed by that factor; those
     /// on errors and memory stay.
     pub fn relaxed(self, factor: f64) -> Self {
-        let relax = |time: Option<Duration>| time.map(|time| Duration::from(time.mul_f64(factor)));
+        let relax = |time: Option<Time>| time.map(|time| Time(time.mul_f64(factor)));
         Self {
             p50: relax(self.p50),
             p99: relax(self.p99),
@@ -103,7 +103,7 @@ impl Limits {
 
     fn violations(&self, report: &Report) -> Vec<Failure> {
         let latency = &report.latency_us;
-        let time = |name, measured, limit: Option<Duration>| {
+        let time = |name, measured, limit: Option<Time>| {
             Metric { name, unit: units::micros, measured: Some(measured), side: Side::Ceiling }.violation(limit.map(us))
         };
         let server = report.server.as_ref();
@@ -129,7 +129,7 @@ impl Limits {
             // If the server is known, its CPU time per message is missing only if no message arrived, which is a
             // failure of its own.
             cpu.violation(self.server_cpu_us_per_message.filter(|_| server.is_none() || cpu_us_per_message.is_some())),
-            rss.violation(self.server_rss_bytes.map(|bytes| bytes as f64)),
+            rss.violation(self.server_rss_bytes.map(|Bytes(bytes)| bytes as f64)),
         ]
         .into_iter()
         .flatten()
@@ -137,7 +137,7 @@ impl Limits {
     }
 }
 
-fn us(time: Duration) -> f64 {
+fn us(time: Time) -> f64 {
     time.as_secs_f64() * 1e6
 }
 
@@ -321,6 +321,6 @@ mod tests {
         assert_eq!(relaxed_limits.p99.map(us), Some(100_000.0));
         assert_eq!(relaxed_limits.rate, Some(25.0));
         assert_eq!(relaxed_limits.server_cpu_us_per_message, Some(200.0));
-        assert_eq!((relaxed_limits.errors, relaxed_limits.server_rss_bytes), (Some(1), Some(7)));
+        assert_eq!((relaxed_limits.errors, relaxed_limits.server_rss_bytes), (Some(1), Some(Bytes(7))));
     }
 }

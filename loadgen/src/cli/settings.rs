@@ -17,7 +17,7 @@ use super::{
     error::CliError,
     limits::Limits,
     target,
-    words::{AllowedFailures, Keyword, Rate, Share, as_flag},
+    words::{AllowedFailures, Keyword, Rate, Share, Time, as_flag},
 };
 use crate::plan::{Arrivals, DriverKind, Pacing, Plan, Scenario, Size, Spread, Style, TopicConfigs};
 
@@ -60,11 +60,11 @@ pub struct Settings {
     /// Length of the measured part [default: 10s]
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
-    pub duration: Option<humantime::Duration>,
+    pub duration: Option<Time>,
     /// Length of the warm-up, which does not count [default: 2s]
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
-    pub warmup: Option<humantime::Duration>,
+    pub warmup: Option<Time>,
     /// Connections that push, and the same number that pop [default: 16]
     #[arg(long, value_name = "N")]
     #[serde(deserialize_with = "as_flag")]
@@ -226,7 +226,7 @@ impl Settings {
             let Rate(rate_per_s) = self.rate.unwrap_or(Rate(1000.0));
             Pacing::Open { rate_per_s, arrivals: self.arrivals.unwrap_or(Arrivals::Poisson) }
         };
-        let duration = self.duration.map_or(Duration::from_secs(10), Into::into);
+        let duration = self.duration.map_or(Duration::from_secs(10), |time| *time);
         if duration.is_zero() {
             return Err(CliError::Conflict("--duration is zero, so there is nothing to measure".into()));
         }
@@ -237,7 +237,7 @@ impl Settings {
             target,
             pacing,
             duration,
-            warmup: self.warmup.map_or(Duration::from_secs(2), Into::into),
+            warmup: self.warmup.map_or(Duration::from_secs(2), |time| *time),
             connections: number(self.connections, 16),
             pairs: number(self.pairs, 8),
             depth: number(self.depth, 1),

@@ -1,7 +1,10 @@
 //! The keywords and numbers of a plan, as the command line and TOML files write them.
 
-use std::{collections::BTreeSet, fmt::Display, path::PathBuf, str::FromStr};
+use std::{
+    collections::BTreeSet, fmt::Display, io::Write as _, ops::Deref, path::PathBuf, str::FromStr, time::Duration,
+};
 
+use queen_input::{QuantityError, Reading, Unit};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::plan::{Arrivals, DriverKind, Scenario, Size, Spread, Style, TopicConfigs};
@@ -122,6 +125,47 @@ pub struct Share(pub f64);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rate(pub f64);
 
+/// A duration with its unit, such as `10s`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Time(pub Duration);
+
+/// A number of bytes, such as `128MiB`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bytes(pub u64);
+
+/// The value that was read from a text. If it has two readings, stderr is told which one that is.
+fn told<T>(text: &str, read: Result<Reading<T>, QuantityError>) -> Result<T, ParseError> {
+    let Reading { value, warning } = read.map_err(|error| ParseError(error.to_string()))?;
+    if let Some(warning) = warning {
+        let _ = writeln!(std::io::stderr(), "loadgen: {text} {warning}");
+    }
+    Ok(value)
+}
+
+impl FromStr for Time {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        told(text, queen_input::duration(text)).map(Self)
+    }
+}
+
+impl Deref for Time {
+    type Target = Duration;
+
+    fn deref(&self) -> &Duration {
+        &self.0
+    }
+}
+
+impl FromStr for Bytes {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        told(text, queen_input::number(text.strip_prefix('+').unwrap_or(text), Unit::Bytes)).map(Self)
+    }
+}
+
 macro_rules! from_str_by_keyword {
     ($($kind:ty),*) => {$(
         impl FromStr for $kind {
@@ -148,8 +192,11 @@ impl FromStr for Rate {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let rate = text.parse().ok().filter(|rate: &f64| rate.is_finite() && *rate > 0.0);
-        rate.map(Self).ok_or_else(|| ParseError("a rate is a number above zero, in messages per second".into()))
+        let rate = told(text, queen_input::decimal(text.strip_suffix("/s").unwrap_or(text)));
+        let rate = rate.ok().filter(|rate| rate.is_finite() && *rate > 0.0);
+        rate.map(Self).ok_or_else(|| {
+            ParseError("a rate is a number above zero, in messages per second, such as 500 or 10k".into())
+        })
     }
 }
 
@@ -182,11 +229,12 @@ impl FromStr for Size {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = || ParseError("a size is a number of bytes, a range such as 64-1024, or @FILE".into());
+        let wrong =
+            || ParseError("a size is a number of bytes such as 256 or 1KiB, a range such as 64-1024, or @FILE".into());
         if let Some(path) = text.strip_prefix('@') {
             return if path.is_empty() { Err(wrong()) } else { Ok(Self::File(PathBuf::from(path))) };
         }
-        let bytes = |digits: &str| digits.parse().map_err(|_| wrong());
+        let bytes = |size: &str| size.parse().ok().and_then(|Bytes(bytes)| bytes.try_into().ok()).ok_or_else(wrong);
         match text.split_once('-') {
             None => bytes(text).map(Self::Fixed),
             Some((min, max)) => match (bytes(min)?, bytes(max)?) {
@@ -252,8 +300,9 @@ mod tests {
     fn a_size_is_bytes_a_range_or_a_file() {
         assert_eq!("256".parse(), Ok(Size::Fixed(256)));
         assert_eq!("64-1024".parse(), Ok(Size::Uniform { min: 64, max: 1024 }));
+        assert_eq!("1KiB-2KiB".parse(), Ok(Size::Uniform { min: 1024, max: 2048 }));
         assert_eq!("@sizes.txt".parse(), Ok(Size::File("sizes.txt".into())));
-        for wrong in ["", "@", "-1", "64-", "1024-64", "1k"] {
+        for wrong in ["", "@", "-1", "64-", "1024-64", "1,024"] {
             assert!(wrong.parse::<Size>().is_err(), "{wrong}");
         }
     }

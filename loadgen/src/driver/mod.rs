@@ -27,6 +27,14 @@ pub trait Driver {
     /// Appends a request that any broker of this protocol answers. It shows whether the target speaks the protocol.
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount;
 
+    /// Whether the answer to the probe has shown that pops get all messages only if they name their partitions.
+    fn needs_named_partitions(&self) -> bool {
+        false
+    }
+
+    /// Has its pops name this partition from now on. Only for drivers that [need that](Self::needs_named_partitions).
+    fn name_partition(&mut self, _partition: usize) {}
+
     /// Gives these configs to the topics that it declares from now on. Only Kafka has any.
     fn set_topic_configs(&mut self, _configs: &TopicConfigs) {}
 

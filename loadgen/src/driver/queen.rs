@@ -28,6 +28,7 @@ const KEPT_LENGTH: u64 = 10_000;
 enum RequestKind {
     /// Only the status of the response matters.
     Plain,
+    Probe,
     Push,
     Pop,
     Request,
@@ -46,6 +47,10 @@ pub(super) struct Queen {
     finders: Finders,
     /// The body that is being rendered. It has its own buffer because its length precedes it in the output.
     body: Vec<u8>,
+    /// Whether the broker is one of a cluster. There a pop without a partition gets only what that broker owns.
+    is_in_cluster: bool,
+    /// The partition that pops name.
+    partition: Option<usize>,
 }
 
 struct Finders {
@@ -72,12 +77,14 @@ impl Queen {
                 code: memmem::Finder::new(b"\"code\":"),
             },
             body: Vec::new(),
+            is_in_cluster: false,
+            partition: None,
         }
     }
 
-    fn send_without_body(&mut self, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
+    fn send_without_body(&mut self, kind: RequestKind, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
         out.extend_from_slice(format!("{method_and_path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.headers).as_bytes());
-        self.exchange.sent(RequestKind::Plain)
+        self.exchange.sent(kind)
     }
 }
 
@@ -93,7 +100,15 @@ impl Driver for Queen {
     }
 
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
-        self.send_without_body("GET /api/v1/ephemeral/queues?limit=1", out)
+        self.send_without_body(RequestKind::Probe, "GET /api/v1/ephemeral/queues?limit=1", out)
+    }
+
+    fn needs_named_partitions(&self) -> bool {
+        self.is_in_cluster
+    }
+
+    fn name_partition(&mut self, partition: usize) {
+        self.partition = Some(partition);
     }
 
     fn declare(&mut self, queue: &str, _partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
@@ -110,7 +125,7 @@ impl Driver for Queen {
     }
 
     fn remove(&mut self, queue: &str, _partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
-        self.send_without_body(&format!("DELETE /api/v1/ephemeral/queue/{queue}"), out)
+        self.send_without_body(RequestKind::Plain, &format!("DELETE /api/v1/ephemeral/queue/{queue}"), out)
     }
 
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount {
@@ -152,6 +167,10 @@ impl Driver for Queen {
     fn pop(&mut self, from: Source<'_>, max: usize, wait_ms: u64, out: &mut Vec<u8>) -> AnswerCount {
         out.extend_from_slice(b"GET /api/v1/ephemeral/pop?queue=");
         out.extend_from_slice(from.queue.as_bytes());
+        if let Some(partition) = self.partition {
+            out.extend_from_slice(b"&partition=p");
+            append_number(partition as u64, out);
+        }
         if max > 1 {
             out.extend_from_slice(b"&batch=");
             append_number(max as u64, out);
@@ -233,14 +252,19 @@ impl Driver for Queen {
     }
 
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
-        let finders = &self.finders;
-        self.exchange.decode(input, on, |kind, body, on| on_success(finders, kind, body, on))
+        let (finders, is_in_cluster) = (&self.finders, &mut self.is_in_cluster);
+        self.exchange.decode(input, on, |kind, body, on| {
+            if matches!(kind, RequestKind::Probe) {
+                *is_in_cluster = memmem::find(body, b"\"node\":").is_some();
+            }
+            on_success(finders, kind, body, on);
+        })
     }
 }
 
 fn on_success(finders: &Finders, kind: RequestKind, body: &[u8], on: &mut dyn FnMut(Event<'_>)) {
     match kind {
-        RequestKind::Plain => on(Event::Answered { pushed: 0 }),
+        RequestKind::Plain | RequestKind::Probe => on(Event::Answered { pushed: 0 }),
         RequestKind::Push => on(Event::Answered { pushed: number_after(&finders.pushed, body).unwrap_or(0) }),
         RequestKind::Request => {
             if let Some(at) = finders.reply.find(body) {

@@ -49,6 +49,11 @@ impl Control {
         Ok(control)
     }
 
+    /// See [`Driver::needs_named_partitions`].
+    pub(super) fn needs_named_partitions(&self) -> bool {
+        self.driver.needs_named_partitions()
+    }
+
     /// Sends what `operation` appends, and waits for its answer if there will be one.
     pub(super) fn ask(
         &mut self,

@@ -36,14 +36,14 @@ const PARKED_PAUSE: Duration = Duration::from_secs(1);
 /// How long after the end requests may still be sent that were due before it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Once everything is sent, the run waits for missing messages until none has arrived for this long.
+/// Once everything is sent, the run waits for missing messages until none has arrived for this long, and the broker has
+/// answered meanwhile that it has none. The second is for reading back a whole log.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit of that wait.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The same two limits for reading back a whole log.
 const READ_QUIET_TIMEOUT: Duration = Duration::from_secs(10);
-const READ_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long it waits without that answer. Until then the broker may only be slow.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The limit of that wait, while messages keep arriving.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Everything that an executor needs to start.
 pub(super) struct Setup {
@@ -266,6 +266,8 @@ struct Drain {
     missing: u64,
     since_ns: u64,
     has_sent_all: bool,
+    /// Whether no executor had to give up on a request.
+    is_all_answered: bool,
 }
 
 impl Drain {
@@ -278,18 +280,24 @@ impl Drain {
             shared.sent_all();
         }
         let reads_back = flows.iter().any(|flow| flow.kind == FlowKind::Log);
-        let (quiet, drain_max) =
-            if reads_back { (READ_QUIET_TIMEOUT, READ_TIMEOUT) } else { (QUIET_TIMEOUT, DRAIN_TIMEOUT) };
         if reads_back && !core.reads_back && shared.all_have_sent() {
             core.reads_back = true;
             core.slots.iter().filter(|slot| !slot.paced).for_each(|slot| slot.notify.notify());
         }
-        let is_over = core.now_ns >= core.end_ns + nanos(SEND_TIMEOUT + drain_max);
-        let missing = flows.iter().filter(|flow| flow.must_deliver_all()).map(|flow| flow.ledger.missing()).sum();
+        let is_over = core.now_ns >= core.end_ns + nanos(SEND_TIMEOUT + DRAIN_TIMEOUT);
+        let missing = flows.iter().filter(|flow| flow.has_lost_the_rest()).map(|flow| flow.ledger.missing()).sum();
         if self.since_ns == 0 || missing != self.missing {
             (self.missing, self.since_ns) = (missing, core.now_ns);
         }
-        let is_quiet = core.now_ns >= self.since_ns + nanos(quiet);
+        self.is_all_answered |= shared.all_have_sent() && !gives_up;
+        let has_no_more = |flow: &Arc<Flow>| match flow.kind {
+            // Their messages come only in answers to what was due.
+            FlowKind::Backlog | FlowKind::RequestReply => self.is_all_answered,
+            _ => !flow.must_deliver_all() || flow.was_empty_since(self.since_ns) || flow.ledger.missing() == 0,
+        };
+        let has_been_quiet = |time| core.now_ns >= self.since_ns + nanos(time);
+        let is_quiet = has_been_quiet(if reads_back { READ_QUIET_TIMEOUT } else { QUIET_TIMEOUT })
+            && (has_been_quiet(SILENCE_TIMEOUT) || shared.denial().is_some() || flows.iter().all(has_no_more));
         if is_over || (shared.all_have_sent() && (missing == 0 || is_quiet)) {
             shared.finish();
         }

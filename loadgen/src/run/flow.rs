@@ -35,6 +35,9 @@ pub(super) struct Flow {
     /// How many messages were put into its queues to be popped, and how many were popped.
     filled: AtomicU64,
     popped: AtomicU64,
+    /// When the last pop that found nothing was sent, and when the last paced pop that found something was answered.
+    found_empty_ns: AtomicU64,
+    found_messages_ns: AtomicU64,
     /// How many of the `prefill` messages are pushed, or reserved for a push.
     reserved: AtomicU64,
     /// How many messages are pushed before the run begins.
@@ -73,8 +76,8 @@ pub(super) enum Job {
     Push { producer: usize },
     /// Fills these queues for the pops.
     Fill { producer: usize, queues: Vec<usize> },
-    /// Pops from a queue for a consumer group.
-    Pop { queue: usize, group: Option<usize> },
+    /// Pops from a queue for a consumer group: from one partition, or from all.
+    Pop { queue: usize, group: Option<usize>, partition: Option<usize> },
     /// Sends requests as this producer.
     Request { producer: usize },
     /// Answers the requests of a queue.
@@ -121,6 +124,21 @@ impl Flow {
     /// of `Pop` are left over.
     pub(super) fn must_deliver_all(&self) -> bool {
         !matches!(self.kind, FlowKind::Push | FlowKind::Pop)
+    }
+
+    /// Whether the messages that are missing at the end are lost. A backlog may outlast the run.
+    pub(super) fn has_lost_the_rest(&self) -> bool {
+        let was_emptied = || self.was_empty_since(self.found_messages_ns.load(Ordering::Relaxed).max(1));
+        self.must_deliver_all() && (self.kind != FlowKind::Backlog || was_emptied())
+    }
+
+    /// Whether a pop that was sent at this time or later has found nothing.
+    pub(super) fn was_empty_since(&self, since_ns: u64) -> bool {
+        self.found_empty_ns.load(Ordering::Relaxed) >= since_ns
+    }
+
+    pub(super) fn note_empty(&self, sent_ns: u64) {
+        self.found_empty_ns.fetch_max(sent_ns, Ordering::Relaxed);
     }
 
     /// Appends the name of a requester's inbox. With a `number`, each request has an inbox of its own.
@@ -172,7 +190,10 @@ impl Flow {
         self.filled.fetch_add(messages, Ordering::Relaxed);
     }
 
-    pub(super) fn note_popped(&self, messages: u64) {
+    pub(super) fn note_popped(&self, messages: u64, now_ns: u64) {
+        if messages > 0 {
+            self.found_messages_ns.fetch_max(now_ns, Ordering::Relaxed);
+        }
         self.popped.fetch_add(messages, Ordering::Relaxed);
     }
 
@@ -231,7 +252,7 @@ impl Flow {
     pub(super) fn subscription(&self, job: &Job) -> Subscription {
         match *job {
             Job::Push { .. } | Job::Fill { .. } | Job::Read { .. } => Subscription::None,
-            Job::Pop { queue, group } => {
+            Job::Pop { queue, group, .. } => {
                 Subscription::Queue { queue: self.queues[queue].clone(), partitions: self.partitions, group }
             }
             Job::Work { queue } => {
@@ -399,16 +420,18 @@ fn add_flow(
         FlowKind::Pop | FlowKind::PushPop | FlowKind::Backlog => {
             // Without a consumer group, Kafka consumers cannot share a topic.
             consumers = if plan.driver == DriverKind::Kafka { queues } else { connections.max(queues) };
-            (0..consumers).for_each(|consumer| add(consumer, Job::Pop { queue: consumer % queues, group: None }));
+            (0..consumers).for_each(|consumer| {
+                add(consumer, Job::Pop { queue: consumer % queues, group: None, partition: None })
+            });
         }
         FlowKind::FanOut => {
             for queue in 0..queues {
                 let groups = (0..plan.groups).map(Some);
-                groups.for_each(|group| add(queue + group.unwrap_or(0), Job::Pop { queue, group }));
+                groups.for_each(|group| add(queue + group.unwrap_or(0), Job::Pop { queue, group, partition: None }));
             }
         }
         FlowKind::Parked | FlowKind::Pipe => {
-            (0..queues).for_each(|queue| add(queue, Job::Pop { queue, group: None }));
+            (0..queues).for_each(|queue| add(queue, Job::Pop { queue, group: None, partition: None }));
         }
         FlowKind::RequestReply => {
             let workers = pairs.max(queues);
@@ -487,6 +510,8 @@ fn add_flow(
         ledger: Ledger::new(producers, keys, groups, is_ordered),
         filled: AtomicU64::new(0),
         popped: AtomicU64::new(0),
+        found_empty_ns: AtomicU64::new(0),
+        found_messages_ns: AtomicU64::new(0),
         reserved: AtomicU64::new(0),
         prefill: plan.prefill as u64,
         arrived: if kind == FlowKind::Pipe { (0..producers).map(|_| AtomicU64::new(0)).collect() } else { Vec::new() },

@@ -15,6 +15,7 @@ mod denial;
 mod executor;
 mod flow;
 mod pace;
+mod partitions;
 mod role;
 mod setup;
 mod shared;
@@ -101,7 +102,10 @@ pub fn start(mut plan: Plan) -> Result<Running, RunError> {
     let executors = plan.cpus.len().max(1);
     let layout = flow::lay_out(&plan, executors, new_run());
     let flows: Arc<[Arc<Flow>]> = layout.flows.into_iter().map(Arc::new).collect();
-    setup::prepare(&mut plan, &flows)?;
+    let mut specs = layout.specs;
+    if setup::prepare(&mut plan, &flows)? {
+        specs = partitions::named(specs, &flows, executors);
+    }
     let plan = Arc::new(plan);
     // Each parked pop is woken only once, so there is nothing to warm up with.
     let warmup = if plan.scenario == Scenario::Parked { Duration::ZERO } else { plan.warmup };
@@ -113,8 +117,8 @@ pub fn start(mut plan: Plan) -> Result<Running, RunError> {
             executor,
             plan: Arc::clone(&running.plan),
             flows: Arc::clone(&running.flows),
-            specs: layout.specs.iter().filter(own).cloned().collect(),
-            shares: shares(&running.flows, &layout.specs, executor, executors),
+            specs: specs.iter().filter(own).cloned().collect(),
+            shares: shares(&running.flows, &specs, executor, executors),
             sizes: sizes.clone(),
             shared: Arc::clone(&running.shared),
         };
@@ -216,7 +220,7 @@ fn findings(flows: &[Arc<Flow>]) -> Findings {
     flows.iter().fold(Findings::default(), |sum, flow| {
         let found = flow.ledger.findings();
         Findings {
-            lost: sum.lost + if flow.must_deliver_all() { found.lost } else { 0 },
+            lost: sum.lost + if flow.has_lost_the_rest() { found.lost } else { 0 },
             duplicated: sum.duplicated + found.duplicated,
             reordered: sum.reordered + found.reordered,
             corrupted: sum.corrupted + found.corrupted,

@@ -29,7 +29,8 @@ const NAMED_MAX: usize = 3;
 type Queue = (String, usize);
 
 /// Checks that the target speaks the protocol, and declares the queues. If that fails, it removes those that it has made.
-pub(super) fn prepare(plan: &mut Plan, flows: &[impl AsRef<Flow>]) -> Result<(), RunError> {
+/// Returns whether pops have to name their partitions.
+pub(super) fn prepare(plan: &mut Plan, flows: &[impl AsRef<Flow>]) -> Result<bool, RunError> {
     let mut control = log_in(plan).map_err(|failure| failure.explain(plan))?;
     let mut declared = Vec::new();
     let mut declare = || {
@@ -41,7 +42,7 @@ pub(super) fn prepare(plan: &mut Plan, flows: &[impl AsRef<Flow>]) -> Result<(),
                 wait_until_ready(&mut control, queue, flow.partitions)?;
             }
         }
-        Ok(())
+        Ok(control.needs_named_partitions())
     };
     declare().map_err(|failure: Failure| failure.explain(plan).and(remove(plan, &declared)))
 }

@@ -48,7 +48,7 @@ impl Sizes {
 
 fn parse(text: &str) -> Result<Vec<usize>, String> {
     let (least, most) = (payload::BYTES_MIN, payload::BYTES_MAX);
-    let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
+    let lines = text.trim_start_matches('\u{feff}').lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let sizes: Vec<usize> = lines
         .map(|(number, line)| match line.trim().parse() {
             Ok(bytes) if (least..=most).contains(&bytes) => Ok(bytes),

@@ -20,6 +20,8 @@ pub enum Fault {
     None,
     /// The tenth push is answered only after this time.
     Stall(Duration),
+    /// The pop that gets the tenth message is answered only after this time.
+    SlowPop(Duration),
     /// A message is accepted, but never delivered.
     Drop,
     /// A message is delivered twice.
@@ -42,8 +44,16 @@ pub const FIRST_FAULT: u64 = 10;
 struct State {
     queues: HashMap<String, VecDeque<String>>,
     pushes: u64,
+    deliveries: u64,
     /// A message that is delivered after the next one, of any queue.
     delayed: Option<String>,
+}
+
+impl State {
+    fn count_delivery(&mut self) -> u64 {
+        self.deliveries += 1;
+        self.deliveries
+    }
 }
 
 /// The running broker. It ends with the process of the test.
@@ -66,7 +76,14 @@ fn answer(request: &Request, fault: Fault, shared: &(Mutex<State>, Condvar)) -> 
         let queued = || format!("[{}]", vec!["{\"status\":\"queued\"}"; count].join(","));
         Some((201, if is_durable { queued() } else { format!("{{\"pushed\":{count}}}") }))
     } else if request.target.contains("/pop?") {
-        Some((200, pop(&request.target, shared)))
+        let answer = pop(&request.target, shared);
+        if let Fault::SlowPop(time) = fault
+            && answer.contains("payload")
+            && shared.0.lock().unwrap().count_delivery() == FIRST_FAULT
+        {
+            thread::sleep(time);
+        }
+        Some((200, answer))
     } else if request.target.contains("/pop/queue/") {
         Some((200, durable_pop(&request.target, shared)))
     } else {

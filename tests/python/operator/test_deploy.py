@@ -18,7 +18,7 @@ SECRETS = {"DATABASE_URL": "postgres://queen:secret@db.invalid/queen", "QUEEN_SY
 
 
 def effective(command, settings, others=()):
-    """What `--check-config` prints. It lets unknown names pass, so these are checked here."""
+    """What `--check-config` prints. It only warns of unknown names, so these are checked here."""
     assert set(settings) - set(others) <= SETTINGS
     checked = subprocess.run(command, env=settings, capture_output=True, text=True, check=False)
     assert checked.returncode == 0, checked.stderr

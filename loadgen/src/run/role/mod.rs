@@ -79,7 +79,7 @@ pub(super) fn new(spec: &ConnectionSpec, slot: usize, sizes: Sizes, core: &Core)
         Job::Fill { producer, ref queues } => {
             Box::new(Filler::new(spec.flow, slot, producer, queues.clone(), sizes, core))
         }
-        Job::Pop { queue, group } => Box::new(Popper::new(spec.flow, slot, queue, group, core)),
+        Job::Pop { queue, group, partition } => Box::new(Popper::new(spec.flow, slot, queue, group, partition, core)),
         Job::Request { producer } => Box::new(Requester::new(spec.flow, slot, producer, sizes, core)),
         Job::Read { queue } => Box::new(Reader::new(spec.flow, slot, queue, core)),
         Job::Work { queue } => Box::new(Worker::new(spec.flow, slot, queue, core)),

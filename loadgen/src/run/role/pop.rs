@@ -25,6 +25,8 @@ pub(super) struct Popper {
     slot: usize,
     queue: usize,
     group: Option<usize>,
+    /// The partition that its next pop names, if any.
+    partition: Option<usize>,
     /// Whether it pops only when a pop is due, or all the time.
     is_paced: bool,
     wait_ms: u64,
@@ -45,7 +47,14 @@ struct Pop {
 }
 
 impl Popper {
-    pub(super) fn new(pacer: usize, slot: usize, queue: usize, group: Option<usize>, core: &Core) -> Self {
+    pub(super) fn new(
+        pacer: usize,
+        slot: usize,
+        queue: usize,
+        group: Option<usize>,
+        partition: Option<usize>,
+        core: &Core,
+    ) -> Self {
         let flow = Arc::clone(&core.flows[pacer]);
         let kind = flow.kind;
         Self {
@@ -54,6 +63,7 @@ impl Popper {
             slot,
             queue,
             group,
+            partition,
             is_paced: matches!(kind, FlowKind::Pop | FlowKind::Backlog),
             wait_ms: match kind {
                 FlowKind::Parked => PARKED_WAIT_MS,
@@ -91,7 +101,7 @@ impl Popper {
         let pop = self.in_flight.pop_front();
         let popped = std::mem::take(&mut self.popped);
         if let Some(pop) = pop.as_ref().filter(|_| self.is_paced) {
-            self.flow.note_popped(popped);
+            self.flow.note_popped(popped, core.now_ns);
             if self.flow.kind == FlowKind::Backlog && self.flow.is_backlog_popped() {
                 core.shared.end_at(core.now_ns);
             }
@@ -121,7 +131,11 @@ impl Role for Popper {
             Event::Message { payload, .. } => self.on_message(payload, core),
             Event::Answered { .. } => {
                 let is_empty = self.popped == 0;
-                let is_pop = self.on_answer(core).is_some();
+                let pop = self.on_answer(core);
+                if let Some(pop) = pop.as_ref().filter(|_| is_empty) {
+                    self.flow.note_empty(pop.sent_ns);
+                }
+                let is_pop = pop.is_some();
                 if is_pop && is_empty && self.flow.kind == FlowKind::Backlog {
                     // Other consumers have the remaining messages, or the broker has not made them available yet.
                     self.is_paused = true;
@@ -163,6 +177,10 @@ impl Role for Popper {
                 },
                 false => core.now_ns,
             };
+            if let Some(partition) = &mut self.partition {
+                driver.name_partition(*partition);
+                *partition = (*partition + usize::from(self.is_paced)) % flow.partitions;
+            }
             match driver.pop(source, core.plan.batch, self.wait_ms, out) {
                 AnswerCount::One => self.in_flight.push_back(Pop { due_ns, sent_ns: core.now_ns }),
                 AnswerCount::None => {

@@ -44,8 +44,10 @@ impl Role for Reader {
                     self.flow.ledger.record_arrival(0, header.producer as usize, header.key as usize, header.sequence);
             }
             Event::Answered { .. } => {
-                self.sent_ns = None;
                 self.is_paused = std::mem::take(&mut self.popped) == 0;
+                if let Some(sent_ns) = self.sent_ns.take().filter(|_| self.is_paused) {
+                    self.flow.note_empty(sent_ns);
+                }
             }
             Event::Refused { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
