@@ -50,6 +50,8 @@ pub enum Job {
     Log(Work),
     /// Store this declaration, in place of an earlier one of the same queue: [`JobOutput::Declared`].
     Declare(Box<Declaration>),
+    /// The same, but keep the earlier options that it does not name: [`JobOutput::Amended`].
+    Amend(Box<Declaration>),
     /// Delete the declaration of this queue: [`JobOutput::Removed`].
     Remove(Box<QueueKey>),
     /// Load all declarations: [`JobOutput::Declarations`].
@@ -87,6 +89,13 @@ pub enum JobOutput {
     Declared {
         /// Its timestamp, in milliseconds since 1970.
         updated_at_ms: u64,
+    },
+    /// The amendment is stored.
+    Amended {
+        /// Its timestamp, in milliseconds since 1970.
+        updated_at_ms: u64,
+        /// All options that are declared now.
+        options_json: String,
     },
     /// The declaration is deleted.
     Removed {

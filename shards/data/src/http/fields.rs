@@ -89,7 +89,11 @@ pub(crate) const ACK: &[Field] = &[
         "acks",
         Kind::Objects(&[
             required("id", Kind::Text, "The message's id, as the pop returned it."),
-            field("status", Kind::Text, "`completed` by default. `failed` returns the message, and so does `retry`."),
+            field(
+                "status",
+                Kind::Text,
+                "`completed` by default. `failed` and `retry` return the message. So does `unread`, which uses up no attempt.",
+            ),
         ]),
         "The messages that were dealt with.",
     ),
@@ -111,33 +115,32 @@ pub(crate) const EXCHANGE: &[Field] = &[
     field("pop", Kind::Object(POP), "Messages to pop, as in the query of a pop."),
 ];
 
+const EPHEMERAL_OPTIONS: Kind = Kind::Object(&[
+    field("maxBytes", Kind::Integer(0), "The most payload bytes in the queue."),
+    field("maxLength", Kind::Integer(0), "The most messages in the queue."),
+    field("policy", Kind::Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
+    field("ttlSeconds", Kind::Integer(0), "The age at which a message is dropped; 0 keeps it."),
+    field("leaseSeconds", Kind::Integer(0), "How long a message waits for its ack before it comes back."),
+    field("retryLimit", Kind::Integer(0), "How often a message is delivered before it is dropped."),
+    field(
+        "windowBuffer",
+        Kind::Object(&[
+            field("ms", Kind::Integer(0), "The longest wait after the first message, in milliseconds."),
+            field(
+                "count",
+                Kind::Integer(0),
+                "The number of messages that ends the wait. Without both this and `ms`, nothing is gathered.",
+            ),
+        ]),
+        "How long a waiting pop gathers messages.",
+    ),
+]);
+
 /// The body of an ephemeral declaration.
 pub(crate) const CONFIGURE: &[Field] = &[
     QUEUE,
-    field(
-        "options",
-        Kind::Object(&[
-            field("maxBytes", Kind::Integer(0), "The most payload bytes in the queue."),
-            field("maxLength", Kind::Integer(0), "The most messages in the queue."),
-            field("policy", Kind::Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
-            field("ttlSeconds", Kind::Integer(0), "The age at which a message is dropped; 0 keeps it."),
-            field("leaseSeconds", Kind::Integer(0), "How long a message waits for its ack before it comes back."),
-            field("retryLimit", Kind::Integer(0), "How often a message is delivered before it is dropped."),
-            field(
-                "windowBuffer",
-                Kind::Object(&[
-                    field("ms", Kind::Integer(0), "The longest wait after the first message, in milliseconds."),
-                    field(
-                        "count",
-                        Kind::Integer(0),
-                        "The number of messages that ends the wait. Without both this and `ms`, nothing is gathered.",
-                    ),
-                ]),
-                "How long a waiting pop gathers messages.",
-            ),
-        ]),
-        "What differs from the defaults. Unknown options are refused.",
-    ),
+    field("options", EPHEMERAL_OPTIONS, "What differs from the defaults. Unknown options are refused."),
+    field("changes", EPHEMERAL_OPTIONS, "In place of `options`: changes these, and keeps the others. Null resets one."),
 ];
 
 /// A body that only names a queue.

@@ -96,6 +96,7 @@ fn local_status(status: peer::AckStatus) -> AckStatus {
     match status {
         peer::AckStatus::Completed => AckStatus::Completed,
         peer::AckStatus::Retry => AckStatus::Retry,
+        peer::AckStatus::Unread => AckStatus::Unread,
     }
 }
 
@@ -103,6 +104,7 @@ fn peer_status(status: AckStatus) -> peer::AckStatus {
     match status {
         AckStatus::Completed => peer::AckStatus::Completed,
         AckStatus::Retry => peer::AckStatus::Retry,
+        AckStatus::Unread => peer::AckStatus::Unread,
     }
 }
 

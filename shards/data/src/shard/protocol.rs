@@ -301,6 +301,8 @@ pub struct ConfigureAsk {
     pub options_text: String,
     /// The parsed options.
     pub options: Options,
+    /// Whether they go on top of the stored ones. The store does that, so that no change at another node is lost.
+    pub is_amendment: bool,
 }
 
 /// A request for a queue's depth.

@@ -101,6 +101,8 @@ pub struct StoreFigures {
     pub timers: queen_log::timer::TimerFigures,
     /// Kafka's compaction.
     pub compaction: queen_log::compaction::Figures,
+    /// The segments that readers have lately found damaged.
+    pub damaged_segments: u64,
     /// The keys of encryption.
     pub encryption: queen_log::encryption::EncryptionStatus,
     /// Object storage, if this broker has a bucket.

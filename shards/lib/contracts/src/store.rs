@@ -157,6 +157,8 @@ impl StoreFault {
 pub enum StoreAsk {
     /// Store this declaration, in place of an earlier one of the same queue. Answered by [`StoreAnswer::Done`].
     Declare(Box<Declaration>),
+    /// The same, but keep the earlier options that it does not name. Answered by [`StoreAnswer::Amended`].
+    Amend(Box<Declaration>),
     /// Remove the declaration of this queue. Answered by [`StoreAnswer::Removed`].
     Remove(Box<QueueKey>),
     /// Send all declarations of queues that the asking shard owns. Answered by [`StoreAnswer::Declarations`], once the
@@ -209,6 +211,13 @@ pub enum StoreAnswer {
     Done {
         /// The time that is stored with it, in milliseconds since the Unix epoch.
         updated_at_ms: u64,
+    },
+    /// The amendment is stored.
+    Amended {
+        /// The time that is stored with it, in milliseconds since the Unix epoch.
+        updated_at_ms: u64,
+        /// All options that are declared now.
+        options_json: String,
     },
     /// The declaration is removed.
     Removed {

@@ -196,15 +196,21 @@ pub enum AckStatus {
     Completed,
     /// The message is to be delivered again.
     Retry,
+    /// The same, but nobody has read it, so this delivery does not count as an attempt.
+    Unread,
 }
 
 impl AckStatus {
     /// Parses an ack's status. `None`, `completed`, `success`, `acked` and `ok` complete the message, in any letter
-    /// case; any other word makes it available again.
+    /// case; any other word makes it available again, and `unread` does so without using up an attempt.
     pub fn from_word(word: Option<&str>) -> Self {
         let completes =
             |word: &str| ["completed", "success", "acked", "ok"].iter().any(|it| it.eq_ignore_ascii_case(word));
-        if word.is_none_or(completes) { Self::Completed } else { Self::Retry }
+        match word {
+            Some(word) if word.eq_ignore_ascii_case("unread") => Self::Unread,
+            Some(word) if !completes(word) => Self::Retry,
+            _ => Self::Completed,
+        }
     }
 }
 

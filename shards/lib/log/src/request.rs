@@ -259,6 +259,8 @@ pub struct Popped {
     /// How many older messages the group skips, if the request has created it and did not say where it starts. See
     /// [`Skipped::messages`].
     pub skipped: u64,
+    /// A partition and the offset in it at which the group stands before a damaged segment, if the pop has found nothing.
+    pub damage: Option<Box<(PartitionId, u64)>>,
 }
 
 /// A new group skips older messages, because it was created by a pop that did not say where it starts.

@@ -18,6 +18,20 @@ const DECLARE: Sql = Sql {
            RETURNING updated_at_ms",
     types: &[Type::UUID, Type::TEXT, Type::TEXT],
 };
+/// The time is taken before the row is locked. It has to rise all the same, because the nodes keep the newest announcement.
+const AMEND: Sql = Sql {
+    text: "INSERT INTO queen.ephemeral_queue AS q (tenant, queue, options, updated_at_ms)
+           VALUES ($1, $2, $3, (extract(epoch FROM clock_timestamp()) * 1000)::int8)
+           ON CONFLICT (tenant, queue) DO UPDATE SET
+               options = (SELECT (was || changes || CASE
+                   WHEN jsonb_typeof(was->'windowBuffer') = 'object' AND jsonb_typeof(changes->'windowBuffer') = 'object'
+                   THEN jsonb_build_object('windowBuffer', (was->'windowBuffer') || (changes->'windowBuffer'))
+                   ELSE '{}' END)::text
+                   FROM (SELECT q.options::jsonb AS was, excluded.options::jsonb AS changes) AS sides),
+               updated_at_ms = greatest(excluded.updated_at_ms, q.updated_at_ms + 1)
+           RETURNING updated_at_ms, options",
+    types: &[Type::UUID, Type::TEXT, Type::TEXT],
+};
 const REMOVE: Sql = Sql {
     text: "WITH gone AS (DELETE FROM queen.ephemeral_queue WHERE tenant = $1 AND queue = $2 RETURNING 1)
            SELECT (SELECT count(*) FROM gone), (extract(epoch FROM clock_timestamp()) * 1000)::int8",
@@ -54,6 +68,14 @@ pub(super) async fn declare(session: &Session, declared: &Declaration) -> Result
     let rows = session.query(&DECLARE, &[&Id::from(declared.key.tenant), &declared.key.queue, &options]).await?;
     let updated_at_ms = rows.first().map_or(Ok(0), |row| count(row, 0))?;
     Ok(JobOutput::Declared { updated_at_ms })
+}
+
+/// Stores the options of `changes` on top of those that the queue is declared with.
+pub(super) async fn amend(session: &Session, changes: &Declaration) -> Result<JobOutput, QueryError> {
+    let options = changes.options_json.as_deref().unwrap_or("{}");
+    let rows = session.query(&AMEND, &[&Id::from(changes.key.tenant), &changes.key.queue, &options]).await?;
+    let row = rows.first().ok_or_else(|| QueryError::Rejected("the declaration was not stored".into()))?;
+    Ok(JobOutput::Amended { updated_at_ms: count(row, 0)?, options_json: get(row, 1)? })
 }
 
 /// Deletes a declaration.

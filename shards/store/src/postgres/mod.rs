@@ -697,6 +697,7 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOut
         Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
         Job::Log(Work::Commit(_) | Work::Bundles(_)) => unreachable!("lanes commit these"),
         Job::Declare(declaration) => return declarations::declare(session, declaration).await,
+        Job::Amend(changes) => return declarations::amend(session, changes).await,
         Job::Remove(key) => return declarations::remove(session, key).await,
         Job::Declarations => return declarations::load(session).await.map(JobOutput::Declarations),
         Job::Control(ask) => return control::control(session, upkeep, ask).await,

@@ -494,6 +494,7 @@ impl Role {
                 StoreAsk::Log(request) => self.submit(ticket, *request),
                 StoreAsk::Push(push) => self.on_push(ticket, *push),
                 StoreAsk::Declare(declaration) => self.start_declaration_job(ticket, Job::Declare(declaration)),
+                StoreAsk::Amend(changes) => self.start_declaration_job(ticket, Job::Amend(changes)),
                 StoreAsk::Remove(key) => self.start_declaration_job(ticket, Job::Remove(key)),
                 StoreAsk::Declarations => {
                     self.declarations.waiting.push(ticket);
@@ -512,6 +513,7 @@ impl Role {
                     let figures = StoreFigures {
                         timers: self.log.timer_figures(),
                         compaction: self.database.compaction(),
+                        damaged_segments: self.log.damaged_segments(),
                         encryption: self.encryption.status(self.spool.seals()),
                         tier: self.database.tier(),
                     };
@@ -594,12 +596,15 @@ impl Role {
         }
         match outcome {
             Ok(JobOutput::Declarations(all)) => self.answer_declarations(&all),
-            Ok(JobOutput::Declared { .. } | JobOutput::Removed { .. })
+            Ok(JobOutput::Declared { .. } | JobOutput::Amended { .. } | JobOutput::Removed { .. })
                 if !self.declarations.jobs.contains_key(&job) =>
             {
                 tracing::warn!("a declaration was stored or deleted after its request had timed out");
             }
             Ok(JobOutput::Declared { updated_at_ms }) => self.answer_job(job, StoreAnswer::Done { updated_at_ms }),
+            Ok(JobOutput::Amended { updated_at_ms, options_json }) => {
+                self.answer_job(job, StoreAnswer::Amended { updated_at_ms, options_json });
+            }
             Ok(JobOutput::Removed { declared, updated_at_ms }) => {
                 self.answer_job(job, StoreAnswer::Removed { declared, updated_at_ms });
             }

@@ -2,7 +2,8 @@
 
 use queen_contracts::store::Declaration;
 use queen_ids::{QueueKey, TenantId};
-use rusqlite::{Connection, Result, params};
+use rusqlite::{Connection, OptionalExtension as _, Result, params};
+use serde_json::Value;
 
 use crate::database::JobOutput;
 
@@ -35,6 +36,33 @@ pub(super) fn declare(connection: &Connection, declared: &Declaration, now_us: i
         )?
         .execute(params![tenant.0, queue, declared.options_json, updated_at_ms, declared.origin])?;
     Ok(JobOutput::Declared { updated_at_ms: updated_at_ms.cast_unsigned() })
+}
+
+/// Stores the options of `changes` on top of those that the queue is declared with.
+pub(super) fn amend(connection: &Connection, changes: &Declaration, now_us: i64) -> Result<JobOutput> {
+    let before: Option<String> = connection
+        .prepare_cached("SELECT options FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2")?
+        .query_row(params![changes.key.tenant.0, changes.key.queue], |row| row.get(0))
+        .optional()?;
+    let parse = |text: Option<&str>| serde_json::from_str(text.unwrap_or("{}")).unwrap_or_default();
+    let mut options = parse(before.as_deref());
+    merge(&mut options, parse(changes.options_json.as_deref()));
+    let options_json = options.to_string();
+    let amended = Declaration { options_json: Some(options_json.clone()), ..changes.clone() };
+    let JobOutput::Declared { updated_at_ms } = declare(connection, &amended, now_us)? else {
+        unreachable!("a declaration is answered with its time");
+    };
+    Ok(JobOutput::Amended { updated_at_ms, options_json })
+}
+
+/// Unlike SQLite's `json_patch`, this lets the last of two members of one name count, as the broker's parser does.
+fn merge(options: &mut Value, changes: Value) {
+    match (options, changes) {
+        (Value::Object(options), Value::Object(changes)) => {
+            changes.into_iter().for_each(|(name, value)| merge(options.entry(name).or_insert(Value::Null), value));
+        }
+        (options, changes) => *options = changes,
+    }
 }
 
 /// Deletes a declaration.

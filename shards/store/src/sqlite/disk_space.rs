@@ -338,7 +338,7 @@ fn spare_pages(job: &Job) -> u64 {
         Job::Log(Work::Create(creates)) => creates.iter().any(|create| !matches!(create, Create::Group { .. })),
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
         Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
-        Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Declare(_) => true,
+        Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Declare(_) | Job::Amend(_) => true,
         _ => false,
     };
     if adds_data { 0 } else { SPARE_PAGES }

@@ -130,6 +130,7 @@ impl Threads {
             Job::Encryption(asked) if asked.is_read() => self.readers.load(number, job),
             Job::Log(Work::Commit(_) | Work::Bundles(_) | Work::Create(_) | Work::Admin(_))
             | Job::Declare(_)
+            | Job::Amend(_)
             | Job::Remove(_)
             | Job::Control(_)
             | Job::Encryption(_)

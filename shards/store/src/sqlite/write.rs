@@ -93,6 +93,7 @@ impl Write {
             }
             Job::Log(Work::Admin(job)) => log(Done::Admin(admin::admin(transaction, job, appended_bytes, now_us)?)),
             Job::Declare(declaration) => declarations::declare(transaction, declaration, now_us)?,
+            Job::Amend(changes) => declarations::amend(transaction, changes, now_us)?,
             Job::Remove(key) => declarations::remove(transaction, key, now_us)?,
             Job::Control(ask) => control::control(transaction, ask)?,
             Job::AddUsage(used) => JobOutput::Usage(usage::add(transaction, used)?),

@@ -126,5 +126,6 @@ pub(super) const MEMBERS: &[Entry] = &[
     always("locks", LOCKS, "Locks and semaphores."),
     always("encryption", ENCRYPTION, "Encryption at rest."),
     always("compaction", COMPACTION, "Compaction."),
+    always("damagedSegments", Count, "The stored segments that its readers have found damaged in the last hour."),
     maybe("tier", TIER, "Tiering, if `QUEEN_TIER_URL` is set."),
 ];

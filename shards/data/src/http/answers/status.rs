@@ -130,10 +130,10 @@ pub(super) const DB_HEALTHY: Entry = always("dbHealthy", Boolean, "Whether the s
 
 pub(super) const BUFFERS: Kind = shape(
     "BufferStatus",
-    "Whether pushes can be stored, and what this broker's spool holds.",
+    "Whether pushes can be stored, and what this broker's spool holds. With tenants, the counts are 0 for all but operators.",
     &[
         always("pending", Count, "The messages that wait for the database."),
-        always("failed", Count, "What is set aside for an operator."),
+        always("failed", Count, "The pushes that were set aside for an operator since the start."),
         DB_HEALTHY,
         zero("worker"),
     ],

@@ -162,7 +162,11 @@ impl PopPlan {
     /// 200 with messages, 204 without. There are two cases of 200 without messages: the group conflates, or pops are
     /// paused and the client asked for conflation.
     pub(super) fn write(&self, popped: &Popped, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
-        let frame = &frame.with_header_lines(&skipped_header(popped.skipped));
+        let mut header_lines = skipped_header(popped.skipped);
+        if let Some((partition, offset)) = popped.damage.as_deref().filter(|_| popped.runs.is_empty()) {
+            header_lines += &format!("\r\nx-queen-damaged: partitionId={partition}; offset={offset}");
+        }
+        let frame = &frame.with_header_lines(&header_lines);
         if popped.paused && self.conflates {
             return out.with_body(frame, 200, |body| {
                 body.extend_from_slice(br#"{"messages":[],"paused":true,"conflation":true}"#);

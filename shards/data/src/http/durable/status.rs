@@ -5,6 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use queen_contracts::spool::SpoolStatus;
 use queen_log::{
     read::{Counts, PartitionStats, QueueStats, Read, ReadAnswer},
     request::Request,
@@ -20,6 +21,7 @@ use super::{
 use crate::{
     http::{
         Edge,
+        admission::Caller,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
         reply::Reply,
@@ -75,11 +77,13 @@ impl Edge {
         self.serve_from_store(call, Request::Read(read), Plan::Status(plan))
     }
 
-    /// GET status/buffers. This broker buffers no pushes: it refuses them while it cannot store them.
+    /// GET status/buffers. The spool counts all tenants together, so with tenants only an operator sees its counts.
     pub(crate) fn buffer_status(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
+        let may_see = !self.node.config.tenancy_header || Caller { identity: call.identity.clone() }.is_operator();
+        let spool = if may_see { self.node.spool_status() } else { SpoolStatus::default() };
         let reply = Reply::object(200, |body| {
-            member(body, "pending").number(0);
-            member(body, "failed").number(0);
+            member(body, "pending").number(spool.pending_messages);
+            member(body, "failed").number(spool.damaged_total + spool.refused_total);
             member(body, "dbHealthy").boolean(self.node.is_store_connected());
             member(body, "worker").number(0);
         });

@@ -45,7 +45,8 @@ pub(super) enum AckRoute {
 
 /// The acks of a body, as they are sent to an owner.
 pub(super) fn ack_ask(call: &Call<'_>, body: AckBody) -> AckAsk {
-    call.name_unknown_status(body.acks.iter().filter_map(|ack| ack.status.as_deref()));
+    let statuses = body.acks.iter().filter_map(|ack| ack.status.as_deref());
+    call.name_unknown_status(statuses.filter(|status| AckStatus::from_word(Some(status)) != AckStatus::Unread));
     let acks = body.acks.into_iter().map(|ack| (ack.id, AckStatus::from_word(ack.status.as_deref())));
     let key = QueueKey { tenant: call.tenant, queue: body.queue };
     AckAsk { key, group: body.group, acks: acks.collect() }

@@ -20,7 +20,12 @@ impl Edge {
         let body = parse_configure(call.request.body, call)?;
         check_not_inbox(&body.queue)?;
         let key = QueueKey { tenant: call.tenant, queue: body.queue };
-        let ask = Box::new(ConfigureAsk { key, options_text: body.options_text, options: body.options });
+        let ask = Box::new(ConfigureAsk {
+            key,
+            options_text: body.options_text,
+            options: body.options,
+            is_amendment: body.is_amendment,
+        });
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             let owner = edge.owner(ask.key.tenant, &ask.key.queue);

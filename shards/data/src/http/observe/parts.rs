@@ -59,6 +59,7 @@ impl PartsReport {
         member(body, "locks").object(|body| self.append_locks(body));
         member(body, "encryption").object(|body| self.append_encryption(body));
         member(body, "compaction").object(|body| self.append_compaction(body));
+        member(body, "damagedSegments").number(self.store.damaged_segments);
         if let Some(figures) = &self.store.tier {
             member(body, "tier").object(|body| tier::append(figures, body));
         }
@@ -150,6 +151,8 @@ impl PartsReport {
         self.write_locks(page);
         self.write_encryption(page);
         self.write_compaction(page);
+        let help = "Stored segments that readers have found damaged in the last hour.";
+        write_singles(page, &[("queen_damaged_segments", help, self.store.damaged_segments)], &[]);
         if let Some(figures) = &self.store.tier {
             tier::write_families(figures, page);
         }

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use queen_contracts::store::{self, StoreAnswer, StoreAsk, StoreProtocol};
+use queen_contracts::store::{StoreAnswer, StoreAsk, StoreProtocol};
 use queen_fabric::port::Asked;
 use queen_ids::QueueKey;
 use queen_wire::{
@@ -26,12 +26,7 @@ impl Peers {
     /// Has the store make a change.
     pub(super) fn ask_common_store(&self, change: &Change) -> Result<Asked<StoreProtocol>, ApiError> {
         self.store.ask(match change {
-            Change::Declare(ask) => StoreAsk::Declare(Box::new(store::Declaration {
-                key: ask.key.clone(),
-                options_json: Some(ask.options_text.clone()),
-                updated_at_ms: 0,
-                origin: String::new(),
-            })),
+            Change::Declare(ask) => ask.to_store(0, ""),
             Change::Delete(key) => StoreAsk::Remove(key.clone()),
         })
     }
@@ -40,7 +35,8 @@ impl Peers {
     pub(super) fn finish_change(&self, change: Change, stored: StoreAnswer) -> JobResult {
         match (change, stored) {
             (_, StoreAnswer::Unavailable(why)) => Err(store_unavailable(&why)),
-            (Change::Declare(ask), StoreAnswer::Done { updated_at_ms }) => {
+            (Change::Declare(mut ask), stored) => {
+                let updated_at_ms = ask.confirm(stored)?;
                 let options_text = Some(ask.options_text.clone());
                 let (is_newest, announcement) = self.note_own(&ask.key, updated_at_ms, options_text);
                 if is_newest && let Err(error) = self.apply(ask.key.tenant, &ask.key.queue, &ask.options) {

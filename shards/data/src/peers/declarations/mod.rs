@@ -21,11 +21,11 @@ mod own_store;
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
-use queen_contracts::store::StoreProtocol;
+use queen_contracts::store::{self, StoreAnswer, StoreAsk, StoreProtocol};
 use queen_fabric::port::{Asked, Ticket};
 use queen_ids::QueueKey;
 use queen_runtime::Notify;
-use queen_wire::peer::Declaration;
+use queen_wire::{body::parse_options, peer::Declaration};
 
 pub(super) use self::announce::undeclared_deletion;
 use self::known::KnownDeclarations;
@@ -163,6 +163,29 @@ impl Peers {
     fn answer(&self, ticket: Option<Ticket>, answer: Result<Answer, ApiError>) {
         if let Some(ticket) = ticket {
             self.lanes.answer(ticket, answer.unwrap_or_else(|error| Answer::Refused(Box::new(error))));
+        }
+    }
+}
+
+impl ConfigureAsk {
+    /// The request that stores it.
+    fn to_store(&self, updated_at_ms: u64, origin: &str) -> StoreAsk {
+        let (key, options_json) = (self.key.clone(), Some(self.options_text.clone()));
+        let stored = Box::new(store::Declaration { key, options_json, updated_at_ms, origin: origin.to_owned() });
+        if self.is_amendment { StoreAsk::Amend(stored) } else { StoreAsk::Declare(stored) }
+    }
+
+    /// Takes the store's answer to that request, and returns the time of the declaration. It has all options then.
+    fn confirm(&mut self, stored: StoreAnswer) -> Result<u64, ApiError> {
+        match stored {
+            StoreAnswer::Done { updated_at_ms } => Ok(updated_at_ms),
+            StoreAnswer::Amended { updated_at_ms, options_json } => {
+                self.options = parse_options(&options_json)?;
+                self.options_text = options_json;
+                Ok(updated_at_ms)
+            }
+            StoreAnswer::Unavailable(why) => Err(store_unavailable(&why)),
+            other => unreachable!("asked to store a declaration, got {other:?}"),
         }
     }
 }

@@ -41,19 +41,19 @@ impl Peers {
     }
 
     /// Stores and applies a declaration. Also returns the announcement for the other members.
-    async fn store_declaration(&self, ask: Box<ConfigureAsk>) -> Result<(Configured, Declaration), ApiError> {
+    async fn store_declaration(&self, mut ask: Box<ConfigureAsk>) -> Result<(Configured, Declaration), ApiError> {
         let me = self.node_id().expect("this node is part of a cluster");
         let known = &self.declarations.known;
+        let stored = self.store.ask(ask.to_store(known.next_time_ms(&ask.key), me))?.await.answer;
+        let updated_at_ms = ask.confirm(stored)?;
         let key = &ask.key;
-        let announcement = declaration(key, known.next_time_ms(key), me, Some(ask.options_text.clone()));
-        self.store_own(&announcement).await?;
+        let announcement = declaration(key, updated_at_ms, me, Some(ask.options_text.clone()));
         if let Err(error) = self.apply(key.tenant, &key.queue, &ask.options) {
             // Another queue has taken the room in the meantime. The declaration was not announced, and the store has to
             // forget it.
             drop(self.store.ask(StoreAsk::Remove(Box::new(key.clone())))?.await);
             return Err(error);
         }
-        let updated_at_ms = announcement.updated_at_ms;
         known.note(key, updated_at_ms, me, Some(ask.options_text.clone()));
         Ok((Configured { ask, updated_at_ms, failed: Vec::new() }, announcement))
     }

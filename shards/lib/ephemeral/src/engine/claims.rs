@@ -207,6 +207,10 @@ impl Engine {
                 cursor.returned.insert(sequence, id.attempts);
                 AckOutcome::Redelivered
             }
+            AckStatus::Unread => {
+                cursor.returned.insert(sequence, id.attempts - 1);
+                AckOutcome::Redelivered
+            }
         };
         self.refresh(queue, place);
         self.tidy(queue, place);

@@ -97,6 +97,8 @@ pub(super) struct PopOp {
     pub(super) registered: Vec<QueueId>,
     /// The messages that its group skips, as far as they are counted.
     pub(super) skipped: u64,
+    /// Where its group stood before a damaged segment when it last found nothing.
+    pub(super) damage: Option<(crate::id::PartitionId, u64)>,
 }
 
 /// The state of an ack request.

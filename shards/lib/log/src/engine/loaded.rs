@@ -168,6 +168,7 @@ impl<T: Copy> Log<T> {
             match unpacked.and_then(|segment| Ok((segment, hashes?))) {
                 Ok((segment, hashes)) => {
                     self.counters.segments_loaded += 1;
+                    self.reports.damaged.note_sound(self.cache[key].id, offsets.start);
                     behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
                     read.push((segment, hashes));
                 }
@@ -182,9 +183,14 @@ impl<T: Copy> Log<T> {
 
     fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
         let row = &self.cache[key];
-        let QueueRow { tenant, name, .. } = &self.cache[row.queue].row;
+        let QueueRow { id, tenant, name, .. } = &self.cache[row.queue].row;
         let (tenant, queue, partition) = (*tenant, Arc::clone(name), Arc::clone(&row.name));
-        self.reports.add_damaged(row.id, DamagedSegment { tenant, queue, partition, offsets, error }, self.mono_us);
+        self.reports.damaged.add(
+            *id,
+            row.id,
+            DamagedSegment { tenant, queue, partition, offsets, error },
+            self.mono_us,
+        );
     }
 
     /// Caches a queue's row and its groups. If the queue was deleted and created again under this name, the old one is

@@ -43,6 +43,10 @@ impl<T: Copy> Log<T> {
         if self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
+        pop.damage = match one {
+            Some((group, partition)) => self.stop_at_damage(&[group], Some(partition)),
+            None => self.stop_at_damage(&pop.groups, None),
+        };
         if pop.request.wait_ms == 0 || pop.first_read == FirstRead::Late {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }

@@ -77,6 +77,7 @@ impl PopOp {
             conflation: Conflation::No,
             registered: Vec::new(),
             skipped: 0,
+            damage: None,
         }
     }
 
@@ -87,6 +88,7 @@ impl PopOp {
             group: Arc::clone(&self.request.group),
             conflation: self.conflation,
             skipped: self.skipped,
+            damage: self.damage.map(Box::new),
             ..Popped::default()
         }
     }

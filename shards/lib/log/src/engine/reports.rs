@@ -19,7 +19,7 @@ use crate::{
 /// The reports that the caller has not taken yet, and the delivery times.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    damaged: DamageReports,
+    pub(super) damaged: DamageReports,
     /// Partitions whose newest messages the store has lost.
     lost: Vec<PartitionId>,
     /// What new groups skip.
@@ -32,10 +32,6 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) fn add_damaged(&mut self, partition: PartitionId, segment: DamagedSegment, mono_us: u64) {
-        self.damaged.add(partition, segment, mono_us);
-    }
-
     pub(super) fn add_lost(&mut self, partition: PartitionId) {
         self.lost.push(partition);
     }

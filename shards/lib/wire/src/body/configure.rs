@@ -26,6 +26,9 @@ pub struct ConfigureBody {
     pub options_text: String,
     /// The same options, parsed.
     pub options: Options,
+    /// Whether they are those of `changes`, which go on top of the declaration before. It wins over `options`, which a
+    /// client may add for older brokers.
+    pub is_amendment: bool,
 }
 
 /// The options as they were sent. `None` means absent or null.
@@ -72,6 +75,7 @@ pub struct WindowBuffer {
 /// members.
 pub fn parse_configure(body: &[u8], context: impl Context) -> Result<ConfigureBody, BodyError> {
     let (mut queue, mut options, mut options_text) = (Ok(None), Ok(None), None);
+    let (mut changes, mut changes_text) = (Ok(None), None);
     fields::body(body, context, |scanner, depth_max| {
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is("queue") {
@@ -80,6 +84,10 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<ConfigureBo
                 let start = scanner.offset();
                 options = read_options(scanner, depth_max)?;
                 options_text = Some(start..scanner.offset());
+            } else if key.is("changes") {
+                let start = scanner.offset();
+                changes = read_options(scanner, depth_max)?;
+                changes_text = Some(start..scanner.offset());
             } else {
                 return Ok(false);
             }
@@ -88,11 +96,15 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<ConfigureBo
         .map(Ok)
     })?;
     let queue = required(queue, "queue", "a string")?.into_owned();
+    let is_amendment = !matches!(changes, Ok(None));
+    if is_amendment {
+        (options, options_text) = (changes, changes_text);
+    }
     let (options, options_text) = match (options?, options_text) {
         (Some(options), Some(span)) => (options, String::from_utf8_lossy(&body[span]).into_owned()),
         _ => (Options::default(), "{}".to_owned()),
     };
-    Ok(ConfigureBody { queue, options_text, options })
+    Ok(ConfigureBody { queue, options_text, options, is_amendment })
 }
 
 /// Reads the options of a stored declaration, which are [`ConfigureBody::options_text`].
@@ -216,7 +228,7 @@ mod tests {
         let body = format!(r#"{{"options" : {text} ,"queue":"q"}}"#);
         assert_eq!(
             parse_configure(body.as_bytes(), 8),
-            Ok(ConfigureBody { queue: "q".into(), options_text: text.into(), options })
+            Ok(ConfigureBody { queue: "q".into(), options_text: text.into(), options, is_amendment: false })
         );
         assert_eq!(parse_options(text), Ok(options));
     }

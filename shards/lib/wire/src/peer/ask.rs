@@ -146,6 +146,8 @@ pub enum AckStatus {
     Completed,
     /// It is to be delivered again.
     Retry,
+    /// The same, without using up an attempt.
+    Unread,
 }
 
 const PUSH: u8 = 1;
@@ -160,6 +162,8 @@ const CHUNK: u8 = 9;
 const INQUIRE: u8 = 10;
 const QUEUES: u8 = 11;
 const DROP_GROUP: u8 = 12;
+/// Acks of which some are [`AckStatus::Unread`]. It is a kind of its own, so that an older node refuses it.
+const ACK_WITH_UNREAD: u8 = 13;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -207,7 +211,7 @@ impl Ask {
                 reply_to: name(reader)?,
                 wait_ms: reader.u64()?,
             }),
-            ACK => Self::Ack(Ack::read(reader)?),
+            kind @ (ACK | ACK_WITH_UNREAD) => Self::Ack(Ack::read(reader, kind == ACK_WITH_UNREAD)?),
             RESET => Self::Reset { queue: name(reader)? },
             DELETE => Self::Delete { queue: name(reader)? },
             DROP_GROUP => Self::DropGroup { queue: name(reader)?, group: name(reader)? },
@@ -318,23 +322,33 @@ impl Push {
 }
 
 impl Ack {
-    fn read(reader: &mut Reader<'_>) -> Result<Self, FieldError> {
+    fn read(reader: &mut Reader<'_>, has_unread: bool) -> Result<Self, FieldError> {
         let (queue, group) = (name(reader)?, optional_name(reader)?);
         let acks = reader.list(ITEMS_MAX, 4 + 1, |reader| {
             let id = reader.text(MESSAGE_ID_BYTES_MAX)?;
-            let status = if reader.bool()? { AckStatus::Completed } else { AckStatus::Retry };
+            let status = if reader.bool()? {
+                AckStatus::Completed
+            } else if has_unread && reader.bool()? {
+                AckStatus::Unread
+            } else {
+                AckStatus::Retry
+            };
             Ok((id, status))
         })?;
         Ok(Self { queue, group, acks })
     }
 
     fn write(&self, writer: &mut Writer) {
-        writer.u8(ACK);
+        let has_unread = self.acks.iter().any(|(_, status)| *status == AckStatus::Unread);
+        writer.u8(if has_unread { ACK_WITH_UNREAD } else { ACK });
         put_names(writer, &[&self.queue]);
         put_optional_name(writer, self.group.as_deref());
         writer.list(&self.acks, ITEMS_MAX, |writer, (id, status)| {
             writer.text(id, MESSAGE_ID_BYTES_MAX);
             writer.bool(*status == AckStatus::Completed);
+            if has_unread && *status != AckStatus::Completed {
+                writer.bool(*status == AckStatus::Unread);
+            }
         });
     }
 }
