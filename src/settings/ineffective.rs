@@ -23,7 +23,9 @@ pub fn ineffective_settings(settings: &Settings, lookup: impl Fn(&str) -> Option
         settings.has_facade() && facade.transaction_bytes > bytes_max,
         &format!("only applies beyond {bytes_max} if Queen's QUEEN_MAX_BODY_BYTES is at least twice as large"),
     );
-    let is_too_short = |value: String| value.trim().parse().is_ok_and(|ms: u64| ms < SHUTDOWN_GRACE_MIN_MS);
+    let is_too_short = |value: String| {
+        queen_input::number(value.trim(), queen_input::Unit::Millis).is_ok_and(|ms| ms.value < SHUTDOWN_GRACE_MIN_MS)
+    };
     warn(
         "QUEEN_KAFKA_SHUTDOWN_GRACE_MS",
         kafka.embedded && given("QUEEN_KAFKA_SHUTDOWN_GRACE_MS").is_some_and(is_too_short),

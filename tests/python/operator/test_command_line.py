@@ -166,12 +166,12 @@ def test_a_paused_queue_does_not_pass_for_an_empty_one(broker):
     assert cli.payloads("pop", "paused", "--all") == [1]
 
 
-def test_a_full_disk_costs_only_one_ephemeral_message_an_attempt(broker):
+def test_a_full_disk_costs_no_ephemeral_message_an_attempt(broker):
     cli = Cli(broker.url)
     cli.json("push", "attempts", "--ephemeral", 1, 2, 3)
     with open("/dev/full", "wb") as full, cli.running("pop", "attempts", "--all", stdout=full) as pop:
         assert pop.wait(TIMEOUT_S) == 1
-    assert sorted(message["attempt"] for message in cli.messages("pop", "attempts", "--all")) == [1, 1, 2]
+    assert sorted(message["attempt"] for message in cli.messages("pop", "attempts", "--all")) == [1, 1, 1]
 
 
 def test_a_redirect_is_not_followed():

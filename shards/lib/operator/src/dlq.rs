@@ -304,6 +304,10 @@ impl Selection {
             }
         }
         drop(progress);
+        if redriven < total {
+            let left = counted(total - redriven, "dead letter");
+            output::note(&format!("{left} not put back by this command; `queen dlq ls` shows what is left"));
+        }
         let line = format!("Put {} back into {to:?}", counted(redriven, "dead letter"));
         context.say(&json!({ "queue": queue, "toQueue": to, "redriven": redriven }), &line)
     }

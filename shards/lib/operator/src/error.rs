@@ -46,6 +46,16 @@ impl Error {
     pub(crate) fn and(self, more: &str) -> Self {
         Self::Failed(format!("{self}; {more}"))
     }
+
+    /// The same, but a refusal keeps its code.
+    pub(crate) fn hinting(self, more: &str) -> Self {
+        match self {
+            Self::Refused { status, code, message } => {
+                Self::Refused { status, code, message: format!("{message}; {more}") }
+            }
+            error => error.and(more),
+        }
+    }
 }
 
 /// Turns the error with this code into `None`.

@@ -14,9 +14,10 @@ use crate::{
     error::{Error, Result},
     output::{
         cells::{self, elements, plain, seconds},
-        confirm, counted,
+        confirm, counted, note,
     },
     queue::Durable,
+    typed::told,
 };
 
 const GROUPS: &str = "/api/v1/consumer-groups";
@@ -58,7 +59,7 @@ pub(crate) struct Seek {
     /// The queue
     #[arg(value_parser = crate::not_empty)]
     queue: String,
-    /// start, end, a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h
+    /// start (or earliest), end (or latest), a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h
     #[arg(long, value_name = "PLACE", value_parser = place)]
     to: Option<Place>,
     /// The offset of the next message, in one partition
@@ -84,19 +85,34 @@ enum Place {
 }
 
 fn place(text: &str) -> std::result::Result<Place, &'static str> {
-    match (text, humantime::parse_duration(text)) {
-        ("start", _) => Ok(Place::Start),
-        ("end", _) => Ok(Place::End),
+    let word = text.trim().to_ascii_lowercase();
+    let ago = text.strip_suffix(" ago").unwrap_or(text);
+    match (word.as_str(), queen_input::duration(ago)) {
+        ("start" | "earliest" | "beginning" | "oldest", _) => Ok(Place::Start),
+        ("end" | "latest" | "newest" | "now", _) => Ok(Place::End),
         // It needs a unit: 0 is more likely meant as an offset than as now.
-        (_, Ok(ago)) if text != "0" => {
-            let time = SystemTime::now().checked_sub(ago).unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH);
+        (_, Ok(reading)) if ago != "0" => {
+            let time = SystemTime::now().checked_sub(told(ago, reading)).unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH);
             Ok(Place::Time(humantime::format_rfc3339_millis(time).to_string()))
         }
         _ if text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('-') => {
-            Ok(Place::Time(text.into()))
+            Ok(Place::Time(time(text)))
         }
         _ => Err("it takes start, end, a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h"),
     }
+}
+
+/// A time in the broker's form, which has no space before its zone. One without a zone gets a warning.
+fn time(text: &str) -> String {
+    let Some((date, rest)) = text.trim().split_at_checked("2026-11-30".len()) else { return text.to_owned() };
+    let Some(zone_at) = rest.find("UTC").or_else(|| rest.find(['Z', 'z', '+', '-'])) else {
+        let midnight = if rest.is_empty() { "midnight in " } else { "" };
+        note(&format!("{text} has no time zone, and is read as {midnight}UTC; name one as in 2026-11-30T14:00+01:00"));
+        return text.to_owned();
+    };
+    let (clock, zone) = rest.split_at(zone_at);
+    let clock = Some(clock.trim_end()).filter(|clock| !clock.is_empty()).unwrap_or("T00:00");
+    format!("{date}{clock}{}", if zone == "UTC" { "Z" } else { zone })
 }
 
 /// A group on one queue.
@@ -222,7 +238,7 @@ impl Seek {
             Some(Place::Start) => (json!({ "timestamp": "1970-01-01T00:00:00Z" }), "the start".to_owned()),
             Some(Place::End) => (json!({ "toEnd": true }), "the end".to_owned()),
             Some(Place::Time(time)) => (json!({ "timestamp": time }), time.clone()),
-            None => (json!({ "offset": self.offset }), format!("offset {}", self.offset.unwrap_or(0))),
+            None => (json!({ "offset": self.offset }), format!("offset {}", self.reachable_offset(client))),
         };
         let (mut path, mut scope) =
             (format!("{}/queues/{}", path(group), escaped(queue)), format!("the queue {queue:?}"));
@@ -241,6 +257,20 @@ impl Seek {
             &json!({ "group": group, "queue": queue, "partition": self.partition, "lagBefore": before, "lag": lag }),
             &format!("Moved {group:?} to {place} in {scope}. Its lag was {before}, and is {lag}"),
         )
+    }
+
+    /// Where `--offset` leads: the broker keeps a group within the log.
+    fn reachable_offset(&self, client: &Client) -> u64 {
+        let offset = self.offset.unwrap_or(0);
+        let entry = json!({ "queue": self.queue, "partition": self.partition, "offset": offset, "maxBytes": 1 });
+        let body = json!({ "entries": [entry], "positions": true });
+        let answer = client.call::<Value>(&Request::post("/api/v1/fetch", body.to_string())).unwrap_or_default();
+        let [start, end] = ["logStartOffset", "logEndOffset"].map(|name| answer["entries"][0][name].as_u64());
+        let reachable = offset.min(end.unwrap_or(offset)).max(start.unwrap_or(0));
+        if reachable != offset {
+            note(&format!("offset {offset} is outside of the partition's log, and is read as {reachable}"));
+        }
+        reachable
     }
 
     /// The group's lag where it is to be moved. `None` if it has no position in the queue.

@@ -3,7 +3,7 @@
 //! The program mounts [`commands`] in its tree, and hands what clap has matched to [`run`]. Each family of commands has a
 //! module. They reach the broker through `client`, and the user through [`output`].
 //!
-//! Nothing here depends on the broker's crates, so that it compiles beside them.
+//! Nothing here depends on the broker's own crates, so that it compiles beside them.
 
 mod check;
 mod client;
@@ -20,6 +20,7 @@ mod slow;
 mod status;
 mod switches;
 mod timer;
+mod typed;
 
 use std::{ffi::OsString, process::ExitCode};
 

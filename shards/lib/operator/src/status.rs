@@ -182,6 +182,9 @@ pub(crate) fn warnings(live: &Value) -> Vec<String> {
     if let failing @ 1.. = count(&live["compaction"]["failingPartitions"]) {
         warnings.push(format!("{} cannot be compacted", counted(failing, "partition")));
     }
+    if let damaged @ 1.. = count(&live["damagedSegments"]) {
+        warnings.push(format!("readers stop at {}: see the log", counted(damaged, "damaged segment")));
+    }
     let missing = elements(&live["encryption"]["keysInUse"]).iter().filter(|key| key["missing"] == true);
     warnings.extend(missing.map(|key| format!("the encryption key {} is missing", plain(&key["id"]))));
     if let (plain @ 1.., true) =

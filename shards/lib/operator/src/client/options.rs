@@ -44,7 +44,7 @@ pub(crate) struct Options {
 
 /// Reads a time with a unit, or seconds as other tools take them.
 fn timeout(text: &str) -> std::result::Result<Duration, &'static str> {
-    let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text)).ok();
+    let time = text.parse().map(Duration::from_secs).or_else(|_| crate::typed::duration(text)).ok();
     time.filter(|time| !time.is_zero() && time.as_secs() <= 86_400).ok_or("it takes a time such as 5s, of up to a day")
 }
 

@@ -2,6 +2,7 @@
 
 mod pop;
 mod push;
+mod repeats;
 mod sink;
 mod tail;
 
@@ -30,6 +31,9 @@ struct Message {
     time: Option<String>,
     #[serde(alias = "attempts", alias = "deliveryAttempt", skip_serializing_if = "Option::is_none")]
     attempt: Option<u64>,
+    /// Of a request: the inbox that waits for its reply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reply_to: Option<String>,
     /// Of a Kafka record, as its headers are.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Box<RawValue>>,
@@ -42,6 +46,9 @@ struct Message {
     #[serde(skip_serializing)]
     lease_id: Option<String>,
 }
+
+/// The next step at a damaged message.
+const DAMAGE_ADVICE: &str = "the broker's log names the segment, and the offset at which to go on";
 
 /// How messages are printed.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -4,6 +4,7 @@
 //! that the lease might end.
 
 use std::{
+    cell::Cell,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -18,13 +19,13 @@ use signal_hook::{
     flag,
 };
 
-use super::{Form, Message, sink::Sink};
+use super::{DAMAGE_ADVICE, Form, Message, sink::Sink};
 use crate::{
     Context,
     client::{Client, Request, Retry, escaped},
     error::{Error, Result},
     output::{Progress, cells::elements, counted, note},
-    queue::{Ephemeral, Kind, KindArgs, Queue, missing},
+    queue::{Durable, Ephemeral, Kind, KindArgs, Queue, members_text, missing},
     status::LIVE,
 };
 
@@ -62,7 +63,7 @@ pub(crate) struct Pop {
     #[arg(short, long, conflicts_with = "count")]
     all: bool,
     /// How long to wait for each next message, as in 5s
-    #[arg(short, long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(short, long, value_name = "TIME", value_parser = crate::typed::duration)]
     wait: Option<Duration>,
     /// Wait for messages for ever, also through a restart of the broker
     #[arg(short, long, conflicts_with = "wait")]
@@ -87,7 +88,8 @@ impl Pop {
         let kind = kind.ok_or_else(|| missing(self.kind.named(), &self.queue).and(to_wait))?;
         let kafka = self.form.kafka(if let Some(Queue::Durable(queue)) = &found { Some(queue) } else { None });
         let sink = Sink::new(context.format, self.form)?;
-        Consumer { pop: &self, client: &context.client, kind, kafka, sink, signals: Signals::install()? }.run()
+        let (signals, obstacle) = (Signals::install()?, Cell::default());
+        Consumer { pop: &self, client: &context.client, kind, kafka, sink, signals, obstacle }.run()
     }
 }
 
@@ -128,6 +130,16 @@ struct Consumer<'a> {
     kafka: Option<&'static str>,
     sink: Sink,
     signals: Signals,
+    /// Why the last pop may have got nothing although there are messages.
+    obstacle: Cell<Option<Obstacle>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Obstacle {
+    /// The header that says where the group stands before a damaged message.
+    Damage(String),
+    /// The members that have not answered.
+    Members(String),
 }
 
 impl Consumer<'_> {
@@ -137,12 +149,18 @@ impl Consumer<'_> {
         let patience = if pop.follow { Duration::MAX } else { pop.wait.unwrap_or_default() };
         let progress = self.sink.is_file().then(|| Progress::items("popping", pop.count));
         let (mut taken, mut idle_since, mut pause) = (0, Instant::now(), Duration::ZERO);
+        let (mut obstacle, mut is_told) = (None, false);
         while taken < limit {
             if !self.sink.stays_open_for(pause)? {
                 return Ok(());
             }
             let wait = patience.saturating_sub(idle_since.elapsed()).min(WAIT_STEP);
             let messages = self.take(self.batch_max(taken).min(limit - taken), wait)?;
+            obstacle = self.obstacle.take().filter(|_| messages.is_empty());
+            if let Some(obstacle) = obstacle.as_ref().filter(|_| pop.follow && !is_told) {
+                note(&self.explain(obstacle));
+                is_told = true;
+            }
             if messages.is_empty() && idle_since.elapsed() >= patience {
                 break;
             }
@@ -157,6 +175,10 @@ impl Consumer<'_> {
             }
         }
         drop(progress);
+        if let Some(obstacle) = obstacle {
+            let fault = self.explain(&obstacle);
+            return Err(Error::Failed(format!("{fault}; {} taken before that", counted(taken, "message"))));
+        }
         if self.kind == Kind::Durable && taken < limit && self.is_paused() {
             let fault = "durable pops are paused for maintenance, which `queen maintenance off pop` ends";
             return Err(Error::Failed(format!("{fault}; {} taken before that", counted(taken, "message"))));
@@ -167,8 +189,20 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// How many messages to lease at once. Giving an ephemeral one back uses up one of its attempts, so their batches
-    /// grow only as stdout proves to take them.
+    fn explain(&self, obstacle: &Obstacle) -> String {
+        let header = match obstacle {
+            Obstacle::Damage(header) => header,
+            Obstacle::Members(members) => return format!("there may be more messages at {members}"),
+        };
+        let (id, offset) = header.trim_start_matches("partitionId=").split_once("; offset=").unwrap_or((header, "?"));
+        let partitions = Durable::find(self.client, &self.pop.queue).ok().flatten().map(|queue| queue.partitions);
+        let row = partitions.iter().flatten().find(|row| row["id"] == id);
+        let name = row.and_then(|row| row["name"].as_str()).unwrap_or(id);
+        format!("the group stops at a damaged message, at offset {offset} of partition {name:?}: {DAMAGE_ADVICE}")
+    }
+
+    /// How many messages to lease at once. At an older broker, giving an ephemeral one back uses up one of its attempts, so
+    /// their batches grow only as stdout proves to take them.
     fn batch_max(&self, taken: u64) -> u64 {
         match self.kind {
             Kind::Durable => BATCH_MAX,
@@ -198,6 +232,9 @@ impl Consumer<'_> {
             Err(error) if self.pop.follow && error.is_transient() => Value::Null,
             depth => depth?,
         };
+        if let failed @ [_, ..] = elements(&depth["failed"]) {
+            self.obstacle.set(Some(Obstacle::Members(members_text(failed))));
+        }
         for row in elements(&depth["partitions"]).iter().filter(|row| row["pending"] != 0) {
             let messages = self.request(row["partition"].as_str(), batch, Duration::ZERO)?;
             if !messages.is_empty() {
@@ -224,6 +261,9 @@ impl Consumer<'_> {
         let request = request.with("group", self.pop.group.as_deref()).with("batch", Some(&batch.to_string()));
         let request = request.with("wait", wait_ms.as_ref().map(|_| "true")).with("timeout", wait_ms.as_deref());
         let answer = self.client.send(&request.waiting(wait).retrying(Retry::following(self.pop.follow)))?;
+        if let Some(header) = answer.header("x-queen-damaged") {
+            self.obstacle.set(Some(Obstacle::Damage(header.to_owned())));
+        }
         let mut messages = if answer.status == 204 { Vec::new() } else { answer.json::<Popped>()?.messages };
         messages.iter_mut().for_each(|message| message.queue.clone_from(queue));
         Ok(messages)
@@ -264,15 +304,34 @@ impl Consumer<'_> {
 
     /// Completes the first `arrived` messages, and gives back the others. Returns how many the broker has completed.
     fn settle(&self, messages: &[Message], arrived: usize) -> Result<usize> {
-        let acks = messages.iter().enumerate().map(|(at, message)| {
-            let status = if at < arrived { "completed" } else { "retry" };
-            match self.kind {
-                Kind::Durable => json!({
-                    "transactionId": message.transaction_id, "partitionId": message.partition_id,
-                    "leaseId": message.lease_id, "status": status,
-                }),
-                Kind::Ephemeral => json!({ "id": message.id, "status": status }),
+        let retry = Retry::following(self.pop.follow);
+        let results = if self.kind == Kind::Durable {
+            self.ack(messages, |at| if at < arrived { "completed" } else { "retry" }, retry)?
+        } else {
+            let (read, unread) = messages.split_at(arrived);
+            let results = self.ack(read, |_| "completed", retry)?;
+            // An older member that owns the partition refuses `unread`, and then counts as unavailable.
+            let is_refused = |results: Vec<Value>| results.iter().any(|result| result["outcome"] == "unavailable");
+            if self.ack(unread, |_| "unread", Retry::Never).map_or(true, is_refused) {
+                self.ack(unread, |_| "retry", retry)?;
             }
+            results
+        };
+        let results = results.iter().take(arrived);
+        Ok(results.filter(|result| result["success"] == true || result["outcome"] == "acked").count())
+    }
+
+    /// Gives each message the status for its position, and returns the results.
+    fn ack(&self, messages: &[Message], status: impl Fn(usize) -> &'static str, retry: Retry) -> Result<Vec<Value>> {
+        if messages.is_empty() {
+            return Ok(Vec::new());
+        }
+        let acks = messages.iter().enumerate().map(|(at, message)| match self.kind {
+            Kind::Durable => json!({
+                "transactionId": message.transaction_id, "partitionId": message.partition_id,
+                "leaseId": message.lease_id, "status": status(at),
+            }),
+            Kind::Ephemeral => json!({ "id": message.id, "status": status(at) }),
         });
         let acks: Value = acks.collect();
         let (path, mut body) = match self.kind {
@@ -282,9 +341,7 @@ impl Consumer<'_> {
         if let Some(group) = &self.pop.group {
             body["group"] = json!(group);
         }
-        let request = Request::post(path, body.to_string()).retrying(Retry::following(self.pop.follow));
-        let answer: Value = self.client.call(&request)?;
-        let results = elements(answer.get("results").unwrap_or(&answer)).iter().take(arrived);
-        Ok(results.filter(|result| result["success"] == true || result["outcome"] == "acked").count())
+        let answer: Value = self.client.call(&Request::post(path, body.to_string()).retrying(retry))?;
+        Ok(elements(answer.get("results").unwrap_or(&answer)).to_vec())
     }
 }

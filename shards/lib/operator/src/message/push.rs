@@ -4,19 +4,22 @@
 //! knows no such ids: there a batch is only repeated if the broker has refused it.
 
 use std::{
+    collections::BTreeMap,
     io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _},
     mem,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use queen_input::{MESSAGE_BYTES_MAX, MessageError, Splitter, argument_payload, file_payload};
 use serde::Deserialize;
-use serde_json::{Value, json, value::RawValue};
+use serde_json::{Value, json};
 
+use super::repeats::{Repeats, Skipped};
 use crate::{
     Context,
     client::{Client, Request, Retry},
-    error::{Error, Result, unless},
-    output::{Progress, bytes, counted, note},
+    error::{Error, Result},
+    output::{Progress, counted, note},
     queue::{Kind, KindArgs, Queue},
 };
 
@@ -24,13 +27,14 @@ use crate::{
 const BATCH_MESSAGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The largest message that is read: the largest body that a broker takes by default.
-const MESSAGE_BYTES_MAX: u64 = 64 << 20;
+/// How the names begin that replies to requests are pushed to.
+const INBOX_PREFIX: &str = "_inbox.";
 
 /// Push messages to a queue
 ///
-/// Each argument is a message. Without any, each line of stdin is one. A message is JSON, which is stored byte for byte,
-/// or with --text any text. A queue that does not exist is created: durable, unless --ephemeral is given.
+/// Each argument is a message. Without any, each line of stdin is one, or each JSON value that spans several. A message is
+/// JSON, which is stored byte for byte, or with --text any text. A queue that does not exist is created: durable, unless
+/// --ephemeral is given. A push to the replyTo of a request is its reply.
 ///
 /// A durable push that gets no answer is repeated, and stores nothing twice.
 #[derive(Debug, clap::Args)]
@@ -50,7 +54,7 @@ pub(crate) struct Push {
     /// Take all of stdin as one message
     #[arg(long, conflicts_with = "messages")]
     whole: bool,
-    /// Give the messages the transaction ids ID-1, ID-2 and so on, so that the same command can be run again
+    /// Give the messages the transaction ids ID-1, ID-2 and so on, so that it can be run again with the same input
     #[arg(long, conflicts_with = "ephemeral", value_parser = crate::not_empty)]
     id: Option<String>,
     #[command(flatten)]
@@ -60,7 +64,10 @@ pub(crate) struct Push {
 impl Push {
     pub(crate) fn run(self, context: &Context) -> Result {
         let arguments = self.messages.iter().enumerate().map(|(at, message)| {
-            self.payload(message.as_bytes()).map_err(|fault| Error::Usage(format!("message {} {fault}", at + 1)))
+            argument_payload(message, self.text).map_err(|error| {
+                let line = if error.line > 1 { format!("line {} of ", error.line) } else { String::new() };
+                Error::Usage(format!("{line}message {} {}", at + 1, error.fault))
+            })
         });
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
         let mut producer = Producer::new(&self, &context.client)?;
@@ -71,13 +78,20 @@ impl Push {
         };
         // What came before a wrong line is pushed too, so that it is known where to go on.
         let outcome = producer.flush().and(outcome);
-        let Producer { kind, done, duplicates, buffered, progress, last, .. } = producer;
+        let Producer { kind, done, repeats, buffered, progress, last, .. } = producer;
         drop(progress);
+        if self.id.is_some() {
+            repeats.warn(buffered);
+        }
+        let duplicates = repeats.skipped();
         last.warning.iter().for_each(|warning| note(&format!("warning: {warning}")));
         outcome.map_err(|error| error.and(&format!("{} pushed before that", counted(done, "message"))))?;
         let (queue, pushed) = (&self.queue, done - duplicates);
-        let skipped =
-            if duplicates == 0 { String::new() } else { format!(", and skipped {duplicates} that it has already") };
+        let skipped = if duplicates == 0 {
+            String::new()
+        } else {
+            format!(", and skipped {duplicates} whose ids it has already")
+        };
         let mut result = json!({ "queue": queue, "kind": kind, "partition": self.partition, "pushed": pushed, "duplicates": duplicates });
         let mut line = format!("Pushed {} to the {kind} queue {queue:?}{skipped}", counted(pushed, "message"));
         if let Some(partition) = last.partition {
@@ -85,6 +99,9 @@ impl Push {
         }
         if let Some(warning) = last.warning {
             result["warning"] = warning.into();
+        }
+        if repeats.differing() > 0 {
+            result["differing"] = repeats.differing().into();
         }
         if buffered > 0 {
             result["buffered"] = buffered.into();
@@ -99,42 +116,29 @@ impl Push {
         } else {
             producer.progress = Some(Progress::items("pushing", None));
         }
-        let (mut input, mut line) = (BufReader::with_capacity(BATCH_BYTES_MAX, io::stdin().lock()), Vec::new());
-        for number in 1_u64.. {
-            line.clear();
-            let mut limited = input.by_ref().take(MESSAGE_BYTES_MAX + 1);
-            let read = if self.whole { limited.read_to_end(&mut line) } else { limited.read_until(b'\n', &mut line) };
-            if read.map_err(|error| Error::Failed(format!("cannot read stdin: {error}")))? == 0 {
-                break;
+        let (mut input, mut bytes) = (BufReader::with_capacity(BATCH_BYTES_MAX, io::stdin().lock()), Vec::new());
+        // With its line feed, a message that is too large has more than this.
+        let limit = MESSAGE_BYTES_MAX as u64 + 2;
+        let unreadable = |error| Error::Failed(format!("cannot read stdin: {error}"));
+        let wrong = |error: MessageError| Error::Failed(format!("line {} {}", error.line, error.fault));
+        if self.whole {
+            input.take(limit).read_to_end(&mut bytes).map_err(unreadable)?;
+            return file_payload(&bytes, self.text).map_err(wrong)?.map_or(Ok(()), |payload| producer.add(payload));
+        }
+        let mut splitter = Splitter::new(self.text);
+        while input.by_ref().take(limit).read_until(b'\n', &mut bytes).map_err(unreadable)? > 0 {
+            if let Some(payload) = splitter.line(&bytes).map_err(wrong)? {
+                producer.add(payload)?;
             }
-            let message = if self.whole { &line } else { line.strip_suffix(b"\n").unwrap_or(&line) };
-            if self.text || !message.trim_ascii().is_empty() {
-                let place = || if self.whole { "stdin".to_owned() } else { format!("line {number}") };
-                producer.add(self.payload(message).map_err(|fault| Error::Failed(format!("{} {fault}", place())))?)?;
-            }
+            bytes.clear();
             if !input.buffer().contains(&b'\n') {
                 producer.flush()?;
             }
         }
+        if let Some(warning) = splitter.end().map_err(wrong)? {
+            note(&warning);
+        }
         Ok(())
-    }
-
-    /// A message as JSON, or what is wrong with it.
-    fn payload(&self, message: &[u8]) -> std::result::Result<String, String> {
-        if message.len() as u64 > MESSAGE_BYTES_MAX {
-            return Err(format!("is larger than {}", bytes(MESSAGE_BYTES_MAX)));
-        }
-        let text = str::from_utf8(message).map_err(|_| "is not UTF-8: encode it, for example with base64")?;
-        if self.text {
-            return Ok(Value::from(text).to_string());
-        }
-        match serde_json::from_str::<&RawValue>(text.trim_start_matches('\u{feff}')) {
-            Ok(json) => Ok(json.get().to_owned()),
-            Err(error) if error.is_eof() => {
-                Err("is incomplete JSON: --whole takes JSON of several lines, --text any text".into())
-            }
-            Err(error) => Err(format!("is not JSON at column {}: --text pushes any text", error.column())),
-        }
     }
 }
 
@@ -148,9 +152,9 @@ struct Producer<'a> {
     id_prefix: String,
     batch: Vec<String>,
     batch_bytes: usize,
-    /// How many messages the broker has, with the `duplicates` that it had before this command.
+    /// How many messages the broker has, with the `repeats` that it had before this command.
     done: u64,
-    duplicates: u64,
+    repeats: Repeats,
     /// How many of them are in its spool.
     buffered: u64,
     progress: Option<Progress>,
@@ -161,6 +165,7 @@ struct Producer<'a> {
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Stored {
     status: String,
+    offset: Option<u64>,
     /// The partition, if the queue has chosen it.
     partition: Option<String>,
     warning: Option<String>,
@@ -173,9 +178,9 @@ struct Pushed {
 
 impl<'a> Producer<'a> {
     fn new(push: &'a Push, client: &'a Client) -> Result<Self> {
-        // A token that may only write cannot look.
-        let found = unless("forbidden", push.kind.find(client, &push.queue))?.flatten();
-        let kind = found.as_ref().map(Queue::kind).or(push.kind.named()).unwrap_or(Kind::Durable);
+        let found = push.kind.find_for_push(client, &push.queue)?;
+        let default = if push.queue.starts_with(INBOX_PREFIX) { Kind::Ephemeral } else { Kind::Durable };
+        let kind = found.as_ref().map(Queue::kind).or(push.kind.named()).unwrap_or(default);
         if kind == Kind::Ephemeral && push.id.is_some() {
             return Err(Error::Usage(format!("--id needs a durable queue, and {:?} is ephemeral", push.queue)));
         }
@@ -183,6 +188,11 @@ impl<'a> Producer<'a> {
             Some(Queue::Durable(queue)) => queue.options.get("dedupWindowSeconds").and_then(Value::as_u64),
             _ => None,
         };
+        if push.id.is_some() && window == Some(0) {
+            note(
+                "the queue does not deduplicate (dedupWindowSeconds is 0): a second run stores all again, despite --id",
+            );
+        }
         // The first attempt, the pauses and the last attempt each take a timeout at most.
         let forgets_ids = window.is_some_and(|seconds| Duration::from_secs(seconds) < client.timeout() * 3);
         let retry = if kind == Kind::Ephemeral || forgets_ids { Retry::IfRefused } else { Retry::Briefly };
@@ -199,7 +209,7 @@ impl<'a> Producer<'a> {
             batch: Vec::new(),
             batch_bytes: 0,
             done: 0,
-            duplicates: 0,
+            repeats: Repeats::default(),
             buffered: 0,
             progress: None,
             last: Stored::default(),
@@ -261,7 +271,16 @@ impl<'a> Producer<'a> {
         let count = |status: &str| results.iter().filter(|result| result.status == status).count();
         // Without --id, a duplicate is from an attempt of this command whose answer was lost.
         if self.push.id.is_some() {
-            self.duplicates += count("duplicate") as u64;
+            let sent = results.iter().zip(payloads).zip(self.done + 1..);
+            let skipped = sent.filter(|((result, _), _)| result.status == "duplicate");
+            let mut by_partition = BTreeMap::<_, Vec<_>>::new();
+            for ((result, payload), number) in skipped {
+                let partition = result.partition.as_ref().unwrap_or(&self.push.partition);
+                by_partition.entry(partition).or_default().push(Skipped { number, payload, offset: result.offset });
+            }
+            for (partition, skipped) in by_partition {
+                self.repeats.compare(self.client, &self.push.queue, partition, skipped);
+            }
         }
         self.buffered += count("buffered") as u64;
         check_count(count("queued") + count("duplicate") + count("buffered"), payloads)

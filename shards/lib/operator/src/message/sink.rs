@@ -92,7 +92,8 @@ impl Sink {
         let offset = message.offset.map(|offset| format!("@{offset}")).unwrap_or_default();
         let place = format!("{}{offset}", message.partition);
         let key = message.key.as_ref().map(|key| format!("key={key}"));
-        let parts = [message.time.as_deref(), Some(&place), key.as_deref(), Some(payload)];
+        let reply_to = message.reply_to.as_ref().map(|inbox| format!("replyTo={inbox}"));
+        let parts = [message.time.as_deref(), Some(&place), key.as_deref(), reply_to.as_deref(), Some(payload)];
         Ok(safe(&parts.into_iter().flatten().collect::<Vec<_>>().join("  ")).into_owned())
     }
 }

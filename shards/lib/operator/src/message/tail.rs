@@ -3,12 +3,12 @@
 //! The broker says which partitions were written to since a time. Asking that again and again also finds new partitions,
 //! and costs little however many there are.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Form, Message, sink::Sink};
+use super::{DAMAGE_ADVICE, Form, Message, sink::Sink};
 use crate::{
     Context,
     client::{Client, Request, Retry},
@@ -92,6 +92,8 @@ struct Entry {
     log_start_offset: u64,
     /// Where the readable messages end. An open transaction of Kafka's holds it back.
     high_watermark: u64,
+    #[serde(default)]
+    log_end_offset: u64,
     error: Option<String>,
 }
 
@@ -122,7 +124,10 @@ impl Tail {
             });
         };
         let sink = Sink::new(context.format, self.form)?;
-        Reader { tail: &self, client: &context.client, kafka: self.form.kafka(Some(&queue)), sink }.run()
+        let kafka = self.form.kafka(Some(&queue));
+        let reader = Reader { tail: &self, client: &context.client, kafka, sink, stops: RefCell::default() };
+        reader.run()?;
+        reader.report_stops()
     }
 }
 
@@ -131,6 +136,28 @@ struct Reader<'a> {
     client: &'a Client,
     kafka: Option<&'static str>,
     sink: Sink,
+    /// The partitions that could not be read to their ends, each with the offset at which it stops.
+    stops: RefCell<BTreeMap<String, (u64, Stop)>>,
+}
+
+/// Why a partition cannot be read on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Stop {
+    Damage,
+    OpenTransaction,
+    /// The broker's error.
+    Refused(String),
+}
+
+impl Stop {
+    fn text(&self, partition: &str, offset: u64) -> String {
+        let why = match self {
+            Self::Damage => format!("its message is damaged; {DAMAGE_ADVICE}"),
+            Self::OpenTransaction => "a transaction of Kafka's is open".to_owned(),
+            Self::Refused(error) => format!("it was deleted or has gone back ({error})"),
+        };
+        format!("partition {partition:?} is not shown from offset {offset} on: {why}")
+    }
 }
 
 impl Reader<'_> {
@@ -229,8 +256,14 @@ impl Reader<'_> {
     fn read(&self, cursors: &mut [&mut Cursor]) -> Result<Option<Vec<Message>>> {
         let entries = self.fetch(cursors.iter().map(|cursor| (cursor.partition.as_str(), cursor.next)))?;
         let (mut messages, mut has_moved) = (Vec::new(), false);
+        let mut stops = Vec::new();
         for (cursor, entry) in cursors.iter_mut().zip(entries) {
             let before = cursor.next;
+            stops.push(match &entry.error {
+                Some(error) => Some(Stop::Refused(error.clone())),
+                None if before < entry.high_watermark => Some(Stop::Damage),
+                None => (entry.high_watermark < entry.log_end_offset).then_some(Stop::OpenTransaction),
+            });
             if entry.error.is_none() {
                 cursor.next = entry.next_offset.clamp(before, cursor.end);
             } else if entry.log_start_offset > before {
@@ -247,8 +280,35 @@ impl Reader<'_> {
                 });
             }
         }
+        // Otherwise the answer may have been full.
+        if !has_moved {
+            cursors.iter().zip(stops).for_each(|(cursor, stop)| self.note_stop(cursor, stop));
+        }
         messages.sort_by(|one, other| one.time.cmp(&other.time));
         Ok(has_moved.then_some(messages))
+    }
+
+    /// A follower has no end at which to report damage, and tries again.
+    fn note_stop(&self, cursor: &Cursor, stop: Option<Stop>) {
+        let Some(stop) = stop.filter(|stop| !self.tail.follow || *stop == Stop::Damage) else { return };
+        let before = self.stops.borrow_mut().insert(cursor.partition.clone(), (cursor.next, stop.clone()));
+        if self.tail.follow && before.is_none_or(|(offset, _)| offset != cursor.next) {
+            note(&stop.text(&cursor.partition, cursor.next));
+        }
+    }
+
+    /// Fails if messages were left out that no later run will show by itself.
+    fn report_stops(&self) -> Result {
+        let (stops, mut failed) = (self.stops.borrow(), 0);
+        for (partition, (offset, stop)) in stops.iter().filter(|_| !self.tail.follow) {
+            note(&stop.text(partition, *offset));
+            failed += u64::from(*stop != Stop::OpenTransaction);
+        }
+        if failed == 0 {
+            Ok(())
+        } else {
+            Err(Error::Failed(format!("{} could not be read to the end", counted(failed, "partition"))))
+        }
     }
 
     /// The last messages before the cursors, oldest first. The partitions come in the order of their last writes, newest

@@ -161,7 +161,7 @@ impl KindArgs {
             Some(_) => read().map(Some),
             // A tenant without a grant has no ephemeral queues.
             None => unless("feature_gated", read()).map_err(|error| match error.code() {
-                "store_unavailable" => error.and("--ephemeral leaves out durable queues"),
+                "store_unavailable" => error.hinting("--ephemeral leaves out durable queues"),
                 "ephemeral_disabled" => error.and("--durable leaves out ephemeral queues"),
                 _ => error,
             }),
@@ -178,6 +178,19 @@ impl KindArgs {
             return Err(Error::Usage(fault));
         }
         Ok(durable.map(Queue::Durable).or(ephemeral.map(Queue::Ephemeral)))
+    }
+
+    /// The same for a push, which needs no lookup: a token may only write, and a spool stands in for the store.
+    pub(crate) fn find_for_push(self, client: &Client, name: &str) -> Result<Option<Queue>> {
+        let error = match unless("forbidden", self.find(client, name)) {
+            Ok(found) => return Ok(found.flatten()),
+            Err(error) => error,
+        };
+        // If there is an ephemeral queue, only the store could tell whether the name means two.
+        let has_no_ephemeral = || {
+            self.read(Kind::Ephemeral, || Ephemeral::find(client, name)).is_ok_and(|found| found.flatten().is_none())
+        };
+        if error.code() == "store_unavailable" && has_no_ephemeral() { Ok(None) } else { Err(error) }
     }
 
     pub(crate) fn require(self, client: &Client, name: &str) -> Result<Queue> {

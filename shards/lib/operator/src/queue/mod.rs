@@ -2,6 +2,7 @@
 
 mod lookup;
 mod set;
+mod values;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -216,7 +217,7 @@ fn delete_timers(context: &Context, name: &str, kinds: KindArgs, yes: bool) -> R
     context.say(&result, &format!("Deleted {what}"))
 }
 
-fn members_text(failed: &[Value]) -> String {
+pub(crate) fn members_text(failed: &[Value]) -> String {
     let members = failed.iter().map(|member| format!("{} ({})", plain(&member["node"]), plain(&member["error"])));
     members.collect::<Vec<_>>().join(", ")
 }

@@ -1,11 +1,13 @@
 //! `queen queue set`: changes the options that are named, and no others.
 //!
-//! The broker ignores unknown options of a durable queue and applies the rest, so names are checked here first. It
-//! replaces all options of an ephemeral queue, so those that are not named are sent as they are.
+//! The broker ignores unknown options of a durable queue and applies the rest, so names are checked here first.
 
 use serde_json::{Map, Value, json};
 
-use super::lookup::{Ephemeral, Kind, KindArgs, Queue};
+use super::{
+    lookup::{Ephemeral, Kind, KindArgs, Queue},
+    values::{KAFKA_CONFIGS, assignment, warn_of_readings},
+};
 use crate::{
     Context,
     client::{Client, Request},
@@ -56,9 +58,6 @@ const EPHEMERAL_OPTIONS: &[&str] = &[
     "windowBuffer.ms",
 ];
 
-/// Kafka's topic configs are the members of this option of a durable queue. The broker checks their names.
-const KAFKA_CONFIGS: &str = "kafkaConfigs.";
-
 /// Change some options of a queue, or create it
 ///
 /// Options that are not named stay as they are. A queue that does not exist is created: durable, unless --ephemeral is
@@ -68,22 +67,11 @@ pub(crate) struct Set {
     /// The queue
     #[arg(value_parser = crate::not_empty)]
     queue: String,
-    /// As in leaseTime=30. Without a value, an option goes back to its default
+    /// As in leaseTime=30s or retentionBytes=1GiB. Without a value, an option goes back to its default
     #[arg(value_name = "OPTION=VALUE", value_parser = assignment)]
     options: Vec<(String, Value)>,
     #[command(flatten)]
     kind: KindArgs,
-}
-
-fn assignment(text: &str) -> std::result::Result<(String, Value), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("it takes a name and a value, as in leaseTime=30")?;
-    let is_text = matches!(name, "namespace" | "task") || name.starts_with(KAFKA_CONFIGS);
-    let value = match serde_json::from_str(value) {
-        _ if value.is_empty() => Value::Null,
-        Ok(value) if !is_text => value,
-        _ => value.into(),
-    };
-    Ok((name.to_owned(), value))
 }
 
 impl Set {
@@ -98,6 +86,7 @@ impl Set {
             _ if kind == Kind::Ephemeral => self.declare(client, Map::new())?,
             _ => self.configure(client)?,
         };
+        warn_of_readings(&self.options, &options);
         self.warn_of_surprises(&options);
         context.report(&json!({ "name": self.queue, "kind": kind, "created": created, "options": options }), || {
             let line = format!("{} the {kind} queue {:?}", if created { "Created" } else { "Changed" }, self.queue);
@@ -117,8 +106,8 @@ impl Set {
         }
     }
 
-    /// The request's body, with the named options on top of `options`.
-    fn body(&self, options: Map<String, Value>) -> String {
+    /// The named options on top of `options`.
+    fn over(&self, options: Map<String, Value>) -> Value {
         let mut options = Value::Object(options);
         for (name, value) in &self.options {
             match name.split_once('.') {
@@ -126,12 +115,13 @@ impl Set {
                 None => options[name] = value.clone(),
             }
         }
-        json!({ "queue": self.queue, "options": options }).to_string()
+        options
     }
 
     /// Changes a durable queue, and returns its options.
     fn configure(&self, client: &Client) -> Result<Value> {
-        let answer = client.send(&Request::post("/api/v1/configure", self.body(Map::new())))?;
+        let body = json!({ "queue": self.queue, "options": self.over(Map::new()) });
+        let answer = client.send(&Request::post("/api/v1/configure", body.to_string()))?;
         if let Some(ignored) = answer.header("x-queen-ignored") {
             let fault = format!("the broker is of an older release, and has applied all but this: {ignored}");
             return Err(Error::Failed(fault));
@@ -149,7 +139,9 @@ impl Set {
 
     /// Declares an ephemeral queue, and returns the options that are in force.
     fn declare(&self, client: &Client, before: Map<String, Value>) -> Result<Value> {
-        let declared: Value = client.call(&Request::post("/api/v1/ephemeral/configure", self.body(before)))?;
+        // An older broker ignores `changes`, and replaces all options.
+        let body = json!({ "queue": self.queue, "changes": self.over(Map::new()), "options": self.over(before) });
+        let declared: Value = client.call(&Request::post("/api/v1/ephemeral/configure", body.to_string()))?;
         super::check_members(&declared)?;
         Ok(Ephemeral::find(client, &self.queue)?.map(|queue| queue.options).unwrap_or_default().into())
     }

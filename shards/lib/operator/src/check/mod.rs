@@ -3,6 +3,8 @@
 //! The result is one line on stdout, with performance data behind a `|`, and the exit code. A broker that cannot be
 //! reached is critical for its health, and leaves lag and latency unknown: one outage should page once.
 
+mod lag;
+
 use std::{
     io::{self, Write as _},
     process::ExitCode,
@@ -12,20 +14,16 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::lag::Lag;
 use crate::{
     client::Client,
     error::{Error, Result},
-    group,
     output::{self, Format, cells, counted, duration, safe},
     status::{Health, LIVE},
     switches::maintenance_text,
 };
 
-/// The lag from which a group is late, if no threshold is given.
-const LAG_WARNING: Duration = Duration::from_secs(60);
-const LAG_CRITICAL: Duration = Duration::from_secs(300);
-
-/// The same for latency.
+/// The latency from which a broker is slow, if no threshold is given.
 const LATENCY_WARNING: Duration = Duration::from_millis(100);
 const LATENCY_CRITICAL: Duration = Duration::from_secs(1);
 
@@ -48,29 +46,6 @@ pub(crate) enum Command {
     Latency(Latency),
 }
 
-/// Check how far consumer groups of durable queues are behind
-///
-/// A threshold is a number of messages, as in 1000, or the age of the oldest message to consume, as in 30s. Both can be
-/// given, as in -c 1000,30s. Without any, they are 1m and 5m. The worst group decides.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Lag {
-    /// Only this group
-    #[arg(short, long)]
-    group: Option<String>,
-    /// Only the groups of this queue
-    #[arg(short, long)]
-    queue: Option<String>,
-    /// The lag above which it warns
-    #[arg(short, long, value_name = "LAG", value_delimiter = ',', value_parser = lag_limit)]
-    warning: Vec<LagLimit>,
-    /// The lag above which it is critical
-    #[arg(short, long, value_name = "LAG", value_delimiter = ',', value_parser = lag_limit)]
-    critical: Vec<LagLimit>,
-    /// The result if --group or --queue finds no group
-    #[arg(long, value_name = "STATE", default_value = "unknown")]
-    missing: State,
-}
-
 /// Check a percentile of a broker's latency in the last minute
 ///
 /// Thresholds need a unit, as in 500us or 20ms. Without any, they are 100ms and 1s.
@@ -83,10 +58,10 @@ pub(crate) struct Latency {
     #[arg(short, long, value_name = "P", default_value = "99", value_parser = ["50", "99", "99.9"])]
     percentile: String,
     /// The latency above which it warns
-    #[arg(short, long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(short, long, value_name = "TIME", value_parser = crate::typed::duration)]
     warning: Option<Duration>,
     /// The latency above which it is critical
-    #[arg(short, long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(short, long, value_name = "TIME", value_parser = crate::typed::duration)]
     critical: Option<Duration>,
     /// The result if there was no traffic
     #[arg(long, value_name = "STATE", default_value = "ok")]
@@ -100,17 +75,6 @@ enum State {
     Warning,
     Critical,
     Unknown,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum LagLimit {
-    Messages(u64),
-    Age(Duration),
-}
-
-fn lag_limit(text: &str) -> std::result::Result<LagLimit, &'static str> {
-    let limit = text.parse().map(LagLimit::Messages).or_else(|_| humantime::parse_duration(text).map(LagLimit::Age));
-    limit.map_err(|_| "it takes a number of messages, such as 1000, or a time, such as 30s")
 }
 
 /// A measured value with its thresholds: an item of the performance data.
@@ -263,50 +227,6 @@ fn health(client: &Client, members_min: Option<u64>) -> Result<Verdict> {
         warnings => (State::Warning, warnings.join("; ")),
     };
     Ok(Verdict { state, summary, metrics })
-}
-
-impl Lag {
-    /// The thresholds in messages and in seconds.
-    fn metrics(&self) -> Result<[Metric; 2]> {
-        let [mut warning, mut critical] = [&self.warning, &self.critical].map(|limits| {
-            limits.iter().fold((None, None), |(messages, age), limit| match *limit {
-                LagLimit::Messages(count) => (Some(count as f64), age),
-                LagLimit::Age(age) => (messages, Some(age.as_secs_f64())),
-            })
-        });
-        if self.warning.is_empty() && self.critical.is_empty() {
-            (warning.1, critical.1) = (Some(LAG_WARNING.as_secs_f64()), Some(LAG_CRITICAL.as_secs_f64()));
-        }
-        Ok([
-            Metric::new("lag", "").limited(warning.0, critical.0)?,
-            Metric::new("age", "s").limited(warning.1, critical.1)?,
-        ])
-    }
-
-    fn judge(&self, client: &Client) -> Result<Verdict> {
-        let [lag, age] = self.metrics()?;
-        client.check_tenant()?;
-        let groups = group::list(client, self.group.as_deref(), self.queue.as_deref())?;
-        if groups.is_empty() && (self.group.is_some() || self.queue.is_some()) {
-            let group = self.group.as_ref().map(|group| format!(" {group:?}")).unwrap_or_default();
-            let queue = self.queue.as_ref().map(|queue| format!(" on the queue {queue:?}")).unwrap_or_default();
-            return Ok(Verdict::bare(self.missing, format!("there is no group{group}{queue}")));
-        }
-        let largest = |of: fn(&group::Group) -> u64| groups.iter().map(of).max().unwrap_or(0) as f64;
-        let metrics = vec![lag.at(largest(|group| group.lag)), age.at(largest(|group| group.lag_seconds))];
-        let state_of =
-            |group: &group::Group| lag.at(group.lag as f64).state().max(age.at(group.lag_seconds as f64).state());
-        let Some(worst) = groups.iter().max_by_key(|group| (state_of(group), group.lag_seconds, group.lag)) else {
-            return Ok(Verdict { state: State::Ok, summary: "there are no consumer groups".to_owned(), metrics });
-        };
-        let (messages, oldest) = (counted(worst.lag, "message"), duration(Duration::from_secs(worst.lag_seconds)));
-        let mut summary = format!("{:?} on {:?} is {messages} and {oldest} behind", worst.group, worst.queue);
-        if groups.len() > 1 {
-            let late = groups.iter().filter(|group| state_of(group) != State::Ok).count();
-            summary += &format!("; {late} of {} groups above a threshold", groups.len());
-        }
-        Ok(Verdict { state: state_of(worst), summary, metrics })
-    }
 }
 
 impl Latency {
