@@ -10,6 +10,7 @@ import threading
 
 import pytest
 from conftest import eventually
+from encrypted_queues import KEY, NEW_KEY, OLD_ID, OLD_KEY, PREVIOUS, configure, keys
 from kafka_wire import TOPIC, ok
 from tier_checks import fetch_until_error
 from tier_s3 import MemoryBucket, error
@@ -81,6 +82,19 @@ def test_an_object_that_cannot_be_recalled_is_named_and_the_others_come_back(sit
     site.restart(node, QUEEN_TIER_MODE="recall")
     eventually("the other one to go", lambda: site.objects() == {name})
     assert name in node.wait_for(phase="failing")["problem"]
+
+
+@pytest.mark.full
+def test_a_change_of_the_key_reaches_the_queues_behind_one_whose_object_cannot_be_read(site):
+    node, [value] = site.start(**{KEY: OLD_KEY}), noise(1)
+    for queue in "stuck", "other":
+        configure(node, queue)
+        node.push(value.hex(), queue=queue)
+        site.wait_until_moved()
+    name = next(iter(site.index()))
+    site.bucket.intercept = lambda request: request.name == name and (403, error("InvalidObjectState"))
+    site.restart(node, **{KEY: NEW_KEY, PREVIOUS: OLD_KEY})
+    eventually("one queue with the old key", lambda: (OLD_ID, 1) in [(it["id"], it["queues"]) for it in keys(node)["keysInUse"]])
 
 
 def test_an_object_that_is_gone_already_counts_as_deleted(site):
