@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use queen_wire::json::write::{Value, member};
+use queen_wire::json::write::{Value, element, member};
 
 use super::{
     shape::{Entry, Kind, members},
@@ -37,17 +37,15 @@ pub(crate) fn append_schema(out: &mut Vec<u8>, kind: &Kind) {
         Kind::Named(shape) => member(out, "$ref").plain(format!("#/components/schemas/{}", shape.name)),
         Kind::List(item) => write_schema(item, member(out, "items")),
         Kind::Map(value) => write_schema(value, member(out, "additionalProperties")),
-        Kind::OrNull(inner) => member(out, "anyOf").array([inner, &Kind::Null], write_schema),
+        // Generators of clients cannot make a type of null alone.
+        Kind::Null => member(out, "type").json(br#"["string","null"]"#),
+        Kind::OrNull(inner) => member(out, "anyOf").elements(|out| {
+            write_schema(inner, element(out));
+            element(out).json(br#"{"type":"null"}"#);
+        }),
         // Not `oneOf`: with further members allowed, a value of one form may fit another too.
         Kind::Either(forms) => member(out, "anyOf").array(forms, write_schema),
-        Kind::Any
-        | Kind::Null
-        | Kind::Boolean
-        | Kind::Integer
-        | Kind::Number
-        | Kind::Text
-        | Kind::Time
-        | Kind::Uuid => {}
+        Kind::Any | Kind::Boolean | Kind::Integer | Kind::Number | Kind::Text | Kind::Time | Kind::Uuid => {}
     }
 }
 
@@ -58,7 +56,6 @@ fn write_schema(kind: &Kind, value: Value<'_>) {
 /// The `type` and the `format` in a schema.
 fn json_type(kind: &Kind) -> Option<(&'static str, Option<&'static str>)> {
     Some(match kind {
-        Kind::Null => ("null", None),
         Kind::Boolean | Kind::Is(_) => ("boolean", None),
         Kind::Count | Kind::Integer => ("integer", Some("int64")),
         Kind::Number => ("number", Some("double")),
@@ -67,7 +64,7 @@ fn json_type(kind: &Kind) -> Option<(&'static str, Option<&'static str>)> {
         Kind::Uuid => ("string", Some("uuid")),
         Kind::Object(_) | Kind::Map(_) => ("object", None),
         Kind::List(_) => ("array", None),
-        Kind::Any | Kind::Named(_) | Kind::OrNull(_) | Kind::Either(_) => return None,
+        Kind::Any | Kind::Null | Kind::Named(_) | Kind::OrNull(_) | Kind::Either(_) => return None,
     })
 }
 
