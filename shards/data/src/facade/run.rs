@@ -7,6 +7,7 @@ use queen_runtime as rt;
 
 use super::{
     Backend, FacadeInit,
+    access::name_own_tenant,
     host::{FacadeHost, FacadeKafka},
     shards::{self, Shards},
 };
@@ -31,6 +32,8 @@ pub fn run_facade(
     Box::pin(async move {
         let FacadeInit { facade, lanes } = init;
         let backend = Backend::new(Arc::clone(&facade.config), Shards::new(Arc::clone(&facade), lanes.open()));
+        let registers = facade.config.kafka.cluster.is_some() && backend.shards.id() == 0;
+        let _tenant = registers.then(|| rt::spawn_local(name_own_tenant(Rc::clone(&backend))));
         let kafka = FacadeKafka::new(FacadeHost::new(backend), Arc::clone(&facade.config.kafka));
         let _handover = rt::spawn_local(shards::serve(Rc::clone(&kafka)));
         let _sweep = rt::spawn_local(sweep(Rc::clone(&kafka)));

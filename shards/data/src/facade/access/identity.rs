@@ -3,7 +3,7 @@
 //! A label has the type of a tenant's id, but means nothing outside the process. Two tenants must never get one label,
 //! whereas a tenant with two only loses the sharing. So an answer counts only if it is about the very token that asked.
 
-use std::sync::LazyLock;
+use std::{rc::Rc, sync::LazyLock, time::Duration};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use queen_ids::TenantId;
@@ -12,13 +12,20 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::QUEUES;
-use crate::facade::queen::{Answer, Call, Caller, Queen};
+use crate::facade::{
+    Backend,
+    queen::{Answer, Call, Caller, Queen},
+};
 
 /// Labels appear in the log. Without this, a guessed token could be checked against one.
 static SALT: LazyLock<[u8; 16]> = LazyLock::new(queen_runtime::random::bytes);
 
 /// In the first byte of a label: see [`may_be_of_tenant`].
 const TENANT_BIT: u8 = 0x80;
+
+/// The pauses before Queen is asked again for the tenant of the process.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Whose a token is.
 #[derive(Clone)]
@@ -72,6 +79,25 @@ pub(super) async fn identify(queen: &Queen, token: &str, server_name: Option<&st
         }
         answer => unnamed(answer.is_some()),
     }
+}
+
+/// Logs in which tenant a cluster has its registry, as soon as Queen says so.
+pub(in crate::facade) async fn name_own_tenant(backend: Rc<Backend>) {
+    let mut pause = RETRY_MIN;
+    let answer = loop {
+        match backend.queen.send(backend.queen.own_caller(), &Call::get("/auth/me")).await {
+            Ok(answer) if is_settled(&answer) => break answer,
+            _ => queen_runtime::sleep(pause).await,
+        }
+        pause = RETRY_MAX.min(2 * pause);
+    };
+    let me = answer.success().and_then(|answer| answer.json::<Me>()).unwrap_or_default();
+    tracing::info!(
+        tenant = me.tenant_id.or(me.tenant_slug).as_deref().unwrap_or("unknown"),
+        cluster = backend.config.kafka.cluster_id.as_str(),
+        "the tenant of QUEEN_TOKEN has the cluster's registry, and must be the facades' own: whoever may write keys in it \
+         can add a broker to the cluster (qk:node:)"
+    );
 }
 
 fn is_settled(answer: &Answer) -> bool {

@@ -1,7 +1,7 @@
 //! Asks Queen whether a token is valid, whose it is, and whether it may consume. Roles and rates are Queen's business.
 //!
-//! One executor, chosen by the hash of a token, asks about it for all. So Queen is asked once a minute however many
-//! connections have that token, and they all get the same label (see [`identity`]).
+//! One executor, chosen by the hash of a token, asks about it for all. So Queen is asked at each login, and then once a
+//! minute however many connections have that token, and they all get the same label (see [`identity`]).
 
 mod identity;
 mod recent;
@@ -16,7 +16,10 @@ use queen_ids::TenantId;
 use queen_wire::kafka::error_message;
 use serde::de::IgnoredAny;
 
-pub(super) use self::{identity::may_be_of_tenant, recent::Recent};
+pub(super) use self::{
+    identity::{may_be_of_tenant, name_own_tenant},
+    recent::Recent,
+};
 use self::{
     identity::{Identity, anonymous_label, identify, own_label},
     verdicts::Verdicts,
@@ -68,7 +71,7 @@ pub(super) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
         return Err(refuse("the password must be a Queen token: at most 16 KiB of printable ASCII".into()));
     }
     let credential = filed_under_itself(login.token.into(), forwarded(backend, login.server_name).map(Into::into));
-    let identity = match check(backend, credential.clone(), Patience::Waits).await {
+    let identity = match check(backend, credential.clone(), Occasion::Login).await {
         Err(Refusal { cause: Cause::Forbidden, message }) => return Err(refuse(message)),
         checked => checked?,
     };
@@ -86,7 +89,7 @@ pub(super) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
 /// A token stays valid while Queen is away. If it gets another label, its connections end and come back under that.
 pub(super) async fn is_still_valid(backend: &Rc<Backend>, credential: &Credential) -> bool {
     let Some(token) = credential.token.clone() else { return true };
-    match check(backend, filed_under_itself(token, credential.server_name.clone()), Patience::GoesOn).await {
+    match check(backend, filed_under_itself(token, credential.server_name.clone()), Occasion::Recheck).await {
         Ok(identity) => identity.label == credential.tenant,
         Err(refusal) => refusal.cause != Cause::Forbidden,
     }
@@ -156,30 +159,33 @@ fn shown_user(login: &Login<'_>) -> String {
     error_message(&login.user[..login.user.floor_char_boundary(USER_BYTES_MAX)]).into_owned()
 }
 
-/// What the caller does while an old verdict is being confirmed.
+/// Why a token is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Patience {
-    Waits,
-    GoesOn,
+enum Occasion {
+    /// It needs a new verdict: the token may have been revoked since the last.
+    Login,
+    /// An open connection goes on while an old verdict is being confirmed.
+    Recheck,
 }
 
 /// Has the executor that owns a token say whose it is, if it is valid.
-async fn check(backend: &Rc<Backend>, credential: Credential, patience: Patience) -> Result<Identity, Refusal> {
+async fn check(backend: &Rc<Backend>, credential: Credential, occasion: Occasion) -> Result<Identity, Refusal> {
     let shard = owner(backend, credential.tenant, "");
-    backend.on_shard(shard, move |backend| check_here(backend, credential, patience)).await?
+    backend.on_shard(shard, move |backend| check_here(backend, credential, occasion)).await?
 }
 
-async fn check_here(backend: Rc<Backend>, credential: Credential, patience: Patience) -> Result<Identity, Refusal> {
+async fn check_here(backend: Rc<Backend>, credential: Credential, occasion: Occasion) -> Result<Identity, Refusal> {
     let (tokens, now_ms) = (&backend.access.tokens, backend.shards.now_ms());
     let last = tokens.last(&credential, now_ms);
     let has_expired =
         |identity: &Identity| identity.expires_s.is_some_and(|end_s| end_s <= unix_ms().cast_unsigned() / 1000);
     let is_in_doubt = credential.token.as_ref().is_some_and(|token| backend.queen.take_doubt(token))
-        || last.as_ref().is_some_and(|(identity, _)| has_expired(identity));
+        || last.as_ref().is_some_and(|(identity, _)| has_expired(identity))
+        || occasion == Occasion::Login;
     let question = |known| tokens.ask(&credential, now_ms, verify(Rc::clone(&backend), credential.clone(), known));
     match last {
         Some((identity, true)) if !is_in_doubt => Ok(identity),
-        Some((identity, _)) if !is_in_doubt && patience == Patience::GoesOn => {
+        Some((identity, _)) if !is_in_doubt => {
             drop(question(Some(identity.clone())));
             Ok(identity)
         }

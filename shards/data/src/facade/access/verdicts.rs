@@ -65,7 +65,7 @@ impl<V: Clone + 'static> Verdicts<V> {
             Err(refusal) if refusal.cause == Cause::Forbidden => granted.remove(&credential),
             Err(_) => {
                 if let Some((_, until_ms)) = granted.get(&credential) {
-                    *until_ms = asked_ms + EXTENSION_MS;
+                    *until_ms = (asked_ms + EXTENSION_MS).max(*until_ms);
                 }
             }
         }

@@ -112,6 +112,11 @@ impl Queen {
         Err(refusal)
     }
 
+    /// The process as a caller.
+    pub(super) fn own_caller(&self) -> Caller<'_> {
+        Caller { token: self.config.token.as_deref(), server_name: None }
+    }
+
     /// Makes a call, and returns the answer whatever its status.
     pub(super) async fn send(&self, caller: Caller<'_>, call: &Call) -> Result<Answer, Refusal> {
         let (timeout, is_sent) = (CALL_TIMEOUT + call.wait, Cell::new(false));
