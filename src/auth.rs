@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use ureq::http::Uri;
 
 use crate::jwks::Fetcher;
 use crate::settings::jwt::{Jwt, PublicKeySource};
+use crate::settings::{Program, Settings};
 
 /// The size of an HMAC-SHA-256 key that RFC 7518 requires, in bytes. A shorter secret works.
 const SECRET_BYTES_MIN: usize = 32;
@@ -87,6 +88,31 @@ pub fn authentication(jwt: &Jwt) -> Result<Option<Authentication>, AuthError> {
     Ok(Some(Authentication { verifier: Arc::new(verifier), keys, fetcher }))
 }
 
+/// Warns, in one line, of the ports that other machines can reach and that need no credential.
+pub fn warn_of_open_ports(settings: &Settings) {
+    let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
+    let (kafka, mut open) = (&settings.kafka, Vec::new());
+    if settings.program == Program::Broker {
+        let own = SocketAddr::new(settings.listen.bind_addr, settings.listen.port);
+        for address in [own].into_iter().chain(settings.rembus.listen).filter(is_public) {
+            if !settings.jwt.enabled {
+                open.push(format!("{address} (JWT_ENABLED is off)"));
+            } else if settings.rembus.authenticated == Some(false) {
+                open.push(format!("Rembus on {address} (QUEEN_REMBUS_AUTHENTICATED is off)"));
+            }
+        }
+    }
+    if (kafka.enabled || kafka.embedded) && kafka.sasl.is_empty() {
+        open.extend(kafka.listen.filter(is_public).map(|address| format!("{address} (QUEEN_KAFKA_SASL is not set)")));
+    }
+    if !open.is_empty() {
+        tracing::warn!(
+            "anyone who reaches {} needs no token to read and write messages; require tokens, or bind 127.0.0.1",
+            open.join(" or ")
+        );
+    }
+}
+
 /// Makes the verifier, without the keys that are fetched. Returns `None` if requests need no token.
 ///
 /// # Errors
@@ -142,7 +168,6 @@ mod tests {
     use queen_testing::{eventually, free_port};
 
     use super::*;
-    use crate::settings::Settings;
 
     const RSA_PUBLIC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/shards/lib/auth/tests/keys/rsa-public.pem");
     const RSA_PRIVATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/shards/lib/auth/tests/keys/rsa.pem");

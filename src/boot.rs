@@ -170,7 +170,7 @@ fn run_local(command: &Local) -> ExitCode {
 /// Starts the log, prepares the process and serves.
 pub fn with_log<R>(settings: Settings, prepare: fn(Settings) -> Result<R, BootError>, serve: fn(R) -> Exit) -> Exit {
     let program = settings.program;
-    let audit = log::start(&settings.log)
+    let audit = log::start(&settings.log, settings.facade.is_child)
         .map_err(|source| BootError::Audit { path: settings.log.audit_file.clone().unwrap_or_default(), source });
     panic::set_hook(Box::new(move |info| exit_at_panic(program, info)));
     let exit = match audit.and_then(|()| prepare(settings)) {
@@ -223,8 +223,12 @@ fn check_config(mut settings: Settings) -> Exit {
 pub fn print_warnings(settings: &mut Settings) {
     let (budgets, key) = (fit_to_process(settings).warning(), settings.encryption.warning());
     let typed = [unknown_name_warnings(), settings::reading_warnings(settings.program, variable)].concat();
-    for warning in
-        budgets.iter().chain(&key).chain(&env_file_warnings()).chain(&typed).chain(&settings.kafka.overridden)
+    for warning in budgets
+        .iter()
+        .chain(&key)
+        .chain(&env_file_warnings(settings.program))
+        .chain(&typed)
+        .chain(&settings.kafka.overridden)
     {
         print_error(settings.program, &format!("warning: {warning}"));
     }
@@ -233,9 +237,9 @@ pub fn print_warnings(settings: &mut Settings) {
     }
 }
 
-fn env_file_warnings() -> Vec<String> {
+fn env_file_warnings(program: Program) -> Vec<String> {
     let text = |text: OsString| text.to_string_lossy().into_owned();
-    settings::env_file_warnings(env::vars_os().map(|(name, value)| (text(name), text(value))))
+    settings::env_file_warnings(program, env::vars_os().map(|(name, value)| (text(name), text(value))))
 }
 
 /// Fits the budgets to the process, and logs them with its version and its settings.
@@ -266,8 +270,8 @@ pub fn log_start(settings: &mut Settings) {
 }
 
 /// Warns of variables that look like a mistake.
-pub fn log_odd_variables() {
-    for warning in unknown_name_warnings().into_iter().chain(env_file_warnings()) {
+pub fn log_odd_variables(program: Program) {
+    for warning in unknown_name_warnings().into_iter().chain(env_file_warnings(program)) {
         tracing::warn!("{warning}");
     }
 }
@@ -283,7 +287,8 @@ fn unknown_name_warnings() -> Vec<String> {
 
 fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     log_start(&mut settings);
-    log_odd_variables();
+    log_odd_variables(Program::Broker);
+    auth::warn_of_open_ports(&settings);
     for warning in &settings.kafka.overridden {
         tracing::warn!("{warning}");
     }

@@ -139,7 +139,15 @@ fn environment_of_broker(pid: u32) -> Result<HashMap<String, String>, DoctorErro
     let bytes = fs::read(format!("/proc/{pid}/environ")).map_err(unreadable)?;
     let text = String::from_utf8_lossy(&bytes);
     let variables = text.split('\0').filter_map(|variable| variable.split_once('='));
-    Ok(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    // The broker has its own working directory, and in a container its own files.
+    let value_here = |name: &str, value: &str| match value {
+        _ if value.trim().is_empty() || crate::settings::secret_file_names().all(|file| file != name) => {
+            value.to_owned()
+        }
+        _ if value.starts_with('/') => format!("/proc/{pid}/root{value}"),
+        _ => format!("/proc/{pid}/cwd/{value}"),
+    };
+    Ok(variables.map(|(name, value)| (name.to_owned(), value_here(name, value))).collect())
 }
 
 /// What the descriptors of a process stand for.

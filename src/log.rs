@@ -20,6 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt};
 
 use crate::audit::AuditFile;
+use crate::child::AUDIT_MARK;
 use crate::settings::{self, log_targets};
 
 /// The maximum number of lines that wait for stderr. At about 200 bytes each, they take a few megabytes at most.
@@ -88,27 +89,50 @@ impl<W: io::Write + Clone> MakeWriter<'_> for OneLine<W> {
     }
 }
 
+/// A writer of a child's audit events, which marks each for the broker.
+#[derive(Clone)]
+struct ForBroker<W>(W);
+
+impl<W: io::Write> io::Write for ForBroker<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        self.0.write_all(&[AUDIT_MARK.as_bytes(), event].concat()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Whether a character commands a terminal, ends a line for some readers, or changes the direction of the text after it.
 fn is_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Starts the log. Events before that are lost. A second call has no effect.
+/// Starts the log. Events before that are lost. A second call has no effect. The audit log of a child goes to its
+/// broker.
 ///
 /// # Errors
 /// When the file of the audit log cannot be written to. The log is started without it then.
-pub fn start(settings: &settings::Log) -> io::Result<()> {
+pub fn start(settings: &settings::Log, is_child: bool) -> io::Result<()> {
     let file = settings.audit_file.as_deref().map(|path| AuditFile::open(path.as_ref())).transpose();
     let (file, outcome) = file.map_or_else(|error| (None, Err(error)), |file| (file, Ok(())));
     let mut threads = Writer { guards: Vec::new(), dropped: Vec::new() };
-    let filter = filter(settings);
-    let lines = fmt::layer().with_ansi(false).with_writer(threads.thread("queen-log", io::stderr()));
+    let (mut filter, stderr) = (filter(settings), threads.thread("queen-log", io::stderr()));
+    let audit_events = || Targets::new().with_target(AUDIT_TARGET, Level::INFO);
+    let for_broker = is_child.then(|| {
+        let writer = ForBroker(stderr.clone());
+        fmt::layer().json().flatten_event(true).with_writer(move || writer.clone()).with_filter(audit_events())
+    });
+    if is_child {
+        filter = filter.with_target(AUDIT_TARGET, LevelFilter::OFF);
+    }
+    let lines = fmt::layer().with_ansi(false).with_writer(stderr);
     let lines = if settings.json { lines.json().flatten_event(true).boxed() } else { lines.boxed() };
     let audit = file.map(|file| {
         let lines = fmt::layer().json().flatten_event(true).with_writer(threads.thread("queen-audit", file));
-        lines.with_filter(Targets::new().with_target(AUDIT_TARGET, Level::INFO))
+        lines.with_filter(audit_events())
     });
-    if tracing_subscriber::registry().with(lines.with_filter(filter)).with(audit).try_init().is_ok() {
+    if tracing_subscriber::registry().with(lines.with_filter(filter)).with(audit).with(for_broker).try_init().is_ok() {
         *writer() = Some(threads);
     }
     outcome

@@ -1,6 +1,9 @@
 //! The HTTP decoder. How the bytes of a connection are split into reads does not change what they mean.
 
-use queen_wire::http::{Decoded, Decoder, HttpError, Limits, Request};
+use queen_wire::http::{
+    Decoded, Decoder, HttpError, Limits, Request,
+    browser::{Hosts, Origins},
+};
 
 /// Small limits, so that inputs of a few hundred bytes reach all of them.
 const LIMITS: Limits = Limits { head_bytes_max: 256, headers_max: 8, body_bytes_max: 128 };
@@ -8,11 +11,24 @@ const LIMITS: Limits = Limits { head_bytes_max: 256, headers_max: 8, body_bytes_
 /// Decodes `data` as a connection in one read, byte by byte, and in two halves, and asserts that the requests and the
 /// final error are the same.
 pub fn http(data: &[u8]) {
+    lists(data);
     // An unfinished head can be refused sooner or later, depending on the reads. So every head is finished.
     let bytes = [data, b"\r\n\r\n"].concat();
     let whole = read(&bytes, bytes.len());
     assert_eq!(read(&bytes, 1), whole, "byte by byte");
     assert_eq!(read(&bytes, bytes.len().div_ceil(2)), whole, "in two halves");
+}
+
+/// A list of origins or hosts reads back as it is shown, and allows what it names.
+fn lists(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    if let Some(origins) = Origins::parse(&text) {
+        assert_eq!(Origins::parse(&origins.to_string()), Some(origins));
+    }
+    if let Some(hosts) = Hosts::parse(&text) {
+        assert!(text.split(',').all(|host| hosts.allow(host.trim().as_bytes())), "{hosts}");
+        assert_eq!(Hosts::parse(&hosts.to_string()), Some(hosts));
+    }
 }
 
 /// The requests of a connection as text, and the error that ended it, if any.

@@ -115,14 +115,15 @@ impl Launch {
     }
 }
 
-/// Whether the facade does not get a variable of the broker. Of the secrets, it only gets its own token. Only the
-/// broker speaks to the service manager.
+/// Whether the facade does not get a variable of the broker. Of the secrets and their files, it only gets its own
+/// token. Only the broker speaks to the service manager.
 fn is_withheld(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
+    let name = settings::setting_of(&name);
     let is_secret = name.starts_with("QUEEN_ENCRYPTION_KEY")
-        || matches!(&*name, "AWS_SECRET_ACCESS_KEY" | "AWS_SESSION_TOKEN")
+        || name.starts_with("AWS_") && (name.contains("SECRET") || name.contains("TOKEN"))
         || settings::secret_names().any(|secret| secret == name);
-    (is_secret && name != "QUEEN_TOKEN") || name == PARENT_URL_VARIABLE || notify::VARIABLES.contains(&&*name)
+    (is_secret && name != "QUEEN_TOKEN") || name == PARENT_URL_VARIABLE || notify::VARIABLES.contains(&name)
 }
 
 /// Where this machine reaches a listener that has bound this address.

@@ -3,6 +3,7 @@
 //! `launch` says what is started and with which environment, `supervisor` is the thread that starts and stops it, and
 //! `output` brings its lines into the broker's log. `serve` holds the [`Child`].
 
+mod audit;
 mod backoff;
 mod budget;
 mod launch;
@@ -23,7 +24,7 @@ use std::{
 
 use queen_data::Node;
 
-pub use self::launch::Binary;
+pub use self::{audit::AUDIT_MARK, launch::Binary};
 use self::{
     launch::Launch,
     output::Output,

@@ -14,7 +14,7 @@ use queen_wire::terminal::Lines;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing::Level;
 
-use super::budget::Budget;
+use super::{audit, budget::Budget};
 
 /// The target of the facade's lines.
 const TARGET: &str = "queen-kafka";
@@ -75,7 +75,7 @@ fn forward(mut pipe: PipeReader) {
             Ok(read) => read,
         };
         let complete = buffer[..read].iter().filter_map(|&byte| lines.push(byte));
-        complete.filter(|_| budget.admits(now)).for_each(|line| log(&line));
+        complete.filter(|line| !audit::relay(line) && budget.admits(now)).for_each(|line| log(&line));
     }
 }
 

@@ -15,6 +15,7 @@ use queen_fabric::{
 
 pub use self::parent::{PARENT_URL_VARIABLE, PARENT_VARIABLE};
 use crate::{
+    auth,
     boot::{self, BootError, Exit},
     checks,
     cli::{self, Command},
@@ -73,7 +74,8 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     boot::log_start(&mut settings);
     // A broker has said this of the environment that it passes on.
     if !settings.facade.is_child {
-        boot::log_odd_variables();
+        boot::log_odd_variables(PROGRAM);
+        auth::warn_of_open_ports(&settings);
     }
     let open_files = checks::raise_open_files();
     checks::driver(settings.cores.driver)?;

@@ -30,6 +30,8 @@ pub(super) fn data_config(
         timers_max: http.timers_max,
         slow_threshold_us: http.slow_threshold_us,
         tenancy_header: http.tenancy_header,
+        allowed_origins: http.allowed_origins.clone(),
+        allowed_hosts: http.allowed_hosts.clone(),
         has_encryption_key: settings.encryption.has_key(),
         ephemeral_require_grant: settings.requires_grant(),
         ephemeral_max_bytes: ephemeral.max_bytes,

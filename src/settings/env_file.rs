@@ -4,7 +4,7 @@
 //! ends of Windows. Such a value is still taken as it is: a secret may really have quotes, and data may lie in a
 //! directory with such a name by now.
 
-use super::{facade::CLIENT_VARIABLES, table::TABLE};
+use super::{Program, facade::CLIENT_VARIABLES, is_unset_by_blank, setting_of, table::TABLE};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -24,11 +24,17 @@ pub(super) fn oddity(value: &str) -> Option<&'static str> {
     })
 }
 
-/// A warning for each of these variables that is a setting with an odd value, or a setting's name with something around
-/// it.
-pub fn env_file_warnings(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
-    let is_setting = |name: &str| TABLE.iter().any(|row| row.name == name || row.aliases.contains(&name));
+/// A warning for each of these variables that is a setting of the program with an odd value, or a setting's name with
+/// something around it.
+pub fn env_file_warnings(program: Program, variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
+    let is_setting = |name: &str| {
+        let is_read = program == Program::Broker || program.reads(name);
+        is_read && TABLE.iter().any(|row| row.name == setting_of(name) || row.aliases.contains(&name))
+    };
     let warning = |(name, value): (String, String)| {
+        if is_unset_by_blank(&name, &value) {
+            return None;
+        }
         if is_setting(&name) {
             let value = if CLIENT_VARIABLES.contains(&&*name) { value.trim() } else { &value };
             return oddity(value).map(|oddity| format!("{name}: the value {oddity}; it is used as it is"));
@@ -48,7 +54,7 @@ mod tests {
     use super::*;
 
     fn warnings(name: &str, value: &str) -> String {
-        env_file_warnings([(name.to_owned(), value.to_owned())].into_iter()).concat()
+        env_file_warnings(Program::Broker, [(name.to_owned(), value.to_owned())].into_iter()).concat()
     }
 
     #[test]

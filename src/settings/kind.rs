@@ -16,7 +16,10 @@ use queen_kafka::{cluster::Address, sasl::Mechanism};
 use queen_mesh::{PEERS_MAX, parse_peers};
 use queen_runtime::DriverChoice;
 use queen_store::{SslMode, TierMode};
-use queen_wire::pem::shown_path;
+use queen_wire::{
+    http::browser::{Hosts, Origins},
+    pem::shown_path,
+};
 use ureq::http::Uri;
 
 use super::{
@@ -134,6 +137,10 @@ pub(super) enum Kind {
     Claim(Field<String>),
     /// Paths of routes, separated by commas.
     Paths(Field<Vec<String>>),
+    /// The origins of web pages.
+    Origins(Field<Option<Origins>>),
+    /// The names in the header `Host`.
+    Hosts(Field<Option<Hosts>>),
 }
 
 impl Kind {
@@ -200,6 +207,8 @@ impl Kind {
                     .into()
             }
             Self::Claim(_) => "the name of a claim".into(),
+            Self::Origins(_) => "origins without a path such as https://app.example, separated by commas; or none; or *".into(),
+            Self::Hosts(_) => "names such as queen.example or *.queen.example, separated by commas".into(),
             Self::Paths(_) => "paths that begin with /, separated by commas".into(),
         }
     }
@@ -332,6 +341,8 @@ impl Kind {
                 *(field.get_mut)(settings) = Some(PublicKeySource::parse(utf8(text)?)?);
             }
             Self::Claim(field) => *(field.get_mut)(settings) = utf8(text)?.to_owned(),
+            Self::Origins(field) => *(field.get_mut)(settings) = Some(Origins::parse(text)?),
+            Self::Hosts(field) => *(field.get_mut)(settings) = Some(Hosts::parse(text)?),
             Self::Paths(field) => *(field.get_mut)(settings) = jwt::paths(utf8(text)?)?,
         }
         Some(())
@@ -390,6 +401,8 @@ impl Kind {
             Self::WebUrl(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::PublicKey(field) => (field.get)(settings).as_ref().map(|_| Secret::HIDDEN.to_owned()),
             Self::Claim(field) | Self::Level(field) => Some((field.get)(settings).clone()),
+            Self::Origins(field) => (field.get)(settings).as_ref().map(ToString::to_string),
+            Self::Hosts(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::Paths(field) => Some((field.get)(settings).join(",")),
         }
     }

@@ -15,7 +15,7 @@ const PACKAGE_SETTINGS: &str = "/etc/queen/queen.env";
 const PACKAGE_DATA_DIR: &str = "/var/lib/queen";
 
 const DATA_DIR: &str = "QUEEN_DATA_DIR";
-const POSTGRES: [&str; 2] = ["DATABASE_URL", "PG_HOST"];
+const POSTGRES: [&str; 3] = ["DATABASE_URL", "DATABASE_URL_FILE", "PG_HOST"];
 
 /// Where the messages of the broker on this machine are.
 #[derive(Debug, PartialEq, Eq)]

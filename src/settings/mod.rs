@@ -1,8 +1,8 @@
 //! Every setting of the broker and the facade: read from the environment, checked together, typed.
 //!
 //! [`table`] is the single list of settings: `--help`, the reference, `--check-config` and the boot log are
-//! generated from it. This file has the typed result, and the checks that involve more than one setting. It is pure:
-//! the environment is passed in as a function, so a test passes a closure. Called at boot.
+//! generated from it. This file has the typed result, and the checks that involve more than one setting. The
+//! environment is passed in as a function, so a test passes a closure. Called at boot.
 
 mod encryption;
 mod env_file;
@@ -20,6 +20,7 @@ mod readings;
 mod redact;
 mod rembus;
 mod render;
+mod secret_file;
 mod spool;
 mod storage;
 mod table;
@@ -42,11 +43,15 @@ pub use program::Program;
 use queen_fabric::placement::CpuList;
 use queen_kafka::topic::DefaultWidth;
 use queen_runtime::DriverChoice;
-use queen_wire::pem::shown_path;
+use queen_wire::{
+    http::browser::{Hosts, Origins},
+    pem::shown_path,
+};
 pub use readings::reading_warnings;
 pub use redact::redacted;
 pub use rembus::Rembus;
 pub use render::{effective, help, markdown, non_default};
+pub use secret_file::{secret_file_names, setting_of};
 pub use spool::Spool;
 pub use storage::{Secret, Storage, SubscriptionMode};
 pub use table::secret_names;
@@ -138,6 +143,10 @@ pub struct Http {
     pub slow_threshold_us: u64,
     /// `QUEEN_TENANCY_HEADER`: whether `x-queen-tenant` names the tenant.
     pub tenancy_header: bool,
+    /// `QUEEN_ALLOWED_ORIGINS`: the web pages that may use the broker.
+    pub allowed_origins: Option<Origins>,
+    /// `QUEEN_ALLOWED_HOSTS`; `None` is any.
+    pub allowed_hosts: Option<Hosts>,
 }
 
 /// Which cores do what. `None` derives it from the cores that the process may use.
@@ -290,16 +299,14 @@ impl Settings {
         };
         let lookup = |name: &str| match lookup(name)? {
             value if facade::CLIENT_VARIABLES.contains(&name) => Some(value.trim().to_owned()),
-            value if value.trim().is_empty() && (name.starts_with("QUEEN_KAFKA") || Program::Facade.reads(name)) => {
-                None
-            }
+            value if is_unset_by_blank(name, &value) => None,
             value => Some(value),
         };
         let mut errors = Vec::new();
         for row in table::TABLE {
             // Without a facade, these are there for a client. QUEEN_KAFKA_EMBEDDED comes before them in the table.
             let is_for_client = facade::CLIENT_VARIABLES.contains(&row.name) && !settings.has_facade();
-            if !is_for_client && let Err(error) = row.read(lookup, &mut settings) {
+            if !is_for_client && let Err(error) = secret_file::read(row, lookup, &mut settings) {
                 if kafka::CLUSTER_TIMING.contains(&row.name) && lookup("QUEEN_KAFKA_NODE_ID").is_none() {
                     errors.extend(row.read(|_: &str| None, &mut settings).err());
                 } else {
@@ -332,6 +339,11 @@ impl Settings {
     }
 }
 
+/// Whether a variable counts as unset because it has only white space. Those of Kafka and of the facade do.
+fn is_unset_by_blank(name: &str, value: &str) -> bool {
+    value.trim().is_empty() && (name.starts_with("QUEEN_KAFKA") || Program::Facade.reads(name))
+}
+
 impl Default for Settings {
     /// The settings of an empty environment.
     fn default() -> Self {
@@ -347,7 +359,10 @@ struct Contradiction {
 
 impl Contradiction {
     fn involves_any(&self, errors: &[SettingError]) -> bool {
-        errors.iter().any(|error| error.name == self.error.name || self.others.contains(&error.name))
+        errors
+            .iter()
+            .map(|error| setting_of(error.name))
+            .any(|name| name == self.error.name || self.others.contains(&name))
     }
 }
 

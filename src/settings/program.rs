@@ -42,6 +42,7 @@ impl Program {
     /// Whether it acts on the setting with this name.
     #[must_use]
     pub fn reads(self, name: &str) -> bool {
+        let name = super::setting_of(name);
         match self {
             Self::Broker => !FACADE_ONLY.contains(&name),
             Self::Facade if name.starts_with(super::kafka::PREFIX) => !BROKER_ONLY.contains(&name),

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use super::{
     Program, Settings,
     kafka::needs_facade,
+    secret_file,
     table::{Setting, TABLE, Unset},
 };
 
@@ -89,6 +90,9 @@ fn default_with_unit(row: &Setting) -> String {
 
 /// The other names of a setting in brackets, each between `quote`s; nothing when there are none.
 fn aliases(row: &Setting, quote: &str) -> String {
+    if let Some(file) = secret_file::variable_of(row.name) {
+        return format!(" (or a file in {quote}{file}{quote})");
+    }
     if row.aliases.is_empty() {
         return String::new();
     }

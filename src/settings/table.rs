@@ -234,6 +234,22 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::Boolean(field!(http.tenancy_header)),
     },
     Setting {
+        name: "QUEEN_ALLOWED_ORIGINS",
+        aliases: &[],
+        unset: Unset::Derived("none, except through a proxy"),
+        unit: "",
+        meaning: "The web pages that may use the broker, and get CORS: origins such as `https://app.example`, separated by commas, or `none`, or `*`. Other pages get 403 `forbidden`.",
+        kind: Kind::Origins(field!(http.allowed_origins)),
+    },
+    Setting {
+        name: "QUEEN_ALLOWED_HOSTS",
+        aliases: &[],
+        unset: Unset::Derived("any"),
+        unit: "",
+        meaning: "The names that a request's `Host` may have, against DNS rebinding: `queen.example` or `*.queen.example`, separated by commas. IP addresses and `localhost` always pass.",
+        kind: Kind::Hosts(field!(http.allowed_hosts)),
+    },
+    Setting {
         name: "QUEEN_DATA_CPUS",
         aliases: &[],
         unset: Unset::Derived("from the cores it may use"),

@@ -2,10 +2,10 @@
 
 use queen_data::most_similar;
 
-use super::table::TABLE;
+use super::{secret_file_names, table::TABLE};
 
 /// What only the operator's commands and `loadgen` read. A broker may be started from the same shell.
-const COMMAND_VARIABLES: [&str; 3] = ["QUEEN_TOKEN_FILE", "QUEEN_CA_FILE", "QUEEN_TENANT"];
+const COMMAND_VARIABLES: [&str; 2] = ["QUEEN_CA_FILE", "QUEEN_TENANT"];
 
 /// What the build has set. `cargo run` passes it on to the program.
 const BUILD_VARIABLE: &str = "QUEEN_COMMIT";
@@ -22,7 +22,7 @@ pub struct UnknownName {
 /// Returns the `names` that begin with `QUEEN_` or `JWT_` and are not settings, in their order.
 pub fn unknown_names(names: impl Iterator<Item = String>) -> Vec<UnknownName> {
     let settings = || TABLE.iter().flat_map(|row| std::iter::once(row.name).chain(row.aliases.iter().copied()));
-    let known = || settings().chain(COMMAND_VARIABLES).chain([BUILD_VARIABLE]);
+    let known = || settings().chain(secret_file_names()).chain(COMMAND_VARIABLES).chain([BUILD_VARIABLE]);
     names
         .filter(|name| {
             (name.starts_with("QUEEN_") || name.starts_with("JWT_")) && known().all(|setting| setting != name)

@@ -5,4 +5,5 @@ mod frames;
 mod handshake;
 mod log;
 mod memory;
+mod roles;
 mod socket;

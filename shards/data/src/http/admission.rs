@@ -10,7 +10,6 @@ use std::{
 
 use queen_auth::{Access, Denial, Identity, Refusal, TenantClaim};
 use queen_ids::TenantId;
-use queen_rembus::router::Grant;
 use queen_wire::http::Request;
 
 use crate::{
@@ -18,7 +17,6 @@ use crate::{
         Edge,
         routes::{Route, Surface},
     },
-    rembus::{grant_of, tenant_name},
     shard::error::{ApiError, Code},
 };
 
@@ -66,15 +64,15 @@ impl Edge {
         {
             return Ok(Caller { identity: None });
         }
-        self.authenticate(request).map(|identity| Caller { identity: Some(identity) })
+        self.authenticate(request.authorization).map(|identity| Caller { identity: Some(identity) })
     }
 
-    /// Verifies the token of a request.
-    fn authenticate(&self, request: &Request<'_>) -> Result<Rc<Identity>, AdmissionError> {
+    /// Verifies the token in the value of an `Authorization` header.
+    pub(super) fn authenticate(&self, authorization: Option<&[u8]>) -> Result<Rc<Identity>, AdmissionError> {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let mut authenticator = self.authenticator.borrow_mut();
         let authenticator = authenticator.as_mut().expect("with authentication, every shard has an authenticator");
-        match authenticator.authenticate(request.authorization, now_s) {
+        match authenticator.authenticate(authorization, now_s) {
             Ok(identity) => Ok(identity),
             Err(Denial::Wait { until }) => Err(AdmissionError::KeyPending { until }),
             Err(Denial::Refused(refusal)) => Err(AdmissionError::Refused(refusal.into())),
@@ -106,43 +104,21 @@ impl Edge {
         Ok(())
     }
 
-    /// The grant of a Rembus component that opens its link with this request. `None` if it has to prove its name first.
-    ///
-    /// A token says so if there is one, and the proxy that names tenants otherwise.
-    pub(crate) fn link_grant(&self, request: &Request<'_>, is_local: bool) -> Result<Option<Grant>, ApiError> {
-        let (config, has_tenants) = (&self.node.config.rembus, self.node.config.tenancy_header);
-        if !self.node.is_rembus_ready() {
-            // A component dials again after this. It would give up if its login took too long.
-            let message = "The keys of Rembus components have not been read from the store yet; try again";
-            return Err(ApiError::new(Code::StoreUnavailable, message));
-        }
-        if self.node.auth.is_some() && request.authorization.is_some() {
-            let identity = self.authenticate(request).map_err(|error| match error {
-                AdmissionError::Refused(error) => error,
-                AdmissionError::KeyPending { .. } => {
-                    ApiError::new(Code::AuthUnavailable, "Signing keys are being fetched; try again")
-                }
-            })?;
-            let grant = grant_of(&identity, has_tenants);
-            return grant.map(Some).map_err(|refusal| ApiError::new(Code::Forbidden, refusal));
-        }
-        if config.needs_proof && !(config.is_loopback_open && is_local) {
-            return Ok(None);
-        }
-        let tenant = if has_tenants { Some(named_tenant(request)?.unwrap_or(TenantId::DEFAULT)) } else { None };
-        Ok(Some(Grant { tenant: tenant.map(tenant_name), ..Grant::default() }))
-    }
-
     /// The tenant that a request acts for.
     pub(crate) fn tenant_of(&self, caller: &Caller, route: Route, request: &Request<'_>) -> Result<TenantId, ApiError> {
         if !self.node.config.tenancy_header || route.surface() == Surface::Node {
             return Ok(TenantId::DEFAULT);
         }
+        self.tenant_for(caller.identity.as_deref(), request)
+    }
+
+    /// The same on a broker that has tenants, whatever the route.
+    pub(super) fn tenant_for(&self, identity: Option<&Identity>, request: &Request<'_>) -> Result<TenantId, ApiError> {
         let named = named_tenant(request)?;
         if self.node.auth.is_none() {
             return Ok(named.unwrap_or(TenantId::DEFAULT));
         }
-        tenant_by_token(caller.identity.as_deref(), named)
+        tenant_by_token(identity, named)
     }
 }
 
@@ -168,6 +144,9 @@ fn tenant_by_token(identity: Option<&Identity>, named: Option<TenantId>) -> Resu
             forbidden("The token belongs to another tenant: omit x-queen-tenant or send the token's own tenant")
         }
         (TenantClaim::Is(own), _) => Ok(own),
+        (TenantClaim::Absent, Some(named)) if named != TenantId::DEFAULT && identity.is_none() => {
+            forbidden("x-queen-tenant alone chooses no tenant: send a token of that tenant")
+        }
         (TenantClaim::Absent, Some(named)) if named != TenantId::DEFAULT && !may_name_any => {
             forbidden("The token has no tenant claim: only the role admin may choose a tenant")
         }

@@ -9,10 +9,18 @@ use std::{
 
 use queen_auth::Identity;
 use queen_ids::TenantId;
+use queen_log::{
+    key::{Change, KeyOp},
+    permit,
+};
 use queen_wire::http::Request;
 
-use super::routes::Route;
-use crate::audit::AUDIT_TARGET;
+use super::{
+    connection::{Extra, PendingResponse},
+    dispatch::{Call, HandlerOutcome},
+    routes::Route,
+};
+use crate::{audit::AUDIT_TARGET, shard::error::ApiError};
 
 /// The most bytes of a request's body that are logged.
 const BODY_BYTES_MAX: usize = 1024;
@@ -20,7 +28,7 @@ const BODY_BYTES_MAX: usize = 1024;
 /// A request whose outcome will be logged.
 #[derive(Debug)]
 pub(crate) struct AuditEntry {
-    route: Route,
+    action: &'static str,
     path: Box<str>,
     body: Box<str>,
     client: Option<SocketAddr>,
@@ -38,15 +46,19 @@ impl AuditEntry {
         request: &Request<'_>,
         client: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<Self> {
-        route.is_audited().then(|| Self {
-            route,
+        route.is_audited().then(|| Self::of(route.name(), request, request.body, client()))
+    }
+
+    fn of(action: &'static str, request: &Request<'_>, body: &[u8], client: Option<SocketAddr>) -> Self {
+        Self {
+            action,
             path: request.query.map_or_else(|| request.path.into(), |query| format!("{}?{query}", request.path).into()),
-            body: String::from_utf8_lossy(&request.body[..request.body.len().min(BODY_BYTES_MAX)]).into(),
-            client: client(),
+            body: String::from_utf8_lossy(&body[..body.len().min(BODY_BYTES_MAX)]).into(),
+            client,
             caller: OnceCell::new(),
             tenant: OnceCell::new(),
             is_logged: Cell::new(false),
-        })
+        }
     }
 
     pub(crate) fn set_caller(&self, identity: Option<Rc<Identity>>) {
@@ -73,7 +85,7 @@ impl AuditEntry {
         }
         tracing::info!(
             target: AUDIT_TARGET,
-            action = self.route.name(),
+            action = self.action,
             outcome,
             by = self.caller.get().and_then(|identity| identity.subject.as_deref()),
             from = self.client.map(tracing::field::display),
@@ -82,6 +94,41 @@ impl AuditEntry {
             body = &*self.body,
             "administrative request"
         );
+    }
+}
+
+/// The entry of a request that changes the keys of permits as plain keys, and so takes them from their holders.
+pub(crate) struct LockBreak(Option<AuditEntry>);
+
+impl LockBreak {
+    /// It names those keys in place of the body, which may have payloads.
+    pub(crate) fn of(call: &Call<'_>, ops: &[KeyOp]) -> Self {
+        let permits = ops.iter().filter_map(|op| match op {
+            KeyOp::Write { change: Change::Check { .. }, .. } => None,
+            KeyOp::Write { name, .. } if *name.namespace == *permit::NAMESPACE => Some(&*name.key),
+            _ => None,
+        });
+        let permits: Vec<_> = permits.collect();
+        Self((!permits.is_empty()).then(|| {
+            let entry = AuditEntry::of("lock_break", call.request, permits.join(" ").as_bytes(), (call.client)());
+            entry.set_caller(call.identity.clone());
+            entry.set_tenant(call.tenant);
+            entry
+        }))
+    }
+
+    /// Has the request's response complete the entry.
+    pub(crate) fn attach(self, mut handled: Result<HandlerOutcome, ApiError>) -> Result<HandlerOutcome, ApiError> {
+        match (self.0, &mut handled) {
+            (Some(entry), Ok(HandlerOutcome::Pending(PendingResponse { frame, .. }))) => {
+                let header_lines = frame.extra.as_ref().map(|extra| extra.header_lines.clone()).unwrap_or_default();
+                frame.extra = Some(Rc::new(Extra { header_lines, audit: Some(Rc::new(entry)) }));
+            }
+            // The store was not asked.
+            (Some(entry), _) => entry.cancel(),
+            (None, _) => {}
+        }
+        handled
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
         Edge,
         admission::{AdmissionError, Caller},
         audit::AuditEntry,
+        browsers::PREFLIGHT_LINES,
         connection::{Extra, Frame, Mark, PendingResponse, ResponseBuffer, WaitKind, Work},
         ignored::{ignored_members, ignored_parameters, ignored_value},
         preconditions,
@@ -68,6 +69,8 @@ pub(crate) struct Call<'r> {
     json_depth_max: u32,
     /// Header lines that the handler adds to the response.
     header_lines: &'r Cell<String>,
+    /// Finds the address of the client.
+    pub(crate) client: &'r dyn Fn() -> Option<SocketAddr>,
 }
 
 /// The parsers of bodies report the members that they ignore, and the response names them.
@@ -129,8 +132,16 @@ impl Call<'_> {
 }
 
 /// What the response needs that only few responses have.
-fn extra(route: Route, request: &Request<'_>, client: impl FnOnce() -> Option<SocketAddr>) -> Option<Rc<Extra>> {
-    let header_lines = request.query.map_or_else(String::new, |query| ignored_parameters(query, route.row()));
+fn extra(
+    edge: &Edge,
+    route: Route,
+    request: &Request<'_>,
+    client: impl FnOnce() -> Option<SocketAddr>,
+) -> Option<Rc<Extra>> {
+    let mut header_lines = request.query.map_or_else(String::new, |query| ignored_parameters(query, route.row()));
+    if let Some(lines) = edge.cors_lines(request) {
+        header_lines += &lines;
+    }
     let audit = AuditEntry::new(route, request, client).map(Rc::new);
     (!header_lines.is_empty() || audit.is_some()).then(|| Rc::new(Extra { header_lines, audit }))
 }
@@ -160,9 +171,18 @@ impl Edge {
             keep_alive: request.keep_alive && !self.node.is_stopping(),
             http10: request.http10,
             head_only: request.method == Method::Head,
-            extra: extra(route, request, || stream.tcp().peer_addr().ok()),
+            extra: extra(self, route, request, || stream.tcp().peer_addr().ok()),
         };
         self.last_tenant.set(None);
+        if let Err(error) = self.check_sender(request, route) {
+            out.reply(&frame, &error.into());
+            return (route, HandlerOutcome::Done);
+        }
+        // A preflight has no token.
+        if request.method == Method::Options && self.allowed_origin(request).is_some() {
+            out.no_content(&frame.with_header_lines(PREFLIGHT_LINES));
+            return (route, HandlerOutcome::Done);
+        }
         let mark = out.mark();
         let header_lines = Cell::default();
         let handled = self.caller_of(request, route).and_then(|caller| {
@@ -203,6 +223,7 @@ impl Edge {
                 has_client_ended: &|| stream.has_ended_now(),
                 json_depth_max: self.node.config.json_depth_max,
                 header_lines: &header_lines,
+                client: &|| stream.tcp().peer_addr().ok(),
             };
             Ok(self.dispatch(&call, out)?)
         });

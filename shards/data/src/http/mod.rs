@@ -7,6 +7,7 @@
 pub(crate) mod admission;
 pub(crate) mod answers;
 pub(crate) mod audit;
+pub(crate) mod browsers;
 pub(crate) mod connection;
 pub(crate) mod dispatch;
 pub(crate) mod durable;
@@ -14,6 +15,7 @@ pub(crate) mod ephemeral;
 pub(crate) mod features;
 pub(crate) mod fields;
 pub(crate) mod ignored;
+pub(crate) mod links;
 pub(crate) mod listener;
 pub(crate) mod observe;
 pub(crate) mod page;

@@ -8,7 +8,7 @@ use std::{
 
 use queen_auth::{Access, Authenticator, Denial, Identity, PublicKey, TenantClaim};
 use queen_ids::TenantId;
-use queen_rembus::router::{Grant, Level, NO_TENANT};
+use queen_rembus::router::{Grant, Level, NO_TENANT, Source};
 use rustls::{SignatureScheme, sign::SigningKey};
 
 use crate::shard::{
@@ -91,7 +91,7 @@ pub(crate) fn grant_of(identity: &Identity, has_tenants: bool) -> Result<Grant, 
         TenantClaim::Absent if level == Level::Administer => None,
         TenantClaim::Absent => Some(tenant_name(TenantId::DEFAULT)),
     };
-    Ok(Grant { level, tenant, subject: identity.subject.as_deref().map(Into::into) })
+    Ok(Grant { level, tenant, subject: identity.subject.as_deref().map(Into::into), source: Source::Token })
 }
 
 /// A tenant as it follows the first dot of a component's name. A name without a dot belongs to the default tenant.

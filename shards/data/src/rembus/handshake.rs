@@ -49,10 +49,6 @@ pub(crate) fn check(request: &Request<'_>) -> Result<(), ApiError> {
     if !request.websocket_key.is_some_and(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == KEY_BYTES)) {
         return wrong("A WebSocket needs one Sec-WebSocket-Key, which is 16 bytes in base64");
     }
-    // Any web page could reach a broker on its reader's machine otherwise.
-    if request.has_origin {
-        return Err(ApiError::new(Code::Forbidden, "Web pages cannot open a link: the request has an Origin"));
-    }
     Ok(())
 }
 

@@ -179,6 +179,7 @@ impl Rembus {
                 router.borrow_mut().receive(link, &message, now_ms);
             }
             LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms),
+            LinkEvent::TokenEnded(link) => router.borrow_mut().token_ended(link, now_ms),
             LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms),
             LinkEvent::Pushed { tenant, topic, args } => {
                 let tenant = tenant_name(tenant);

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use queen_rembus::router::Policy;
+use queen_wire::http::browser::{Hosts, Origins};
 use ring::digest::{SHA256, digest};
 use rustls::{ClientConfig, sign::SigningKey};
 
@@ -35,6 +36,10 @@ pub struct DataConfig {
     pub slow_threshold_us: u64,
     /// Whether the header `x-queen-tenant` names the tenant (`QUEEN_TENANCY_HEADER`).
     pub tenancy_header: bool,
+    /// The web pages that may use the broker, if that is set (`QUEEN_ALLOWED_ORIGINS`).
+    pub allowed_origins: Option<Origins>,
+    /// The names under which it may be asked; `None` is any (`QUEEN_ALLOWED_HOSTS`).
+    pub allowed_hosts: Option<Hosts>,
     /// Whether the store has a key to encrypt payloads with (`QUEEN_ENCRYPTION_KEY`).
     pub has_encryption_key: bool,
     /// Whether a tenant needs a grant to use ephemeral queues (`QUEEN_EPHEMERAL_REQUIRE_GRANT`).

@@ -91,6 +91,8 @@ pub enum LinkEvent {
     Message(LinkId, Bytes),
     /// It has answered a ping.
     Answered(LinkId),
+    /// The token with which it was opened is no longer valid.
+    TokenEnded(LinkId),
     /// It has ended.
     Closed(LinkId),
     /// Somebody has pushed messages to an ephemeral queue whose name is a wanted topic.

@@ -13,6 +13,7 @@ use crate::{
 };
 
 const LOCKS: &str = "/api/v1/locks";
+const KEYS: &str = "/api/v1/kv";
 
 /// See who holds locks and the permits of semaphores, or free one
 #[derive(Debug, clap::Subcommand)]
@@ -70,12 +71,12 @@ fn list(context: &Context, prefix: Option<&str>, limit: Option<u64>) -> Result {
 fn release(context: &Context, name: &str, slot: u32, yes: bool) -> Result {
     /// A holder that is alive renews its permit, which changes the token.
     const ATTEMPTS: usize = 10;
-    let call = |op: Value| -> Result<Value> {
-        let answer: Value = context.client.call(&Request::post(LOCKS, json!([op]).to_string()))?;
+    let call = |route: &str, op: Value| -> Result<Value> {
+        let answer: Value = context.client.call(&Request::post(route, json!([op]).to_string()))?;
         Ok(answer["results"][0].clone())
     };
     let holder = || -> Result<Option<Value>> {
-        let lock = call(json!({ "op": "get", "name": name }))?;
+        let lock = call(LOCKS, json!({ "op": "get", "name": name }))?;
         Ok(cells::elements(&lock["holders"]).iter().find(|holder| holder["slot"] == slot).cloned())
     };
     let asked = holder()?.ok_or_else(|| Error::Failed(format!("nobody holds slot {slot} of the lock {name:?}")))?;
@@ -87,7 +88,10 @@ fn release(context: &Context, name: &str, slot: u32, yes: bool) -> Result {
         let Some(held) = holder()?.filter(|held| held["since"] == asked["since"]) else {
             return Err(Error::Failed(format!("{owner} no longer holds {permit}; nothing was changed")));
         };
-        if call(json!({ "op": "release", "name": name, "slot": slot, "token": held["token"] }))?["released"] == true {
+        // The broker audits the deletion of a permit's key. It could not tell a release from that of the holder.
+        let delete =
+            json!({ "op": "delete", "ns": "queen-locks", "key": format!("{name}#{slot}"), "expect": held["token"] });
+        if call(KEYS, delete)?["applied"] == true {
             let released = json!({ "name": name, "slot": slot, "owner": held["owner"], "released": true });
             return context.say(&released, &format!("Released {permit}"));
         }

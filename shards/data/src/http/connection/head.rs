@@ -69,7 +69,8 @@ impl Connection {
                 }
             },
         };
-        out.reply(&Frame { route, head_only: request.method == Method::Head, ..Frame::last(now) }, &error.into());
+        let frame = Frame { route, head_only: request.method == Method::Head, ..Frame::last(now) };
+        out.reply(&frame.with_header_lines(&edge.cors_lines(&request).unwrap_or_default()), &error.into());
         edge.metrics.observe_request(route as usize, now.elapsed());
         Next::Close
     }

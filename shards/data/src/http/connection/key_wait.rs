@@ -11,7 +11,7 @@ use std::{
 };
 
 use queen_runtime as rt;
-use queen_wire::http::{Method, Request};
+use queen_wire::http::{Method, Request, browser::Provenance};
 
 use super::{Abort, Connection, Next, no_room, out::Frame};
 use crate::{
@@ -38,6 +38,8 @@ pub(super) struct UnverifiedRequest {
     http10: bool,
     tenant: Option<Vec<u8>>,
     authorization: Option<Vec<u8>>,
+    /// Its sender has passed the check, so only the response needs this.
+    allowed_origin: Option<String>,
     conditions: Option<Vec<u8>>,
     body: Vec<u8>,
     _memory: Reservation,
@@ -70,6 +72,7 @@ impl UnverifiedRequest {
             http10: request.http10,
             tenant: request.tenant.map(<[u8]>::to_owned),
             authorization: request.authorization.map(<[u8]>::to_owned),
+            allowed_origin: edge.allowed_origin(request).map(str::to_owned),
             conditions: request.conditions.map(<[u8]>::to_owned),
             body: request.body.to_owned(),
             _memory: memory,
@@ -88,7 +91,10 @@ impl UnverifiedRequest {
             upgrade: None,
             websocket_key: None,
             is_websocket_13: None,
-            has_origin: false,
+            provenance: Provenance {
+                origin: self.allowed_origin.as_deref().map(str::as_bytes),
+                ..Provenance::default()
+            },
             conditions: self.conditions.as_deref(),
             body: &self.body,
         }

@@ -25,7 +25,6 @@ use std::{
     time::Instant,
 };
 
-use queen_rembus::router::Grant;
 use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
 
 pub(crate) use self::{
@@ -42,10 +41,10 @@ use self::{
     unsent::Unsent,
 };
 use crate::{
-    http::{Edge, dispatch::HandlerOutcome, listener::LateConnection, observe::is_probe},
+    http::{Edge, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection, observe::is_probe},
     net::{requests::Reservation, stream::Stream},
     peers,
-    rembus::{self, handshake},
+    rembus::handshake,
     shard::error::ApiError,
     slow::Cause,
 };
@@ -83,11 +82,10 @@ pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConne
                 // Links are boxed, or every connection's task would have their size.
                 return Box::pin(peers::serve(&edge, &mut connection.stream, early)).await;
             }
-            Next::Link(grant) => {
+            Next::Link(link) => {
                 let early = connection.input.take_rest();
                 connection.timer.disarm();
-                let grant = grant.map(|grant| *grant);
-                return Box::pin(rembus::serve(&edge.rembus, &mut connection.stream, early, grant)).await;
+                return Box::pin(link.serve(&edge, &mut connection.stream, early)).await;
             }
             Next::Close => return connection.end().await,
         };
@@ -111,8 +109,8 @@ enum Next {
     AwaitKeyOfHead(u64),
     /// Become a peer link.
     Upgrade,
-    /// Become a link of a Rembus component, which may do this. Without a grant, it has to prove its name.
-    Link(Option<Box<Grant>>),
+    /// Become a link of a Rembus component.
+    Link(Box<AdmittedLink>),
     /// Close gracefully.
     Close,
 }
@@ -308,10 +306,10 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } if edge.rembus.is_link(&request) => {
                     consumed += taken;
                     let is_local = self.stream.tcp().peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
-                    match handshake::check(&request).and_then(|()| edge.link_grant(&request, is_local)) {
-                        Ok(grant) => {
+                    match handshake::check(&request).and_then(|()| edge.admit_link(&request, is_local)) {
+                        Ok(link) => {
                             out.append_raw(&handshake::switching(&request));
-                            break Next::Link(grant.map(Box::new));
+                            break Next::Link(Box::new(link));
                         }
                         Err(error) => {
                             let frame = Frame { head_only: request.method == Method::Head, ..Frame::last(started) };

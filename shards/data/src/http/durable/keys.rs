@@ -21,6 +21,7 @@ use super::Plan;
 use crate::{
     http::{
         Edge,
+        audit::LockBreak,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
         preconditions,
@@ -75,8 +76,10 @@ impl Edge {
             _ if !self.grants.are_keys_enabled() => out.reply(&call.frame, &keys_disabled()),
             Ok((keys, plan)) if keys.is_empty() => plan.write_results(&[], &call.frame, out),
             Ok((keys, plan)) => {
+                let lock_break = LockBreak::of(call, &keys);
                 let request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
-                return self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Keys(plan));
+                let handled = self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Keys(plan));
+                return lock_break.attach(handled);
             }
             Err(fault) => out.reply(&call.frame, &refusal(&fault)),
         }

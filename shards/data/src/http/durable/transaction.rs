@@ -32,6 +32,7 @@ use super::{
 use crate::{
     http::{
         Edge,
+        audit::LockBreak,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
         reply::Reply,
@@ -108,14 +109,16 @@ impl Edge {
             plan.write(&TransactionOutcome::Committed(Committed::default()), self, &call.frame, out);
             return Ok(HandlerOutcome::Done);
         }
+        let lock_break = LockBreak::of(call, &request.keys);
         if self.must_confirm(&plan.timers) {
             let edge = Rc::clone(self);
-            return Ok(call.respond_with(async move {
+            return lock_break.attach(Ok(call.respond_with(async move {
                 let outcome = edge.confirm_and_commit(request, &plan.timers).await;
                 Ok(outcome.map_or_else(|refusal| of_timers(plan.id, &refusal), |outcome| plan.reply(&outcome, &edge)))
-            }));
+            })));
         }
-        self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Transaction(Box::new(plan)))
+        let plan = Plan::Transaction(Box::new(plan));
+        lock_break.attach(self.serve_from_store(call, Request::Transaction(Box::new(request)), plan))
     }
 
     /// Refuses a transaction with keys or schedules that an operator has switched off.

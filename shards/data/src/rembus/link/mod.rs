@@ -47,11 +47,25 @@ pub(super) enum Side {
 }
 
 /// Serves a link that a component has opened, until either side ends it. `early` has arrived already.
-/// With a grant, the component is served without a proof of its name.
-pub(crate) async fn serve(rembus: &Rc<Rembus>, stream: &mut Stream, early: Vec<u8>, grant: Option<Grant>) {
+/// With a grant, the component is served without a proof of its name. `token_end` resolves when the token that the grant
+/// comes from is no longer valid.
+pub(crate) async fn serve(
+    rembus: &Rc<Rembus>,
+    stream: &mut Stream,
+    early: Vec<u8>,
+    grant: Option<Grant>,
+    token_end: Option<impl Future<Output = ()> + 'static>,
+) {
     let (id, outbox) = rembus.add_link();
     outbox.needs_proof.set(grant.is_none());
     rembus.report(LinkEvent::Accepted(id, grant));
+    let _watch = token_end.map(|token_end| {
+        let rembus = Rc::clone(rembus);
+        rt::spawn_local(async move {
+            token_end.await;
+            rembus.report(LinkEvent::TokenEnded(id));
+        })
+    });
     run(rembus, id, outbox, Side::Peer, stream, early).await;
 }
 

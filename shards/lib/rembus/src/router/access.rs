@@ -36,7 +36,25 @@ pub struct Grant {
     pub tenant: Option<Arc<str>>,
     /// The subject of the token. A private topic's list may have it in place of a name.
     pub subject: Option<Arc<str>>,
+    /// Who has given it. This is not stored with a key.
+    pub source: Source,
 }
+
+/// Who has given a grant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Source {
+    /// The operator: by the pin, or by settings that ask for no credential.
+    #[default]
+    Operator,
+    /// The issuer of a token.
+    Token,
+    /// Nobody. The broker has tokens, and lets this peer in without one.
+    Nobody,
+}
+
+/// The reason of a refusal by [`Router::may_take`].
+pub(super) const RESERVED_NAME: &str =
+    "the name has been given rights: only an admin, or a token with the name as its subject, may take it";
 
 /// The key of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,10 +94,10 @@ impl<H: Host> Router<H> {
         let peer = &self.peers[key];
         // An upstream broker has the rights of this broker's own name.
         let name = if peer.upstream.is_some() { Some(&self.config.name) } else { peer.name.as_ref() };
-        let subject = peer.link.and_then(|link| self.links.get(&link)?.grant.subject.as_ref());
-        // The bearer of a token may take any name that has no key. Then only the token's subject identifies it.
-        let is_known = !self.config.needs_proof || peer.upstream.is_some() || peer.is_proved || subject.is_none();
-        let name = name.filter(|_| is_known);
+        let grant = peer.link.and_then(|link| self.links.get(&link)).map(|link| &link.grant);
+        let subject = grant.and_then(|grant| grant.subject.as_ref());
+        // A name without a key may have been taken before it got a right.
+        let name = name.filter(|name| peer.is_proved || grant.is_none_or(|grant| grant.vouches_for(name)));
         let names = self.access.private.get(&(Arc::clone(&peer.tenant), topic.into()));
         names.is_none_or(|names| [name, subject].into_iter().flatten().any(|name| names.contains(name)))
     }
@@ -87,6 +105,19 @@ impl<H: Host> Router<H> {
     /// Whether a peer may do more than publish.
     pub(super) fn may_use(&self, link: LinkId) -> bool {
         self.links[&link].grant.level >= Level::Use
+    }
+
+    /// Whether a peer has a link on which it may get calls and publications. Its name's topics do not decide that, since
+    /// another link may have chosen them.
+    pub(super) fn may_receive(&self, peer: PeerKey) -> bool {
+        self.peers[peer].link.is_some_and(|link| self.may_use(link))
+    }
+
+    /// Whether a grant allows using a name that has no key, or giving it one.
+    pub(super) fn may_take(&self, grant: &Grant, name: &str) -> bool {
+        let tenant = super::tenant_of(name);
+        let is_on_a_list = || self.access.private.iter().any(|((of, _), names)| *of == tenant && names.contains(name));
+        grant.vouches_for(name) || !self.config.admins.contains(name) && !is_on_a_list()
     }
 
     /// Whether a peer may use the administrator's commands. If its name has a key, it has to have proved the name.
@@ -137,10 +168,6 @@ impl<H: Host> Router<H> {
 
     /// Gives a name a key, if the pin allows it.
     pub(super) fn register(&mut self, link: LinkId, id: FrameId, name: &str, pin: &str, key: &[u8]) {
-        let keys = &mut self.access.keys;
-        if keys.contains_key(name) {
-            return self.answer(link, id, Status::NAME_TAKEN, &[]);
-        }
         if pin.len() > PIN_BYTES_MAX || key.len() > KEY_BYTES_MAX {
             let why = format!("a pin may have {PIN_BYTES_MAX} bytes, and a key {KEY_BYTES_MAX}");
             return self.answer_with_text(link, id, Status::REFUSED, &why);
@@ -149,12 +176,15 @@ impl<H: Host> Router<H> {
             Err(refusal) => refusal,
             Ok(_) if name.is_empty() => "the name is empty".into(),
             Ok(grant) if !grant.is_for(name) => "the pin belongs to another tenant".into(),
+            // Only those who could register the name learn that it has a key.
+            Ok(_) if self.access.keys.contains_key(name) => return self.answer(link, id, Status::NAME_TAKEN, &[]),
+            Ok(grant) if !self.may_take(&grant, name) => RESERVED_NAME.into(),
             Ok(_) if !self.host.is_key(key) => "the key is not an RSA key or one on the curve P-256".into(),
-            Ok(_) if keys.len() >= self.config.names_max => "too many keys".into(),
+            Ok(_) if self.access.keys.len() >= self.config.names_max => "too many keys".into(),
             Ok(grant) => {
                 let registration = Registration { key: key.to_vec(), grant };
                 let part = StatePart::key(name, Some(&registration));
-                keys.insert(name.into(), registration);
+                self.access.keys.insert(name.into(), registration);
                 return self.persist(vec![part], link, frame::response(id, Status::OK, &[]));
             }
         };
@@ -181,5 +211,14 @@ impl Grant {
     /// Whether it covers the tenant of this name.
     pub(super) fn is_for(&self, name: &str) -> bool {
         self.tenant.as_ref().is_none_or(|tenant| *tenant == super::tenant_of(name))
+    }
+
+    /// Whether its holder may have the rights of a name without proving it. The subject `ann` stands for `ann`, and
+    /// for that name in its tenant.
+    fn vouches_for(&self, name: &str) -> bool {
+        let in_tenant = self.tenant.as_deref().and_then(|tenant| name.strip_suffix(tenant)?.strip_suffix('.'));
+        self.source == Source::Operator
+            || self.level == Level::Administer
+            || self.subject.as_deref().is_some_and(|subject| subject == name || Some(subject) == in_tenant)
     }
 }

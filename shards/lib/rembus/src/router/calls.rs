@@ -8,7 +8,11 @@ use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, NO_MEMORY, PeerKey, Policy, Router, memory::Reservation, tables::Topic};
+use super::{
+    Host, LinkId, NO_MEMORY, PeerKey, Policy, Router,
+    memory::Reservation,
+    tables::{Role, Topic},
+};
 use crate::frame::{self, FrameId, Status};
 
 /// A call that is waiting for its response.
@@ -94,24 +98,31 @@ impl<H: Host> Router<H> {
     /// Forwards a call to one of the exposers of its topic.
     fn route(&mut self, call: Call) {
         let Some(caller) = self.links.get(&call.caller).map(|link| link.peer) else { return };
-        let Some(row) = self.topics.get(&call.topic).filter(|row| !row.exposers.is_empty()) else {
-            return self.fail(&call, if call.tried.is_empty() { Status::UNKNOWN_METHOD } else { Status::UNAVAILABLE });
-        };
-        if *row.exposers == [caller] {
-            return self.fail(&call, Status::ONLY_CALLER);
-        }
         let may_answer = |peer: PeerKey| {
             peer != caller
                 && !call.tried.contains(&peer)
-                && self.peers[peer].link.is_some()
                 && self.peers[peer].tenant == self.peers[caller].tenant
+                && self.may_receive(peer)
                 && self.config.relays
                 && self.is_allowed(peer, &call.topic)
         };
-        let picked = self.pick(row, may_answer);
-        let Some((peer, turn)) = picked else { return self.fail(&call, Status::UNAVAILABLE) };
+        let picked = self.topics.get(&call.topic).and_then(|row| self.pick(row, may_answer));
+        let Some((peer, turn)) = picked else { return self.fail(&call, self.why_unanswered(&call, caller)) };
         self.topics.get_mut(&call.topic).expect("it has an implementor").turn = turn;
         self.forward(peer, call);
+    }
+
+    /// The status of a call that no exposer can get. Those of other tenants make no difference to it.
+    fn why_unanswered(&self, call: &Call, caller: PeerKey) -> Status {
+        if self.is_reachable_for(Role::Exposer, &call.topic, caller) {
+            Status::UNAVAILABLE
+        } else if self.peers[caller].exposed.contains(&call.topic) {
+            Status::ONLY_CALLER
+        } else if call.tried.is_empty() {
+            Status::UNKNOWN_METHOD
+        } else {
+            Status::UNAVAILABLE
+        }
     }
 
     /// Picks an exposer by the policy. Also returns where the next round-robin turn starts.
@@ -140,7 +151,7 @@ impl<H: Host> Router<H> {
             }
         };
         let targets: Vec<_> = targets.into_iter().filter(|peer| self.peers[*peer].tenant == *tenant).collect();
-        let reachable = targets.iter().copied().filter(|peer| self.peers[*peer].link.is_some());
+        let reachable = targets.iter().copied().filter(|peer| self.may_receive(*peer));
         match reachable.min_by_key(|peer| (self.peers[*peer].calls.len(), *peer)) {
             Some(peer) => self.forward(peer, call),
             None => self.fail(&call, if targets.is_empty() { Status::UNKNOWN_TARGET } else { Status::TARGET_AWAY }),
@@ -196,9 +207,9 @@ impl<H: Host> Router<H> {
         if self.login_answered(link, id, status, data) {
             return;
         }
-        let peer = self.links[&link].peer;
+        let (peer, may_use) = (self.links[&link].peer, self.may_use(link));
         // Neighbours also respond to flooded commands, which have no caller.
-        let Some(calls) = self.peers[peer].calls.get_mut(&id) else {
+        let Some(calls) = self.peers[peer].calls.get_mut(&id).filter(|_| may_use) else {
             return self.change_answered(link, id, status, data);
         };
         let mut call = calls.remove(0);

@@ -40,11 +40,20 @@ const CHANGE_BYTES_MAX: usize = 256 << 10;
 /// How many subscriptions of a link may wait to be prepared, in addition to two per subscribed topic.
 const PREPARING_MAX: usize = 1000;
 
+/// The name of every command. No other is served, so a test that takes all of these leaves none out.
+pub fn command_names() -> impl Iterator<Item = &'static str> {
+    ["setup", "reactive"].into_iter().chain(Change::ALL.map(|(name, _)| name)).chain(ADMINISTRATION)
+}
+
 impl<H: Host> Router<H> {
     pub(super) fn command(&mut self, link: LinkId, id: FrameId, topic: &str, members: Members<'_>) {
         let Some(command) = members.text("cmd") else {
             return self.answer_with_text(link, id, Status::REFUSED, "`cmd` must be the name of a command");
         };
+        if command_names().all(|name| name != command) {
+            let shown = &command[..command.floor_char_boundary(NAME_BYTES_MAX)];
+            return self.answer_with_text(link, id, Status::UNKNOWN_COMMAND, shown);
+        }
         let open = &self.links[&link];
         if open.preparing > PREPARING_MAX + 2 * self.peers[open.peer].subscribed.len()
             && ["setup", "reactive", "subscribe"].contains(&command)
@@ -52,17 +61,13 @@ impl<H: Host> Router<H> {
             return self.answer_with_text(link, id, Status::REFUSED, "too many subscriptions wait for their answers");
         }
         match command {
+            // Publishers send these too. They must not change the topics that their name has from other links.
+            "setup" | "reactive" if !self.may_use(link) => self.answer(link, id, Status::OK, &[]),
             "setup" => self.set_up(link, id, members),
             "reactive" => self.set_reactive(link, id, members),
-            _ if ADMINISTRATION.contains(&command) => self.administrate(link, id, command, topic, members),
             _ => match Change::from_word(command) {
                 Some(change) => self.change_tables(link, id, change, topic, members),
-                None => self.answer_with_text(
-                    link,
-                    id,
-                    Status::UNKNOWN_COMMAND,
-                    &command[..command.floor_char_boundary(NAME_BYTES_MAX)],
-                ),
+                None => self.administrate(link, id, command, topic, members),
             },
         }
     }
@@ -119,8 +124,7 @@ impl<H: Host> Router<H> {
         let peer = self.links[&link].peer;
         self.note_store(peer, members);
         let is_complete = !self.peers[peer].is_broker || members.get("complete") == Some(&[0xf5]);
-        let may_use = self.may_use(link);
-        let is_allowed = |router: &Self, topic: &str| may_use && router.is_allowed(peer, topic);
+        let is_allowed = |router: &Self, topic: &str| router.is_allowed(peer, topic);
         let mut outcome = Ok(());
         for (role, name) in [(Role::Exposer, "exposers"), (Role::Subscriber, "subscribers")] {
             if is_complete {

@@ -38,7 +38,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    const ALL: [(&str, Self); 4] = [
+    pub(super) const ALL: [(&str, Self); 4] = [
         ("expose", Self { role: Role::Exposer, is_addition: true }),
         ("unexpose", Self { role: Role::Exposer, is_addition: false }),
         ("subscribe", Self { role: Role::Subscriber, is_addition: true }),

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use super::{
-    Grant, Host, Link, LinkId, NO_MEMORY, Output, PeerKey, Router, Timer, close_code,
+    Grant, Host, Level, Link, LinkId, NO_MEMORY, Output, PeerKey, Router, Source, Timer,
+    access::RESERVED_NAME,
+    close_code,
     tables::{Role, append_topics},
     tenant_of,
 };
@@ -43,6 +45,8 @@ pub(super) struct Claim {
     /// What the owner of the name's key may do, if the peer has proved that it is the owner.
     proved: Option<Grant>,
 }
+
+const FOREIGN_NAME: &str = "the name belongs to another tenant";
 
 /// How long a peer may take to prove its name where that is required.
 const PROOF_TIMEOUT_MS: u64 = 3_000;
@@ -81,6 +85,16 @@ impl<H: Host> Router<H> {
             peer.tenant = Arc::clone(tenant);
         }
         open.grant = grant;
+    }
+
+    /// Reports that the token with which a link was opened is no longer valid. It stays only if it has proved a key.
+    pub fn token_ended(&mut self, link: LinkId, now_ms: u64) {
+        self.now_ms = now_ms;
+        match self.links.get_mut(&link) {
+            Some(open) if self.peers[open.peer].is_proved => open.is_exempt = !self.config.needs_proof,
+            Some(_) => self.close(link, close_code::TOKEN_ENDED, "its token has expired, or is no longer valid"),
+            None => {}
+        }
     }
 
     /// Reports a new link to the upstream broker with this index in the configuration.
@@ -133,14 +147,20 @@ impl<H: Host> Router<H> {
     pub(super) fn identify(&mut self, link: LinkId, id: FrameId, name: &str, is_broker: bool) {
         let name = name_of(name);
         // An upstream broker is identified by the configuration, and cannot take a name.
-        if name.is_empty() || *name == *self.config.name || self.peers[self.links[&link].peer].upstream.is_some() {
+        let open = &self.links[&link];
+        if name.is_empty() || *name == *self.config.name || self.peers[open.peer].upstream.is_some() {
             return self.answer_with_text(link, id, Status::REFUSED, "the name cannot be used");
         }
+        // The answer must not tell which names of other tenants have keys.
+        let is_foreign = !open.grant.is_for(name);
+        if is_foreign && (open.grant.source == Source::Token || !open.is_exempt) {
+            return self.answer_with_text(link, id, Status::REFUSED, FOREIGN_NAME);
+        }
         let claim = Claim { id, name: name.into(), is_broker, proved: None };
-        if self.access.keys.contains_key(name) {
+        if self.access.keys.contains_key(name) || is_foreign && open.grant.source == Source::Nobody {
             let challenge = self.challenge(link, id);
             self.set_login(link, Login::Challenged { claim, challenge });
-        } else if self.links[&link].is_exempt {
+        } else if open.is_exempt {
             self.claim(link, claim);
         } else {
             self.answer_with_text(link, id, Status::REFUSED, "the name has no key");
@@ -170,18 +190,34 @@ impl<H: Host> Router<H> {
 
     /// Gives a link its name, unless another open link has it.
     fn claim(&mut self, link: LinkId, claim: Claim) {
-        if !claim.proved.as_ref().unwrap_or(&self.links[&link].grant).is_for(&claim.name) {
-            return self.answer_with_text(link, claim.id, Status::REFUSED, "the name belongs to another tenant");
+        let grant = claim.proved.as_ref().unwrap_or(&self.links[&link].grant);
+        let may_use = grant.level >= Level::Use;
+        if !grant.is_for(&claim.name) {
+            return self.answer_with_text(link, claim.id, Status::REFUSED, FOREIGN_NAME);
         }
-        if let Some(grant) = &claim.proved {
+        // The durable subscriptions of upstream brokers have these names.
+        if self.config.upstreams.contains(&claim.name) {
+            return self.answer_with_text(link, claim.id, Status::REFUSED, "the name cannot be used");
+        }
+        if claim.proved.is_none() && !self.may_take(grant, &claim.name) {
+            return self.answer_with_text(link, claim.id, Status::REFUSED, RESERVED_NAME);
+        }
+        // Any other link keeps its grant until it has the name. It would otherwise use the key's in its present tenant.
+        if let (Some(grant), Login::Required { .. }) = (&claim.proved, &self.links[&link].login) {
             self.set_grant(link, grant.clone());
-            if !self.links[&link].is_exempt {
-                self.output.push(Output::Proved(link));
-            }
+            self.output.push(Output::Proved(link));
         }
         let holder =
             self.names.get(&claim.name).and_then(|peer| self.peers[*peer].link).filter(|holder| *holder != link);
         let Some(holder) = holder else { return self.admit(link, claim) };
+        // A peer that may only publish does not keep a name from one that needs it to receive, nor take it from one.
+        if !may_use && claim.proved.is_none() && self.may_use(holder) {
+            return self.answer_with_text(link, claim.id, Status::REFUSED, "the name is in use");
+        }
+        if may_use && !self.may_use(holder) && !self.peers[self.links[&holder].peer].has_no_topics() {
+            self.close(holder, close_code::NORMAL, "it may only publish, and its name has topics");
+            return self.admit(link, claim);
+        }
         if self.config.overwrites {
             self.close(holder, close_code::REPLACED, "a newer link has its name");
             return self.admit(link, claim);
@@ -218,13 +254,20 @@ impl<H: Host> Router<H> {
             None => self.add_peer(),
         };
         self.set_name(peer, &claim.name);
+        let open = self.links.get_mut(&link).expect("it is open");
+        open.peer = peer;
+        open.login = Login::Done;
+        if let Some(grant) = &claim.proved {
+            // A key proves its own name. For others, the link is trusted no more than before.
+            open.grant = Grant { source: open.grant.source, ..grant.clone() };
+        }
         let row = &mut self.peers[peer];
         self.away.remove(&(row.left_ms, peer));
         row.link = Some(link);
         row.is_broker = claim.is_broker;
         row.is_proved = claim.proved.is_some();
         // A broker never sends `reactive`, and always accepts publications.
-        row.is_reactive = claim.is_broker;
+        row.is_reactive = claim.is_broker && open.grant.level >= Level::Use;
         if claim.is_broker {
             self.brokers.insert(peer);
             self.present.remove(&(Arc::clone(&row.tenant), peer));
@@ -232,9 +275,6 @@ impl<H: Host> Router<H> {
             self.brokers.remove(&peer);
             self.present.insert((Arc::clone(&row.tenant), peer));
         }
-        let open = self.links.get_mut(&link).expect("it is open");
-        open.peer = peer;
-        open.login = Login::Done;
         if before != peer {
             self.unlink(before);
             if self.peers[before].name.is_none() {

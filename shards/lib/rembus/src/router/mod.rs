@@ -30,7 +30,8 @@ use self::{
     tables::Topics,
 };
 pub use self::{
-    access::{Grant, Level},
+    access::{Grant, Level, Source},
+    commands::command_names,
     memory::LARGE_BYTES,
     persistent::StatePart,
     queues::{Sent, Since, StoredPublication, Submission, Subscription},
@@ -234,6 +235,8 @@ pub mod close_code {
     pub const NORMAL: u16 = 1000;
     /// The peer has sent a message that is no frame.
     pub const NO_FRAME: u16 = 1007;
+    /// The token with which the peer has logged in is no longer valid.
+    pub const TOKEN_ENDED: u16 = 1008;
     /// The broker has no memory for a message that the peer must not miss.
     pub const NO_MEMORY: u16 = 1013;
     /// A newer link has the peer's name. A component does not come back after this code.
@@ -442,7 +445,8 @@ impl<H: Host> Router<H> {
             Frame::Call { id, topic, target, args } => self.call(link, id, topic, target, args, message),
             Frame::Response { id, status, data } => self.respond(link, id, status, data, message),
             Frame::Publication(publication) => self.take_publication(link, &publication, message),
-            Frame::Ack(id) => self.acked(link, id),
+            Frame::Ack(id) if self.may_use(link) => self.acked(link, id),
+            Frame::Ack(_) => {}
             Frame::Ack2(id) => {
                 let peer = self.links[&link].peer;
                 self.peers[peer].exactly_once_ids.remove(&id);
@@ -594,6 +598,7 @@ impl<H: Host> Router<H> {
     }
 
     fn set_reactive_to(&mut self, peer: PeerKey, is_reactive: bool) {
+        let is_reactive = is_reactive && self.may_receive(peer);
         let peer = &mut self.peers[peer];
         if is_reactive && !peer.is_reactive {
             peer.reactive_since = self.received;

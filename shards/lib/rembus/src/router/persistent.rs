@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     Host, Router,
-    access::{Grant, Level, Registration, TopicKey},
+    access::{Grant, Level, Registration, Source, TopicKey},
     floods::items,
     tables::{Role, append_topics},
 };
@@ -95,7 +95,8 @@ impl<H: Host> Router<H> {
             KEY => {
                 let (name, key) = (Arc::from(reader.text()?), reader.bytes()?.to_vec());
                 let level = *LEVELS.get(reader.unsigned()? as usize).ok_or(Invalid)?;
-                let grant = Grant { level, tenant: read_optional(&mut reader)?, subject: read_optional(&mut reader)? };
+                let (tenant, subject) = (read_optional(&mut reader)?, read_optional(&mut reader)?);
+                let grant = Grant { level, tenant, subject, source: Source::default() };
                 self.access.keys.insert(name, Registration { key, grant });
             }
             TOPIC => {

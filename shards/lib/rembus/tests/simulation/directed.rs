@@ -31,7 +31,7 @@ impl Host for Passwords {
             "admin of x" => (Level::Administer, Some("x".into())),
             _ => return Err("the pin is wrong".into()),
         };
-        Ok(Grant { level, tenant, subject: None })
+        Ok(Grant { level, tenant, ..Grant::default() })
     }
     fn is_key(&self, key: &[u8]) -> bool {
         !key.is_empty()
@@ -479,7 +479,7 @@ fn tenants_do_not_meet() {
     let (ax, bx, by) = (broker.named("a.x"), broker.named("b.x"), broker.named("b.y"));
     broker.expose(bx, "add");
     broker.subscribe(bx, "t");
-    assert_eq!(broker.failed(by, "add", None), Status::UNAVAILABLE);
+    assert_eq!(broker.failed(by, "add", None), Status::UNKNOWN_METHOD);
     assert_eq!(broker.failed(by, "add", Some("b.x")), Status::UNKNOWN_TARGET);
     let id = broker.call(ax, "add", None);
     assert_eq!(broker.calls(bx), [id]);

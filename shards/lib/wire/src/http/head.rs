@@ -78,7 +78,10 @@ pub(super) struct Head {
     pub(super) upgrade: Option<Piece>,
     pub(super) websocket_key: Option<Piece>,
     pub(super) is_websocket_13: Option<bool>,
-    pub(super) has_origin: bool,
+    pub(super) host: Option<Piece>,
+    pub(super) origin: Option<Piece>,
+    pub(super) is_cross_origin: Option<bool>,
+    pub(super) is_forwarded: bool,
     pub(super) conditions: Option<Piece>,
     /// The offset at which the head ends and the body begins.
     pub(super) end: u32,
@@ -233,7 +236,10 @@ impl Head {
             upgrade: fields.upgrade.filter(|_| fields.upgrades).map(|value| Piece::of(value, input)),
             websocket_key: fields.websocket_key.map(|value| Piece::of(value, input)),
             is_websocket_13: fields.is_websocket_13,
-            has_origin: fields.has_origin,
+            host: fields.host.map(|value| Piece::of(value, input)),
+            origin: fields.origin.map(|value| Piece::of(value, input)),
+            is_cross_origin: fields.is_cross_origin,
+            is_forwarded: fields.is_forwarded,
             conditions: fields
                 .conditions
                 .map(|(first, last)| Piece { start: Piece::of(first, input).start, end: Piece::of(last, input).end }),
@@ -268,6 +274,10 @@ fn split_target(target: &str) -> Result<(Option<&str>, Option<&str>), HttpError>
 /// The headers that make a write conditional.
 const CONDITIONS: [&str; 3] = ["if-match", "if-none-match", "if-unmodified-since"];
 
+/// The headers that proxies add. A page of another origin cannot send them without a preflight.
+const FORWARDING: [&str; 6] =
+    ["via", "forwarded", "x-real-ip", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"];
+
 /// The headers that the broker uses.
 #[derive(Default)]
 struct Fields<'a> {
@@ -284,7 +294,9 @@ struct Fields<'a> {
     upgrades: bool,
     websocket_key: Option<&'a [u8]>,
     is_websocket_13: Option<bool>,
-    has_origin: bool,
+    origin: Option<&'a [u8]>,
+    is_cross_origin: Option<bool>,
+    is_forwarded: bool,
     /// The name of the first conditional header, and the value of the last.
     conditions: Option<(&'a [u8], &'a [u8])>,
 }
@@ -319,7 +331,8 @@ impl<'a> Fields<'a> {
                 Ok(())
             }
             6 if name.eq_ignore_ascii_case("origin") => {
-                self.has_origin = true;
+                // Two origins are no valid one.
+                self.origin = Some(if self.origin.is_some() { &value[..0] } else { value });
                 Ok(())
             }
             7 if name.eq_ignore_ascii_case("upgrade") => {
@@ -348,6 +361,12 @@ impl<'a> Fields<'a> {
             14 if name.eq_ignore_ascii_case("x-queen-tenant") => {
                 once(&mut self.tenant, value, HttpError::TenantRepeated)
             }
+            14 if name.eq_ignore_ascii_case("sec-fetch-site") => {
+                // `none` is an address that the user has typed.
+                let is_own = matches!(value, b"same-origin" | b"none") && self.is_cross_origin != Some(true);
+                self.is_cross_origin = Some(!is_own);
+                Ok(())
+            }
             17 if name.eq_ignore_ascii_case("sec-websocket-key") => {
                 // Two keys are no valid one.
                 self.websocket_key = Some(if self.websocket_key.is_some() { &value[..0] } else { value });
@@ -362,6 +381,10 @@ impl<'a> Fields<'a> {
                     return Err(HttpError::TransferEncoding);
                 }
                 self.chunked = true;
+                Ok(())
+            }
+            3 | 9 | 15 | 16 | 17 if FORWARDING.iter().any(|known| name.eq_ignore_ascii_case(known)) => {
+                self.is_forwarded = true;
                 Ok(())
             }
             _ => Ok(()),

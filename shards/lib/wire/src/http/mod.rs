@@ -8,10 +8,12 @@
 //! that it refuses. The reason for which it refuses a head does not depend on how the bytes were split into reads. How
 //! early it refuses the head may depend on that.
 
+pub mod browser;
 mod chunked;
 mod error;
 mod head;
 
+use browser::Provenance;
 use chunked::ChunkDecoder;
 pub use error::HttpError;
 use head::{Framing, Head, Scan};
@@ -100,8 +102,8 @@ pub struct Request<'a> {
     pub websocket_key: Option<&'a [u8]>,
     /// Whether `Sec-WebSocket-Version` is that of RFC 6455, if there is one.
     pub is_websocket_13: Option<bool>,
-    /// Whether there is an `Origin`: then a web page has sent the request.
-    pub has_origin: bool,
+    /// What browsers and proxies say about where it comes from.
+    pub provenance: Provenance<'a>,
     /// The header lines from the first to the last of `If-Match`, `If-None-Match` and `If-Unmodified-Since`, if there is
     /// one. [`Preconditions`](crate::durable::Preconditions) reads them.
     pub conditions: Option<&'a [u8]>,
@@ -390,7 +392,12 @@ impl Head {
             upgrade: self.upgrade.map(|value| value.bytes(whole)),
             websocket_key: self.websocket_key.map(|value| value.bytes(whole)),
             is_websocket_13: self.is_websocket_13,
-            has_origin: self.has_origin,
+            provenance: Provenance {
+                host: self.host.map(|value| value.bytes(whole)),
+                origin: self.origin.map(|value| value.bytes(whole)),
+                is_cross_origin: self.is_cross_origin,
+                is_forwarded: self.is_forwarded,
+            },
             conditions: self.conditions.map(|lines| lines.bytes(whole)),
             body,
         }
