@@ -68,8 +68,16 @@ impl RecordFault {
 pub struct CheckedRecords {
     /// Their latest timestamp.
     pub time_max_ms: i64,
+    /// Their size when they are decompressed.
+    pub plain_bytes: usize,
+}
+
+impl CheckedRecords {
     /// Whether they are too large for [`check_records_quickly`].
-    pub are_large: bool,
+    #[must_use]
+    pub fn are_large(self) -> bool {
+        self.plain_bytes > QUICK_PLAIN_BYTES
+    }
 }
 
 fn require(holds: bool, code: ErrorCode, message: impl std::fmt::Display) -> Result<(), KafkaError> {
@@ -170,7 +178,7 @@ fn scan(
         }
     })?;
     let error = match records.first() {
-        None => return Ok(Ok(CheckedRecords { time_max_ms, are_large: plain_bytes > QUICK_PLAIN_BYTES })),
+        None => return Ok(Ok(CheckedRecords { time_max_ms, plain_bytes })),
         Some(_) if is_ahead => KafkaError::new(
             ErrorCode::INVALID_TIMESTAMP,
             format_args!(
@@ -187,6 +195,14 @@ fn unreadable(error: DecodeError) -> BatchError {
     let code =
         if let DecodeError::TooLarge(_) = error { ErrorCode::MESSAGE_TOO_LARGE } else { ErrorCode::INVALID_RECORD };
     KafkaError::new(code, format_args!("Cannot read the batch: {error}")).into()
+}
+
+/// A copy of a valid batch to store instead, if an older broker would refuse to decompress it. This may take long.
+///
+/// # Errors
+/// The records are not those that were checked.
+pub fn repack(batch: RecordBatch<'_>, checked: CheckedRecords) -> Result<Option<Vec<u8>>, BatchError> {
+    batch.repacked(checked.plain_bytes).map_err(unreadable)
 }
 
 /// A copy of a valid batch to store instead, if its header has to say another time. Searches by time rely on that.
@@ -260,6 +276,9 @@ mod tests {
         bytes[8..11].fill(0);
         let batch = RecordBatch::first(&bytes).unwrap();
         assert_eq!(check_records_quickly(batch, RULES, 0), None);
-        assert_eq!(check_records(batch, RULES, 0), Ok(CheckedRecords { time_max_ms: 0, are_large: true }));
+        assert_eq!(
+            check_records(batch, RULES, 0),
+            Ok(CheckedRecords { time_max_ms: 0, plain_bytes: plain.len() - HEADER_BYTES })
+        );
     }
 }

@@ -11,10 +11,13 @@
 //!
 //! A producer's batch has a record for each of its offsets. One that compaction has written [may have fewer](super::sparse).
 
-use std::{borrow::Cow, ops::RangeInclusive};
+use std::{
+    borrow::Cow,
+    ops::{Range, RangeInclusive},
+};
 
 use super::{
-    compression::{Codec, DecodeError},
+    compression::{Codec, DecodeError, is_too_dense},
     scan::{RecordOutline, Scanner},
     transactions::{Decision, ProducerEpoch},
 };
@@ -188,6 +191,25 @@ impl<'a> RecordBatch<'a> {
         batch
     }
 
+    /// A copy that is compressed with LZ4, if its records of `plain_bytes` have shrunk too far for an older broker.
+    ///
+    /// # Errors
+    /// They cannot be decompressed.
+    pub fn repacked(self, plain_bytes: usize) -> Result<Option<Vec<u8>>, DecodeError> {
+        let (header, records) = self.0.split_at(HEADER_BYTES);
+        if !is_too_dense(records, plain_bytes) {
+            return Ok(None);
+        }
+        let mut batch = header.to_vec();
+        self.codec().ok_or(DecodeError::Codec)?.repack(records, &mut batch)?;
+        batch.shrink_to_fit();
+        let length = (batch.len() - LEADER_EPOCH_AT) as u32;
+        set(&mut batch, LENGTH_AT, &length.to_be_bytes());
+        set(&mut batch, ATTRIBUTES_AT, &(self.attributes() & !CODEC | Codec::Lz4 as u16).to_be_bytes());
+        set_checksum(&mut batch);
+        Ok(Some(batch))
+    }
+
     /// Whether a [scan](Self::scan) up to [`QUICK_PLAIN_BYTES`](super::compression::QUICK_PLAIN_BYTES) is quick enough
     /// for an executor, and has a chance to reach the end.
     #[must_use]
@@ -249,6 +271,22 @@ pub fn marker(producer: ProducerEpoch, decision: Decision, time_ms: i64) -> Vec<
     writer.push(&BatchRecord { time_ms, key: Some(&key), value: Some(&value), ..BatchRecord::default() });
     writer.finish_as(TRANSACTIONAL | CONTROL, Producer { id: producer.id, epoch: producer.epoch, ..NO_PRODUCER });
     bytes
+}
+
+/// Turns a buffer into a batch of one record, whose value is a part of that buffer. It takes no second copy.
+pub fn build_in_place(buffer: &mut Vec<u8>, value: Range<usize>, time_ms: i64) {
+    // The attributes, the deltas of time and offset, and no key.
+    let mut fields = vec![0, 0, 0, 1];
+    put_zigzag(&mut fields, value.len() as i64);
+    let mut head = Vec::new();
+    let open = OpenBatch { count: 1, base_time_ms: time_ms, time_max_ms: time_ms, ..OpenBatch::begin(&mut head) };
+    put_zigzag(&mut head, (fields.len() + value.len() + 1) as i64);
+    head.extend(fields);
+    buffer.truncate(value.end);
+    buffer.splice(..value.start, head);
+    // The number of headers.
+    buffer.push(0);
+    open.finish(buffer, 0, NO_PRODUCER);
 }
 
 /// The key of a marker's record: its version and its type.
@@ -482,6 +520,19 @@ mod tests {
         assert!(batch.is_intact());
         assert_eq!((batch.base(), batch.offsets(), batch.time_max_ms(), batch.producer()), (7, 2, 9, None));
         assert_eq!(batch.for_each_record(|delta, record| assert_eq!(record, records[delta as usize])), Ok(()));
+    }
+
+    #[test]
+    fn a_batch_that_is_built_in_place_equals_one_that_is_written() {
+        let text = b"0123456789".repeat(30);
+        for value in [0..300, 5..9, 100..290] {
+            let mut buffer = text.clone();
+            build_in_place(&mut buffer, value.clone(), 9);
+            assert_eq!(
+                buffer,
+                written(&[BatchRecord { time_ms: 9, value: Some(&text[value]), ..BatchRecord::default() }])
+            );
+        }
     }
 
     #[test]

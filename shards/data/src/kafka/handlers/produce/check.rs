@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use queen_kafka::{
     config::BatchRules,
-    validate::{BatchError, check_header, check_records, check_records_quickly, settle_time},
+    validate::{BatchError, check_header, check_records, check_records_quickly, repack, settle_time},
 };
 use queen_log::kafka::batch::RecordBatch;
 use queen_runtime as rt;
@@ -51,16 +51,22 @@ impl Checker {
             timed(|| if self.was_large.get() { None } else { check_records_quickly(batch, rules, now_ms) });
         self.busy.update(|busy| busy + quick_time);
         let (checked, offloaded_time) = match quick {
-            Some(checked) => (checked, Duration::ZERO),
+            Some(checked) => (checked.map(|checked| (checked, None)), Duration::ZERO),
             None => {
                 let bytes = bytes.clone();
-                let check = move || check_records(RecordBatch::first(&bytes).expect("just checked"), rules, now_ms);
+                let check = move || {
+                    let batch = RecordBatch::first(&bytes).expect("just checked");
+                    let checked = check_records(batch, rules, now_ms)?;
+                    Ok((checked, repack(batch, checked)?))
+                };
                 call.client.waiting(Wait::For(Cause::Work), rt::offload(|| timed(check))).await
             }
         };
         call.kafka.counters.borrow_mut().check_time += quick_time + offloaded_time;
-        let checked = checked?;
-        self.was_large.set(checked.are_large);
+        let (checked, repacked) = checked?;
+        self.was_large.set(checked.are_large());
+        let bytes = repacked.map_or(bytes, Bytes::from);
+        let batch = RecordBatch::first(&bytes).expect("just checked");
         Ok(settle_time(batch, checked.time_max_ms, rules, now_ms).map_or(bytes, Bytes::from))
     }
 }

@@ -1,11 +1,11 @@
-//! Compresses the records of a batch that compaction has thinned, in a form that all of Kafka's consumers read.
+//! Compresses the records of a batch that compaction has thinned or that is too dense, in a form that all of Kafka's consumers read.
 
 use std::io::{self, Write};
 
 use flate2::{Compression, write::GzEncoder};
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 
-use super::Codec;
+use super::{Codec, DecodeError, is_too_dense};
 
 impl Codec {
     /// The compressed form of some records, and its codec. `None` unless that is smaller.
@@ -18,11 +18,14 @@ impl Codec {
             Self::Zstd => zstd::bulk::compress(plain, zstd::DEFAULT_COMPRESSION_LEVEL),
         };
         let compressed = compressed.ok().filter(|bytes| bytes.len() < plain.len())?;
-        if plain.len() <= super::limit_for(&compressed) {
-            return Some((self, compressed));
-        }
-        // A huge record may shrink further than a reader would believe. LZ4 gets to a 255th at best.
-        if self == Self::Lz4 { None } else { Self::Lz4.shrink(plain) }
+        if is_too_dense(&compressed, plain.len()) { Self::Lz4.shrink(plain) } else { Some((self, compressed)) }
+    }
+
+    /// Appends compressed records to `out` as LZ4. They are never in memory as a whole.
+    pub(in crate::kafka) fn repack(self, compressed: &[u8], out: &mut Vec<u8>) -> Result<(), DecodeError> {
+        let mut encoder = lz4_encoder(out);
+        self.stream(compressed, usize::MAX, &mut |piece| encoder.write_all(piece).map_err(|_| DecodeError::Codec))?;
+        encoder.finish().map(drop).map_err(|_| DecodeError::Codec)
     }
 }
 
@@ -32,9 +35,13 @@ fn gzip(plain: &[u8]) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-fn lz4(plain: &[u8]) -> io::Result<Vec<u8>> {
+fn lz4_encoder<W: Write>(out: W) -> FrameEncoder<W> {
     let frame = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Independent);
-    let mut encoder = FrameEncoder::with_frame_info(frame, Vec::new());
+    FrameEncoder::with_frame_info(frame, out)
+}
+
+fn lz4(plain: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = lz4_encoder(Vec::new());
     encoder.write_all(plain)?;
     Ok(encoder.finish()?)
 }

@@ -1,5 +1,5 @@
-//! The codecs of record batches. The broker decompresses piece by piece, and stops at a limit. Only
-//! compaction [compresses](encode).
+//! The codecs of record batches. The broker decompresses piece by piece, and stops at a limit. It only
+//! [compresses](encode) for compaction, and what an older broker could not read.
 //!
 //! A decoder takes memory by what it puts out, never by the window or the block size that its input declares. Each
 //! thread keeps a small [`Workspace`] from one batch to the next.
@@ -13,9 +13,10 @@ use std::{borrow::Cow, io::Read, sync::OnceLock};
 
 use self::workspace::Workspace;
 
-/// The records of a batch may be this many times as large as their compressed form, within the next two limits.
+/// An older broker refuses to read records of more than [`PLAIN_BYTES_MIN`] that are this many times as large as their
+/// compressed form.
 const RATIO_MAX: usize = 1000;
-/// What any batch may hold. A full batch of identical records compresses better than [`RATIO_MAX`] allows.
+/// What a batch may hold under any memory limit, and without one.
 const PLAIN_BYTES_MIN: usize = 1024 * 1024;
 const PLAIN_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -90,9 +91,9 @@ pub(crate) fn plain_bytes_max() -> usize {
     LOWER_PLAIN_BYTES_MAX.get().copied().unwrap_or(PLAIN_BYTES_MAX)
 }
 
-/// The most that records of this compressed size may decompress to.
-fn limit_for(compressed: &[u8]) -> usize {
-    (compressed.len() * RATIO_MAX).clamp(PLAIN_BYTES_MIN, plain_bytes_max())
+/// Whether records of this size have shrunk too far for an older broker. LZ4 gets to a 255th at best.
+pub(super) fn is_too_dense(compressed: &[u8], plain_bytes: usize) -> bool {
+    plain_bytes > (compressed.len() * RATIO_MAX).max(PLAIN_BYTES_MIN)
 }
 
 /// Takes the pieces that a decoder puts out, up to a limit.
@@ -146,7 +147,7 @@ impl Codec {
         bytes_max: usize,
         each: &mut dyn FnMut(&[u8]) -> Result<(), DecodeError>,
     ) -> Result<usize, DecodeError> {
-        let bytes_max = if self == Self::None { bytes_max } else { bytes_max.min(limit_for(bytes)) };
+        let bytes_max = if self == Self::None { bytes_max } else { bytes_max.min(plain_bytes_max()) };
         let mut output = Output { each, bytes: 0, bytes_max };
         match self {
             Self::None => output.put(bytes),
@@ -163,7 +164,7 @@ impl Codec {
 
     /// Decompresses the records of a stored batch as a whole.
     pub(crate) fn decompress(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
-        let (mut plain, bytes_max) = (Vec::new(), limit_for(bytes));
+        let (mut plain, bytes_max) = (Vec::new(), plain_bytes_max());
         let each = &mut |piece: &[u8]| {
             if plain.len() + piece.len() > PLAIN_BYTES_MIN {
                 // Doubling the buffer up to the limit would take several times as much memory.

@@ -133,9 +133,11 @@ fn a_zstd_window_that_consumers_refuse_is_refused() {
 #[test]
 fn bombs_stop_at_the_limit() {
     let zeros = |bytes| zstd::bulk::compress(&vec![0; bytes], 1).unwrap();
-    assert!(Codec::Zstd.decompress(&zeros(PLAIN_BYTES_MIN)).is_ok());
-    assert_eq!(Codec::Zstd.decompress(&zeros(PLAIN_BYTES_MIN + 1)), Err(DecodeError::TooLarge(PLAIN_BYTES_MIN)));
-    assert_eq!(Codec::Snappy.decompress(b"\xff\xff\xff\xff\x07"), Err(DecodeError::TooLarge(PLAIN_BYTES_MIN)));
+    let frames = zeros(PLAIN_BYTES_MIN).repeat(PLAIN_BYTES_MAX / PLAIN_BYTES_MIN);
+    assert_eq!(Codec::Zstd.decompress(&frames).map(|plain| plain.len()), Ok(PLAIN_BYTES_MAX));
+    let too_large = Some(DecodeError::TooLarge(PLAIN_BYTES_MAX));
+    assert_eq!(Codec::Zstd.decompress(&[frames, zeros(1)].concat()).err(), too_large);
+    assert_eq!(Codec::Snappy.decompress(b"\xff\xff\xff\xff\x07").err(), too_large);
 }
 
 #[test]
