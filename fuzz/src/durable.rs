@@ -39,7 +39,9 @@ struct Item<'a> {
 /// serde_json does not have.
 pub fn durable_push_body(data: &[u8]) {
     match (parse_push(data, DEPTH_MAX), serde_json::from_slice::<Push<'_>>(data)) {
-        (Ok(durable::Push { items, .. }), theirs) => {
+        (Ok(durable::Push { items, kafka_batches, .. }), theirs) => {
+            let batched: usize = kafka_batches.iter().map(|batch| batch.count as usize).sum();
+            assert!(kafka_batches.is_empty() || batched == items.len());
             for item in &items {
                 let payload = &data[Range::from(item.payload)];
                 assert!(queen_wire::json::validate(payload, DEPTH_MAX).is_ok());
@@ -59,7 +61,7 @@ pub fn durable_push_body(data: &[u8]) {
         (Err(error), Ok(theirs)) => {
             let breaks_own_rule = match innermost(&error) {
                 // The oracle ignores these members.
-                _ if ["ifQueueIds", "kafkaTimestamp", "`spool`"]
+                _ if ["ifQueueIds", "kafkaTimestamp", "kafkaBatches", "`spool`"]
                     .iter()
                     .any(|name| error.to_string().contains(name)) =>
                 {

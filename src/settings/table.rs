@@ -1244,7 +1244,8 @@ pub(super) const TABLE: &[Setting] = &[
         unset: Unset::Value("false"),
         unit: "",
         meaning: "Whether the facade gives each record of an idempotent producer a `transactionId`, so that a batch which is \
-                  repeated after a failure is stored once. Queen then keeps an index of these ids.",
+                  repeated after a failure is stored once even without the store feature `facade-idempotence`. Queen then \
+                  keeps an index of these ids, and compaction waits for them.",
         kind: Kind::Boolean(field!(facade.deduplicates)),
     },
     integer!(

@@ -50,11 +50,9 @@ GAPS = {
         "fairness::test_partitions_take_turns_in_what_a_client_that_does_not_read_leaves_of_the_budget":
             Failure("consumer.fetch() for", r"At index 0 diff: \{(\('orders', \d\),? ?){3}\} !="),
     },
-    "Members and producers' sequences are in memory only.": {
+    "Members are in memory only.": {
         "groups::test_a_restart_keeps_members":
             Failure("ok(group.heartbeat())", r"error_code=25\b"),
-        "retention::test_a_deletion_holds_for_every_protocol_and_after_a_restart":
-            Failure("wire.append(repeated) == 1", r"assert 6 == 1\b"),
     },
     "Offsets are keys, not cursors, and a queue's own count of pending messages looks at cursors.": {
         "groups::test_empty_partitions_get_no_cursor_and_a_repeated_commit_writes_nothing":

@@ -79,6 +79,8 @@ def pushes_and_pops(api):
         push(api, "parcels", partition="eu", transactionId="parcel-1")
     items = [{"queue": queue, "partition": "eu", "payload": None} for queue in ("parcels", "gone")]
     api.post("push", {"items": items, "ifQueueIds": {"gone": str(uuid4())}})
+    batches = [{"count": 1, "producerId": 7, "epoch": 0, "sequence": sequence} for sequence in (0, 2)]
+    api.post("push", {"items": [{"queue": "batched", "payload": None}] * 2, "kafkaBatches": batches})
     first, second = pop(api, "parcels", query="autopilot=true")
     for lease in first["leaseId"], "unknown":
         api.post(f"lease/{lease}/extend", {})

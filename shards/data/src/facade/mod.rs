@@ -61,7 +61,7 @@ impl Backend {
             queen: Queen::new(Arc::clone(&config.queen)),
             access: Access::default(),
             topics: Topics::default(),
-            producers: Producers::default(),
+            producers: Producers::new(&config, shards.count()),
             groups: Groups::default(),
             registry: Registry::default(),
             transactions: Transactions::default(),

@@ -202,12 +202,27 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
             ),
             KAFKA_TIMESTAMP,
         ]),
-        "The messages, in order; at most 20,000.",
+        "The messages, in order; at most 20,000. With `kafkaBatches`, one for every 56 bytes of the body if that is more.",
     ),
     field(
         "spool",
         Kind::Boolean,
-        "Whether the messages may be `buffered`; true by default, but for a push with `ifQueueIds`.",
+        "Whether the messages may be `buffered`; true by default, but for a push with `ifQueueIds` or `kafkaBatches`.",
+    ),
+    field(
+        "kafkaBatches",
+        Kind::Objects(&[
+            required("count", Kind::Integer(1), "How many of the next items it has. They are for one partition."),
+            field("producerId", Kind::Integer(0), "The id of its idempotent producer. It needs the next two members."),
+            field("epoch", Kind::Integer(0), "That producer's epoch."),
+            field("sequence", Kind::Integer(0), "The sequence number of its first record."),
+            field(
+                "hasPredecessor",
+                Kind::Boolean,
+                "Whether it is out of order in a partition that does not know its producer; false by default.",
+            ),
+        ]),
+        "Divides all items into Kafka's batches, as a facade does. With the store feature `facade-idempotence`, each is stored only if it is its producer's next. The results have no ids, and only the first of a batch has `offset` or `code`.",
     ),
     IF_QUEUE_IDS,
 ];

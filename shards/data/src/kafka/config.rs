@@ -60,7 +60,7 @@ pub(super) const ELEMENT_BYTES: usize = 400;
 
 impl KafkaConfig {
     /// The size of something that has no setting: `bytes`, or a sixteenth of the memory limit if that is less.
-    pub(super) fn within_limit(&self, bytes: usize) -> usize {
+    pub(crate) fn within_limit(&self, bytes: usize) -> usize {
         self.memory_limit_bytes.map_or(bytes, |limit_bytes| (limit_bytes / 16).min(bytes as u64) as usize)
     }
 

@@ -21,12 +21,21 @@ pub enum Feature {
     Encryption,
     /// Kafka's compaction. Segments then lack some of their offsets, and their rows change.
     Compaction,
+    /// The log checks the sequence numbers of the batches in a push. An older broker would store them unchecked, and the
+    /// producer's next batch would seem to leave a gap.
+    FacadeIdempotence,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 5] =
-        [Self::KafkaTransactions, Self::BodiesApart, Self::Timers, Self::Encryption, Self::Compaction];
+    pub const ALL: [Self; 6] = [
+        Self::KafkaTransactions,
+        Self::BodiesApart,
+        Self::Timers,
+        Self::Encryption,
+        Self::Compaction,
+        Self::FacadeIdempotence,
+    ];
 
     /// Its name in the store, in settings and in the API.
     #[must_use]
@@ -37,6 +46,7 @@ impl Feature {
             Self::Timers => "timers",
             Self::Encryption => "encryption",
             Self::Compaction => "compaction",
+            Self::FacadeIdempotence => "facade-idempotence",
         }
     }
 
@@ -49,6 +59,7 @@ impl Feature {
             Self::Timers => "Timers, which push a message later",
             Self::Encryption => "Queues with encryptionEnabled are encrypted, once the broker has a key",
             Self::Compaction => "Topics with cleanup.policy=compact lose the older records of each key",
+            Self::FacadeIdempotence => "Idempotent producers behind queen-kafka are stored once and in order",
         }
     }
 
@@ -56,7 +67,9 @@ impl Feature {
     #[must_use]
     pub fn is_reversible(self) -> bool {
         match self {
-            Self::KafkaTransactions | Self::Timers | Self::Encryption | Self::Compaction => false,
+            Self::KafkaTransactions | Self::Timers | Self::Encryption | Self::Compaction | Self::FacadeIdempotence => {
+                false
+            }
             Self::BodiesApart => true,
         }
     }

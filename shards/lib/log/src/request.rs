@@ -10,8 +10,8 @@ use crate::{
     kafka::{
         groups::{GroupJob, GroupOutcome},
         request::{
-            BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, TopicPartition,
-            TopicRequest, TopicUpdate, Watermarks,
+            BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, PushedBatch,
+            TopicPartition, TopicRequest, TopicUpdate, Watermarks,
         },
         topic_json::TopicChanges,
         topic_tag::TaggedTopicRequest,
@@ -159,13 +159,16 @@ pub struct PushPart {
     /// The latest timestamp in the envelopes of its messages, in milliseconds since 1970. Without it, a search by time finds
     /// them by when they were stored.
     pub time_max_ms: Option<i64>,
+    /// The batches that its messages make, in order. Either all parts of a push have some, or none has. The answer is then
+    /// [`Answer::Produced`], with a result for each batch. Transactions and the spool take no such parts.
+    pub batches: Vec<PushedBatch>,
 }
 
 impl PushPart {
     /// A part for whichever queue has this name.
     #[must_use]
     pub fn new(queue: Arc<str>, partition: Arc<str>, records: Records) -> Self {
-        Self { queue, partition, records, was_encrypted: false, queue_id: None, time_max_ms: None }
+        Self { queue, partition, records, was_encrypted: false, queue_id: None, time_max_ms: None, batches: Vec::new() }
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct NamedBatch {
     pub(super) bytes: Bytes,
     /// Whether the records of an idempotent producer get transaction ids, by which Queen knows a repeated batch.
     pub(super) gives_ids: bool,
+    /// Whether Queen is to refuse it if the partition does not know its producer.
+    pub(super) needs_predecessor: bool,
 }
 
 impl NamedBatch {
@@ -43,6 +45,17 @@ impl NamedBatch {
         let item_bytes =
             ITEM_BYTES + self.queue.len() + self.partition.len() + if self.gives_ids { ID_BYTES } else { 0 };
         self.bytes.len() / 3 * 4 + self.batch().count() as usize * item_bytes
+    }
+
+    /// Appends the members of its entry in `kafkaBatches`.
+    pub(super) fn append_description(&self, out: &mut Vec<u8>) {
+        member(out, "count").number(u64::from(self.batch().count()));
+        if let Some(Producer { id, epoch, sequence }) = self.batch().producer() {
+            member(out, "producerId").number(id);
+            member(out, "epoch").number(u64::from(epoch));
+            member(out, "sequence").number(u64::from(sequence));
+            member(out, "hasPredecessor").boolean(self.needs_predecessor);
+        }
     }
 
     /// Appends its items to an array, and returns the size of its records. After an error, `out` is as it was.

@@ -7,12 +7,15 @@
 //! |---|---|
 //! | `items` | turns records into the items of a push |
 //! | `outbox` | keeps the batches of each partition in order |
-//! | `windows` | remembers the last batches of idempotent producers |
+//! | `windows` | remembers the last batches of idempotent producers, and those that have failed |
 //! | `push` | sends batches, holds them after a 429, and answers them |
+//! | `answer` | reads what Queen has done with each batch |
 //!
-//! A push that gets no answer may have been stored. The producer sends its batches again, and they are stored twice.
-//! Queen could tell by a `transactionId`, but would have to keep one for every record of the last hour.
+//! Only the log knows whether a push without an answer was stored, and what other facades have pushed. So each batch
+//! carries its producer and its sequence number, and the log judges it. If Queen does not do that, the windows decide:
+//! a repeated batch may then be stored twice.
 
+mod answer;
 mod items;
 mod outbox;
 mod push;
@@ -102,7 +105,13 @@ pub(super) fn append(
         });
         let Some((partition, log_start)) = found.flatten() else { continue };
         let (named, (reply, outcome)) = (
-            NamedBatch { queue: to.name, partition, bytes: bytes.into(), gives_ids: backend.config.deduplicates },
+            NamedBatch {
+                queue: to.name,
+                partition,
+                bytes: bytes.into(),
+                gives_ids: backend.config.deduplicates,
+                needs_predecessor: false,
+            },
             oneshot::channel(),
         );
         let share = shares.entry(owner_of(backend, key.topic)).or_default();
@@ -178,8 +187,14 @@ pub(super) async fn items_of(
     let Some(partition) = topics::partition_name(backend, credential, &part.to).await? else {
         return Ok(Err(PartitionError::UnknownTopic));
     };
-    let named =
-        NamedBatch { queue: Arc::clone(&part.to.name), partition, bytes: part.bytes.to_vec().into(), gives_ids: false };
+    let named = NamedBatch {
+        queue: Arc::clone(&part.to.name),
+        partition,
+        bytes: part.bytes.to_vec().into(),
+        gives_ids: false,
+        needs_predecessor: false,
+    };
+    let bytes_max = backend.config.kafka.within_limit(bytes_max);
     let items = convert(vec![named], move |batches| {
         let mut json = Vec::with_capacity(batches[0].estimated_bytes().min(bytes_max));
         let record_bytes = batches[0].append_items(&mut json, bytes_max)?;

@@ -1,12 +1,12 @@
 //! The batches of one topic that wait for a push.
 //!
 //! Two pushes in flight have no order. So the batches of a partition stand in line, and those that come while it has a
-//! push in flight share its next one. A batch is judged by its producer's window when it leaves the line. All before it
-//! are settled then, or in the same push.
+//! push in flight share its next one. A batch is compared with its producer's window when it leaves the line. All before
+//! it are settled then, or in the same push.
 
 use std::{
     collections::{HashMap, VecDeque},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures_channel::oneshot::Sender;
@@ -19,7 +19,10 @@ use queen_log::{
 };
 use queen_wire::durable::ITEMS_MAX;
 
-use super::{items::NamedBatch, windows::Windows};
+use super::{
+    items::NamedBatch,
+    windows::{Gap, Windows},
+};
 use crate::kafka::storage::{Credential, Refusal};
 
 /// The most pushes in flight for one topic.
@@ -124,13 +127,16 @@ pub(super) struct Rules<'a> {
     pub(super) windows: &'a Windows,
     /// Whether a producer may have written through another process since its last batch here.
     pub(super) is_clustered: bool,
+    /// Whether Queen checks sequence numbers. Then it decides what the windows cannot know.
+    pub(super) is_checked: bool,
     /// The size up to which batches share a push.
     pub(super) bytes_max: usize,
 }
 
 /// What happens to the first batch of a line.
 enum Judgement {
-    Push,
+    /// With whether it needs a predecessor that only Queen can know of.
+    Push(bool),
     /// It can only be judged once the push of those before it has ended.
     Wait,
     Answer(Result<Stored, PartitionError>),
@@ -140,25 +146,29 @@ impl Rules<'_> {
     /// Judges a batch. `ahead` are those of its partition that are in the same push.
     fn judge(self, batch: &Batch, ahead: &[Batch]) -> Judgement {
         let refuse = |error| Judgement::Answer(Err(error));
-        if batch.count() as usize > ITEMS_MAX {
-            return refuse(PartitionError::TooLarge);
-        }
-        let Some(producer) = batch.producer() else { return Judgement::Push };
+        let Some(producer) = batch.producer() else { return Judgement::Push(false) };
         let is_own = |other: &Producer| other.id == producer.id;
         if let Some((last, count)) =
             ahead.iter().rev().find_map(|last| Some((last.producer().filter(is_own)?, last.count())))
         {
             let next = Producer { sequence: last.sequence.wrapping_add(count) & SEQUENCE_MAX, ..last };
-            return if producer == next { Judgement::Push } else { Judgement::Wait };
+            return if producer == next { Judgement::Push(true) } else { Judgement::Wait };
         }
-        let window = self.windows.get(batch.key, producer.id);
-        match window.map_or(Verdict::UnknownProducer, |window| window.check(producer, batch.count())) {
-            Verdict::Next => Judgement::Push,
+        let gap = || self.windows.gap(batch.key, producer, Instant::now());
+        match self.windows.check(batch.key, producer, batch.count()) {
+            // The log may not know its predecessor, which was stored before sequence numbers were checked.
+            Verdict::Next => Judgement::Push(false),
             Verdict::Duplicate(base) => Judgement::Answer(Ok(Stored { base, is_duplicate: true })),
             Verdict::OldEpoch => refuse(PartitionError::OldEpoch),
+            _ if self.is_checked => Judgement::Push(batch.has_predecessor || gap() == Some(Gap::Certain)),
             Verdict::OutOfOrder if !self.is_clustered => refuse(PartitionError::OutOfOrder),
-            _ if batch.has_predecessor => refuse(PartitionError::OutOfOrder),
-            Verdict::UnknownProducer | Verdict::OutOfOrder => Judgement::Push,
+            Verdict::UnknownProducer | Verdict::OutOfOrder => match gap() {
+                Some(Gap::Certain) => refuse(PartitionError::OutOfOrder),
+                // librdkafka gives up for good if its oldest batch is out of order.
+                Some(Gap::Possible) => refuse(PartitionError::Unavailable),
+                None if batch.has_predecessor => refuse(PartitionError::OutOfOrder),
+                Some(Gap::Closed) | None => Judgement::Push(false),
+            },
         }
     }
 }
@@ -172,6 +182,8 @@ pub(super) struct Outbox {
     pushes: usize,
     /// Whether its topic is among those that wait for their turn to push.
     pub(super) has_turn: bool,
+    /// The batches that it has refused, and of which the windows have not heard yet.
+    pub(super) refused: Vec<(PartitionKey, Producer)>,
 }
 
 impl Outbox {
@@ -201,15 +213,16 @@ impl Outbox {
             }
             let index = self.ready.pop_front().expect("just counted");
             let (line, start) = (self.lines.get_mut(&index).expect("it is ready"), load.batches.len());
-            while let Some(batch) = line.waiting.pop_front() {
+            while let Some(mut batch) = line.waiting.pop_front() {
                 match rules.judge(&batch, &load.batches[start..]) {
                     Judgement::Answer(result) => batch.answer(result.map_err(Failure::Partition)),
-                    Judgement::Push if load.has_room_for(&batch, rules.bytes_max) => {
+                    Judgement::Push(needs_predecessor) if load.has_room_for(&batch, rules.bytes_max) => {
+                        batch.named.needs_predecessor = needs_predecessor;
                         load.items += batch.count() as usize;
                         load.bytes += batch.named.estimated_bytes();
                         load.batches.push(batch);
                     }
-                    Judgement::Push | Judgement::Wait => {
+                    Judgement::Push(_) | Judgement::Wait => {
                         line.waiting.push_front(batch);
                         break;
                     }
@@ -253,6 +266,7 @@ impl Outbox {
                 }
                 failed.push(origin);
             }
+            self.refused.extend(batch.producer().map(|producer| (batch.key, producer)));
             batch.answer(Err(Failure::Refused(refusal.clone())));
         }
     }

@@ -4,34 +4,32 @@
 //! than its request has been charged, however well it is compressed.
 
 use std::{
-    borrow::Cow,
     cell::{Cell, RefCell},
     collections::{HashMap, VecDeque},
     rc::Rc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use queen_contracts::Feature;
 use queen_log::{
     id::QueueId,
     kafka::{
-        producers::Entry,
-        request::{BatchOffsets, PartitionError},
+        producers::{Entry, Verdict as Place},
+        request::PartitionError,
     },
+    record::Producer,
 };
 use queen_runtime as rt;
 use queen_wire::json::write::member;
-use serde::Deserialize;
 
 use super::{
+    answer::{Pushed, Verdict, read_answer},
     items::{NamedBatch, convert},
     outbox::{Batch, Failure, Load, Outbox, Rules, Stored},
-    windows::Windows,
+    windows::{WINDOW_BYTES, WINDOWS_MAX, Windows},
 };
 use crate::{
-    facade::{
-        Backend,
-        queen::{Answer, Call},
-    },
+    facade::{Backend, FacadeConfig, queen::Call},
     kafka::storage::{Cause, Refusal},
 };
 
@@ -46,26 +44,51 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 const SHARED_BYTES_MAX: usize = 4 << 20;
 const SHARED_BYTES_MIN: usize = 32 << 10;
 
+/// The largest entry of `kafkaBatches`.
+const DESCRIPTION_BYTES: usize = 112;
+
 /// A batch waits for room for this long even if its request's timeout is shorter.
 const WAIT_MIN_MS: u64 = 10_000;
 
+/// What the log says about a Queen that does not check sequence numbers.
+const UNCHECKED: &str = "a batch that an idempotent producer repeats may be stored twice; once every broker and facade is \
+                         upgraded, turn on the store feature of this name";
+
 /// The batches of the topics that belong to an executor, and their producers.
-#[derive(Default)]
 pub(in crate::facade) struct Producers {
     outboxes: RefCell<HashMap<QueueId, Outbox>>,
     /// The topics that may have something to push, each once, in the order of their turns.
     turns: RefCell<VecDeque<QueueId>>,
     pub(super) windows: RefCell<Windows>,
+    /// Whether Queen has checked the sequence number of the last batch that had one.
+    is_checked: Cell<bool>,
     is_sending: Cell<bool>,
     pushes: Cell<usize>,
     in_flight_bytes: Cell<usize>,
+    in_flight_bytes_max: usize,
     /// Half the smallest body of several batches that Queen has found too large.
     lowered_shared_bytes: Cell<Option<usize>>,
 }
 
 impl Producers {
+    /// Under a memory limit, the windows of all executors get a sixteenth of it, and so do their pushes.
+    pub(in crate::facade) fn new(config: &FacadeConfig, executors: usize) -> Self {
+        let share = |bytes: usize| config.kafka.within_limit(bytes * executors) / executors;
+        Self {
+            outboxes: RefCell::default(),
+            turns: RefCell::default(),
+            windows: RefCell::new(Windows::new(share(WINDOWS_MAX * WINDOW_BYTES) / WINDOW_BYTES)),
+            is_checked: Cell::new(false),
+            is_sending: Cell::new(false),
+            pushes: Cell::new(0),
+            in_flight_bytes: Cell::new(0),
+            in_flight_bytes_max: share(IN_FLIGHT_BYTES_MAX),
+            lowered_shared_bytes: Cell::new(None),
+        }
+    }
+
     fn has_room(&self) -> bool {
-        self.pushes.get() < PUSHES_MAX && self.in_flight_bytes.get() < IN_FLIGHT_BYTES_MAX
+        self.pushes.get() < PUSHES_MAX && self.in_flight_bytes.get() < self.in_flight_bytes_max
     }
 
     fn shared_bytes_max(&self) -> usize {
@@ -77,6 +100,7 @@ impl Producers {
         let mut outboxes = self.outboxes.borrow_mut();
         let outbox = outboxes.entry(topic).or_default();
         let result = change(outbox);
+        self.note_refused(outbox);
         if outbox.is_ready() && !std::mem::replace(&mut outbox.has_turn, true) {
             self.turns.borrow_mut().push_back(topic);
         }
@@ -84,6 +108,28 @@ impl Producers {
             outboxes.remove(&topic);
         }
         result
+    }
+
+    fn note_refused(&self, outbox: &mut Outbox) {
+        for (partition, batch) in outbox.refused.drain(..) {
+            self.windows.borrow_mut().fail(partition, batch, Instant::now());
+        }
+    }
+
+    /// Answers batches that are not stored, or may not be.
+    fn fail(&self, batches: Vec<Batch>, failure: &Failure) {
+        let mut windows = self.windows.borrow_mut();
+        for batch in batches {
+            // A producer may skip its first batches if they are refused for good.
+            let leaves_gap = |producer: &Producer| {
+                matches!(failure, Failure::Refused(_))
+                    || windows.check(batch.key, *producer, batch.count()) != Place::UnknownProducer
+            };
+            if let Some(producer) = batch.producer().filter(leaves_gap) {
+                windows.fail(batch.key, producer, Instant::now());
+            }
+            batch.answer(Err(failure.clone()));
+        }
     }
 }
 
@@ -111,13 +157,17 @@ async fn send_all(backend: Rc<Backend>) {
         let Load { mut batches, indexes, .. } = producers.change(topic, |outbox| {
             outbox.has_turn = false;
             let (windows, is_clustered) = (&producers.windows.borrow(), backend.config.kafka.cluster.is_some());
-            outbox.take(Rules { windows, is_clustered, bytes_max: producers.shared_bytes_max() })
+            outbox.take(Rules {
+                windows,
+                is_clustered,
+                is_checked: producers.is_checked.get(),
+                bytes_max: producers.shared_bytes_max(),
+            })
         });
         if batches.is_empty() {
             continue;
         }
-        let limit_bytes = backend.config.kafka.memory_limit_bytes.map_or(usize::MAX, |bytes| (bytes / 16) as usize);
-        let limits = (producers.shared_bytes_max(), BODY_BYTES_MAX.min(limit_bytes));
+        let limits = (producers.shared_bytes_max(), backend.config.kafka.within_limit(BODY_BYTES_MAX));
         let named = batches.iter().map(|batch| batch.named.clone()).collect();
         let body = convert(named, move |batches| build(topic, batches, limits)).await;
         let rest = batches.split_off(body.as_ref().map_or(1, |(_, count)| *count));
@@ -131,7 +181,7 @@ async fn send_all(backend: Rc<Backend>) {
                 rt::yield_now().await;
             }
             Err(error) => {
-                fail(batches, &Failure::Partition(error));
+                producers.fail(batches, &Failure::Partition(error));
                 producers.change(topic, |outbox| {
                     outbox.end_push();
                     outbox.release(&indexes);
@@ -152,7 +202,7 @@ fn build(
     (shared_bytes_max, bytes_max): (usize, usize),
 ) -> Result<(Vec<u8>, usize), PartitionError> {
     let estimated_bytes: usize = batches.iter().map(NamedBatch::estimated_bytes).sum();
-    let mut body = Vec::with_capacity(512 + estimated_bytes.min(bytes_max));
+    let mut body = Vec::with_capacity(512 + DESCRIPTION_BYTES * batches.len() + estimated_bytes.min(bytes_max));
     body.push(b'{');
     member(&mut body, "ifQueueIds").object(|ids| member(ids, &batches[0].queue).plain(topic.text()));
     // Producers need offsets, which a spooled push does not have.
@@ -160,7 +210,10 @@ fn build(
     batches[0].append_items(&mut body, bytes_max)?;
     let fits = |batch: &&NamedBatch| body.len() < shared_bytes_max && batch.append_items(&mut body, bytes_max).is_ok();
     let count = 1 + batches[1..].iter().take_while(fits).count();
-    body.extend_from_slice(b"]}");
+    body.push(b']');
+    member(&mut body, "kafkaBatches")
+        .array(&batches[..count], |batch, value| value.object(|out| batch.append_description(out)));
+    body.push(b'}');
     Ok((body, count))
 }
 
@@ -172,9 +225,11 @@ async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: 
     producers.change(topic, Outbox::end_push);
     let mut pause = None;
     match answer.and_then(|answer| read_answer(&answer, &batches)) {
-        Ok(Pushed::At(bases)) => note_stored(producers, batches, bases),
-        Ok(Pushed::QueueIsGone) => fail(batches, &Failure::Partition(PartitionError::UnknownTopic)),
-        Ok(Pushed::TooLarge) if batches.len() == 1 => fail(batches, &Failure::Partition(PartitionError::TooLarge)),
+        Ok(Pushed::Each(verdicts)) => note_verdicts(&backend, batches, verdicts),
+        Ok(Pushed::QueueIsGone) => producers.fail(batches, &Failure::Partition(PartitionError::UnknownTopic)),
+        Ok(Pushed::TooLarge) if batches.len() == 1 => {
+            producers.fail(batches, &Failure::Partition(PartitionError::TooLarge))
+        }
         Ok(Pushed::TooLarge) => {
             let lowered_bytes = (body_bytes / 2).clamp(SHARED_BYTES_MIN, producers.shared_bytes_max());
             producers.lowered_shared_bytes.set(Some(lowered_bytes));
@@ -194,52 +249,20 @@ async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: 
     resume(&backend);
 }
 
-/// What Queen has done with a push.
-enum Pushed {
-    /// The offset of each batch.
-    At(Vec<u64>),
-    QueueIsGone,
-    TooLarge,
-}
-
-fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pushed, Refusal> {
-    #[derive(Deserialize)]
-    struct Item<'a> {
-        #[serde(borrow)]
-        status: Cow<'a, str>,
-        offset: Option<u64>,
-    }
-    match answer.status {
-        413 => return Ok(Pushed::TooLarge),
-        _ if answer.is_queue_missing() => return Ok(Pushed::QueueIsGone),
-        _ if !answer.is_success() => return Err(answer.unexpected()),
-        _ => {}
-    }
-    let items: Vec<Item<'_>> = answer.json()?;
-    let count: usize = batches.iter().map(|batch| batch.count() as usize).sum();
-    if items.len() != count || items.iter().any(|item| matches!(&*item.status, "failed" | "buffered")) {
-        return Err(Refusal::new(Cause::Unavailable, "Queen has not confirmed all records of a push"));
-    }
-    let bases = batches.iter().scan(0, |next, batch| {
-        let first = std::mem::replace(next, *next + batch.count() as usize);
-        Some(items[first].offset.unwrap_or(BatchOffsets::UNKNOWN_BASE))
-    });
-    Ok(Pushed::At(bases.collect()))
-}
-
-fn note_stored(producers: &Producers, batches: Vec<Batch>, bases: Vec<u64>) {
+fn note_verdicts(backend: &Backend, batches: Vec<Batch>, verdicts: Vec<Verdict>) {
     let time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    for (batch, base) in batches.into_iter().zip(bases) {
+    for (batch, Verdict { result, is_checked }) in batches.into_iter().zip(verdicts) {
         if let Some(producer) = batch.producer() {
-            producers.windows.borrow_mut().insert(batch.key, Entry { producer, count: batch.count(), base, time_s });
+            backend.producers.is_checked.set(is_checked);
+            if !is_checked {
+                backend.queen.lacks(Feature::FacadeIdempotence.name(), UNCHECKED);
+            }
+            if let Ok(Stored { base, is_duplicate }) = result {
+                let entry = Entry { producer, count: batch.count(), base, time_s };
+                backend.producers.windows.borrow_mut().insert(batch.key, entry, is_duplicate);
+            }
         }
-        batch.answer(Ok(Stored { base, is_duplicate: false }));
-    }
-}
-
-fn fail(batches: Vec<Batch>, failure: &Failure) {
-    for batch in batches {
-        batch.answer(Err(failure.clone()));
+        batch.answer(result.map_err(Failure::Partition));
     }
 }
 
@@ -275,7 +298,7 @@ fn refuse(backend: &Backend, topic: QueueId, batches: Vec<Batch>, indexes: &[u32
     for batch in &batches {
         failed.entry(batch.key.index).or_default().push(batch.origin());
     }
-    fail(batches, &Failure::Refused(refusal));
+    backend.producers.fail(batches, &Failure::Refused(refusal));
     backend.producers.change(topic, |outbox| {
         for &index in indexes {
             outbox.refuse(index, failed.remove(&index).unwrap_or_default(), |_| false, &unsent);
@@ -286,6 +309,9 @@ fn refuse(backend: &Backend, topic: QueueId, batches: Vec<Batch>, indexes: &[u32
         let now_ms = backend.shards.now_ms();
         let is_late =
             |batch: &Batch| batch.arrived_ms + WAIT_MIN_MS <= now_ms && batch.is_due_before(now_ms + WAIT_MIN_MS);
-        backend.producers.outboxes.borrow_mut().values_mut().for_each(|outbox| outbox.expire(is_late, &unsent));
+        for outbox in backend.producers.outboxes.borrow_mut().values_mut() {
+            outbox.expire(is_late, &unsent);
+            backend.producers.note_refused(outbox);
+        }
     }
 }

@@ -108,7 +108,9 @@ impl Batches {
             Verdict::Duplicate(_) => return Ok(true),
             Verdict::OldEpoch => return Err(PartitionError::OldEpoch.into()),
             Verdict::OutOfOrder => return Err(PartitionError::OutOfOrder.into()),
-            Verdict::UnknownProducer if part.has_predecessor => return Err(PartitionError::OutOfOrder.into()),
+            Verdict::UnknownProducer if part.follows_another(self.adds_partitions) => {
+                return Err(PartitionError::OutOfOrder.into());
+            }
             Verdict::Next | Verdict::UnknownProducer => {}
         }
         if stage.has_predecessor_of(&part.to) {

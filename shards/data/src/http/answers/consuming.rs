@@ -32,8 +32,13 @@ pub(super) const PUSH_RESULT: Kind = shape(
         HIDDEN_WARNING,
         maybe(
             "code",
-            Word(&["queue_not_found"]),
-            "Why it has failed: its queue has another id than `ifQueueIds` says.",
+            Word(&["queue_not_found", "out_of_order", "old_epoch", "open_transaction"]),
+            "Why it has failed: its queue has another id than `ifQueueIds` says, or its producer may not send this batch now.",
+        ),
+        maybe(
+            "checked",
+            Boolean,
+            "True for the first item of one of `kafkaBatches`, if its sequence number was checked.",
         ),
     ],
 );

@@ -21,6 +21,7 @@ mod messages;
 mod paging;
 mod pop;
 mod push;
+mod push_batches;
 mod queue_ids;
 mod quota;
 mod redrive;
@@ -69,6 +70,7 @@ use self::{
     messages::MessagesPlan,
     pop::PopPlan,
     push::PushPlan,
+    push_batches::BatchesPlan,
     resources::ReadPlan,
     status::StatusPlan,
     timers::{TimerReadPlan, TimersPlan},
@@ -101,6 +103,7 @@ const SUBJECT_BYTES_MAX: usize = 255;
 /// What the response needs from its request.
 enum Plan {
     Push(PushPlan),
+    Batches(BatchesPlan),
     Pop(PopPlan),
     Ack(AckPlan),
     Transaction(Box<TransactionPlan>),
@@ -251,6 +254,7 @@ impl Answered {
         };
         match (plan, answer) {
             (Plan::Push(plan), Answer::Pushed(parts)) => plan.write(&parts, edge, frame, out),
+            (Plan::Batches(plan), Answer::Produced(results)) => out.reply(frame, &plan.reply(&results, edge)),
             (Plan::Pop(plan), Answer::Popped(popped)) => plan.write(&popped, edge, frame, out),
             (Plan::Ack(plan), Answer::Acked(acked)) => plan.write(&acked, edge, frame, out),
             (Plan::Transaction(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),

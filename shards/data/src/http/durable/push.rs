@@ -76,20 +76,23 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         let body = call.request.body;
         let bad_request = |fault| ApiError::bad_request(&fault);
-        let Push { items, queue_ids, forbids_spool } = parse_push(body, call).map_err(bad_request)?;
+        let Push { items, queue_ids, forbids_spool, kafka_batches } = parse_push(body, call).map_err(bad_request)?;
         let queue_ids = parse_queue_ids(&queue_ids).map_err(bad_request)?;
         if items.is_empty() {
             out.with_body(&call.frame, 201, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);
         }
-        // Only the database can tell whether a queue has an id.
-        let may_spool = !forbids_spool && queue_ids.is_empty();
+        // Only the database can tell whether a queue has an id, and whether a batch is its producer's next.
+        let may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
         if self.grants.is_push_maintenance() && !(may_spool && self.node.config.spools_on_maintenance) {
             return Err(ApiError::maintenance());
         }
         let (parts, plan) = plan(messages(body, &items), call.producer(), &queue_ids);
         self.check_durable_push(call.tenant, &parts, call.now)?;
         let request = PushRequest { tenant: call.tenant, parts };
+        if !kafka_batches.is_empty() {
+            return self.push_batches(call, request, &plan, &items, &kafka_batches);
+        }
         if !may_spool {
             return self.serve_from_store(call, Request::Push(request), Plan::Push(plan));
         }
@@ -147,6 +150,7 @@ pub(super) fn plan<'m>(
             was_encrypted: false,
             queue_id: queue_ids.get(queue).copied(),
             time_max_ms: None,
+            batches: Vec::new(),
         })
         .collect();
     for (message, planned) in messages.zip(&planned) {
@@ -165,10 +169,17 @@ pub(super) fn plan<'m>(
     (push_parts, PushPlan { items: planned, ids, queues })
 }
 
-fn quoted(text: &str) -> Vec<u8> {
+pub(super) fn quoted(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 2);
     append_string(&mut out, text);
     out
+}
+
+/// The error for a push whose queues all have other ids. `queue` is the name of one, as a JSON string.
+pub(super) fn queue_is_gone(queue: &[u8]) -> ApiError {
+    let queue = String::from_utf8_lossy(queue);
+    let message = format!("There is no queue {queue} with the id in `ifQueueIds`; nothing was pushed");
+    ApiError::new(Code::QueueNotFound, message)
 }
 
 /// The distinct partitions of a push.
@@ -222,9 +233,7 @@ impl PushPlan {
     /// item whose queue is gone has `{"index","queueName","status":"failed","code"}`. If all have that, the status is 404.
     pub(super) fn write(&self, parts: &[PushPartResult], edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         if parts.iter().all(|part| part.messages.is_empty()) {
-            let queue = String::from_utf8_lossy(&self.queues[0]);
-            let message = format!("There is no queue {queue} with the id in `ifQueueIds`; nothing was pushed");
-            return out.reply(frame, &ApiError::new(Code::QueueNotFound, message).into());
+            return out.reply(frame, &queue_is_gone(&self.queues[0]).into());
         }
         let mut queued = 0;
         out.with_body(frame, 201, |body| queued = self.render(parts, body));
@@ -308,6 +317,11 @@ impl PushPlan {
             let id = if result.number == 0 { Uuid::default() } else { result.message_id(offset, stamp_us) };
             Some(PushedMessage { id, own_id, queue: &self.queues[part], offset, is_duplicate, routing: result.routing })
         })
+    }
+
+    /// The part that has the item at this place in the request.
+    pub(super) fn part_of(&self, item: usize) -> usize {
+        self.items[item].part as usize
     }
 
     /// The place in the request of a message, which is given by its part and its place there.

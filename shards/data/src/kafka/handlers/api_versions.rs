@@ -20,6 +20,7 @@ const FEATURES: [(&str, i16); 2] = [(TRANSACTION_FEATURE, TRANSACTION_LEVEL), ("
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     let (software, version) = (request.client_software_name, request.client_software_version);
     tracing::debug!(from = %call.client.address, software, version, "Kafka client connected");
+    call.client.producer.note_software(software, version);
     let supported = |(name, level): (&'static str, _)| SupportedFeature {
         name: name.into(),
         min_version: level,

@@ -11,6 +11,7 @@ use super::{
     kafka_transactions::Task,
     positions::GroupsOp,
     produce::ProduceOp,
+    pushed_batches::Verdicts,
     table::GroupSlot,
     topics::{CreateTopicOp, TopicOp},
     transaction::TransactionOp,
@@ -58,6 +59,7 @@ pub(super) struct PushOp {
     pub(super) left: usize,
     /// The [ids](crate::request::PushPartResult::own_ids) for the results of the parts that have any.
     pub(super) own_ids: Vec<(usize, Vec<(u64, Uuid)>)>,
+    pub(super) verdicts: Verdicts,
 }
 
 /// The state of one part of a push.

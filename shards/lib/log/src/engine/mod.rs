@@ -77,6 +77,7 @@ mod positions;
 mod produce;
 mod producer_state;
 mod push;
+mod pushed_batches;
 mod queue_mode;
 mod read;
 mod read_ahead;
@@ -112,7 +113,7 @@ use self::{
     jobs::{Job, Jobs},
     kafka_transactions::{KafkaTransactions, Task},
     key_reads::KeyReads,
-    kind::{AckOp, FetchOp, Kind, PartState, PopOp, PushOp, RequeueOp},
+    kind::{AckOp, FetchOp, Kind, PopOp, PushOp, RequeueOp},
     leases::Leases,
     locks::Locks,
     losses::Losses,
@@ -323,10 +324,7 @@ impl<T: Copy> Log<T> {
             (Kind::Topic(op), due_us)
         };
         let (kind, due_us) = match request {
-            Request::Push(request) => {
-                let parts: Vec<_> = request.parts.iter().map(|_| PartState::Todo).collect();
-                (Kind::Push(PushOp { left: parts.len(), parts, request, own_ids: Vec::new() }), due_us)
-            }
+            Request::Push(request) => (Kind::Push(PushOp::new(request)), due_us),
             Request::Pop(request) => {
                 let due_us = if request.wait_ms > 0 { mono_us + request.wait_ms * 1000 } else { due_us };
                 (Kind::Pop(Box::new(PopOp::new(request))), due_us)

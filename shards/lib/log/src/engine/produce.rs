@@ -23,7 +23,7 @@ use crate::{
     kafka::{
         participation::{Marker, Transaction},
         producers::{Entry, Producers, Verdict},
-        request::{BatchOffsets, PartitionError, PartitionKey, ProducePart, ProduceRequest},
+        request::{BatchOffsets, PartitionError, PartitionKey, ProducePart, ProduceRequest, PushedBatch},
     },
     request::Answer,
     segment::Format,
@@ -50,7 +50,7 @@ pub(super) enum Sender {
 
 /// What a batch is to its producer's transactions.
 #[derive(Clone, Copy)]
-enum Role {
+pub(super) enum Role {
     Outside,
     Inside(Transaction),
     End(Marker),
@@ -135,7 +135,7 @@ impl Lines {
 }
 
 /// What becomes of a batch in a partition.
-enum Judgement {
+pub(super) enum Judgement {
     Append,
     /// It is stored already: at this offset, or, if it is a marker, somewhere.
     Stored(u64),
@@ -145,14 +145,13 @@ enum Judgement {
 }
 
 /// `lost_at` is where the partition may last have lost batches that were acknowledged, or 0.
-fn judge(producers: Option<&Producers>, lost_at: u64, part: &ProducePart, role: Role) -> Judgement {
-    let batch = part.batch();
-    let Some(producer) = batch.producer() else { return Judgement::Append };
+pub(super) fn judge(producers: Option<&Producers>, lost_at: u64, batch: PushedBatch, role: Role) -> Judgement {
+    let Some(producer) = batch.producer else { return Judgement::Append };
     let is_over = |serial| producers.is_some_and(|known| known.is_over(producer.id, serial));
     let verdict = || match producers {
         // Its predecessors will not come again, and librdkafka would give up for good.
         Some(known) if matches!(role, Role::Outside) && known.skips_lost(producer, lost_at) => Verdict::UnknownProducer,
-        Some(known) => known.check(producer, batch.count()),
+        Some(known) => known.check(producer, batch.count),
         None => Verdict::UnknownProducer,
     };
     if let Role::End(marker) = role {
@@ -163,7 +162,7 @@ fn judge(producers: Option<&Producers>, lost_at: u64, part: &ProducePart, role: 
         (Verdict::OldEpoch, _) => Judgement::Refuse(PartitionError::OldEpoch),
         (_, Role::Inside(transaction)) if is_over(transaction.serial) => Judgement::Late,
         (Verdict::OutOfOrder, _) => Judgement::Refuse(PartitionError::OutOfOrder),
-        (Verdict::UnknownProducer, _) if part.has_predecessor => Judgement::Refuse(PartitionError::OutOfOrder),
+        (Verdict::UnknownProducer, _) if batch.has_predecessor => Judgement::Refuse(PartitionError::OutOfOrder),
         (_, Role::Outside) if producers.is_some_and(|known| known.open_serial(producer.id).is_some()) => {
             Judgement::Refuse(PartitionError::NotInTransaction)
         }
@@ -217,7 +216,12 @@ impl<T: Copy> Log<T> {
             return BatchState::InLine;
         }
         let row = &self.cache[partition];
-        let result = match judge(row.producers.known(), self.cached_writes_lost_at(partition), part, role) {
+        let (producer, count) = (part.batch().producer(), part.batch().count());
+        let adds_partitions = matches!(role, Role::Inside(_))
+            && produce.request.transaction.as_ref().is_some_and(|transaction| transaction.adds_partitions);
+        let batch =
+            PushedBatch { count, producer, has_predecessor: part.follows_another(adds_partitions), time_max_ms: None };
+        let result = match judge(row.producers.known(), self.cached_writes_lost_at(partition), batch, role) {
             Judgement::Append => {
                 // A read costs less than a commit that is skipped.
                 if seems_stale(row.producers.known(), part, role) && !self.is_confirmed(key, partition) {

@@ -12,6 +12,7 @@ use super::{
     inflight::InflightAppend,
     kind::{PartState, PushOp},
     operations::{OpKey, Wait},
+    pushed_batches::Verdicts,
     resolve::Resolution,
     segment_transactions::SegmentTransactions,
     table::PartitionSlot,
@@ -19,7 +20,7 @@ use super::{
 use crate::{
     id::Uuid,
     record::{Records, decode},
-    request::{Answer, PushPart, PushPartResult, Pushed},
+    request::{Answer, PushPart, PushPartResult, PushRequest, Pushed},
     segment::{BatchesBuilder, Format},
     store::Load,
 };
@@ -46,8 +47,12 @@ impl<T: Copy> Log<T> {
             match self.check_part(key, push.request.tenant, part) {
                 PartCheck::Pending => {}
                 PartCheck::QueueGone => {
+                    push.verdicts.withdraw(index);
                     push.parts[index] = PartState::Done { number: 0, messages: Vec::new() };
                     push.left -= 1;
+                }
+                PartCheck::Ready(partition, known) if !part.batches.is_empty() => {
+                    stalled |= self.step_pushed_batches(key, push, index, partition, &known);
                 }
                 PartCheck::Ready(partition, known) => {
                     let repeats = known.iter().any(Option::is_some);
@@ -77,6 +82,9 @@ impl<T: Copy> Log<T> {
             }
         }
         if push.left == 0 {
+            if push.request.parts.first().is_some_and(|part| !part.batches.is_empty()) {
+                return StepResult::Answer(push.verdicts.answer(&push.request.parts));
+            }
             let mut results = push.results();
             self.add_routing(push.request.tenant, &push.request.parts, &mut results);
             return StepResult::Answer(Answer::Pushed(results));
@@ -355,6 +363,11 @@ impl AppendPlan {
 }
 
 impl PushOp {
+    pub(super) fn new(request: PushRequest) -> Self {
+        let parts: Vec<_> = request.parts.iter().map(|_| PartState::Todo).collect();
+        Self { left: parts.len(), parts, request, own_ids: Vec::new(), verdicts: Verdicts::default() }
+    }
+
     fn results(&mut self) -> Vec<PushPartResult> {
         let parts = self.parts.drain(..).map(|part| match part {
             PartState::Done { number, messages } => PushPartResult { number, messages, ..Default::default() },

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     id::{PartitionId, QueueId},
     options::Indexing,
+    record::Producer,
     row::QueueRow,
 };
 
@@ -109,6 +110,26 @@ impl ProducePart {
     pub fn batch(&self) -> RecordBatch<'_> {
         RecordBatch::first(&self.bytes).expect("the caller has validated it")
     }
+
+    /// Whether an earlier batch of its producer has to be stored first. A transaction whose batches add their partitions
+    /// (KIP-890) has an epoch of its own, so it begins each partition at the sequence number 0.
+    #[must_use]
+    pub fn follows_another(&self, adds_partitions: bool) -> bool {
+        self.has_predecessor || adds_partitions && self.batch().producer().is_some_and(|producer| producer.sequence > 0)
+    }
+}
+
+/// A batch whose records are consecutive messages of a push. That is how a facade sends it.
+#[derive(Clone, Copy, Debug)]
+pub struct PushedBatch {
+    /// The number of its records, at least 1.
+    pub count: u32,
+    /// Its idempotent producer, with the sequence number of the first record.
+    pub producer: Option<Producer>,
+    /// Whether an earlier batch of that producer has to be stored first, even if the partition knows none.
+    pub has_predecessor: bool,
+    /// The latest timestamp of its records, in milliseconds since 1970.
+    pub time_max_ms: Option<i64>,
 }
 
 /// Where a batch is stored.

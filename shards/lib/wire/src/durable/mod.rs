@@ -10,6 +10,7 @@ mod conditions;
 mod configure;
 mod fetch;
 mod groups;
+mod kafka_batches;
 mod keys;
 mod lease;
 mod letters;
@@ -32,6 +33,7 @@ pub use changed::{CHANGED_ENTRIES_MAX, CHANGED_ROWS_MAX, ChangedEntry, parse_cha
 pub use configure::{Configure, ConfigureConditions, Given, KafkaConfigs, Number, Switch, parse_configure};
 pub use fetch::{FETCH_ENTRIES_MAX, Fetch, FetchEntry, FetchFrom, FetchWatch, WAIT_MAX_MS, parse_fetch};
 pub use groups::{SeekTo, Timestamp, parse_seek, parse_subscription};
+pub use kafka_batches::{BatchProducer, KafkaBatch};
 pub use keys::{
     KEY_BYTES_MAX, KeyAction, KeyChange, KeyFault, KeyOp, KeyReason, KeyVerb, Preconditions, Tags, VALUE_BYTES_MAX,
     parse_key, parse_keys,

@@ -1,8 +1,9 @@
 //! The body of a push: `{"items": [{"queue": …, "payload": …, "partition"?: …, "transactionId"?: …}, …],
-//! "ifQueueIds"?: {…}, "spool"?: …}`.
+//! "ifQueueIds"?: {…}, "spool"?: …, "kafkaBatches"?: […]}`.
 
 use std::borrow::Cow;
 
+use super::kafka_batches::{self, KAFKA_BATCHES, KafkaBatch, kafka_batches};
 use super::queue_ids::{IF_QUEUE_IDS, QueueIds, queue_ids};
 use super::{ITEMS_MAX, kafka_timestamp, queue, text};
 use crate::body::fields::{self, required};
@@ -22,6 +23,8 @@ pub struct Push<'a> {
     pub queue_ids: QueueIds<'a>,
     /// Whether it says that it must not be spooled.
     pub forbids_spool: bool,
+    /// The batches that the items make, if it names any.
+    pub kafka_batches: Vec<KafkaBatch>,
 }
 
 /// One message.
@@ -46,9 +49,22 @@ pub struct Item<'a> {
 /// # Errors
 /// [`BodyError`]: one invalid item is enough to refuse the whole body.
 pub fn parse_push(body: &[u8], context: impl Context) -> Result<Push<'_>, BodyError> {
+    let depth_max = context.depth_max();
+    match parse_within(body, context, ITEMS_MAX)? {
+        Ok(push) => Ok(push),
+        Err(_) => parse_within(body, depth_max, kafka_batches::items_max(body.len()))?,
+    }
+}
+
+/// The inner error is that of batches with too many items. Only the end of a body may tell that it has batches.
+fn parse_within(
+    body: &[u8],
+    context: impl Context,
+    items_max: usize,
+) -> Result<Result<Push<'_>, BodyError>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut items, mut ids) = (Ok(None), Vec::new(), Ok(None));
-        let mut spool = Ok(None);
+        let (mut spool, mut batches) = (Ok(None), Ok(None));
         fields::members(scanner, depth_max, |scanner, key| {
             if key.is(IF_QUEUE_IDS) {
                 ids = queue_ids(scanner, depth_max)?;
@@ -58,18 +74,28 @@ pub fn parse_push(body: &[u8], context: impl Context) -> Result<Push<'_>, BodyEr
                 spool = fields::boolean(scanner, "spool", depth_max)?;
                 return Ok(true);
             }
+            if key.is(KAFKA_BATCHES) {
+                batches = kafka_batches(scanner, depth_max)?;
+                return Ok(true);
+            }
             if !key.is("items") {
                 return Ok(false);
             }
             items.clear();
-            listed = fields::list_of(scanner, "items", depth_max, ITEMS_MAX, |scanner, index| {
+            listed = fields::list_of(scanner, "items", depth_max, items_max, |scanner, index| {
                 let item = item(scanner, depth_max)?;
                 Ok(item.map(|item| items.push(item)).map_err(|fault| fault.of_part(format!("items[{index}]").into())))
             })?;
             Ok(true)
         })?;
+        if let (Err(excess @ BodyError::TooMany { .. }), Ok(Some(_))) = (&listed, &batches) {
+            return Ok(Ok(Err(excess.clone())));
+        }
         Ok(required(listed, "items", "an array of objects").and(ids).and_then(|ids| {
-            Ok(Push { items, queue_ids: ids.unwrap_or_default(), forbids_spool: spool? == Some(false) })
+            let batches = batches?;
+            batches.as_ref().map_or(Ok(()), |batches| kafka_batches::check(batches, &items))?;
+            let (queue_ids, kafka_batches) = (ids.unwrap_or_default(), batches.unwrap_or_default());
+            Ok(Ok(Push { items, queue_ids, forbids_spool: spool? == Some(false), kafka_batches }))
         }))
     })
 }

@@ -4,7 +4,7 @@ mod check;
 mod transactional;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
     rc::Rc,
@@ -41,7 +41,7 @@ use crate::{
         throttle::Booking,
         topics::{Freshness, TopicCopy},
     },
-    net::budget::Charge,
+    net::{budget::Charge, requests::Reservation},
 };
 
 /// The memory that it takes to name a bad record in a response.
@@ -57,12 +57,27 @@ pub(in crate::kafka) struct ProducerState {
     hasher: RandomState,
     pipeline: RefCell<Pipeline>,
     checker: Checker,
+    is_librdkafka: Cell<bool>,
 }
 
 /// A partition's number in the pipeline, and the idempotent producer of a batch for it.
 type Sequence = Option<(u64, Producer)>;
 
 impl ProducerState {
+    /// Notes what the client says it is. Confluent's bindings of librdkafka give their own names.
+    pub(super) fn note_software(&self, name: &str, version: &str) {
+        self.is_librdkafka
+            .set(name.contains("rdkafka") || version.contains("rdkafka") || name.starts_with("confluent-kafka"));
+    }
+
+    /// Whether a batch that is out of order has to get a retriable error instead, because one before it will come again.
+    /// librdkafka would raise its epoch, and send the batches of all partitions that are in doubt with new sequence numbers.
+    /// Those that were stored would be stored again.
+    fn hides_gap(&self, sequence: Sequence) -> bool {
+        self.is_librdkafka.get()
+            && sequence.is_some_and(|(key, producer)| self.pipeline.borrow().has_predecessor(key, producer))
+    }
+
     /// Notes the outcome of a batch. Unless its client will send it again, the batches behind it no longer wait for it.
     fn settle(&self, sequence: Sequence, code: ErrorCode) {
         let comes_again = matches!(
@@ -74,8 +89,11 @@ impl ProducerState {
                 | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
                 | ErrorCode::UNKNOWN_TOPIC_ID
         );
-        if let Some((key, producer)) = sequence.filter(|_| !comes_again) {
-            self.pipeline.borrow_mut().settled(key, producer);
+        let (Some((key, producer)), mut pipeline) = (sequence, self.pipeline.borrow_mut()) else { return };
+        match code {
+            ErrorCode::NONE => pipeline.stored(key, producer),
+            _ if comes_again => pipeline.failed(key, producer),
+            _ => pipeline.settled(key, producer),
         }
     }
 }
@@ -94,6 +112,8 @@ pub(super) struct Draft {
     /// The number of bad records that the response names, and what they hold of the budget for responses.
     record_errors: usize,
     charges: Vec<Charge>,
+    /// The memory of the batches that have grown by being repacked.
+    repacked: Vec<Reservation>,
 }
 
 /// Where a batch comes from.
@@ -174,7 +194,11 @@ impl Draft {
             let checked = async {
                 let copy = copy.as_ref().map_err(KafkaError::clone)?;
                 let (to, rules) = (copy.get().partition(copy.get().index(partition.index)?), copy.get().rules);
+                let sent_bytes = bytes.len();
                 let bytes = state.checker.check(call, bytes, transactional_id.is_some(), rules).await?;
+                if bytes.len() > sent_bytes {
+                    self.reserve(call, bytes.len())?;
+                }
                 let part = ProducePart { to, bytes: bytes.into(), has_predecessor };
                 if let Some(name) = transactional_id
                     && part.batch().is_transactional()
@@ -232,6 +256,17 @@ impl Draft {
             self.timeout -= pause;
             Box::pin(rt::sleep(pause)).await;
         }
+    }
+
+    /// Reserves the memory of a batch that its request does not cover. Waiting could block those who hold it.
+    fn reserve(&mut self, call: Call<'_, impl Host>, bytes: usize) -> Result<(), KafkaError> {
+        let mut reservation = call.kafka.host.requests().reservation();
+        if !reservation.try_resize(bytes) {
+            let message = "There is no memory to repack the batch now (QUEEN_HTTP_MAX_BUFFERED_BYTES)";
+            return Err(KafkaError::new(ErrorCode::NOT_ENOUGH_REPLICAS, message));
+        }
+        self.repacked.push(reservation);
+        Ok(())
     }
 
     fn note_pause(&mut self, pause_ms: u32) {
@@ -296,6 +331,14 @@ impl Draft {
                 Err(error) => {
                     let error = match refusals.remove(&place) {
                         Some(refusal) => error_of(refusal, error),
+                        None if error == PartitionError::OutOfOrder
+                            && call.client.producer.hides_gap(origin.sequence) =>
+                        {
+                            KafkaError::new(
+                                ErrorCode::NOT_ENOUGH_REPLICAS,
+                                "An earlier batch has to be sent again first",
+                            )
+                        }
                         None => transactional::explain(call, error, origin.is_transactional),
                     };
                     refuse(call, response, origin.sequence, error);

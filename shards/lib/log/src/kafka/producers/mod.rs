@@ -327,31 +327,68 @@ impl Producers {
 /// That holds only for a failure after which the batch comes again. Behind one that is refused for good, the producer
 /// may go on at any sequence number, as with Apache Kafka.
 #[derive(Debug, Default)]
-pub struct Pipeline(HashMap<u64, Producer>);
+pub struct Pipeline(HashMap<u64, Unsettled>);
+
+#[derive(Clone, Copy, Debug)]
+struct Unsettled {
+    producer: Producer,
+    has_failed: bool,
+}
+
+/// Whether a batch comes after another one of the same producer and epoch.
+#[must_use]
+pub fn is_behind(batch: Producer, other: Producer) -> bool {
+    let ahead = batch.sequence.wrapping_sub(other.sequence) & SEQUENCE_MAX;
+    (other.id, other.epoch) == (batch.id, batch.epoch) && (1..SEQUENCE_MAX / 2).contains(&ahead)
+}
 
 impl Pipeline {
     /// The maximum number of partitions that are remembered.
     const PARTITIONS_MAX: usize = 100_000;
 
-    fn has_predecessor(&self, partition: u64, producer: Producer) -> bool {
-        self.0.get(&partition).is_some_and(|oldest| {
-            let ahead = producer.sequence.wrapping_sub(oldest.sequence) & SEQUENCE_MAX;
-            (oldest.id, oldest.epoch) == (producer.id, producer.epoch) && (1..SEQUENCE_MAX / 2).contains(&ahead)
-        })
+    fn note(&mut self, partition: u64, producer: Producer, has_failed: bool) {
+        if self.0.len() < Self::PARTITIONS_MAX {
+            self.0.insert(partition, Unsettled { producer, has_failed });
+        }
+    }
+
+    /// Whether an earlier batch of its producer has to be stored before this one.
+    #[must_use]
+    pub fn has_predecessor(&self, partition: u64, producer: Producer) -> bool {
+        self.0.get(&partition).is_some_and(|oldest| is_behind(producer, oldest.producer))
     }
 
     /// Notes a batch that has arrived. Returns whether an earlier one of its producer has to be stored first.
     pub fn arrived(&mut self, partition: u64, producer: Producer) -> bool {
         let has_predecessor = self.has_predecessor(partition, producer);
-        if !has_predecessor && self.0.len() < Self::PARTITIONS_MAX {
-            self.0.insert(partition, producer);
+        if !has_predecessor {
+            self.note(partition, producer, false);
         }
         has_predecessor
     }
 
+    /// Notes that a batch will come again. It takes the place of one before it that is still under way, so that it is
+    /// remembered when that has been stored.
+    pub fn failed(&mut self, partition: u64, producer: Producer) {
+        if !self.0.get(&partition).is_some_and(|oldest| oldest.has_failed && is_behind(producer, oldest.producer)) {
+            self.note(partition, producer, true);
+        }
+    }
+
     /// Notes that a batch will not come again: it is stored, or refused for good.
     pub fn settled(&mut self, partition: u64, producer: Producer) {
-        if self.0.get(&partition) == Some(&producer) {
+        if self.0.get(&partition).is_some_and(|oldest| oldest.producer == producer) {
+            self.0.remove(&partition);
+        }
+    }
+
+    /// Notes that a batch is stored. So are those before it, which may have gone over another connection.
+    pub fn stored(&mut self, partition: u64, producer: Producer) {
+        if self
+            .0
+            .get(&partition)
+            .is_some_and(|oldest| oldest.producer == producer || is_behind(producer, oldest.producer))
+        {
             self.0.remove(&partition);
         }
     }

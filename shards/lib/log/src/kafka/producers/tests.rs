@@ -2,6 +2,19 @@
 
 use super::*;
 
+#[test]
+fn a_batch_that_fails_behind_one_under_way_is_waited_for_until_it_or_a_later_one_is_stored() {
+    let (mut pipeline, at) = (Pipeline::default(), |sequence| Producer { id: 7, epoch: 0, sequence });
+    assert_eq!([0, 1].map(|sequence| pipeline.arrived(0, at(sequence))), [false, true]);
+    pipeline.failed(0, at(1));
+    pipeline.stored(0, at(0));
+    assert!(pipeline.arrived(0, at(2)));
+    pipeline.failed(0, at(2));
+    assert!(pipeline.arrived(0, at(2)));
+    pipeline.stored(0, at(2));
+    assert!(!pipeline.arrived(0, at(3)));
+}
+
 fn entry(id: u64, sequence: u32, base: u64) -> Entry {
     Entry { producer: Producer { id, epoch: 1, sequence }, count: 2, base, time_s: 0 }
 }
