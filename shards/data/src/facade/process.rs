@@ -16,7 +16,10 @@ use super::{
     shards::{Handover, Shards},
     transactions::StagingBudget,
 };
-use crate::{kafka::KafkaShared, net::budget::UnsentBudget};
+use crate::{
+    kafka::KafkaShared,
+    net::{budget::UnsentBudget, requests::Turns},
+};
 
 /// The state of the facade that belongs to no single executor.
 pub struct Facade {
@@ -28,6 +31,8 @@ pub struct Facade {
     pub(super) buffered: Pool,
     pub(super) unsent: UnsentBudget,
     pub(super) staging: StagingBudget,
+    /// The right to hold a message that is too large for the budgets.
+    pub(super) large_message: Turns,
     is_stopping: AtomicBool,
     /// The executors that have connections, or may still get some.
     serving: AtomicUsize,
@@ -49,6 +54,7 @@ impl Facade {
             buffered: Pool::new(config.max_buffered_bytes),
             unsent: UnsentBudget::new(config.max_unsent_bytes),
             staging: StagingBudget::new(config.staging),
+            large_message: Turns::default(),
             is_stopping: AtomicBool::new(false),
             serving: AtomicUsize::new(executors),
             config: Arc::new(config),

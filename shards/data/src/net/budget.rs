@@ -153,6 +153,11 @@ impl UnsentBudget {
         Some(charge)
     }
 
+    /// Charges bytes that can do without, if half of the budget stays free.
+    pub(crate) fn charge_within_half(&self, answer_bytes: usize) -> Option<Charge> {
+        (self.used() + answer_bytes as u64 <= self.pool.total() / 2).then(|| self.charge_anyway(answer_bytes))
+    }
+
     /// Charges a response that has to be sent in any case, even if that overdraws the budget.
     pub(crate) fn charge_anyway(&self, answer_bytes: usize) -> Charge {
         let taken = (answer_bytes as u64).min(self.pool.total());

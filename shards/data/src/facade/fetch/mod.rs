@@ -2,11 +2,16 @@
 //!
 //! A read never waits. The consumers of a topic share one watch of its watermarks, and then read only the partitions
 //! that have something new.
+//!
+//! Queen limits an answer by its payloads, and returns a first message of any size. So an answer may be too large for
+//! the memory. It is left unread, and less is asked for, down to one `large` message.
 
+mod large;
 mod render;
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
+use queen_fabric::budget::Pool;
 use queen_log::{
     id::{PartitionId, QueueId},
     kafka::{
@@ -29,7 +34,7 @@ use self::render::{Fetched, Room, Wanted, render};
 pub(super) use super::topics::wait_for_watermarks as wait_for_records;
 use super::{
     Backend,
-    queen::{Answer, Call},
+    queen::{Answer, AnswerRoom, Call},
     topics::{self, Scope, View},
 };
 use crate::kafka::storage::{Cause, Credential, PerPartition, Refusal, TimedOffset};
@@ -44,6 +49,12 @@ const QUICK_BYTES: usize = 192 * 1024;
 
 /// An older Queen does not limit the size of its answer, which for tiny messages is many times theirs.
 const OLDER_CALL_BYTES_MAX: usize = 2 << 20;
+
+/// The largest answer with several messages.
+const ANSWER_BYTES_MAX: usize = 128 << 20;
+
+/// In an answer, a tiny message takes about this many times its size.
+const TINY_FACTOR: usize = 128;
 
 pub(super) async fn watermarks(
     backend: &Rc<Backend>,
@@ -117,34 +128,94 @@ pub(super) async fn read(
         results.push(unread.ok_or(PartitionError::UnknownTopic));
     }
     let mut room = Room { bytes: max_bytes, is_untouched: true };
-    for positions in positions.chunks(FETCH_ENTRIES_MAX) {
-        if room.is_spent() {
-            break;
-        }
-        for (position, result) in positions.iter().zip(read_some(backend, credential, positions, &mut room).await?) {
+    let mut rest = &positions[..];
+    while !rest.is_empty() && !room.is_spent() {
+        // What is rendered waits for the next answer, and must not be in its way.
+        let Some(_held) = Held::new(backend.queen.answers(), max_bytes - room.bytes) else { break };
+        let some = read_some(backend, credential, &rest[..rest.len().min(FETCH_ENTRIES_MAX)], &mut room).await?;
+        let Some(read) = rest.split_off(..some.len()).filter(|read| !read.is_empty()) else { break };
+        for (position, result) in read.iter().zip(some) {
             results[position.place] = result;
         }
     }
     Ok(results)
 }
 
-/// Reads as many partitions as one call takes.
+/// Rendered bytes, which count against the budget for answers.
+struct Held<'p>(&'p Pool, u64);
+
+impl<'p> Held<'p> {
+    /// `None` if less than half of the budget would be left.
+    fn new(budget: &'p Pool, bytes: usize) -> Option<Self> {
+        let held = Self(budget, budget.take(bytes as u64));
+        (bytes == 0 || budget.free() >= budget.total() / 2).then_some(held)
+    }
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.0.give(self.1);
+    }
+}
+
+/// Reads as many of the first partitions as one answer has room for. That may be none.
 async fn read_some(
     backend: &Rc<Backend>,
     credential: &Credential,
     positions: &[Position<'_>],
     room: &mut Room,
 ) -> Result<PerPartition<PartitionBatches>, Refusal> {
-    let call = Call::post(FETCH_ENVELOPES, body_of(positions, room.bytes)).repeatable();
-    let answer = backend.queen.call(credential, call).await?.success()?;
-    let epochs_of = |from: &TopicPartition| {
-        let epochs = topics::look_at(backend, credential, from, |view| Some(view.head(from.key.index)?.epochs.clone()));
-        epochs.flatten().unwrap_or_default()
-    };
-    let wanted: Vec<_> = (positions.iter().map(|Position { entry, .. }| {
-        (Wanted { offset: entry.offset, max_bytes: entry.max_bytes, epochs: epochs_of(&entry.from) }, entry.consumer)
-    }))
-    .collect();
+    let answer_bytes_max = backend.config.kafka.within_limit(ANSWER_BYTES_MAX);
+    let max_bytes = room.bytes.min(answer_bytes_max / 2);
+    // The large message may be in a later partition.
+    let first_alone = (positions.len() > 1).then_some((&positions[..1], max_bytes));
+    for (asked, max_bytes) in
+        [(positions, max_bytes), (positions, max_bytes / TINY_FACTOR)].into_iter().chain(first_alone)
+    {
+        let answer = ask(backend, credential, asked, max_bytes, AnswerRoom::SharedUpTo(answer_bytes_max)).await?;
+        if !answer.is_unread {
+            let results = render_answer(backend, credential, asked, answer, room).await?;
+            if asked.len() < positions.len() && !room.is_untouched {
+                // For each further partition, Queen would send that message again in vain.
+                room.bytes = 0;
+            }
+            return Ok(results);
+        }
+    }
+    Ok(Vec::from_iter(large::read(backend, credential, &positions[0], room).await?))
+}
+
+async fn ask(
+    backend: &Backend,
+    credential: &Credential,
+    positions: &[Position<'_>],
+    max_bytes: usize,
+    room: AnswerRoom,
+) -> Result<Answer, Refusal> {
+    let call = Call::post(FETCH_ENVELOPES, body_of(positions, max_bytes)).repeatable().within(room);
+    backend.queen.call(credential, call).await?.success()
+}
+
+/// What the consumer asks of a partition, and who that is.
+fn wanted_at(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    Position { entry, .. }: &Position<'_>,
+) -> (Wanted, ConsumerState) {
+    let from = &entry.from;
+    let epochs = topics::look_at(backend, credential, from, |view| Some(view.head(from.key.index)?.epochs.clone()));
+    let epochs = epochs.flatten().unwrap_or_default();
+    (Wanted { offset: entry.offset, max_bytes: entry.max_bytes, epochs }, entry.consumer)
+}
+
+async fn render_answer(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    positions: &[Position<'_>],
+    answer: Answer,
+    room: &mut Room,
+) -> Result<PerPartition<PartitionBatches>, Refusal> {
+    let wanted: Vec<_> = positions.iter().map(|position| wanted_at(backend, credential, position)).collect();
     let (is_quick, mut room_left) = (answer.body.len() <= QUICK_BYTES, *room);
     let mut render_all = move || {
         let (entries, envelopes) = (entries_of(&answer, wanted.len())?, &mut EnvelopeReader::default());

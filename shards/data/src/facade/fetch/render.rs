@@ -54,11 +54,22 @@ struct Message<'a> {
     ts: Cow<'a, str>,
 }
 
+impl Message<'_> {
+    fn stored_ms(&self) -> i64 {
+        time::parse_us(&self.ts).map_or(NO_TIME, |time_us| time_us / 1000)
+    }
+}
+
 impl Entry<'_> {
     pub(super) fn watermarks(&self) -> Watermarks {
         let [high, stable] =
             [self.log_end_offset, self.last_stable_offset].map(|end| end.unwrap_or(self.high_watermark));
         Watermarks { log_start: self.log_start_offset, high, stable }
+    }
+
+    /// The offset of its first message, when that was stored, and its payload.
+    pub(super) fn first(&self) -> Option<(u64, i64, &str)> {
+        self.records.first().map(|first| (first.offset, first.stored_ms(), first.payload.get()))
     }
 
     pub(super) fn error(&self) -> Option<PartitionError> {
@@ -111,7 +122,7 @@ pub(super) fn render(
     let follows = |one: &Message<'_>, other: &Message<'_>| one.offset + 1 == other.offset && one.ts == other.ts;
     for run in entry.records.chunk_by(follows) {
         let (start, base) = (out.len(), run[0].offset);
-        let stored_ms = time::parse_us(&run[0].ts).map_or(NO_TIME, |time_us| time_us / 1000);
+        let stored_ms = run[0].stored_ms();
         let mut writer = BatchWriter::new(&mut out);
         let fits = |message: &&Message<'_>| {
             let payload = message.payload.get().as_bytes();

@@ -19,7 +19,7 @@ use queen_log::kafka::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::repeats::LastCommits;
+use super::repeats::{DIGEST_BYTES, LastCommits, REMEMBERED_MAX};
 use crate::{
     facade::{
         Backend,
@@ -107,10 +107,12 @@ pub(in crate::facade) async fn take_group(
     let presence =
         own.and_then(|row| Group::read(&row.key, row.json())).map(|group| group.presence()).unwrap_or_default();
     let generation = presence.generation.max(0);
+    let executors = backend.shards.count();
+    let digest_bytes = backend.config.kafka.within_limit(REMEMBERED_MAX * DIGEST_BYTES * executors) / executors;
     let held = Held {
         name: Arc::clone(&group.name),
         presence: RefCell::new(presence),
-        commits: RefCell::new(LastCommits::new(Rc::clone(&backend.groups.remembered))),
+        commits: RefCell::new(LastCommits::new(Rc::clone(&backend.groups.remembered), digest_bytes / DIGEST_BYTES)),
         fence_version,
         version: Cell::new(own.map_or(0, |row| row.version)),
     };

@@ -95,7 +95,7 @@ async fn in_keys(backend: &Rc<Backend>, credential: &Credential, group: &str) ->
     loop {
         let page = keys::page(backend, credential, &prefix, after.as_deref()).await?;
         bytes += page.rows.iter().map(|row| row.key.len() + row.json().len()).sum::<usize>();
-        if bytes > KEYS_BYTES_MAX {
+        if bytes > backend.config.kafka.within_limit(KEYS_BYTES_MAX) {
             return Err(Refusal::new(Cause::Unavailable, "the offsets of this group are too large to be read"));
         }
         for offset in page.rows.iter().filter_map(|row| Offset::read(&row.key, row.json())) {

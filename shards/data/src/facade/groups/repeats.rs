@@ -10,8 +10,9 @@ use std::{
 
 use queen_log::kafka::facade_keys::Offset;
 
-/// The most commits that an executor remembers, in about 20 bytes each. Repeats of others are written.
-const REMEMBERED_MAX: usize = 500_000;
+/// The most commits that an executor remembers, and what each takes. Repeats of others are written.
+pub(super) const REMEMBERED_MAX: usize = 500_000;
+pub(super) const DIGEST_BYTES: usize = 32;
 
 /// The last commits of one group.
 pub(super) struct LastCommits {
@@ -20,11 +21,12 @@ pub(super) struct LastCommits {
     hasher: RandomState,
     /// The number of digests in all groups of the executor.
     total: Rc<Cell<usize>>,
+    total_max: usize,
 }
 
 impl LastCommits {
-    pub(super) fn new(total: Rc<Cell<usize>>) -> Self {
-        Self { digests: HashMap::new(), hasher: RandomState::new(), total }
+    pub(super) fn new(total: Rc<Cell<usize>>, total_max: usize) -> Self {
+        Self { digests: HashMap::new(), hasher: RandomState::new(), total, total_max }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -39,7 +41,7 @@ impl LastCommits {
         if let Some(last) = self.digests.get_mut(&partition) {
             return std::mem::replace(last, digest) == digest && committed.is_some();
         }
-        if self.total.get() < REMEMBERED_MAX {
+        if self.total.get() < self.total_max {
             self.digests.insert(partition, digest);
             self.total.update(|total| total + 1);
         }
@@ -80,7 +82,7 @@ mod tests {
             Offset { committed: None, ..offset(0) },
         ];
         for other in others {
-            let mut last = LastCommits::new(Rc::default());
+            let mut last = LastCommits::new(Rc::default(), REMEMBERED_MAX);
             let repeats = [&offset(0), &offset(1), &offset(0), &other, &offset(0)].map(|offset| last.note(offset));
             assert_eq!(repeats, [false, false, true, false, false], "{other:?}");
         }
@@ -89,7 +91,7 @@ mod tests {
     #[test]
     fn groups_share_one_limit_and_give_their_part_back() {
         let total = Rc::new(Cell::new(REMEMBERED_MAX - 1));
-        let mut last = LastCommits::new(Rc::clone(&total));
+        let mut last = LastCommits::new(Rc::clone(&total), REMEMBERED_MAX);
         assert_eq!([0, 1, 0, 1].map(|index| last.note(&offset(index))), [false, false, true, false]);
         drop(last);
         assert_eq!(total.get(), REMEMBERED_MAX - 1);

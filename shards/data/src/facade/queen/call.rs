@@ -29,11 +29,30 @@ pub(in crate::facade) struct Call {
     pub(super) body: Bytes,
     pub(super) wait: Duration,
     pub(super) is_repeatable: bool,
+    pub(super) room: AnswerRoom,
+}
+
+/// The memory for the answer to a call.
+#[derive(Clone, Copy)]
+pub(in crate::facade) enum AnswerRoom {
+    /// That of the process's budget. The call fails if its answer is larger than that allows.
+    Shared,
+    /// Up to this many bytes of that budget. A larger answer [is left unread](Answer::is_unread).
+    SharedUpTo(usize),
+    /// The same outside the budget: the caller has made room. Nothing else refers to the body.
+    Own(usize),
 }
 
 impl Call {
     fn new(method: Method, path: String, body: Bytes) -> Self {
-        Self { is_repeatable: method == Method::GET, method, path, body, wait: Duration::ZERO }
+        Self {
+            is_repeatable: method == Method::GET,
+            method,
+            path,
+            body,
+            wait: Duration::ZERO,
+            room: AnswerRoom::Shared,
+        }
     }
 
     pub(in crate::facade) fn get(path: impl Into<String>) -> Self {
@@ -65,6 +84,10 @@ impl Call {
         Self { wait: wait.min(WAIT_MAX), ..self.repeatable() }
     }
 
+    pub(in crate::facade) fn within(self, room: AnswerRoom) -> Self {
+        Self { room, ..self }
+    }
+
     /// The start of its path, without the names in it.
     pub(super) fn route(&self) -> &str {
         let path = self.path.split('?').next().unwrap_or_default();
@@ -77,6 +100,8 @@ pub(in crate::facade) struct Answer {
     pub(in crate::facade) status: u16,
     /// It counts against the budget for answers until its last slice is dropped, so a cache has to copy from it.
     pub(in crate::facade) body: Bytes,
+    /// Whether it has no body because that was too large for the [room](AnswerRoom) of its call.
+    pub(in crate::facade) is_unread: bool,
     /// The pause that it asks for, if its status is 429.
     pub(super) pause_ms: u32,
 }

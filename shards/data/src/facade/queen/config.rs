@@ -16,6 +16,9 @@ use super::{notices::Notices, request::is_token};
 /// The memory for the answers that the process is reading or still uses.
 const ANSWERS_BYTES_MAX: u64 = 256 << 20;
 
+/// The largest answer that counts against that.
+const ANSWER_BYTES_MAX: u64 = 128 << 20;
+
 /// Why the facade cannot call Queen with these settings. No text quotes a value, because a URL may have a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueenConfigError {
@@ -44,6 +47,7 @@ pub struct QueenConfig {
     pub(super) token: Option<Box<str>>,
     forwards_server_name: bool,
     pub(super) answers: Pool,
+    pub(super) answer_bytes_max: usize,
     pub(super) notices: Notices,
 }
 
@@ -112,6 +116,7 @@ impl QueenConfig {
             token: token.map(Into::into),
             forwards_server_name,
             answers: Pool::new(ANSWERS_BYTES_MAX),
+            answer_bytes_max: ANSWER_BYTES_MAX as usize,
             notices: Notices::default(),
         })
     }
@@ -120,7 +125,7 @@ impl QueenConfig {
     #[must_use]
     pub fn within(self, memory_limit_bytes: Option<u64>) -> Self {
         self.answers.resize(memory_limit_bytes.map_or(ANSWERS_BYTES_MAX, |bytes| ANSWERS_BYTES_MAX.min(bytes / 8)));
-        self
+        Self { answer_bytes_max: ANSWER_BYTES_MAX.min(self.answers.total()) as usize, ..self }
     }
 
     /// The URL, without a slash at its end.

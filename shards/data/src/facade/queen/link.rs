@@ -18,9 +18,8 @@ use hyper::{
     client::conn::http1::{Builder, Connection, SendRequest},
     rt::{Read, ReadBufCursor, Write},
 };
-use queen_fabric::budget::Pool;
 
-use super::{Answer, response};
+use super::{Answer, AnswerRoom, QueenConfig, response};
 use crate::net::stream::Stream;
 
 /// The most bytes of one read, and of the head of an answer.
@@ -73,9 +72,15 @@ impl Link {
     ///
     /// # Errors
     /// What has become of the connection. Queen may have got the request.
-    pub(super) async fn exchange(&mut self, request: Request<Full<Bytes>>, budget: &Pool) -> Result<Answer, String> {
+    pub(super) async fn exchange(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        config: &QueenConfig,
+        room: AnswerRoom,
+    ) -> Result<Answer, String> {
         let head = self.sender.send_request(request);
-        let mut answer = pin!(async { response::read(head.await.map_err(|error| reason(&error))?, budget).await });
+        let mut answer =
+            pin!(async { response::read(head.await.map_err(|error| reason(&error))?, config, room).await });
         let answer = poll_fn(|cx| {
             self.drive(cx);
             let answer = ready!(answer.as_mut().poll(cx));

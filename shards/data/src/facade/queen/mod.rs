@@ -26,12 +26,13 @@ use std::{
 };
 
 use hyper::Method;
+use queen_fabric::budget::Pool;
 use queen_ids::TenantId;
 use queen_runtime as rt;
 
 pub use self::config::{QueenConfig, QueenConfigError};
 pub(super) use self::{
-    call::{Answer, Call, WAIT_MAX, escaped},
+    call::{Answer, AnswerRoom, Call, WAIT_MAX, escaped},
     request::{Caller, is_token},
 };
 use self::{
@@ -152,6 +153,11 @@ impl Queen {
         Some(Refusal::new(cause, message))
     }
 
+    /// The budget for answers, and for what is made from them.
+    pub(super) fn answers(&self) -> &Pool {
+        &self.config.answers
+    }
+
     /// Logs, once in the life of the process, that this Queen lacks a feature.
     pub(super) fn lacks(&self, feature: &'static str, consequence: &str) {
         self.config.notices.lacks(feature, consequence);
@@ -178,7 +184,7 @@ impl Queen {
                 None => Link::new(self.dialer.dial().await?, Rc::clone(&self.scratch)).await?,
             };
             is_sent.set(true);
-            let answer = link.exchange(request, &self.config.answers).await;
+            let answer = link.exchange(request, &self.config, call.room).await;
             if answer.is_ok() {
                 self.keep(link);
             }

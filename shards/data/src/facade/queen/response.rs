@@ -12,10 +12,7 @@ use hyper::{
 use queen_fabric::budget::Pool;
 use queen_runtime as rt;
 
-use super::{Answer, link::reason};
-
-/// The largest answer.
-const BYTES_MAX: usize = 128 << 20;
+use super::{Answer, AnswerRoom, QueenConfig, link::reason};
 
 /// Answers up to this size do not count, so that a commit never waits for the answers of fetches.
 const UNCHARGED_BYTES: usize = 64 * 1024;
@@ -31,21 +28,29 @@ const PAUSE_DEFAULT_MS: u32 = 1_000;
 const PAUSE_MIN_MS: u32 = 100;
 const PAUSE_MAX_MS: u32 = 30_000;
 
-pub(super) async fn read(response: Response<Incoming>, budget: &Pool) -> Result<Answer, String> {
-    let (head, mut incoming) = response.into_parts();
-    let length = incoming.size_hint().exact().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    let mut body = ChargedBody { bytes: Vec::new(), budget: budget.clone(), charged_bytes: 0 };
-    body.make_room(length.unwrap_or(0), 0).await?;
-    while let Some(frame) = incoming.frame().await {
-        if let Ok(data) = frame.map_err(|error| reason(&error))?.into_data() {
-            body.make_room(body.bytes.len() + data.len(), GUESSED_BYTES).await?;
-            body.bytes.extend_from_slice(&data);
+pub(super) async fn read(
+    response: Response<Incoming>,
+    config: &QueenConfig,
+    room: AnswerRoom,
+) -> Result<Answer, String> {
+    let (head, incoming) = response.into_parts();
+    let (budget, bytes_max) = match room {
+        AnswerRoom::Shared => (config.answers.clone(), config.answer_bytes_max),
+        AnswerRoom::SharedUpTo(bytes) => (config.answers.clone(), bytes),
+        AnswerRoom::Own(bytes) => (Pool::new(bytes as u64), bytes),
+    };
+    let body = match (ChargedBody::read(incoming, budget, bytes_max).await?, room) {
+        (None, AnswerRoom::Shared) => {
+            return Err(format!(
+                "its answer is larger than the {} MiB that the facade has memory for",
+                bytes_max >> 20
+            ));
         }
-    }
-    body.bytes.shrink_to_fit();
-    body.charge(body.bytes.len().min(body.charged_bytes));
-    let retry_after = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    Ok(Answer { status: head.status.as_u16(), body: Bytes::from_owner(body), pause_ms: pause_ms(retry_after) })
+        (Some(mut body), AnswerRoom::Own(_)) => Some(Bytes::from(std::mem::take(&mut body.bytes))),
+        (body, _) => body.map(Bytes::from_owner),
+    };
+    let pause_ms = pause_ms(head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()));
+    Ok(Answer { status: head.status.as_u16(), is_unread: body.is_none(), body: body.unwrap_or_default(), pause_ms })
 }
 
 /// The pause that `Retry-After` asks for, in seconds or as a date.
@@ -66,17 +71,45 @@ struct ChargedBody {
 }
 
 impl ChargedBody {
-    /// Makes room for `needed` bytes in all. A body waits only once, and may then overdraw the budget: bodies that are
-    /// half read must not wait for each other.
-    async fn make_room(&mut self, needed: usize, guessed: usize) -> Result<(), String> {
-        if needed > BYTES_MAX {
-            return Err(format!("its answer is larger than {} MiB", BYTES_MAX >> 20));
+    /// `None` if it has more than `bytes_max`.
+    async fn read(mut incoming: Incoming, budget: Pool, bytes_max: usize) -> Result<Option<Self>, String> {
+        let length = incoming.size_hint().exact().map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        if length > bytes_max {
+            return Ok(None);
         }
-        if needed > self.charged_bytes.max(UNCHARGED_BYTES) {
-            while self.charged_bytes == 0 && self.budget.free() == 0 {
-                rt::sleep(BUDGET_CHECK).await;
+        let mut body = Self { bytes: Vec::new(), budget, charged_bytes: 0 };
+        body.make_room(length, length).await?;
+        while let Some(frame) = incoming.frame().await {
+            if let Ok(data) = frame.map_err(|error| reason(&error))?.into_data() {
+                let needed = body.bytes.len() + data.len();
+                if needed > bytes_max {
+                    return Ok(None);
+                }
+                body.make_room(needed, bytes_max.min(body.charged_bytes + GUESSED_BYTES)).await?;
+                body.bytes.extend_from_slice(&data);
             }
-            self.charge(needed.max(self.charged_bytes + guessed));
+        }
+        body.bytes.shrink_to_fit();
+        body.charge(body.bytes.len().min(body.charged_bytes));
+        Ok(Some(body))
+    }
+
+    /// Makes room for `needed` bytes in all, and for `expected` if it has to grow. A body waits only once, and may then
+    /// overdraw the budget: bodies that are half read must not wait for each other. They fail if that has gone too far.
+    async fn make_room(&mut self, needed: usize, expected: usize) -> Result<(), String> {
+        if needed > self.charged_bytes.max(UNCHARGED_BYTES) {
+            let wanted = needed.max(expected);
+            if self.charged_bytes > 0 && self.budget.overdrawn() > self.budget.total() {
+                return Err("the facade has no memory for its answer now".to_owned());
+            }
+            // Taking is atomic, so only one body gets the last of the budget.
+            while self.charged_bytes == 0 {
+                self.charged_bytes = self.budget.take(wanted as u64) as usize;
+                if self.charged_bytes == 0 {
+                    rt::sleep(BUDGET_CHECK).await;
+                }
+            }
+            self.charge(wanted);
         }
         self.bytes.reserve_exact(needed.max(self.charged_bytes) - self.bytes.len());
         Ok(())

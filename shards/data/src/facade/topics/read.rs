@@ -53,6 +53,7 @@ pub(super) async fn read(backend: &Backend, key: &Key, scope: Scope, mut wait: D
         let (revision, known) = backend.look_at_view(key, |view| (view.revision, view.source.clone())).unzip();
         match attempt(backend, key, known, scope, wait).await? {
             Found::Topic(reading) => {
+                reserve(backend, key, &reading)?;
                 let id = reading.source.row.id;
                 if backend.topics.views.borrow_mut().apply(key, revision, *reading, backend.shards.now_ms()) {
                     remember(&backend.topics.names, (key.0.tenant, id), Arc::clone(&key.1));
@@ -71,6 +72,18 @@ pub(super) async fn read(backend: &Backend, key: &Key, scope: Scope, mut wait: D
         wait = Duration::ZERO;
     }
     Err(Refusal::new(Cause::Unreached, "The topic keeps changing; try again"))
+}
+
+/// Under a memory limit, the views of all executors get a quarter of it.
+fn reserve(backend: &Backend, key: &Key, reading: &Reading) -> Result<(), Refusal> {
+    let Some(limit_bytes) = backend.config.kafka.memory_limit_bytes else { return Ok(()) };
+    let bytes_max = (limit_bytes / 4) as usize / backend.shards.count();
+    if backend.topics.views.borrow_mut().reserve(key, reading, bytes_max, backend.shards.now_ms()) {
+        return Ok(());
+    }
+    let message = "the topics in use have too many partitions for the facade's memory limit";
+    backend.queen.warn(message, &format!("{:?} cannot be served now; raise the limit", key.1));
+    Err(Refusal::new(Cause::Unreached, message))
 }
 
 async fn attempt(

@@ -25,6 +25,10 @@ const VIEWS_MAX: usize = 32_768;
 /// A view is kept for this long after its last use. The listener's copy of its topic never lasts as long without one.
 const IDLE_MS: u64 = 120_000;
 
+/// What a view and each of its partitions take, together with the listener's copy.
+const VIEW_BYTES: usize = 2048;
+const PARTITION_BYTES: usize = 400;
+
 /// The partition that a ranked queue gets if it has none.
 const FIRST_RANKED: &str = "Default";
 
@@ -135,6 +139,8 @@ pub(super) struct Views {
     /// The last version that any of them got. A view that is made again so begins above all that it had.
     last_version: u64,
     swept_ms: u64,
+    /// No less than the memory of all. Removals are only counted when this reaches its limit.
+    reserved_bytes: usize,
 }
 
 impl Views {
@@ -146,6 +152,23 @@ impl Views {
 
     pub(super) fn remove(&mut self, key: &Key) {
         self.views.remove(key);
+    }
+
+    /// Reserves the memory that a reading adds, unless all views would then have more than `bytes_max`. Dropping a view in
+    /// use would not help: the listener keeps its copy, and reads it again.
+    pub(super) fn reserve(&mut self, key: &Key, reading: &Reading, bytes_max: usize, now_ms: u64) -> bool {
+        let known = self.views.get(key).filter(|view| view.row().id == reading.source.row.id);
+        let is_new = |partition: &&Partition| known.is_none_or(|view| view.head(partition.head.index).is_none());
+        let bytes =
+            known.map_or(VIEW_BYTES, |_| 0) + reading.partitions.iter().filter(is_new).count() * PARTITION_BYTES;
+        if self.reserved_bytes + bytes > bytes_max {
+            self.views.retain(|_, view| now_ms < view.used_ms + IDLE_MS);
+            self.reserved_bytes =
+                self.views.values().map(|view| VIEW_BYTES + view.partitions.len() * PARTITION_BYTES).sum();
+        }
+        let fits = bytes == 0 || self.reserved_bytes + bytes <= bytes_max;
+        self.reserved_bytes += if fits { bytes } else { 0 };
+        fits
     }
 
     /// Applies a reading that was asked for when the view had this revision. Returns `false` if it cannot be told

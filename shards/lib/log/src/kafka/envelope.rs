@@ -10,7 +10,7 @@
 use std::{borrow::Cow, io::Write, sync::LazyLock};
 
 use base64::{Engine, engine};
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 
 use super::batch::{BatchRecord, Headers, NO_TIME, put_nullable};
 
@@ -82,6 +82,27 @@ struct Header<'a> {
 #[derive(Deserialize)]
 struct Base64<'a>(#[serde(borrow)] Cow<'a, str>);
 
+/// Whether a payload has the members of an envelope, whatever their values. That takes no memory.
+#[must_use]
+pub fn may_be_one(json: &str) -> bool {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    #[expect(dead_code, reason = "only the names count")]
+    struct Members {
+        h: Option<IgnoredAny>,
+        k: IgnoredAny,
+        t: Option<IgnoredAny>,
+        v: IgnoredAny,
+    }
+    // The parser's error would have a copy of a string, or of an unknown name.
+    begins_like_one(json.as_bytes()) && serde_json::from_str::<Members>(json).is_ok()
+}
+
+fn begins_like_one(json: &[u8]) -> bool {
+    let members = json.trim_ascii_start().strip_prefix(b"{").unwrap_or_default().trim_ascii_start();
+    matches!(members, [b'"', b'h' | b'k' | b't' | b'v', b'"', ..])
+}
+
 /// Reads envelopes into buffers that it reuses.
 #[derive(Default)]
 pub struct EnvelopeReader {
@@ -94,8 +115,9 @@ impl EnvelopeReader {
     /// The record in a payload, if that has exactly the shape of an envelope.
     pub fn read(&mut self, json: &[u8]) -> Option<BatchRecord<'_>> {
         // The first name rules out most payloads, without the cost of a parser's error.
-        let members = json.trim_ascii_start().strip_prefix(b"{")?.trim_ascii_start();
-        let [b'"', b'h' | b'k' | b't' | b'v', b'"', ..] = members else { return None };
+        if !begins_like_one(json) {
+            return None;
+        }
         let envelope: Envelope<'_> = serde_json::from_slice(json).ok()?;
         self.headers.clear();
         for header in envelope.h {

@@ -126,8 +126,13 @@ async fn gather(
         round.read(call, *bytes.end()).await;
         round.is_final |= round.results.is_empty();
         let is_over = Instant::now() >= deadline || call.client.is_leaving.get();
-        if round.is_final || round.bytes >= *bytes.start() || is_over || !has_changed(call, &round.seen, deadline).await
-        {
+        if round.is_final || round.bytes >= *bytes.start() || is_over {
+            return round;
+        }
+        // Batches that wait for more count as unsent, and leave half of that budget to responses.
+        let unsent = call.kafka.host.unsent();
+        let held = (round.bytes > UNCHARGED_BYTES).then(|| unsent.charge_within_half(round.bytes));
+        if matches!(held, Some(None)) || !has_changed(call, &round.seen, deadline).await {
             return round;
         }
     }
@@ -228,7 +233,14 @@ impl Round {
             let Ok(PartitionBatches { slices, .. }) = result else { continue };
             let first = slices.drain(..).next().filter(|_| self.first_served == Some(place));
             if let Some(mut first) = first {
-                first.truncate(RecordBatch::first(&first).expect("slices are whole batches").bytes().len());
+                let batch = RecordBatch::first(&first).expect("slices are whole batches").bytes();
+                let batch_bytes = batch.len();
+                // A small part must not keep a large buffer.
+                first = if batch_bytes < first.len() / 2 {
+                    Bytes::copy_from_slice(batch)
+                } else {
+                    first.slice(..batch_bytes)
+                };
                 let charged = charge(first.len());
                 slices.extend((!matches!(charged, Some(None))).then_some(first));
                 kept = charged.flatten();
