@@ -1,5 +1,5 @@
 //! Idempotent producers, pushes and readers of both formats on two brokers, with commits that are late, skipped, refused
-//! or never answered.
+//! or never answered. A producer goes through the listener or through a facade, anew with each connection.
 //!
 //! The model is what a client knows: the batches that it has made, and the offsets that it was told. Each record's value
 //! names its producer and its sequence number, so the log can be checked against that at the end.
@@ -14,6 +14,7 @@ use queen_log::{
         producers::Pipeline,
         request::{
             BatchOffsets, ConsumeEntry, ConsumeRequest, ConsumerState, PartitionError, ProducePart, ProduceRequest,
+            PushedBatch,
         },
     },
     record::{Producer, Record, Records},
@@ -54,6 +55,8 @@ struct Stream {
 #[derive(Default)]
 struct Client {
     broker: usize,
+    /// Whether its batches are pushed. Then it has one request in flight, with several batches for a partition.
+    has_facade: bool,
     streams: [Stream; PARTITIONS],
     pipeline: Pipeline,
     /// The requests in flight: their tokens, and the partitions that they have a batch for.
@@ -101,6 +104,7 @@ impl World {
     fn step(&mut self) {
         let (client, broker) = (self.cluster.random.below(self.clients.len()), self.cluster.any_broker());
         match self.cluster.random.below(1000) {
+            0..150 if self.clients[client].has_facade => self.send_through_facade(client),
             0..150 => self.send(client),
             150..940 => self.cluster.move_work(broker),
             _ if !self.cluster.has_faults => {}
@@ -116,6 +120,36 @@ impl World {
         }
         for client in 0..self.clients.len() {
             self.receive(client);
+        }
+    }
+
+    fn send_through_facade(&mut self, at: usize) {
+        let client = &mut self.clients[at];
+        if !client.requests.is_empty() {
+            return;
+        }
+        let (mut parts, mut indexes) = (Vec::new(), Vec::new());
+        for (index, stream) in client.streams.iter_mut().enumerate() {
+            while self.cluster.has_faults && stream.batches.len() < IN_FLIGHT_MAX && self.cluster.random.chance(60) {
+                let count = 1 + self.cluster.random.below(3);
+                stream.batches.push_back(Unacknowledged { sequence: stream.next_sequence, count });
+                stream.next_sequence += count;
+            }
+            let mut part = PushPart::new(QUEUE.into(), index.to_string().into(), Records::default());
+            for &Unacknowledged { sequence, count } in &stream.batches {
+                for sequence in sequence..sequence + count {
+                    part.records.push(&Record { payload: &value(at, sequence), ..Record::default() });
+                }
+                let (producer, has_predecessor) = (Some(producer(at, sequence)), !part.batches.is_empty());
+                part.batches.push(PushedBatch { count, producer, has_predecessor, time_max_ms: None });
+                indexes.push(index);
+            }
+            stream.sent = stream.batches.len();
+            parts.extend((stream.sent > 0).then_some(part));
+        }
+        if !parts.is_empty() {
+            let token = self.cluster.submit(client.broker, Request::Push(PushRequest { tenant: TENANT, parts }));
+            client.requests.push_back((token, indexes));
         }
     }
 
@@ -184,7 +218,8 @@ impl World {
     /// A client gives up its connection. What it has sent is still on its way into the log.
     fn reconnect(&mut self, at: usize) {
         let streams = std::mem::take(&mut self.clients[at].streams).map(|stream| Stream { sent: 0, ..stream });
-        self.clients[at] = Client { broker: self.cluster.any_broker(), streams, ..Client::default() };
+        let has_facade = self.cluster.random.chance(50);
+        self.clients[at] = Client { broker: self.cluster.any_broker(), has_facade, streams, ..Client::default() };
     }
 
     fn crash(&mut self, at: usize) {
@@ -232,6 +267,9 @@ impl World {
         for (token, answer) in self.cluster.turn(at) {
             match (answer, self.reads.remove(&token)) {
                 (Answer::Produced(results), _) => drop(self.answers.insert(token, results)),
+                (Answer::Failed(_), None) => {
+                    drop(self.answers.insert(token, vec![Err(PartitionError::InDoubt); PARTITIONS * IN_FLIGHT_MAX]));
+                }
                 (Answer::Consumed(results), Some((index, mut offset))) => {
                     let found = results[0].as_ref().expect("an offset that was told is in range");
                     assert!(!found.slices.is_empty() || found.watermarks.high == offset, "the first batch is sent");
