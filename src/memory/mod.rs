@@ -52,6 +52,16 @@ pub fn fit_to_process(settings: &mut Settings) -> Budgets {
     fit(settings, is_set, limit, cores)
 }
 
+/// The memory that the budgets leave for the rows of durable queues, partitions and groups: half of what is left of the
+/// limit, and twice the log's cache at most. So rows only displace messages from that cache where memory is short.
+pub fn spare_bytes(settings: &Settings) -> u64 {
+    let parallelism = Available::of_this_thread().map_or(1, |available| available.parallelism());
+    let needed_bytes = outside_bytes(cores(settings, parallelism)) + cost_bytes(settings);
+    let left_bytes =
+        Limit::of_this_process(settings).map_or(u64::MAX, |limit| limit.bytes.saturating_sub(needed_bytes));
+    (left_bytes / 2).min(2 * settings.storage.cache_bytes)
+}
+
 /// The limit of a control group under which no budget of a broker on `parallelism` CPUs shrinks.
 pub fn needed_in_group_bytes(settings: &Settings, parallelism: usize) -> u64 {
     let bytes = outside_bytes(cores(settings, parallelism)) + cost_bytes(settings);

@@ -80,6 +80,7 @@ pub(super) fn store_config(settings: &Settings, tier: Option<TierConfig>) -> Sto
         },
         tier,
         cache_bytes: usize::try_from(storage.cache_bytes).unwrap_or(usize::MAX),
+        spare_bytes: usize::try_from(crate::memory::spare_bytes(settings)).unwrap_or(usize::MAX),
         requests_max: STORE_REQUESTS_MAX + usize::try_from(settings.ephemeral.max_parked).unwrap_or(usize::MAX),
         request_timeout: STORE_TIMEOUT,
         answer_bytes_max: usize::try_from(settings.http.max_answer_bytes).unwrap_or(usize::MAX),

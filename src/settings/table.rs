@@ -627,7 +627,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_048_576..=17_592_186_044_416,
         storage.cache_bytes,
-        "Memory for the newest durable messages, which are then popped without reading the database. Older ones that groups read take up half of it at most. The default shrinks under a memory limit."
+        "Memory for the newest durable messages, which are then popped without reading the database. Older ones that groups read take up half of it at most. It also sets how many queues, partitions and groups stay in memory. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_BODY_FILE_BYTES",

@@ -4,6 +4,7 @@ mod budgets;
 mod http;
 mod kafka;
 mod largest;
+mod rows;
 mod stored;
 mod transactions;
 

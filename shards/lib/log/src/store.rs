@@ -12,7 +12,7 @@
 //! - **The store's clock counts.** Each batch has one time, `now_us`, which is read in its transaction.
 //! - **Creating is idempotent**: a row that exists already is left unchanged and returned.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use queen_ids::TenantId;
 
@@ -47,14 +47,22 @@ pub type CursorName = (PartitionId, Arc<str>);
 /// A request to read rows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Load {
-    /// A queue by name, with all its registered groups: [`Loaded::Queue`].
+    /// A queue by name, with the first [`GROUPS_PER_QUEUE`] of its registered groups: [`Loaded::Queue`].
     Queue {
         /// The tenant.
         tenant: TenantId,
         /// Its name.
         name: Arc<str>,
     },
-    /// Queues by namespace and task, at most 10,000, with their groups: [`Loaded::Queues`].
+    /// The registration of a group on a queue: [`Loaded::Group`].
+    Group {
+        /// The queue.
+        queue: QueueId,
+        /// The group.
+        group: Arc<str>,
+    },
+    /// A page of queues by namespace and task, ordered by name, each with the registration of one group if it has that:
+    /// [`Loaded::Queues`].
     Discover {
         /// The tenant.
         tenant: TenantId,
@@ -62,6 +70,12 @@ pub enum Load {
         namespace: Option<Arc<str>>,
         /// Must match, if given.
         task: Option<Arc<str>>,
+        /// The group.
+        group: Arc<str>,
+        /// The name at which the page begins, empty for the first page.
+        from: Arc<str>,
+        /// Maximum number of rows.
+        limit: u32,
     },
     /// A partition by name: [`Loaded::Partition`].
     Partition {
@@ -82,15 +96,14 @@ pub enum Load {
         /// Maximum number of rows.
         limit: u32,
     },
-    /// A page of a group's cursors in a queue: at most `limit`, in partitions with a number above `after`, ordered by
-    /// that number: [`Loaded::Cursors`].
-    CursorsOf {
+    /// A page of a queue's partitions with a group's cursors: at most `limit`, ordered by number: [`Loaded::Candidates`].
+    Candidates {
         /// The queue.
         queue: QueueId,
         /// The group.
         group: Arc<str>,
-        /// The last number of the previous page, 0 for the first page.
-        after: u64,
+        /// The numbers of the partitions, in order. None is above `i64::MAX`.
+        numbers: Vec<RangeInclusive<u64>>,
         /// Maximum number of rows.
         limit: u32,
     },
@@ -196,11 +209,16 @@ pub enum Load {
     Changed {
         /// `safe_us` of an earlier answer. With `i64::MAX`, only `safe_us` is read.
         since_us: i64,
+        /// Maximum number of rows in each list. One that has as many may lack others.
+        limit: u32,
     },
 }
 
 /// If nothing has changed since a horizon that is at most this old, a store may answer [`Load::Changed`] with the same one.
 pub const HORIZON_LAG_MAX_US: i64 = 10_000_000;
+
+/// The maximum number of groups that come with a queue. If there are as many, it may have others.
+pub const GROUPS_PER_QUEUE: usize = 32;
 
 /// The maximum number of rows of a [`Load::Segments`].
 pub const SEGMENTS_PER_LOAD: u32 = 1024;
@@ -213,6 +231,8 @@ pub const ABORTED_PER_PAGE: usize = 1024;
 pub enum Loaded {
     /// A queue and its groups.
     Queue(Option<(QueueRow, Vec<GroupRow>)>),
+    /// A group's registration.
+    Group(Option<GroupRow>),
     /// Queues and their groups.
     Queues(Vec<(QueueRow, Vec<GroupRow>)>),
     /// A partition.
@@ -221,6 +241,8 @@ pub enum Loaded {
     PartitionById(Option<(PartitionRow, QueueRow, Vec<GroupRow>)>),
     /// Partitions.
     Partitions(Vec<PartitionRow>),
+    /// Partitions, each with its cursor if it has one.
+    Candidates(Vec<(PartitionRow, Option<CursorRow>)>),
     /// Cursors, each with its partition's number.
     Cursors(Vec<(u64, CursorRow)>),
     /// A cursor.
@@ -286,6 +308,8 @@ pub struct ChangedPartition {
     pub queue: QueueId,
     /// Its id.
     pub partition: PartitionId,
+    /// Its number.
+    pub number: u64,
     /// Its high watermark.
     pub next: u64,
     /// Timestamp of its newest segment.

@@ -47,31 +47,35 @@ const PROBE: Sql = Sql {
     ),
     types: &[Type::INT8, Type::INT8],
 };
-/// `v` has the end and the visibility of the newest segment that has one.
+/// `v` has the end and the visibility of the newest segment that has one. If there are too many partitions, the latest
+/// matter most: while a transaction stays open, the others are reported again and again.
 const CHANGED_PARTITIONS: Sql = Sql {
     text: concat!(
-        "SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4] FROM (
+        "SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4],
+             p.number FROM (
             SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us,
                 max(ARRAY[next, stable, data_end, aborted_end]) FILTER (WHERE stable IS NOT NULL) AS v
             FROM (SELECT partition_id, next, stamp_us, stable, data_end, aborted_end FROM queen.segment
                 WHERE stamp_us >= $1 OFFSET 0) s
-            GROUP BY partition_id) s
+            GROUP BY partition_id ORDER BY 3 DESC LIMIT $2) s
         CROSS JOIN LATERAL ",
         partition_by_id!("s.partition_id"),
         " p"
     ),
-    types: &[Type::INT8],
+    types: &[Type::INT8, Type::INT8],
 };
 const CHANGED_STARTS: Sql = Sql {
-    text: "SELECT queue_id, id, log_start, leader_epochs FROM queen.partition WHERE changed_us >= $1",
-    types: &[Type::INT8],
+    text: "SELECT queue_id, id, log_start, leader_epochs FROM queen.partition WHERE changed_us >= $1 LIMIT $2",
+    types: &[Type::INT8, Type::INT8],
 };
 const CHANGED_QUEUES: Sql = Sql {
-    text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.changed_us >= $1"),
-    types: &[Type::INT8],
+    text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.changed_us >= $1 LIMIT $2"),
+    types: &[Type::INT8, Type::INT8],
 };
-const DROPPED_PARTITIONS: Sql =
-    Sql { text: "SELECT id FROM queen.dropped_partition WHERE dropped_us >= $1", types: &[Type::INT8] };
+const DROPPED_PARTITIONS: Sql = Sql {
+    text: "SELECT id FROM queen.dropped_partition WHERE dropped_us >= $1 LIMIT $2",
+    types: &[Type::INT8, Type::INT8],
+};
 
 /// Reads the safe time.
 pub(super) async fn safe_us(session: &Session) -> Result<i64, QueryError> {
@@ -79,14 +83,14 @@ pub(super) async fn safe_us(session: &Session) -> Result<i64, QueryError> {
 }
 
 /// Loads what has changed at or after this time.
-pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, QueryError> {
+pub(super) async fn since(session: &Session, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
     let rows = session.query(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]).await?;
     let row = rows.first().expect("the probe returns one row");
     let (now_us, safe_us): (i64, Option<i64>) = (get(row, 0)?, get(row, 1)?);
     let (mut partitions, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut starts = Vec::new();
     if safe_us.is_some() && since_us < i64::MAX {
-        let since: [&(dyn ToSql + Sync); 1] = [&since_us];
+        let since: [&(dyn ToSql + Sync); 2] = [&since_us, &i64::from(limit)];
         let asked = [&CHANGED_PARTITIONS, &CHANGED_STARTS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
         let asked = asked.map(|sql| (sql, &since[..]));
         let [of_partitions, of_starts, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
@@ -94,6 +98,7 @@ pub(super) async fn since(session: &Session, since_us: i64) -> Result<Loaded, Qu
             partitions.push(ChangedPartition {
                 queue: id(&row, 0)?,
                 partition: id(&row, 1)?,
+                number: count(&row, 7)?,
                 next: count(&row, 2)?,
                 stamp_us: get(&row, 3)?,
                 visibility: values::visibility(&row, 4)?,

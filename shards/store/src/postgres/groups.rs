@@ -271,9 +271,9 @@ pub(super) const CHANGED: Sql = Sql {
         queue_by_id!("k.queue_id"),
         " q LEFT JOIN LATERAL ",
         group_by_name!("k.queue_id", "k.group_name"),
-        " g ON true WHERE k.changed_us >= $1"
+        " g ON true WHERE k.changed_us >= $1 LIMIT $2"
     ),
-    types: &[Type::INT8],
+    types: &[Type::INT8, Type::INT8],
 };
 
 /// Reads a page of positions.

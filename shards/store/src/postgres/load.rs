@@ -1,11 +1,13 @@
 //! Loads rows for the log.
 
+use std::collections::HashMap;
+
 use queen_ids::TenantId;
 use queen_log::{
     id::{PartitionId, QueueId},
     retention::QUEUES_PER_PAGE,
     row::{GroupRow, QueueRow, SegmentRow},
-    store::{Load, Loaded},
+    store::{GROUPS_PER_QUEUE, Load, Loaded},
 };
 use tokio_postgres::{
     Row,
@@ -18,7 +20,7 @@ use super::{
     changes,
     facade::Schema,
     kafka_groups, keys,
-    lookup::{partition_by_id, partition_by_name, queue_by_id, queue_by_name},
+    lookup::{group_by_name, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
     session::{QueryError, Session, Sql},
     values::{
         self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -35,18 +37,31 @@ const GROUPS: Sql = Sql {
     text: concat!(
         "SELECT g.queue_id, ",
         group_columns!(),
-        " FROM queen.queue_group g WHERE g.queue_id = ANY($1) ORDER BY g.queue_id, g.group_name"
+        " FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL (
+            SELECT * FROM queen.queue_group WHERE queue_id = w.id ORDER BY group_name LIMIT $2) g"
     ),
-    types: &[Type::UUID_ARRAY],
+    types: &[Type::UUID_ARRAY, Type::INT8],
 };
+
+const REGISTRATIONS: Sql = Sql {
+    text: concat!(
+        "SELECT g.queue_id, ",
+        group_columns!(),
+        " FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL ",
+        group_by_name!("w.id", "$2"),
+        " g"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
 const DISCOVER: Sql = Sql {
     text: concat!(
         "SELECT ",
         queue_columns!(),
         " FROM queen.queue q WHERE q.tenant = $1 AND ($2 IS NULL OR q.namespace = $2)
-          AND ($3 IS NULL OR q.task = $3) ORDER BY q.name LIMIT 10000"
+          AND ($3 IS NULL OR q.task = $3) AND q.name >= $4 ORDER BY q.name LIMIT $5"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::TEXT],
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT8],
 };
 const RETAINING: Sql = Sql {
     text: concat!(
@@ -92,18 +107,25 @@ const PARTITIONS: Sql = Sql {
     ),
     types: &[Type::UUID, Type::INT8, Type::INT8],
 };
-const CURSORS_OF: Sql = Sql {
+/// Nested loops keep the order of the ranges.
+const CANDIDATES: Sql = Sql {
     text: concat!(
         "SELECT ",
+        partition_columns!(),
+        ", ",
         cursor_columns!(),
-        ", p.number FROM queen.partition p
-          CROSS JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        " FROM unnest($3::int8[], $4::int8[]) AS w(low, high) CROSS JOIN LATERAL ",
+        partition_from!(
+            "(SELECT * FROM queen.partition WHERE queue_id = $1 AND number BETWEEN w.low AND w.high
+                 ORDER BY number LIMIT $5)"
+        ),
+        " LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
         newest_cursor!("p.id", "$2"),
-        ") c
-          WHERE p.queue_id = $1 AND p.number > $3 ORDER BY p.number LIMIT $4"
+        ") c ON true LIMIT $5"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::TEXT, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8],
 };
+
 const CURSOR: Sql = Sql {
     text: concat!("SELECT ", cursor_columns!(), " FROM queen.cursor c WHERE ", newest_cursor!("$1", "$2")),
     types: &[Type::UUID, Type::TEXT],
@@ -181,10 +203,17 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
                 None => None,
             })
         }
-        Load::Discover { tenant, namespace, task } => {
-            let rows = session.query(&DISCOVER, &[&Id::from(*tenant), &namespace.as_deref(), &task.as_deref()]).await?;
-            let queues = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<_, _>>()?;
-            Loaded::Queues(with_groups(session, queues).await?)
+        Load::Group { queue, group } => {
+            let rows = session.query(&REGISTRATIONS, &[&vec![Id(*queue)], &&**group]).await?;
+            Loaded::Group(rows.first().map(|row| values::group(row, 1)).transpose()?)
+        }
+        Load::Discover { tenant, namespace, task, group, from, limit } => {
+            let (tenant, limit) = (Id::from(*tenant), i64::from(*limit));
+            let rows =
+                session.query(&DISCOVER, &[&tenant, &namespace.as_deref(), &task.as_deref(), &&**from, &limit]).await?;
+            let queues: Vec<_> = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<_, _>>()?;
+            let groups = session.query(&REGISTRATIONS, &[&ids_of(&queues), &&**group]).await?;
+            Loaded::Queues(join_groups(queues, &groups)?)
         }
         Load::RetentionQueues { after } => {
             without_groups(&session.query(&RETAINING, &[&Id(*after), &i64::from(QUEUES_PER_PAGE)]).await?)?
@@ -213,15 +242,16 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&PARTITIONS, &[&Id(*queue), &after.cast_signed(), &i64::from(*limit)]).await?;
             Loaded::Partitions(rows.iter().map(|row| values::partition(row, 0)).collect::<Result<_, _>>()?)
         }
-        Load::CursorsOf { queue, group, after, limit } => {
-            let parameters = (Id(*queue), &**group, after.cast_signed(), i64::from(*limit));
-            let rows =
-                session.query(&CURSORS_OF, &[&parameters.0, &parameters.1, &parameters.2, &parameters.3]).await?;
-            Loaded::Cursors(
-                rows.iter()
-                    .map(|row| Ok((count(row, 13)?, values::cursor(row, 0)?)))
-                    .collect::<Result<_, QueryError>>()?,
-            )
+        Load::Candidates { queue, group, numbers, limit } => {
+            let (low, high): (Vec<_>, Vec<_>) =
+                numbers.iter().map(|range| (range.start().cast_signed(), range.end().cast_signed())).unzip();
+            let rows = session.query(&CANDIDATES, &[&Id(*queue), &&**group, &low, &high, &i64::from(*limit)]).await?;
+            let candidate = |row| {
+                let cursor = get::<Option<Id>>(row, values::PARTITION_COLUMNS)?
+                    .map(|_| values::cursor(row, values::PARTITION_COLUMNS));
+                Ok((values::partition(row, 0)?, cursor.transpose()?))
+            };
+            Loaded::Candidates(rows.iter().map(candidate).collect::<Result<_, QueryError>>()?)
         }
         Load::Cursor { partition, group } => {
             let rows = session.query(&CURSOR, &[&Id(*partition), &&**group]).await?;
@@ -258,7 +288,7 @@ pub(super) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&CLOCK, &[]).await?;
             Loaded::Clock(rows.first().map_or(Ok(0), |row| get(row, 0))?)
         }
-        Load::Changed { since_us } => changes::since(session, *since_us).await?,
+        Load::Changed { since_us, limit } => changes::since(session, *since_us, *limit).await?,
     })
 }
 
@@ -298,20 +328,29 @@ pub(super) async fn queue_named(
     rows.first().map(|row| values::queue(row, 0)).transpose()
 }
 
-/// Loads the groups of each queue.
+/// Loads the first groups of each queue.
 pub(super) async fn with_groups(
     session: &Session,
     queues: Vec<QueueRow>,
 ) -> Result<Vec<(QueueRow, Vec<GroupRow>)>, QueryError> {
-    let ids: Vec<_> = queues.iter().map(|queue| Id(queue.id)).collect();
-    let mut groups: Vec<(QueueId, GroupRow)> = Vec::new();
-    for row in session.query(&GROUPS, &[&ids]).await? {
-        groups.push((id(&row, 0)?, values::group(&row, 1)?));
+    let groups = session.query(&GROUPS, &[&ids_of(&queues), &(GROUPS_PER_QUEUE as i64)]).await?;
+    join_groups(queues, &groups)
+}
+
+fn ids_of(queues: &[QueueRow]) -> Vec<Id> {
+    queues.iter().map(|queue| Id(queue.id)).collect()
+}
+
+fn join_groups(queues: Vec<QueueRow>, rows: &[Row]) -> Result<Vec<(QueueRow, Vec<GroupRow>)>, QueryError> {
+    let mut groups: HashMap<QueueId, Vec<GroupRow>> = HashMap::new();
+    for row in rows {
+        groups.entry(id(row, 0)?).or_default().push(values::group(row, 1)?);
     }
-    let of = |queue: QueueId| {
-        let first = groups.partition_point(|(id, _)| *id < queue);
-        groups[first..].iter().take_while(|(id, _)| *id == queue).map(|(_, group)| group.clone()).collect()
-    };
-    let with_groups = queues.iter().map(|queue| (queue.clone(), of(queue.id))).collect();
-    Ok(with_groups)
+    Ok(queues
+        .into_iter()
+        .map(|queue| {
+            let of_queue = groups.remove(&queue.id).unwrap_or_default();
+            (queue, of_queue)
+        })
+        .collect())
 }

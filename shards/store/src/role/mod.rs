@@ -98,6 +98,8 @@ pub struct StoreConfig {
     pub spool: SpoolConfig,
     /// How many bytes of the newest messages stay in memory.
     pub cache_bytes: usize,
+    /// How many bytes the rows of queues, partitions and groups may take beside those.
+    pub spare_bytes: usize,
     /// The maximum number of durable requests in progress, including those that wait for messages.
     pub requests_max: usize,
     /// The timeout for requests that do not wait for messages. The answer is then that the store is unavailable.
@@ -258,6 +260,7 @@ impl Role {
             transactions_open_max: config.transactions_open_max,
             seed: config.seed,
         });
+        log.set_spare_bytes(config.spare_bytes);
         log.set_large_commit_bytes(database.large_commit_bytes());
         if config.requires_encryption {
             log.require_encryption();

@@ -1,6 +1,8 @@
 //! Puts the pages of a survey together into whole queues.
 
-use std::mem;
+use std::{mem, sync::Arc};
+
+use hashbrown::HashMap;
 
 use queen_log::row::QUEUE_MODE;
 
@@ -42,6 +44,8 @@ impl QueueFindings {
 #[derive(Default)]
 pub(super) struct PageJoiner {
     last_queue: QueueFindings,
+    /// The places of its groups among its rows.
+    places: HashMap<Arc<str>, usize>,
 }
 
 impl PageJoiner {
@@ -50,9 +54,11 @@ impl PageJoiner {
         let mut complete = Vec::new();
         for found in rows {
             if self.last_queue.rows.first().is_some_and(|last| last.queue != found.queue) {
+                self.places = HashMap::new();
                 complete.push(mem::take(&mut self.last_queue));
             }
-            match self.last_queue.rows.iter_mut().find(|known| known.group == found.group) {
+            let place = *self.places.entry(Arc::clone(&found.group)).or_insert(self.last_queue.rows.len());
+            match self.last_queue.rows.get_mut(place) {
                 Some(known) => {
                     known.is_known |= found.is_known;
                     known.backlog.add(found.backlog);
@@ -63,6 +69,7 @@ impl PageJoiner {
         if !is_last_page {
             self.last_queue.page_ends += 1;
         } else if !self.last_queue.rows.is_empty() {
+            self.places = HashMap::new();
             complete.push(mem::take(&mut self.last_queue));
         }
         complete

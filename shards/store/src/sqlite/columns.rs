@@ -8,6 +8,7 @@ use queen_log::{
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
+    store::GROUPS_PER_QUEUE,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
@@ -135,10 +136,12 @@ pub(super) fn index(row: &Row<'_>) -> Result<IndexRow> {
     Ok(IndexRow { base: count(row, 0)?, next: count(row, 1)?, stamp_us: row.get(2)?, hashes: row.get(3)? })
 }
 
-/// Loads the groups that are registered on a queue.
+/// Loads the first groups that are registered on a queue.
 pub(super) fn groups_of(connection: &Connection, queue: Uuid) -> Result<Vec<GroupRow>> {
     connection
-        .prepare_cached(&format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 ORDER BY g.group_name"))?
+        .prepare_cached(&format!(
+            "SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 ORDER BY g.group_name LIMIT {GROUPS_PER_QUEUE}"
+        ))?
         .query_map(params![queue.0], group)?
         .collect()
 }

@@ -1,17 +1,19 @@
 //! Loads rows for the log.
 
+use std::{ops::RangeInclusive, sync::LazyLock};
+
 use queen_log::{
     id::Uuid,
     kafka::producers::is_snapshot,
     retention::QUEUES_PER_PAGE,
-    row::{GroupRow, PartitionRow, QueueRow},
+    row::{CursorRow, GroupRow, PartitionRow, QueueRow},
     store::{ChangedPartition, Load, Loaded},
 };
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{
     aborted,
-    columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    columns::{self, CURSOR, GROUP, PARTITION, PARTITION_FROM, QUEUE},
     facade::with_tables,
     filter, kafka_groups, keys,
 };
@@ -20,8 +22,6 @@ use crate::options_text::HAS_RETENTION_BYTES;
 
 /// The maximum number of segment indexes in a result.
 const INDEXES_MAX: usize = 10_000;
-/// The maximum number of queues in a result.
-const QUEUES_MAX: u32 = 10_000;
 
 /// Runs one load. No segment with a timestamp below `safe_us` can still appear.
 pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i64) -> Result<Loaded> {
@@ -33,17 +33,18 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             }
             None => None,
         }),
-        Load::Discover { tenant, namespace, task } => {
+        Load::Group { queue, group } => Loaded::Group(registration(connection, *queue, group)?),
+        Load::Discover { tenant, namespace, task, group, from, limit } => {
             let queues: Vec<_> = connection
                 .prepare_cached(&format!(
                     "SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.namespace = ?2)
-                     AND (?3 IS NULL OR q.task = ?3) ORDER BY q.name LIMIT {QUEUES_MAX}"
+                     AND (?3 IS NULL OR q.task = ?3) AND q.name >= ?4 ORDER BY q.name LIMIT ?5"
                 ))?
-                .query_map(params![tenant.0, namespace, task], columns::queue)?
+                .query_map(params![tenant.0, namespace, task, from, limit], columns::queue)?
                 .collect::<Result<_>>()?;
             let with_groups = queues.into_iter().map(|queue| {
-                let groups = columns::groups_of(connection, queue.id)?;
-                Ok((queue, groups))
+                let found = registration(connection, queue.id, group)?;
+                Ok((queue, Vec::from_iter(found)))
             });
             Loaded::Queues(with_groups.collect::<Result<_>>()?)
         }
@@ -69,26 +70,8 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
                 .query_map(params![queue.0, after.cast_signed(), limit], columns::partition)?
                 .collect::<Result<_>>()?,
         ),
-        Load::CursorsOf { queue, group, after, limit } => Loaded::Cursors(
-            connection
-                .prepare_cached(&format!(
-                    "SELECT {CURSOR}, p.number FROM partition p CROSS JOIN cursor c
-                     ON c.partition_id = p.id AND c.group_name = ?2
-                     WHERE p.queue_id = ?1 AND p.number > ?3 ORDER BY p.number LIMIT ?4"
-                ))?
-                .query_map(params![queue.0, group, after.cast_signed(), limit], |row| {
-                    Ok((columns::count(row, 13)?, columns::cursor(row)?))
-                })?
-                .collect::<Result<_>>()?,
-        ),
-        Load::Cursor { partition, group } => Loaded::Cursor(
-            connection
-                .prepare_cached(&format!(
-                    "SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2"
-                ))?
-                .query_row(params![partition.0, group], columns::cursor)
-                .optional()?,
-        ),
+        Load::Candidates { queue, group, numbers, limit } => candidates(connection, *queue, group, numbers, *limit)?,
+        Load::Cursor { partition, group } => Loaded::Cursor(cursor(connection, *partition, group)?),
         Load::Segments { .. } => unreachable!("threads of their own load segments"),
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,
         Load::Tails { partition, below } => tails(connection, *partition, *below)?,
@@ -118,8 +101,44 @@ pub(super) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Receipt(tenant, receipt) => keys::has_receipt(connection, *tenant, *receipt, now_us)?,
         Load::Timers(load) => Loaded::Timers(super::timers::load(connection, load, now_us)?),
         Load::Clock => unreachable!("the thread itself returns the time"),
-        Load::Changed { since_us } => changed(connection, *since_us, now_us, safe_us)?,
+        Load::Changed { since_us, limit } => changed(connection, *since_us, *limit, now_us, safe_us)?,
     })
+}
+
+fn registration(connection: &Connection, queue: Uuid, group: &str) -> Result<Option<GroupRow>> {
+    connection
+        .prepare_cached(&format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2"))?
+        .query_row(params![queue.0, group], columns::group)
+        .optional()
+}
+
+fn cursor(connection: &Connection, partition: Uuid, group: &str) -> Result<Option<CursorRow>> {
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2"));
+    connection.prepare_cached(&TEXT)?.query_row(params![partition.0, group], columns::cursor).optional()
+}
+
+fn candidates(
+    connection: &Connection,
+    queue: Uuid,
+    group: &str,
+    numbers: &[RangeInclusive<u64>],
+    limit: u32,
+) -> Result<Loaded> {
+    let mut partitions = connection.prepare_cached(&format!(
+        "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number BETWEEN ?2 AND ?3
+         ORDER BY p.number LIMIT ?4"
+    ))?;
+    let mut found = Vec::new();
+    for range in numbers {
+        let (first, last, left) = (range.start().cast_signed(), range.end().cast_signed(), limit - found.len() as u32);
+        for row in partitions.query_map(params![queue.0, first, last, left], columns::partition)? {
+            let row = row?;
+            let cursor = cursor(connection, row.id, group)?;
+            found.push((row, cursor));
+        }
+    }
+    Ok(Loaded::Candidates(found))
 }
 
 pub(super) fn partition_by_id(
@@ -201,23 +220,23 @@ fn offset_at(connection: &Connection, partition: Uuid, stamp_us: i64) -> Result<
 }
 
 /// Loads what has changed. `safe_us` must have been read before this query.
-fn changed(connection: &Connection, since_us: i64, now_us: i64, safe_us: i64) -> Result<Loaded> {
+fn changed(connection: &Connection, since_us: i64, limit: u32, now_us: i64, safe_us: i64) -> Result<Loaded> {
     if since_us == i64::MAX {
         let (partitions, queues, dropped, groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         return Ok(Loaded::Changed { now_us, safe_us, partitions, starts: Vec::new(), queues, dropped, groups });
     }
     let partitions = connection
         .prepare_cached(
-            "SELECT c.queue_id, c.id, c.next, c.stamp_us, v.stable, v.data_end, v.aborted_end FROM (
-                 SELECT p.queue_id, p.id, max(s.base) AS base, max(s.next) AS next, max(s.stamp_us) AS stamp_us
+            "SELECT c.queue_id, c.id, c.next, c.stamp_us, v.stable, v.data_end, v.aborted_end, c.number FROM (
+                 SELECT p.queue_id, p.id, p.number, max(s.base) AS base, max(s.next) AS next, max(s.stamp_us) AS stamp_us
                  FROM segment s CROSS JOIN partition p ON p.id = s.partition_id
                  WHERE s.stamp_us >= ?1 GROUP BY p.id) c
-             LEFT JOIN segment_visibility v ON v.partition_id = c.id AND v.base = c.base",
+             LEFT JOIN segment_visibility v ON v.partition_id = c.id AND v.base = c.base LIMIT ?2",
         )?
-        .query_map(params![since_us], |row| {
+        .query_map(params![since_us, limit], |row| {
             Ok(ChangedPartition {
                 queue: columns::id(row, 0)?,
-                partition: columns::id(row, 1)?,
+                partition: columns::id(row, 1)?, number: columns::count(row, 7)?,
                 next: columns::count(row, 2)?,
                 stamp_us: row.get(3)?,
                 visibility: columns::visibility(row, 4)?,
@@ -225,8 +244,8 @@ fn changed(connection: &Connection, since_us: i64, now_us: i64, safe_us: i64) ->
         })?
         .collect::<Result<_>>()?;
     let queues = connection
-        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.changed_us >= ?1"))?
-        .query_map(params![since_us], columns::queue)?
+        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.changed_us >= ?1 LIMIT ?2"))?
+        .query_map(params![since_us, limit], columns::queue)?
         .collect::<Result<_>>()?;
     // Only this broker moves starts, deletes queues and changes groups, so the log knows already.
     let (starts, dropped, groups) = (Vec::new(), Vec::new(), Vec::new());

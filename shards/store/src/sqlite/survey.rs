@@ -58,6 +58,9 @@ const GROUPS: &str = concat!(
 const BYTES: &str = "SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
     WHERE s.partition_id = ?1 AND s.next > ?2";
 
+/// A page ends early once it has this many rows, one for each group in each partition.
+const PAGE_GROUPS_MAX: usize = 10_000;
+
 /// A partition of the page.
 struct Partition {
     id: [u8; 16],
@@ -77,7 +80,14 @@ pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) ->
     let (mut groups, mut bytes) = (Vec::new(), Vec::new());
     let mut find_groups = connection.prepare_cached(GROUPS)?;
     let mut count_bytes = connection.prepare_cached(BYTES)?;
+    let mut is_full = partitions.len() == page.limit as usize;
+    let mut last = None;
     for of in &partitions {
+        if groups.len() >= PAGE_GROUPS_MAX {
+            is_full = true;
+            break;
+        }
+        last = Some((of.queue, of.number));
         let rows = find_groups.query_map(
             named_params! {
                 ":id": of.id, ":queue": of.queue.0, ":log_start": of.log_start, ":end": of.readable_end,
@@ -93,8 +103,7 @@ pub(super) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) ->
             bytes.push((of.tenant, stored));
         }
     }
-    let is_full = partitions.len() == page.limit as usize;
-    let end = partitions.last().filter(|_| is_full).map(|last| (last.queue, last.number));
+    let end = last.filter(|_| is_full);
     let mut found = SurveyFindings { groups, bytes, end };
     with_tables(connection, now_us, async |file| positions::survey(file, page, &mut found).await)?;
     Ok(JobOutput::Surveyed(Box::new(found)))

@@ -295,7 +295,7 @@ fn an_open_transaction_holds_back_the_safe_time() {
             rt::sleep(Duration::from_millis(20)).await;
         }
         let stamp_us = rig.append(&partition, 0, 1).await.expect("stored");
-        let safe = async || match rig.load(Load::Changed { since_us: i64::MAX }).await {
+        let safe = async || match rig.load(Load::Changed { since_us: i64::MAX, limit: 10_000 }).await {
             Loaded::Changed { safe_us, .. } => safe_us,
             other => panic!("{other:?}"),
         };
@@ -316,7 +316,7 @@ fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
     let handle = database.clone();
     rig::run(async move || {
         let rig = rig_on(init.start(), &handle);
-        let changes = async |since_us| match rig.load(Load::Changed { since_us }).await {
+        let changes = async |since_us| match rig.load(Load::Changed { since_us, limit: 10_000 }).await {
             Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups } => {
                 (now_us, safe_us, partitions.len() + starts.len() + queues.len() + dropped.len() + groups.len())
             }

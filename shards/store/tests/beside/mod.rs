@@ -74,6 +74,7 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
         database,
         spool: SpoolConfig { directory: None, bytes_max: 1 << 20, on_maintenance: true, on_outage: false },
         cache_bytes: 1 << 20,
+        spare_bytes: 0,
         requests_max: 1000,
         new_store_features: queen_contracts::Features::NONE,
         transactions_open_max: 1024,

@@ -228,7 +228,7 @@ impl<T: Copy> Log<T> {
             // partitions.
             return Err(AckRefusal::NoConsumer);
         }
-        let group = self.group_of(queue, group);
+        let Some(group) = self.resolve_group(key, queue, group) else { return Ok(None) };
         if self.groups[group].is_busy(partition) {
             self.ops.wait(key, Wait::Cursor(group, partition));
             return Ok(None);

@@ -50,10 +50,7 @@ impl<T: Copy> Log<T> {
                 self.reports.add_created_or_deleted(row.id);
                 let queue = self.put_queue(&row, groups);
                 // A new window buffer or delay changes when candidates become ready.
-                let partitions = self.cache.partitions_of(queue);
-                for partition in partitions {
-                    self.evaluate_groups(partition);
-                }
+                self.evaluate_queue(queue);
                 self.wake_awaiting_creation();
                 self.retention.queue_configured(&row, self.mono_us);
                 self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
@@ -81,8 +78,12 @@ impl<T: Copy> Log<T> {
                 self.leases.add_rows(&cursors);
                 let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
                 for row in &cursors {
-                    let Some(partition) = self.cache.partition_by_id(row.partition) else { continue };
+                    let Some(partition) = self.cache.partition_by_id(row.partition) else {
+                        self.room.note_uncached_extension(self.jobs.last());
+                        continue;
+                    };
                     let group = self.group_of(self.cache[partition].queue, &row.group);
+                    self.note_cursor_write(group, partition);
                     let is_outdated = job <= self.groups[group].changed_by;
                     let cursor = self.groups[group].cursor(partition);
                     if cursor.busy {

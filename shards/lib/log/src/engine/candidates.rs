@@ -2,8 +2,8 @@
 
 use super::{
     Log,
-    group::{Availability, Scan},
-    table::{GroupSlot, PartitionSlot},
+    group::Availability,
+    table::{GroupSlot, PartitionSlot, QueueSlot},
     waitlists::Awaited,
 };
 
@@ -20,18 +20,34 @@ impl<T: Copy> Log<T> {
         let availability = group_row.availability(partition, row, queue, now_us);
         let ready = group_row.update_candidate(partition, availability);
         self.set_group_timer(group);
+        self.recount_group(group);
         if ready {
             self.wake_parked(group, partition);
         }
     }
 
-    /// Updates the candidates of all groups of the partition's queue.
+    /// Updates the candidates of the groups that have a cached cursor in a partition.
     pub(super) fn evaluate_groups(&mut self, partition: PartitionSlot) {
-        let queue = self.cache[partition].queue;
+        self.update_groups(partition, false);
+    }
+
+    /// Updates the candidates of a queue's groups after its delay or its window buffer has changed.
+    pub(super) fn evaluate_queue(&mut self, queue: QueueSlot) {
+        for partition in self.cache.partitions_of(queue) {
+            self.evaluate_groups(partition);
+        }
         for group in self.cache.groups_of(queue) {
-            let reads_all = self.groups[group].scan == Scan::Done;
-            if reads_all || self.groups[group].cursors.contains_key(&partition) {
+            self.change_unread(group, |unread| unread.pass_time(i64::MAX));
+        }
+    }
+
+    /// Updates the candidates for a partition. If it has grown, that concerns the groups without a cached cursor too.
+    pub(super) fn update_groups(&mut self, partition: PartitionSlot, has_grown: bool) {
+        for group in self.cache.groups_of(self.cache[partition].queue) {
+            if self.groups[group].cursors.contains_key(&partition) {
                 self.evaluate(group, partition);
+            } else if has_grown {
+                self.announce(partition, group);
             }
         }
         self.wake_fetches(Awaited::Messages(partition));

@@ -9,7 +9,7 @@ use std::{mem, sync::Arc};
 
 use super::{
     Log, News, StepResult,
-    group::{CursorState, Scan},
+    group::CursorState,
     kind::Kind,
     operations::{OpKey, Wait},
     table::GroupSlot,
@@ -79,12 +79,17 @@ impl<T: Copy> Log<T> {
     pub(super) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
         self.reports.add_changed(changed.queue);
         let Some(queue) = self.cache.queue_by_id(changed.queue) else { return false };
-        let Some(&key) = self.cache[queue].groups.get(&changed.group) else { return false };
+        let Some(&key) = self.cache[queue].groups.get(&changed.group) else {
+            // A read in flight may bring its registration from before.
+            self.cache[queue].groups_changed_by = self.jobs.last();
+            return false;
+        };
         let group = &mut self.groups[key];
         if mem::replace(&mut group.changed_us, changed.changed_us) == changed.changed_us {
             return false;
         }
         group.row.clone_from(&changed.row);
+        group.is_row_unread = false;
         self.forget_cursors(key);
         true
     }
@@ -95,7 +100,7 @@ impl<T: Copy> Log<T> {
         let partitions = self.cache.partitions_of(self.groups[key].queue);
         let group = &mut self.groups[key];
         group.changed_by = self.jobs.last();
-        group.scan = Scan::None;
+        group.scan = None;
         group.is_noted = false;
         let mut waiting = Vec::new();
         for partition in partitions {
@@ -107,6 +112,7 @@ impl<T: Copy> Log<T> {
         }
         group.sweep();
         waiting.extend(group.parked.drain(..));
+        self.recount_group(key);
         self.ops.wake(&Wait::Scan(key));
         for key in waiting {
             let Some(op) = self.ops.get_mut(key).filter(|op| op.parked) else { continue };

@@ -5,7 +5,6 @@ use super::{
     Log,
     batch::{AppendPlan, CursorPlan, PopPlan, WritePurpose},
     bundles::Member,
-    group::Scan,
     jobs::Job,
     kafka_transactions::TransactionsJob,
     kind::{AckState, Kind, PartState},
@@ -38,7 +37,8 @@ impl<T: Copy> Log<T> {
         self.check_locks(&writes);
         self.check_isolation();
         self.check_kafka_transactions(&jobs);
-        self.ops.check(self.refresh.waiters(), |wait| self.will_end(wait, &jobs));
+        self.check_room();
+        self.ops.check(self.refresh.waiters().chain(self.awaiting_room()), |wait| self.will_end(wait, &jobs));
         self.check_ops(&jobs, &writes);
     }
 
@@ -69,7 +69,7 @@ impl<T: Copy> Log<T> {
         let count = |is_meant: fn(&Job) -> bool| jobs.iter().filter(|job| is_meant(job)).count();
         self.commits.check(count(|job| matches!(job, Job::Commit(_))));
         self.bundles.check(count(|job| matches!(job, Job::Bundles(_))));
-        self.key_reads.check(count(|job| matches!(job, Job::Keys(_))));
+        self.jobs.key_reads().check(count(|job| matches!(job, Job::Keys(_))));
         let clock_requests = count(|job| matches!(job, Job::Horizon | Job::Clock));
         assert_eq!(usize::from(self.clock.is_requested()), clock_requests, "requests for the time in flight");
         self.losses.check(count(|job| matches!(job, Job::Epochs(..))));
@@ -149,15 +149,13 @@ impl<T: Copy> Log<T> {
             }
             Wait::Epochs(queue) => jobs.iter().any(|job| matches!(job, Job::Epochs(of, _) if of == queue)),
             Wait::Adoption(group) => jobs.iter().any(|job| matches!(job, Job::Adoption(of, _) if of == group)),
-            Wait::Scan(group) => {
-                self.groups.get(*group).is_some_and(|group| matches!(group.scan, Scan::Partitions | Scan::Cursors))
-            }
+            Wait::Scan(group) => self.groups.get(*group).and_then(|group| group.scan.as_ref()?.unread.job()).is_some(),
             Wait::Append(partition) => self.cache.get(*partition).is_some_and(|row| row.inflight.any()),
             Wait::Cursor(group, partition) => self.groups.get(*group).is_some_and(|group| group.is_busy(*partition)),
             Wait::Lock(lock) => self.locks.is_held(lock),
             Wait::TransactionalId(id) => self.kafka_transactions.will_wake(id),
             Wait::Own(key) => {
-                self.key_reads.is_waiting(*key)
+                self.jobs.key_reads().is_waiting(*key)
                     || jobs.iter().any(|job| match job {
                         Job::Own(op, _) | Job::KafkaTransactions(TransactionsJob::Topic(op, _)) => op == key,
                         Job::Keys(reads) => reads.iter().any(|(op, _)| op == key),

@@ -145,6 +145,7 @@ impl<T: Copy> Log<T> {
                     && lease.shortened(latest_us) != *lease
                 {
                     *lease = lease.shortened(latest_us);
+                    cursor.is_shortened = true;
                     shortened.push((group, partition));
                 }
             }
@@ -153,6 +154,9 @@ impl<T: Copy> Log<T> {
         shortened.sort_unstable();
         for (group, partition) in shortened {
             self.evaluate(group, partition);
+        }
+        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+            self.change_unread(group, |unread| unread.pass_time(i64::MAX));
         }
     }
 }

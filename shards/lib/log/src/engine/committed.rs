@@ -86,7 +86,8 @@ impl<T: Copy> Log<T> {
         }
         self.ops.wake(&Wait::Append(key));
         self.tell_available(key);
-        self.evaluate_groups(key);
+        self.recount_partition(key);
+        self.update_groups(key, true);
         self.append_is_over(key);
     }
 
@@ -236,6 +237,7 @@ impl<T: Copy> Log<T> {
                     length_us: lease.length_us,
                 });
                 // The store's clock may have been set back between the write and its outcome.
+                cursor.is_shortened = lease.is_some_and(|lease| lease.shortened(latest_us) != lease);
                 let lease = lease.map(|lease| lease.shortened(latest_us));
                 cursor.state = CursorState::Row(Position { lease, ..plan.after });
                 cursor.confirmed_by = job;
@@ -287,6 +289,7 @@ impl<T: Copy> Log<T> {
     /// Unlocks a cursor whose write is done.
     pub(super) fn cursor_freed(&mut self, group: GroupSlot, partition: PartitionSlot) {
         self.groups[group].cursor(partition).busy = false;
+        self.note_cursor_write(group, partition);
         self.ops.wake(&Wait::Cursor(group, partition));
         self.evaluate(group, partition);
     }

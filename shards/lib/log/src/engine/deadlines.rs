@@ -90,12 +90,13 @@ impl<T: Copy> Log<T> {
             // The partition becomes ready or gets a later time, because both are computed from the same clock.
             self.evaluate(group, partition);
         }
+        self.change_unread(group, |unread| unread.pass_time(now_us));
         self.set_group_timer(group);
     }
 
     /// Sets the group's timer to the time at which its next candidate becomes ready.
     pub(super) fn set_group_timer(&mut self, group: GroupSlot) {
-        let Some(&(at_us, _)) = self.groups[group].timed.first() else { return };
+        let Some(at_us) = self.groups[group].timed_us() else { return };
         let timer_us = self.groups[group].timer_us;
         if timer_us.is_some_and(|timer_us| timer_us <= at_us) {
             return;

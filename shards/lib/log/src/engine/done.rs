@@ -43,6 +43,10 @@ impl<T: Copy> Log<T> {
                     _ => self.fail_all(&Wait::Load(load), &failure),
                 }
             }
+            (Job::Candidates(queue, group), Ok(Done::Loaded(Loaded::Candidates(rows)))) => {
+                self.page_read(queue, &group, &rows)
+            }
+            (Job::Candidates(queue, group), Err(failure)) => self.page_failed(queue, &group, &failure),
             (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
                 self.converted(partition, &wait, segments)
             }
@@ -130,9 +134,6 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn fail_all(&mut self, wait: &Wait, failure: &StoreFailure) {
-        if let Wait::Load(load) = wait {
-            self.scan_failed(load, failure);
-        }
         if let Wait::Load(Load::PartitionById(id)) = wait
             && self.cache.partition_by_id(*id).is_none()
         {

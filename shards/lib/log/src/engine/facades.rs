@@ -11,7 +11,7 @@ use queen_ids::TenantId;
 use super::{
     Log, StepResult,
     jobs::Job,
-    members::{GROUPS_MAX, REFRESH_US, STALE_US},
+    members::{REFRESH_US, STALE_US},
     operations::{OpKey, Wait},
 };
 use crate::{
@@ -44,11 +44,11 @@ struct Known {
 
 impl Facades {
     /// A group is known before it is read, so that a write in the meantime is noted.
-    fn known(&mut self, group: &GroupId) -> Known {
+    fn known(&mut self, group: &GroupId, groups_max: usize) -> Known {
         if let Some(known) = self.0.get(group) {
             return *known;
         }
-        if self.0.len() >= GROUPS_MAX {
+        if self.0.len() >= groups_max {
             self.0.clear();
         }
         *self.0.entry(group.clone()).or_default()
@@ -106,7 +106,8 @@ impl<T: Copy> Log<T> {
         rule: FacadeRule,
     ) -> Option<StepResult> {
         let group = GroupId { tenant, name: Arc::clone(group) };
-        let (known, came_after) = (self.kafka_members.facades().known(&group), self.ops[key].last_job_before);
+        let (groups_max, came_after) = (self.groups_max(), self.ops[key].last_job_before);
+        let known = self.kafka_members.facades().known(&group, groups_max);
         // Without other brokers, every write comes by here.
         let age_us = self.config.refresh_intervals_us.map_or(0, |_| self.mono_us - known.read_us);
         let is_refused = known.used.has_members && rule == FacadeRule::Yield;

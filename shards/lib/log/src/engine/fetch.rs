@@ -59,6 +59,7 @@ impl<T: Copy> Log<T> {
             return StepResult::Answer(Answer::Fetched(answer));
         }
         fetch.last = answer;
+        self.leave_room(key);
         let op = &mut self.ops[key];
         op.parked = true;
         op.absent.clear();

@@ -36,12 +36,9 @@ impl<T: Copy> Log<T> {
         if !busy && self.cache[key].partitions.is_empty() {
             for group in groups {
                 self.ops.wake(&Wait::Scan(group));
-                if let Some(timer_us) = self.groups[group].timer_us {
-                    self.deadlines.clear_group(timer_us, group);
-                }
-                self.groups.remove(group);
+                self.drop_group(group);
             }
-            self.cache.drop_queue(key);
+            self.drop_queue(key);
         } else {
             self.cache.add_zombie(key);
         }
@@ -71,10 +68,11 @@ impl<T: Copy> Log<T> {
                 waiting.extend(self.groups[group].drop_partition(key));
             }
             waiting.extend(self.waitlists.take_fetches(Awaited::Messages(key)));
-            self.cache.drop_partition(key);
+            self.drop_partition(key);
         }
         for group in groups {
             self.groups[group].sweep();
+            self.recount_group(group);
         }
         for op in waiting {
             if self.ops.get(op).is_some_and(|op| op.parked) {

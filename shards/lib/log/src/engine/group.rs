@@ -3,6 +3,8 @@
 //! A partition with messages after the cursor is a candidate. Candidates that can be popped now are in `ready`. Those
 //! that a lease or a delay holds back are in `timed`, ordered by when that ends. A pop takes from the front of `ready`,
 //! so it never checks partitions without messages, and every partition gets its turn.
+//!
+//! Only cached partitions are listed. The group's [scan](super::scan) brings in the others.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -14,6 +16,8 @@ use hashbrown::HashMap;
 use super::{
     cache::{Partition, Queue},
     operations::OpKey,
+    room::Residence,
+    scan::Scan,
     shrink,
     table::{PartitionSlot, QueueSlot},
 };
@@ -32,9 +36,12 @@ pub(super) struct Group {
     pub(super) name: Arc<str>,
     /// Its registration, once it has one.
     pub(super) row: Option<GroupRow>,
+    /// Whether the store has to be asked before `None` can be taken to mean that it has none.
+    pub(super) is_row_unread: bool,
     /// Whether its pops have been [noted](super::queue_mode), if they have to be.
     pub(super) is_noted: bool,
-    pub(super) scan: Scan,
+    /// Only once it pops the whole queue.
+    pub(super) scan: Option<Scan>,
     /// The last job that started before an operator's change of the group was known. What it has read or written may be
     /// overwritten.
     pub(super) changed_by: JobId,
@@ -49,19 +56,9 @@ pub(super) struct Group {
     pub(super) parked: VecDeque<OpKey>,
     /// Pops that wait for one partition.
     pub(super) pinned: HashMap<PartitionSlot, VecDeque<OpKey>>,
-}
-
-/// How much of the group has been read from the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scan {
-    /// Only the cursors that acks and pops of a single partition have needed.
-    None,
-    /// The partitions of its queue are being read.
-    Partitions,
-    /// Its cursors are being read.
-    Cursors,
-    /// All cursors have been read. A partition without one has none, unless another broker has created it since.
-    Done,
+    pub(super) residence: Residence,
+    /// The size that its cursors are counted with.
+    pub(super) cursor_bytes: usize,
 }
 
 /// A group's cursor in a partition.
@@ -74,9 +71,13 @@ pub(super) struct Cursor {
     pub(super) confirmed_by: JobId,
     /// The version that its last write replaces. A read that began during that write may still return it.
     replaced: Option<i64>,
+    /// Whether its lease ends earlier than the store says, whose clock was set back. A new read would prolong it.
+    pub(super) is_shortened: bool,
     list: CandidateList,
     /// Whether `ready` has an entry for the partition, which may be stale.
     enqueued: bool,
+    /// Whether a page has brought it, and it has not had its turn since.
+    pub(super) awaits_turn: bool,
 }
 
 /// The cached state of a cursor.
@@ -143,6 +144,15 @@ pub(super) enum Availability {
 }
 
 impl Cursor {
+    /// Whether it must not be evicted.
+    pub(super) fn must_stay(&self) -> bool {
+        self.busy || self.is_shortened
+    }
+
+    pub(super) fn is_leased(&self, now_us: i64) -> bool {
+        matches!(&self.state, CursorState::Row(position) if position.live_lease(now_us).is_some())
+    }
+
     /// Marks it as being written.
     pub(super) fn lock(&mut self) {
         self.busy = true;
@@ -166,19 +176,21 @@ impl Cursor {
             // Its expiry was shortened when it was first read.
             lease.until_us = lease.until_us.min(known.until_us);
         }
+        self.is_shortened = position.lease != row.lease;
         self.state = CursorState::Row(position);
         self.confirmed_by = job;
     }
 }
 
 impl Group {
-    pub(super) fn new(queue: QueueSlot, name: Arc<str>, row: Option<GroupRow>) -> Self {
+    pub(super) fn new(queue: QueueSlot, name: Arc<str>, is_row_unread: bool) -> Self {
         Self {
             queue,
             name,
-            row,
+            row: None,
+            is_row_unread,
             is_noted: false,
-            scan: Scan::None,
+            scan: None,
             changed_by: 0,
             changed_us: 0,
             cursors: HashMap::new(),
@@ -187,16 +199,44 @@ impl Group {
             timer_us: None,
             parked: VecDeque::new(),
             pinned: HashMap::new(),
+            residence: Residence::default(),
+            cursor_bytes: 0,
+        }
+    }
+
+    /// The timestamp at which it starts where it has no cursor.
+    pub(super) fn start_us(&self) -> i64 {
+        self.row.as_ref().map_or(0, |row| row.from_us)
+    }
+
+    /// Whether partitions that are not among its candidates may have messages now.
+    pub(super) fn has_unread(&self) -> bool {
+        self.scan.as_ref().is_some_and(|scan| scan.unread.any())
+    }
+
+    /// When the next candidate or unread partition becomes ready.
+    pub(super) fn timed_us(&self) -> Option<i64> {
+        let unread_us = self.scan.as_ref().and_then(|scan| scan.unread.timed_us());
+        self.timed.first().map(|&(at_us, _)| at_us).into_iter().chain(unread_us).min()
+    }
+
+    /// Keeps the number of a partition that is about to be evicted, if it may have messages.
+    pub(super) fn note_eviction(&mut self, key: PartitionSlot, partition: &Partition) {
+        let Some(Scan { unread, has_served, .. }) = &mut self.scan else { return };
+        let cursor = self.cursors.get(&key);
+        match cursor.map_or(CandidateList::None, |cursor| cursor.list) {
+            CandidateList::Ready if *has_served && cursor.is_some_and(|cursor| cursor.awaits_turn) => {
+                unread.put_back(partition.number)
+            }
+            CandidateList::None if !partition.stale => {}
+            CandidateList::None | CandidateList::Ready => unread.add(partition.number),
+            CandidateList::Timed(at_us) => unread.add_timed(partition.number, at_us),
         }
     }
 
     /// The cached state of the cursor in a partition.
     pub(super) fn cursor_state(&self, key: PartitionSlot) -> CursorState {
-        match self.cursors.get(&key) {
-            Some(cursor) => cursor.state.clone(),
-            None if self.scan == Scan::Done => CursorState::Absent { start: None },
-            None => CursorState::Unread,
-        }
+        self.cursors.get(&key).map_or(CursorState::Unread, |cursor| cursor.state.clone())
     }
 
     pub(super) fn is_busy(&self, key: PartitionSlot) -> bool {
@@ -204,8 +244,7 @@ impl Group {
     }
 
     pub(super) fn cursor(&mut self, key: PartitionSlot) -> &mut Cursor {
-        let state = self.cursor_state(key);
-        self.cursors.entry(key).or_insert_with(|| Cursor { state, ..Cursor::default() })
+        self.cursors.entry(key).or_default()
     }
 
     /// Where the group starts in a partition without a cursor, if that can be told without reading segments. A
@@ -309,6 +348,11 @@ impl Group {
 
     /// Removes a claimed partition from the candidates.
     pub(super) fn take(&mut self, key: PartitionSlot) {
+        if let Some(scan) = &mut self.scan
+            && let Some(cursor) = self.cursors.get_mut(&key).filter(|cursor| cursor.list == CandidateList::Ready)
+        {
+            (cursor.awaits_turn, scan.turns, scan.has_served) = (false, scan.turns.saturating_sub(1), true);
+        }
         self.update_candidate(key, Availability::Nothing);
         if self.ready.front() == Some(&key) {
             self.ready.pop_front();
@@ -357,6 +401,8 @@ impl Group {
                 }
             }
         }
+        let is_in_time = |at_us| self.timer_us.is_some_and(|timer_us| timer_us <= at_us);
+        assert!(self.timed_us().is_none_or(is_in_time), "the timer fires in time for unread partitions");
         assert_eq!((self.ready.len(), self.timed.len()), (enqueued, timed), "ready and timed candidates");
     }
 

@@ -149,7 +149,7 @@ impl<T: Copy> Log<T> {
         self.cache.advance(key, next, stamp_us, visibility);
         self.confirm_for_kafka(key);
         self.note_stable_offset(key);
-        self.evaluate_groups(key);
+        self.update_groups(key, true);
         true
     }
 

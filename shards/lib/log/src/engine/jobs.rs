@@ -2,15 +2,16 @@
 //!
 //! Jobs are numbered in the order in which they start. So their numbers tell whether a read may have missed a write.
 
-use std::mem;
+use std::{collections::VecDeque, mem, sync::Arc};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 use super::{
     batch::Plan,
     bucket_outage::BucketOutage,
     bundles::BundlePlan,
     kafka_transactions::TransactionsJob,
+    key_reads::KeyReads,
     operations::{OpKey, Wait},
     read::LargeReads,
     retention::RetentionJob,
@@ -19,15 +20,26 @@ use crate::{
     id::{PartitionId, QueueId},
     kafka::{epochs::SuspectedLoss, groups::GroupId},
     key::KeyName,
-    store::{Create, JobId, Load, Work},
+    store::{Admin, Create, JobId, Load, Work},
 };
 
 /// Maximum number of rows that one piece of work creates.
 const CREATES_MAX: usize = 1000;
 
+/// The lanes of loads that take turns at the store, and how many rows each may have there. The rows of pages must not pile
+/// up, and a store needs some KiB for each lookup that it runs.
+const PAGES: usize = 0;
+const LOOKUPS: usize = 1;
+const LANE_ROWS_MAX: [u32; 2] = [4000, 256];
+
+/// A page of queues counts with this many rows, because most have far fewer than they may.
+const QUEUE_PAGE_ROWS: u32 = 250;
+
 /// What a job is for.
 pub(super) enum Job {
     Load(Load),
+    /// Reads a page for a group of a queue.
+    Candidates(QueueId, Arc<str>),
     Convert(PartitionId, Wait),
     Create(Vec<(Wait, Create)>),
     Commit(Box<Plan>),
@@ -55,6 +67,53 @@ pub(super) enum Job {
 struct RunningJob {
     job: Job,
     started_us: u64,
+    /// If it brings rows of queues, partitions, groups or cursors: the last job that had started when the store got it.
+    reads_after: Option<JobId>,
+    /// Its lane and its rows, if it has to take its turn.
+    lane: Option<(usize, u32)>,
+}
+
+/// The loads that wait for their turn, and the rows of those that the store has got.
+#[derive(Default)]
+struct Lane {
+    waiting: VecDeque<(JobId, Work)>,
+    rows: u32,
+}
+
+fn brings_rows(work: &Work) -> bool {
+    match work {
+        Work::Load(load) => matches!(
+            load,
+            Load::Queue { .. }
+                | Load::Discover { .. }
+                | Load::Group { .. }
+                | Load::Partition { .. }
+                | Load::PartitionById(_)
+                | Load::Partitions { .. }
+                | Load::Candidates { .. }
+                | Load::Cursor { .. }
+                | Load::Lease { .. }
+        ),
+        Work::Admin(admin) => matches!(admin, Admin::Configure { .. } | Admin::Extend { .. } | Admin::BeginEpochs(..)),
+        work => matches!(work, Work::Create(_)),
+    }
+}
+
+fn lane_of(work: &Work) -> Option<(usize, u32)> {
+    let Work::Load(load) = work else { return None };
+    match load {
+        Load::Partitions { limit, .. } | Load::Candidates { limit, .. } => Some((PAGES, *limit)),
+        Load::Discover { .. } => Some((PAGES, QUEUE_PAGE_ROWS)),
+        Load::Queue { .. }
+        | Load::Group { .. }
+        | Load::Partition { .. }
+        | Load::PartitionById(_)
+        | Load::Cursor { .. }
+        | Load::Indexes { .. }
+        | Load::Tails { .. }
+        | Load::OffsetAt { .. } => Some((LOOKUPS, 1)),
+        _ => None,
+    }
 }
 
 /// The jobs in flight.
@@ -66,8 +125,10 @@ pub(super) struct Jobs {
     current_started_us: u64,
     /// The work of new jobs, until the caller takes it.
     work: Vec<(JobId, Work)>,
+    lanes: [Lane; 2],
     /// Rows to create at the end of the turn, each with the wait that this ends.
     creates: Vec<(Wait, Create)>,
+    key_reads: KeyReads,
     large_reads: LargeReads,
     bucket_outage: BucketOutage,
 }
@@ -75,18 +136,60 @@ pub(super) struct Jobs {
 impl Jobs {
     pub(super) fn start(&mut self, job: Job, work: Work, mono_us: u64) -> JobId {
         self.last += 1;
-        self.running.insert(self.last, RunningJob { job, started_us: mono_us });
-        self.work.push((self.last, work));
+        let lane = lane_of(&work);
+        let reads_after = (lane.is_none() && brings_rows(&work)).then_some(self.last);
+        self.running.insert(self.last, RunningJob { job, started_us: mono_us, reads_after, lane });
+        if let Some((lane, _)) = lane {
+            self.lanes[lane].waiting.push_back((self.last, work));
+            self.send_waiting();
+        } else {
+            self.work.push((self.last, work));
+        }
         self.last
     }
 
+    fn send_waiting(&mut self) {
+        for (lane, rows_max) in self.lanes.iter_mut().zip(LANE_ROWS_MAX) {
+            while lane.rows < rows_max
+                && let Some((id, work)) = lane.waiting.pop_front()
+            {
+                let running = self.running.get_mut(&id).expect("a load only ends after it was sent");
+                running.reads_after = brings_rows(&work).then_some(self.last);
+                lane.rows += running.lane.map_or(0, |(_, rows)| rows);
+                self.work.push((id, work));
+            }
+        }
+    }
+
     pub(super) fn take_work(&mut self) -> Vec<(JobId, Work)> {
+        self.send_waiting();
         mem::take(&mut self.work)
+    }
+
+    /// What the store is reading: the job since which rows may be on their way, and the partitions whose contents are.
+    pub(super) fn reads(&self) -> (JobId, HashSet<PartitionId>) {
+        let oldest = self.running.values().filter_map(|running| running.reads_after).min();
+        let partitions = self.running.values().filter_map(|running| match running.job {
+            Job::Convert(partition, _)
+            | Job::Load(
+                Load::Segments { partition, .. }
+                | Load::Indexes { partition, .. }
+                | Load::Tails { partition, .. }
+                | Load::Aborted { partition, .. }
+                | Load::OffsetAt { partition, .. }
+                | Load::Cursor { partition, .. },
+            ) => Some(partition),
+            _ => None,
+        });
+        (oldest.unwrap_or(JobId::MAX), partitions.collect())
     }
 
     /// Removes a job whose outcome has arrived. It is the [current](Self::current) one from now on.
     pub(super) fn end(&mut self, id: JobId) -> Job {
-        let RunningJob { job, started_us } = self.running.remove(&id).expect("each job ends once");
+        let RunningJob { job, started_us, lane, .. } = self.running.remove(&id).expect("each job ends once");
+        if let Some((lane, rows)) = lane {
+            self.lanes[lane].rows -= rows;
+        }
         (self.current, self.current_started_us) = (id, started_us);
         job
     }
@@ -109,6 +212,11 @@ impl Jobs {
     /// When that job was started.
     pub(super) fn current_started_us(&self) -> u64 {
         self.current_started_us
+    }
+
+    /// The reads of keys that operations share.
+    pub(super) fn key_reads_mut(&mut self) -> &mut KeyReads {
+        &mut self.key_reads
     }
 
     /// The reads that run one at a time.
@@ -156,6 +264,10 @@ impl Jobs {
 
 #[cfg(feature = "invariants")]
 impl Jobs {
+    pub(super) fn key_reads(&self) -> &KeyReads {
+        &self.key_reads
+    }
+
     pub(super) fn large_reads(&self) -> &LargeReads {
         &self.large_reads
     }

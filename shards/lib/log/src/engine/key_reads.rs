@@ -27,15 +27,15 @@ impl<T: Copy> Log<T> {
     /// Reads keys for an operation, which waits for them.
     pub(super) fn read_keys(&mut self, key: OpKey, names: Vec<KeyName>) {
         if self.ops.wait(key, Wait::Own(key)) {
-            self.key_reads.waiting.push_back((key, names));
+            self.jobs.key_reads_mut().waiting.push_back((key, names));
         }
     }
 
     /// Starts to read keys. Operations that arrive meanwhile share the next job.
     pub(super) fn emit_key_reads(&mut self) {
-        while self.key_reads.jobs < KEY_JOBS_MAX && !self.key_reads.waiting.is_empty() {
+        while self.jobs.key_reads_mut().jobs < KEY_JOBS_MAX && !self.jobs.key_reads_mut().waiting.is_empty() {
             let (mut count, mut reads, mut all) = (0, Vec::new(), Vec::new());
-            while let Some((op, names)) = self.key_reads.waiting.pop_front() {
+            while let Some((op, names)) = self.jobs.key_reads_mut().waiting.pop_front() {
                 count += names.len();
                 if let Some(tenant) = self.transaction(op).map(|tx| tx.tenant()) {
                     all.extend(names.iter().map(|name| (tenant, name.clone())));
@@ -48,14 +48,14 @@ impl<T: Copy> Log<T> {
                 }
             }
             if !reads.is_empty() {
-                self.key_reads.jobs += 1;
+                self.jobs.key_reads_mut().jobs += 1;
                 self.start(Job::Keys(reads), Work::Load(Load::Keys(all)));
             }
         }
     }
 
     pub(super) fn keys_read(&mut self, reads: Vec<(OpKey, Vec<KeyName>)>, outcome: Result<Loaded, StoreFailure>) {
-        self.key_reads.jobs -= 1;
+        self.jobs.key_reads_mut().jobs -= 1;
         let mut rows = match outcome {
             Ok(Loaded::Keys(rows)) => rows.into_iter(),
             Ok(loaded) => panic!("a read of keys was answered with {loaded:?}"),
@@ -67,7 +67,7 @@ impl<T: Copy> Log<T> {
                         continue;
                     };
                     let own = names.iter().map(|name| (tenant, name.clone())).collect();
-                    self.key_reads.jobs += 1;
+                    self.jobs.key_reads_mut().jobs += 1;
                     self.start(Job::Keys(vec![(op, names)]), Work::Load(Load::Keys(own)));
                 }
                 return;

@@ -7,6 +7,7 @@ use queen_ids::TenantId;
 use super::{
     ack_search::AckSearch,
     changes::ChangeOp,
+    discovery::Discovery,
     first_read::FirstRead,
     kafka_transactions::Task,
     positions::GroupsOp,
@@ -76,8 +77,9 @@ pub(super) struct PopOp {
     pub(super) request: PopRequest,
     /// The groups that it takes messages from, as far as they are known.
     pub(super) groups: Vec<GroupSlot>,
-    /// The queues that a discovery has found.
-    pub(super) discovered: Option<Vec<QueueId>>,
+    pub(super) discovery: Discovery,
+    /// How often it has waited for pages of candidates.
+    pub(super) page_rounds: u32,
     /// The store's time when the pop came. A group that it creates starts here.
     pub(super) arrived_us: Option<i64>,
     pub(super) first_read: FirstRead,

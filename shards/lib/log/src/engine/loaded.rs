@@ -6,18 +6,18 @@ use super::{
     Log,
     damage::DamagedSegment,
     dedup,
-    group::{CursorState, Scan},
+    group::CursorState,
     kind::Kind,
     operations::{OpKey, Wait},
     read_ahead::{Chunk, limit_for},
-    table::{PartitionSlot, QueueSlot},
+    table::{GroupSlot, PartitionSlot, QueueSlot},
     waitlists::Awaited,
 };
 use crate::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
     segment::{Segment, SegmentError, layout},
-    store::{Created, Load, Loaded},
+    store::{Created, GROUPS_PER_QUEUE, Load, Loaded},
     stored::Packer,
 };
 
@@ -31,33 +31,27 @@ impl<T: Copy> Log<T> {
         match (load, loaded) {
             (Load::Queue { .. }, Loaded::Queue(found)) => match found {
                 Some((row, groups)) => {
-                    self.put_queue(&row, groups);
+                    let queue = self.put_queue(&row, groups);
+                    waiters.iter().for_each(|&key| self.hold_queue(key, queue));
                     confirmed = Some(row.id);
                 }
                 None => absent = true,
             },
-            (Load::Discover { .. }, Loaded::Queues(found)) => {
-                let ids: Vec<_> = found.iter().map(|(row, _)| row.id).collect();
-                for (row, groups) in found {
-                    self.put_queue(&row, groups);
-                }
-                for key in &waiters {
-                    if let Some(op) = self.ops.get_mut(*key)
-                        && let Kind::Pop(pop) = &mut op.kind
-                    {
-                        pop.discovered = Some(ids.clone());
-                    }
+            (Load::Discover { .. }, Loaded::Queues(found)) => self.discovered(load, found, &waiters),
+            (Load::Group { queue, group }, Loaded::Group(found)) => {
+                if let Some(queue) = self.cache.queue_by_id(*queue) {
+                    self.put_registration(queue, group, found);
                 }
             }
             (Load::Partition { queue, .. }, Loaded::Partition(found)) => match found {
-                Some(row) => self.put_partition_of(*queue, &row),
+                Some(row) => self.put_partition_of(*queue, &row, &waiters),
                 None => absent = true,
             },
             (Load::PartitionById(id), Loaded::PartitionById(found)) => match found {
                 Some((row, queue, groups)) => {
                     confirmed = Some(queue.id);
-                    let queue = self.put_queue(&queue, groups);
-                    self.put_partition(&row, queue);
+                    self.put_queue(&queue, groups);
+                    self.put_partition_of(queue.id, &row, &waiters);
                 }
                 None => {
                     absent = true;
@@ -65,8 +59,7 @@ impl<T: Copy> Log<T> {
                     self.partition_is_gone(*id);
                 }
             },
-            (Load::Partitions { .. }, Loaded::Partitions(rows)) => self.scanned_partitions(load, &rows),
-            (Load::CursorsOf { .. }, Loaded::Cursors(rows)) => self.scanned_cursors(load, &rows),
+            (Load::Partitions { .. }, Loaded::Partitions(rows)) => self.view_page_read(load, &rows),
             (Load::Cursor { partition, group }, Loaded::Cursor(found)) => {
                 self.cursor_read(*partition, group, found.as_ref());
             }
@@ -197,28 +190,41 @@ impl<T: Copy> Log<T> {
     /// removed.
     pub(super) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
         let (key, displaced) = self.cache.put_queue(row);
+        self.cache[key].residence.note_change(self.jobs.last());
+        self.recount_queue(key);
         self.queue_checked(key);
         if let Some(old) = displaced {
             self.forget_queue(old);
         }
+        self.cache[key].lacks_groups |= groups.len() >= GROUPS_PER_QUEUE;
         for row in groups {
-            self.put_group(key, row);
+            // Otherwise each read of a partition would bring back the groups that were evicted.
+            if !self.cache[key].lacks_groups || self.cache[key].groups.contains_key(&row.group) {
+                self.put_registration(key, &Arc::clone(&row.group), Some(row));
+            }
         }
         self.publish_row(key);
         key
     }
 
-    fn put_group(&mut self, queue: QueueSlot, row: GroupRow) {
-        let group = self.group_of(queue, &row.group);
+    /// Caches the registration of a group, or that the store has none.
+    pub(super) fn put_registration(&mut self, queue: QueueSlot, name: &Arc<str>, row: Option<GroupRow>) -> GroupSlot {
+        let slot = self.group_of(queue, name);
+        let group = &mut self.groups[slot];
         // An operator may have changed or deleted it since it was read.
-        if self.jobs.current() > self.groups[group].changed_by {
-            self.groups[group].row = Some(row);
+        if self.jobs.current() > group.changed_by {
+            group.row = row.or(group.row.take());
+            group.is_row_unread = false;
+            group.residence.note_change(self.jobs.last());
         }
+        slot
     }
 
-    fn put_partition_of(&mut self, queue: QueueId, row: &PartitionRow) {
+    /// Caches a partition's row, and keeps it for the operations that have waited for it.
+    fn put_partition_of(&mut self, queue: QueueId, row: &PartitionRow, waiters: &[OpKey]) {
         if let Some(queue) = self.cache.queue_by_id(queue) {
-            self.put_partition(row, queue);
+            let partition = self.put_partition(row, queue);
+            waiters.iter().for_each(|&key| self.hold_partition(key, partition));
         }
     }
 
@@ -240,34 +246,24 @@ impl<T: Copy> Log<T> {
         if new {
             self.wake_awaiting_creation();
             self.wake_fetches(Awaited::NewPartition(queue));
-            if row.next > 0 {
-                self.mark_cursors_unread(key, queue);
-            }
         }
         self.confirm_for_kafka(key);
         self.note_stable_offset(key);
-        self.evaluate_groups(key);
+        self.recount_partition(key);
+        self.update_groups(key, before.is_some_and(|before| before < self.cache[key].next));
         key
-    }
-
-    /// Has the groups read their cursors in a partition that was found after they had read their cursors. It has
-    /// messages, so they may have a cursor there.
-    fn mark_cursors_unread(&mut self, partition: PartitionSlot, queue: QueueSlot) {
-        for group in self.cache.groups_of(queue) {
-            let group = &mut self.groups[group];
-            if group.scan == Scan::Done && !group.cursors.contains_key(&partition) {
-                group.cursor(partition).state = CursorState::Unread;
-            }
-        }
     }
 
     /// Stores the offset at which a group starts in a partition.
     fn start_found(&mut self, key: OpKey, partition: PartitionId, offset: u64) {
         let Some(partition) = self.cache.partition_by_id(partition) else { return };
         let Some(Kind::Pop(pop)) = self.ops.get(key).map(|op| &op.kind) else { return };
+        let name = Arc::clone(&pop.request.group);
         for group in pop.groups.clone() {
             let Some(group) = self.groups.get_mut(group) else { continue };
             if self.jobs.current() > group.changed_by
+                // Its group may have been evicted, and another one may have got the slot.
+                && group.name == name
                 && group.queue == self.cache[partition].queue
                 && let CursorState::Absent { start } = &mut group.cursor(partition).state
             {
@@ -295,22 +291,27 @@ impl<T: Copy> Log<T> {
     }
 
     pub(super) fn created(&mut self, wait: &Wait, created: Created) {
+        let waiters = self.ops.waiters(wait).to_vec();
         match (wait, created) {
             (Wait::CreateQueue(..), Created::Queue(row, groups)) => {
                 self.reports.add_created_or_deleted(row.id);
-                self.put_queue(&row, groups);
+                let queue = self.put_queue(&row, groups);
+                waiters.iter().for_each(|&key| self.hold_queue(key, queue));
                 self.wake_awaiting_creation();
             }
             // It was deleted right after its creation, so those that wait create it again.
             (Wait::CreateQueue(..), Created::Gone) => {}
-            (Wait::CreatePartition(queue, _), Created::Partition(row)) => self.put_partition_of(*queue, &row),
-            (Wait::CreateGroup(queue, _), Created::Group { row, is_new }) => {
+            (Wait::CreatePartition(queue, _), Created::Partition(row)) => {
+                self.put_partition_of(*queue, &row, &waiters);
+                self.note_created(row.id);
+            }
+            (Wait::CreateGroup(queue, name), Created::Group { row, is_new }) => {
                 self.reports.add_changed(*queue);
                 if let Some(queue) = self.cache.queue_by_id(*queue) {
-                    self.put_group(queue, row);
+                    self.put_registration(queue, name, Some(row));
                 }
                 // The first one to wait for it has created it.
-                let creator = self.ops.waiters(wait).first().copied();
+                let creator = waiters.first().copied();
                 if is_new
                     && let Some(op) = creator.and_then(|key| self.ops.get_mut(key))
                     && let Kind::Pop(pop) = &mut op.kind

@@ -20,8 +20,9 @@ use crate::{
 pub(super) const REFRESH_US: u64 = 1_000_000;
 pub(super) const STALE_US: u64 = 2_000_000;
 
-/// The maximum number of groups that are remembered.
-pub(super) const GROUPS_MAX: usize = 100_000;
+/// The number of groups that are remembered: as many as partitions fit into memory, within these limits.
+const GROUPS_MIN: usize = 1000;
+const GROUPS_MAX: usize = 100_000;
 
 /// Whether groups have Kafka members.
 #[derive(Debug, Default)]
@@ -45,6 +46,10 @@ struct Sighting {
 }
 
 impl<T: Copy> Log<T> {
+    pub(super) fn groups_max(&self) -> usize {
+        self.room.partitions_max().clamp(GROUPS_MIN, GROUPS_MAX)
+    }
+
     /// Checks that a group has no Kafka members. Returns what becomes of the operation if it cannot go on.
     pub(super) fn yield_to_kafka(&mut self, key: OpKey, tenant: TenantId, group: &Arc<str>) -> Option<StepResult> {
         let group = GroupId { tenant, name: Arc::clone(group) };
@@ -68,8 +73,8 @@ impl<T: Copy> Log<T> {
 
     /// Notes whether a group has Kafka members, as of a job.
     pub(super) fn note_members(&mut self, group: GroupId, has_members: bool, job: JobId) {
-        let known = &mut self.kafka_members.on_listeners;
-        if known.len() >= GROUPS_MAX {
+        let (groups_max, known) = (self.groups_max(), &mut self.kafka_members.on_listeners);
+        if known.len() >= groups_max {
             known.clear();
         }
         let before = known.get(&group).copied();

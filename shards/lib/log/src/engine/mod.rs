@@ -45,6 +45,7 @@ mod damage;
 mod deadlines;
 mod dedup;
 mod deliveries;
+mod discovery;
 mod done;
 mod encryption;
 mod facades;
@@ -85,6 +86,7 @@ mod refresh;
 mod reports;
 mod resolve;
 mod retention;
+mod room;
 mod routing;
 mod scan;
 mod segment_transactions;
@@ -97,6 +99,7 @@ mod timers;
 mod topics;
 mod transaction;
 mod unclaim;
+mod unread;
 mod use_order;
 mod waitlists;
 
@@ -112,7 +115,6 @@ use self::{
     group::Group,
     jobs::{Job, Jobs},
     kafka_transactions::{KafkaTransactions, Task},
-    key_reads::KeyReads,
     kind::{AckOp, FetchOp, Kind, PopOp, PushOp, RequeueOp},
     leases::Leases,
     locks::Locks,
@@ -125,6 +127,7 @@ use self::{
     refresh::Refresh,
     reports::Reports,
     retention::Retention,
+    room::Room,
     table::{GroupSlot, Table},
     timers::Timers,
     topics::{CreateTopicOp, TopicOp, Topics},
@@ -149,7 +152,8 @@ use crate::{
 /// Configuration of a [`Log`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {
-    /// Size of the segment cache in bytes. The index of transaction ids gets a quarter as much in addition.
+    /// Size of the cache in bytes: of segments, and up to half of it of the rows of queues, partitions and groups. The
+    /// index of transaction ids gets a quarter as much in addition.
     pub cache_bytes: usize,
     /// Maximum number of concurrent commits.
     pub commits_max: usize,
@@ -190,6 +194,7 @@ pub struct Log<T> {
     cache: Cache,
     groups: Table<GroupSlot, Group>,
     leases: Leases,
+    room: Room,
     topics: Topics,
     kafka_members: KafkaMembers,
     kafka_transactions: KafkaTransactions,
@@ -206,7 +211,6 @@ pub struct Log<T> {
     commits: Commits,
     bundles: Bundles,
     read_ahead: ReadAhead,
-    key_reads: KeyReads,
     refresh: Refresh,
     retention: Retention,
     losses: Losses,
@@ -292,6 +296,7 @@ impl<T: Copy> Log<T> {
             cache: Cache::default(),
             groups: Table::default(),
             leases: Leases::default(),
+            room: Room::new(config.cache_bytes),
             topics: Topics::default(),
             kafka_members: KafkaMembers::default(),
             kafka_transactions: KafkaTransactions::default(),
@@ -304,7 +309,6 @@ impl<T: Copy> Log<T> {
             commits: Commits::new(config.commits_max),
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
             read_ahead: ReadAhead::default(),
-            key_reads: KeyReads::default(),
             refresh: Refresh::default(),
             retention: Retention::default(),
             losses: Losses::default(),
@@ -378,6 +382,7 @@ impl<T: Copy> Log<T> {
             self.finish(key, Answer::Failed(Failure::Overloaded));
         } else {
             self.launch(key);
+            self.await_room(key);
         }
         key
     }
@@ -431,7 +436,7 @@ impl<T: Copy> Log<T> {
             let is_wanted = self.ops.has_ready() || self.own_work_due_us().is_some_and(|due_us| due_us <= mono_us);
             if is_wanted && self.clock.begin_request() {
                 // Read the horizon first, so that all rows are read after it.
-                self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX }));
+                self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX, limit: 0 }));
             }
             return;
         }
@@ -462,7 +467,8 @@ impl<T: Copy> Log<T> {
         self.start_refresh();
         self.start_retention();
         self.look_for_timers();
-        self.cache.shrink(self.config.cache_bytes);
+        self.evict();
+        self.cache.shrink(self.room.segment_bytes_max(self.config.cache_bytes));
     }
 
     /// Takes the new work for the store.
@@ -573,6 +579,7 @@ impl<T: Copy> Log<T> {
     fn finish(&mut self, key: OpKey, answer: Answer) {
         let Some((kind, due_us)) = self.ops.answer(key, answer) else { return };
         self.deadlines.clear(due_us, key);
+        self.leave_room(key);
         match kind {
             Kind::Pop(pop) => self.wake_next(&pop.groups),
             Kind::Produce(produce) => self.produce_ended(key, &produce),

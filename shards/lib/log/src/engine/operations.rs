@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, hash::Hash, mem, sync::Arc};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use queen_ids::TenantId;
 use slab::Slab;
 
@@ -52,7 +52,7 @@ pub(super) struct Op<T> {
     /// When it has to be answered at the latest: the end of its wait for messages, or its timeout.
     pub(super) due_us: u64,
     /// What does not exist, as the store has answered since the operation came. Only valid for this operation.
-    pub(super) absent: Vec<Load>,
+    pub(super) absent: HashSet<Load>,
     /// The queues whose rows the store has returned since the operation came.
     pub(super) confirmed: Vec<QueueId>,
     /// How often it has waited for reads. After a few rounds it takes what is cached, because everything that it needs
@@ -143,7 +143,7 @@ impl<T> Operations<T> {
             is_cancelled: false,
             last_job_before,
             due_us,
-            absent: Vec::new(),
+            absent: HashSet::new(),
             confirmed: Vec::new(),
             rounds: 0,
             probes: Vec::new(),

@@ -4,6 +4,7 @@ use std::{collections::VecDeque, mem};
 
 use super::{
     Log, StepResult,
+    discovery::Discovery,
     first_read::FirstRead,
     kind::{Kind, PopOp},
     operations::OpKey,
@@ -40,6 +41,9 @@ impl<T: Copy> Log<T> {
         one: Option<(GroupSlot, PartitionSlot)>,
     ) -> StepResult {
         self.note_queue_mode(&pop.groups);
+        if let Some(step) = self.discover_more(key, pop) {
+            return step;
+        }
         if self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
@@ -52,7 +56,7 @@ impl<T: Copy> Log<T> {
         }
         pop.first_read = FirstRead::Done;
         // Each append to an open transaction at another broker wakes it in vain. That must not cost it its full batch.
-        self.ops[key].rounds = 0;
+        (self.ops[key].rounds, pop.page_rounds) = (0, 0);
         self.park(key, pop, one)
     }
 
@@ -68,8 +72,15 @@ impl<T: Copy> Log<T> {
         self.refresh.schedule(self.config.refresh_intervals_us, self.mono_us);
         if pop.groups.is_empty() || matches!(pop.request.scope, Scope::Discover { .. }) {
             pop.awaited_creation = true;
-            pop.discovered = None;
+            pop.discovery = Discovery::default();
             self.waitlists.await_creation(key);
+        }
+        for &group in &pop.groups {
+            // Otherwise the pops that have given up would pile up on a queue without messages.
+            let parked = &mut self.groups[group].parked;
+            while parked.front().is_some_and(|first| self.ops.get(*first).is_none()) {
+                parked.pop_front();
+            }
         }
         if let Some((group, partition)) = one {
             let waiting = self.groups[group].pinned.entry(partition).or_default();
@@ -104,7 +115,16 @@ impl<T: Copy> Log<T> {
             group.tidy();
             if let Some(&partition) = group.ready.front() {
                 self.wake_parked(key, partition);
+            } else if group.has_unread() {
+                self.wake_any(key);
             }
+        }
+    }
+
+    /// Wakes one pop that waits for any partition of a group.
+    pub(super) fn wake_any(&mut self, group: GroupSlot) {
+        if let Some(key) = self.first_parked(group) {
+            self.ops.make_ready(key);
         }
     }
 
@@ -124,12 +144,14 @@ impl<T: Copy> Log<T> {
         } else {
             self.groups[group].pinned.insert(partition, pinned);
         }
-        first.or_else(|| {
-            let parked = mem::take(&mut self.groups[group].parked);
-            let (first, parked) = self.take_first(parked);
-            self.groups[group].parked = parked;
-            first
-        })
+        first.or_else(|| self.first_parked(group))
+    }
+
+    fn first_parked(&mut self, group: GroupSlot) -> Option<OpKey> {
+        let parked = mem::take(&mut self.groups[group].parked);
+        let (first, parked) = self.take_first(parked);
+        self.groups[group].parked = parked;
+        first
     }
 
     fn take_first(&mut self, mut waiting: VecDeque<OpKey>) -> (Option<OpKey>, VecDeque<OpKey>) {

@@ -13,6 +13,7 @@ use super::{
     ack::CursorRef,
     attempts::Allowance,
     claim::{Claim, ClaimOptions},
+    discovery::Discovery,
     first_read::FirstRead,
     group::{Availability, CursorState},
     kind::PopOp,
@@ -65,7 +66,8 @@ impl PopOp {
         Self {
             request,
             groups: Vec::new(),
-            discovered: None,
+            discovery: Discovery::default(),
+            page_rounds: 0,
             arrived_us: None,
             first_read: FirstRead::Pending,
             linger_until_us: None,
@@ -79,6 +81,11 @@ impl PopOp {
             skipped: 0,
             damage: None,
         }
+    }
+
+    /// How many partitions it may claim. Each has a message at least.
+    pub(super) fn partitions_max(&self) -> usize {
+        self.request.partitions.min(self.request.batch) as usize
     }
 
     /// An answer without messages.
@@ -131,7 +138,7 @@ impl<T: Copy> Log<T> {
         self.count_skipped(pop);
         let wait_for_more = self.may_wait_for_more(key);
         let mut budget = PopBudget {
-            partitions: if wait_for_more { pop.request.partitions as usize } else { 1 },
+            partitions: if wait_for_more { pop.partitions_max() } else { 1 },
             messages: u64::from(pop.request.batch),
             bytes: self.config.answer_bytes_max,
             metadata_bytes: self.metadata_bytes_max(),
@@ -143,10 +150,7 @@ impl<T: Copy> Log<T> {
                 claims.push(claim);
             }
         } else {
-            for index in 0..pop.groups.len() {
-                let group = pop.groups[index];
-                self.check_group(key, group, &mut claims, &mut budget);
-            }
+            self.check_groups_of(key, pop, &mut claims, &mut budget);
         }
         if self.ops[key].waits() > 0 {
             return StepResult::Pending;
@@ -164,6 +168,7 @@ impl<T: Copy> Log<T> {
         if !self.can_plan_writes() {
             return StepResult::Stalled;
         }
+        self.note_turn(pop, claims[claims.len() - 1].group);
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
         self.claim(key, options, claims);
         StepResult::Pending
@@ -171,6 +176,26 @@ impl<T: Copy> Log<T> {
 
     fn conflates_any(&self, groups: &[GroupSlot]) -> bool {
         groups.iter().any(|&group| self.groups[group].row.as_ref().is_some_and(|row| row.conflation))
+    }
+
+    /// Checks the candidates of a pop's groups in their order, and has further ones read if they are due or needed.
+    fn check_groups_of(&mut self, key: OpKey, pop: &mut PopOp, claims: &mut Vec<Claim>, budget: &mut PopBudget) {
+        let mut awaits_page = false;
+        for &group in &pop.groups {
+            if !budget.is_left() {
+                break;
+            }
+            if self.top_up(key, pop, group, false) {
+                awaits_page = true;
+                break;
+            }
+            self.check_group(key, group, claims, budget);
+            awaits_page |= budget.is_left() && self.top_up(key, pop, group, true);
+        }
+        if awaits_page || claims.is_empty() && self.ops[key].waits() == 0 && self.await_pages(key, pop) {
+            // That is no round of reading segments.
+            (pop.page_rounds, self.ops[key].rounds) = (pop.page_rounds + 1, self.ops[key].rounds - 1);
+        }
     }
 
     fn check_group(&mut self, key: OpKey, group: GroupSlot, claims: &mut Vec<Claim>, budget: &mut PopBudget) {
@@ -192,7 +217,7 @@ impl<T: Copy> Log<T> {
                     claims.push(claim);
                 }
                 CandidateCheck::Pending => budget.partitions -= 1,
-                CandidateCheck::Nothing => {}
+                CandidateCheck::Nothing => self.cache[partition].residence.release(key),
             }
         }
     }
@@ -229,7 +254,7 @@ impl<T: Copy> Log<T> {
             CursorState::Absent { start } => match start.or_else(|| self.groups[group].start(row)) {
                 Some(start) => (None, start),
                 None => {
-                    let stamp_us = self.groups[group].row.as_ref().map_or(0, |row| row.from_us);
+                    let stamp_us = self.groups[group].start_us();
                     self.need(key, Load::OffsetAt { partition: id, stamp_us });
                     return CandidateCheck::Pending;
                 }

@@ -328,7 +328,12 @@ impl<T: Copy> Log<T> {
         let row = &mut self.cache[key];
         if matches!(row.producers, ProducerState::Unread) && row.next == below && row.forgotten_by < self.jobs.current()
         {
-            row.producers = ProducerState::Known(Box::new(Producers::restore(tails)));
+            let producers = Producers::restore(tails);
+            // Another broker may have written since the row was read, and compaction may have merged these tails away.
+            let is_outdated = producers.first_open().unwrap_or(below) != row.stable();
+            row.stale |= is_outdated && row.doubted_tails.replace(below) != Some(below);
+            row.producers = ProducerState::Known(Box::new(producers));
+            self.recount_partition(key);
         }
     }
 }

@@ -13,6 +13,7 @@ use super::{
     jobs::Job,
     operations::OpKey,
     table::{GroupSlot, QueueSlot},
+    unread::Unread,
 };
 use crate::{
     id::Uuid,
@@ -29,6 +30,9 @@ const DELETIONS_KEPT_US: i64 = 50_000_000;
 /// The same for operators' changes of groups.
 const GROUP_CHANGES_KEPT_US: i64 = 86_000_000_000;
 
+/// While the store has more changes than it reports, everything is read again at this interval.
+const REREAD_US: u64 = 10_000_000;
+
 /// The schedule of refreshes.
 #[derive(Debug, Default)]
 pub(super) struct Refresh {
@@ -43,6 +47,10 @@ pub(super) struct Refresh {
     since_us: Option<i64>,
     /// The horizon when the refresh in flight started.
     query_since_us: Option<i64>,
+    /// Whether changes of messages and of groups were left out since everything was last read again, and when that is due.
+    missed_changes: bool,
+    missed_groups: bool,
+    reread_due_us: u64,
     /// Operations that wait for the next refresh. The one in flight started before they came, so it may miss changes.
     queued_ops: Vec<OpKey>,
     /// Operations that wait for the refresh in flight.
@@ -115,7 +123,7 @@ impl<T: Copy> Log<T> {
         self.refresh.waiting_ops = std::mem::take(&mut self.refresh.queued_ops);
         self.refresh.query_since_us = self.refresh.since_us;
         let since_us = self.refresh.since_us.expect("the horizon is read before anything else");
-        self.start(Job::Refresh, Work::Load(Load::Changed { since_us }));
+        self.start(Job::Refresh, Work::Load(Load::Changed { since_us, limit: self.room.changes_max() as u32 }));
     }
 
     /// Sets the first horizon, before any row is read. Then asks the store for its time.
@@ -138,7 +146,16 @@ impl<T: Copy> Log<T> {
             self.cache.mark_all_stale();
             self.forget_topics();
         }
-        if before_us.is_some_and(|before_us| safe_us - before_us > GROUP_CHANGES_KEPT_US) {
+        let most = [partitions.len(), starts.len(), queues.len(), dropped.len(), groups.len()].into_iter().max();
+        self.refresh.missed_changes |= most >= Some(self.room.changes_max());
+        self.refresh.missed_groups |= groups.len() >= self.room.changes_max();
+        let rereads = self.refresh.missed_changes && self.refresh.reread_due_us <= self.mono_us;
+        if rereads {
+            self.reread_all();
+        }
+        if rereads && std::mem::take(&mut self.refresh.missed_groups)
+            || before_us.is_some_and(|before_us| safe_us - before_us > GROUP_CHANGES_KEPT_US)
+        {
             for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
                 self.forget_cursors(group);
             }
@@ -161,20 +178,35 @@ impl<T: Copy> Log<T> {
         for changed in partitions {
             self.retention.append_reported(changed.queue, changed.partition, self.mono_us);
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
-            match self.cache.partition_by_id(changed.partition) {
+            let cached = self.cache.partition_by_id(changed.partition);
+            match cached {
                 Some(key) => found |= self.observe_log_end(key, &changed),
-                None if self.cache[queue].complete || self.is_topic(queue) => {
+                None if self.is_topic(queue) => {
                     self.read_new_partition(queue, changed.partition);
                     found = true;
                 }
                 None => {}
             }
+            found |= self.announce_reported(queue, cached, changed.number) && cached.is_none();
         }
         self.starts_reported(&starts);
         if !queues.is_empty() || found {
             self.wake_awaiting_creation();
         }
         self.next_refresh(found);
+    }
+
+    /// Has all rows read again, since anything may have changed.
+    fn reread_all(&mut self) {
+        (self.refresh.missed_changes, self.refresh.reread_due_us) = (false, self.mono_us + REREAD_US);
+        self.cache.mark_all_stale();
+        self.forget_topics();
+        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+            self.change_unread(group, Unread::add_all);
+        }
+        for key in self.ops.iter().filter(|(_, op)| op.parked).map(|(key, _)| key).collect::<Vec<_>>() {
+            self.ops.make_ready(key);
+        }
     }
 
     /// Removes a deleted queue, given its id or that of one of its partitions.
@@ -189,9 +221,7 @@ impl<T: Copy> Log<T> {
         let before = self.cache[key].replace_row(row).options;
         self.publish_row(key);
         if (before.delayed_s, before.window_buffer_s) != (row.options.delayed_s, row.options.window_buffer_s) {
-            for partition in self.cache.partitions_of(key) {
-                self.evaluate_groups(partition);
-            }
+            self.evaluate_queue(key);
         }
     }
 

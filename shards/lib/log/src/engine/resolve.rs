@@ -48,6 +48,7 @@ impl<T: Copy> Log<T> {
     /// segment where the cached messages end, reads that segment's index too. During an append it does neither, because
     /// the results could not be used. Returns whether the operation has to wait, for that or for the epoch after a loss.
     pub(super) fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+        self.hold_partition(key, partition);
         if self.await_epoch_of(key, partition) {
             return true;
         }
@@ -124,6 +125,7 @@ impl<T: Copy> Log<T> {
         make: bool,
     ) -> Resolution<QueueSlot> {
         if let Some(queue) = self.cache.queue(tenant, name) {
+            self.hold_queue(key, queue);
             return Resolution::Found(queue);
         }
         let load = Load::Queue { tenant, name: Arc::clone(name) };
@@ -147,6 +149,7 @@ impl<T: Copy> Log<T> {
         let is_confirmed =
             |queue: &QueueSlot| !self.is_store_shared() || self.ops[key].confirmed.contains(&self.cache[*queue].row.id);
         if let Some(queue) = self.cache.queue(tenant, name).filter(is_confirmed) {
+            self.hold_queue(key, queue);
             return Resolution::Found(queue);
         }
         self.need(key, load);
@@ -162,6 +165,7 @@ impl<T: Copy> Log<T> {
         id: QueueId,
     ) -> Resolution<QueueSlot> {
         if let Some(queue) = self.cache.queue(tenant, name).filter(|&queue| self.cache[queue].row.id == id) {
+            self.hold_queue(key, queue);
             return Resolution::Found(queue);
         }
         // A cached queue may be one that another broker has replaced with the wanted one.
@@ -212,9 +216,10 @@ impl<T: Copy> Log<T> {
         make: bool,
     ) -> Resolution<PartitionSlot> {
         if let Some(partition) = self.cache.partition(queue, name) {
+            self.hold_partition(key, partition);
             return Resolution::Found(partition);
         }
-        let (id, complete) = (self.cache[queue].row.id, self.cache[queue].complete);
+        let (id, complete) = (self.cache[queue].row.id, self.cache[queue].is_complete());
         let load = Load::Partition { queue: id, name: Arc::clone(name) };
         // Another broker may have created it since the queue was read. The attempt to create it will tell.
         let absent = self.is_absent(key, &load) || make && complete;
@@ -238,9 +243,22 @@ impl<T: Copy> Log<T> {
         if let Some(&group) = self.cache[queue].groups.get(name) {
             return group;
         }
-        let group = self.groups.insert(Group::new(queue, Arc::clone(name), None));
+        let group = self.groups.insert(Group::new(queue, Arc::clone(name), self.cache[queue].lacks_groups));
+        self.groups[group].changed_by = self.cache[queue].groups_changed_by;
         self.cache[queue].groups.insert(Arc::clone(name), group);
+        self.recount_group(group);
         group
+    }
+
+    /// Finds a queue's group for an operation. Returns `None` while its registration is being read.
+    pub(super) fn resolve_group(&mut self, key: OpKey, queue: QueueSlot, name: &Arc<str>) -> Option<GroupSlot> {
+        let group = self.group_of(queue, name);
+        self.groups[group].residence.hold(key, &self.ops);
+        if self.groups[group].is_row_unread {
+            self.need(key, Load::Group { queue: self.cache[queue].row.id, group: Arc::clone(name) });
+            return None;
+        }
+        Some(group)
     }
 }
 

@@ -28,6 +28,13 @@ pub(super) fn set<K: Eq + Hash>(set: &mut HashSet<K>) {
     }
 }
 
+/// Shrinks a list after a removal, if that is worthwhile.
+pub(super) fn list<T>(list: &mut Vec<T>) {
+    if let Some(capacity) = target_capacity(list.len(), list.capacity()) {
+        list.shrink_to(capacity);
+    }
+}
+
 /// Shrinks a queue after a removal, if that is worthwhile.
 pub(super) fn queue<T>(queue: &mut VecDeque<T>) {
     if let Some(capacity) = target_capacity(queue.len(), queue.capacity()) {

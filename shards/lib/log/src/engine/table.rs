@@ -73,6 +73,11 @@ impl<S: From<usize> + Into<usize>, V> Table<S, V> {
         self.values.get_mut(slot.into())
     }
 
+    /// No slot has this number or a higher one.
+    pub(super) fn slots(&self) -> usize {
+        self.values.capacity()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.values.len()
     }

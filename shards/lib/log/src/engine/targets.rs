@@ -5,10 +5,11 @@ use std::{mem, sync::Arc};
 use super::{
     Log,
     batch::WritePurpose,
-    group::{CursorState, Position, Scan},
+    group::{CursorState, Position},
     kind::PopOp,
     operations::{OpKey, Wait},
     resolve::Resolution,
+    scan::Scan,
     table::{GroupSlot, PartitionSlot, QueueSlot},
 };
 use crate::{
@@ -30,8 +31,7 @@ pub(super) enum Targets {
 }
 
 impl<T: Copy> Log<T> {
-    /// Finds the queues or the partition that a pop takes messages from. If the group is new, registers it. Has its
-    /// candidates read.
+    /// Finds the queues or the partition that a pop takes messages from. If the group is new, registers it.
     pub(super) fn targets(&mut self, key: OpKey, pop: &mut PopOp) -> Targets {
         let tenant = pop.request.tenant;
         // Those of an earlier step may be gone by now.
@@ -51,7 +51,7 @@ impl<T: Copy> Log<T> {
                 if self.reread_partition(key, partition) {
                     return Targets::Pending;
                 }
-                let group = self.group_of(queue, &pop.request.group);
+                let Some(group) = self.resolve_group(key, queue, &pop.request.group) else { return Targets::Pending };
                 self.register_queue_mode(group);
                 pop.groups = vec![group];
                 if !self.create_pinned_cursor(key, pop, group, partition) {
@@ -66,16 +66,11 @@ impl<T: Copy> Log<T> {
                 };
                 if self.prepare_group(key, pop, queue) { Targets::Groups } else { Targets::Pending }
             }
-            Scope::Discover { namespace, task } => {
-                let Some(queues) = pop.discovered.clone() else {
-                    self.need(key, Load::Discover { tenant, namespace, task });
-                    return Targets::Pending;
-                };
+            Scope::Discover { .. } => {
+                let Some(queues) = self.discover(key, pop) else { return Targets::Pending };
                 let mut prepared = true;
-                for id in queues {
-                    if let Some(queue) = self.cache.queue_by_id(id) {
-                        prepared &= self.prepare_group(key, pop, queue);
-                    }
+                for queue in queues {
+                    prepared &= self.prepare_group(key, pop, queue);
                 }
                 match (prepared, pop.groups.is_empty()) {
                     (false, _) => Targets::Pending,
@@ -86,9 +81,9 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Registers a pop's group on a queue, and has its candidates read. Returns `false` while that is in progress.
+    /// Registers a pop's group on a queue, and begins its scan. Returns `false` while that is in progress.
     fn prepare_group(&mut self, key: OpKey, pop: &mut PopOp, queue: QueueSlot) -> bool {
-        let group = self.group_of(queue, &pop.request.group);
+        let Some(group) = self.resolve_group(key, queue, &pop.request.group) else { return false };
         self.register_queue_mode(group);
         if self.groups[group].row.is_none() {
             let id = self.cache[queue].row.id;
@@ -108,9 +103,11 @@ impl<T: Copy> Log<T> {
             }
             return false;
         }
-        if self.groups[group].scan != Scan::Done {
-            self.scan(group);
-            self.ops.wait(key, Wait::Scan(group));
+        let skips = self.groups[group].start_us() > 0;
+        let is_first_sweep = self.groups[group].scan.get_or_insert_with(Scan::new).unread.is_first_sweep();
+        // The pop that registers a group is told what that skips in all partitions.
+        if is_first_sweep && skips && pop.registered.contains(&self.cache[queue].row.id) {
+            self.read_page(key, group);
             return false;
         }
         self.set_conflation(pop, group);
@@ -146,10 +143,8 @@ impl<T: Copy> Log<T> {
         let is_new = !matches!(known, CursorState::Row(_)) && self.groups[group].row.is_none();
         let is_shared = self.config.refresh_intervals_us.is_some();
         // Another broker may have registered the group, and so chosen its start in every partition.
-        let groups = (is_new && is_shared && !mem::replace(&mut pop.has_read_groups, true)).then(|| {
-            let queue = &self.cache[row.queue].row;
-            Load::Queue { tenant: queue.tenant, name: Arc::clone(&queue.name) }
-        });
+        let groups = (is_new && is_shared && !mem::replace(&mut pop.has_read_groups, true))
+            .then(|| Load::Group { queue: self.cache[row.queue].row.id, group: Arc::clone(&pop.request.group) });
         let cursor = matches!(known, CursorState::Unread)
             .then(|| Load::Cursor { partition: row.id, group: Arc::clone(&self.groups[group].name) });
         if groups.is_some() || cursor.is_some() {
@@ -194,18 +189,7 @@ impl<T: Copy> Log<T> {
         for queue in mem::take(&mut pop.registered) {
             let Some(queue) = self.cache.queue_by_id(queue) else { continue };
             let key = self.group_of(queue, &pop.request.group);
-            let group = &self.groups[key];
-            let from_us = group.row.as_ref().map_or(0, |row| row.from_us);
-            let partitions = self.cache.partitions_of(queue).into_iter().filter(|&partition| {
-                // Where it has a cursor, it was created by a pop of that partition.
-                !matches!(group.cursor_state(partition), CursorState::Row(_))
-            });
-            let skipped = partitions.map(|partition| {
-                let row = &self.cache[partition];
-                let start = group.start(row).unwrap_or_else(|| row.cached_offset_at(from_us));
-                start.min(row.readable_end()).saturating_sub(row.log_start)
-            });
-            let skipped = skipped.sum();
+            let skipped = self.groups[key].scan.as_ref().map_or(0, |scan| scan.skipped);
             pop.skipped += skipped;
             self.report_skipped(key, skipped);
         }

@@ -5,6 +5,7 @@ use std::mem;
 use hashbrown::HashMap;
 
 use super::{
+    discovery::Turns,
     operations::OpKey,
     shrink,
     table::{PartitionSlot, QueueSlot},
@@ -35,9 +36,15 @@ pub(super) struct Waitlists {
     fetches: HashMap<Awaited, Vec<OpKey>>,
     /// Whether pops are answered without messages, instead of waiting.
     are_pops_paused: bool,
+    turns: Turns,
 }
 
 impl Waitlists {
+    /// Whose turn it is among the queues of namespaces and tasks.
+    pub(super) fn turns(&mut self) -> &mut Turns {
+        &mut self.turns
+    }
+
     pub(super) fn pause_pops(&mut self, paused: bool) {
         self.are_pops_paused = paused;
     }
@@ -93,6 +100,10 @@ impl Waitlists {
             }
         }
         shrink::map(&mut self.fetches);
+    }
+
+    pub(super) fn is_awaited(&self, awaited: Awaited) -> bool {
+        self.fetches.contains_key(&awaited)
     }
 
     /// What fetches wait for.

@@ -135,6 +135,8 @@ pub struct World {
     /// Whether the store loses messages now and then. Then clients only push, because what consumers did with lost
     /// messages cannot be checked.
     loses: bool,
+    /// For how many partitions the brokers have room, if not for all.
+    room: Option<usize>,
     brokers: Vec<Broker>,
     tokens: u64,
     payloads: u64,
@@ -158,12 +160,17 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64, brokers: usize) -> Self {
+        Self::with_room(seed, brokers, None)
+    }
+
+    pub fn with_room(seed: u64, brokers: usize, room: Option<usize>) -> Self {
         let mut world = Self {
             random: Random::new(seed),
             now_us: 1_700_000_000_000_000,
             store: Store::varied(seed),
             store_down: false,
             loses: false,
+            room,
             brokers: Vec::new(),
             tokens: 0,
             payloads: 0,
@@ -201,6 +208,9 @@ impl World {
             seed: self.random.next_u64(),
         };
         let mut log = Log::new(config);
+        if let Some(partitions) = self.room {
+            log.set_room_for_partitions(partitions);
+        }
         log.set_large_commit_bytes((config.seed.is_multiple_of(2)).then_some(100));
         log.set_retention_interval(5_000_000, 0);
         Broker { log, started_us: self.now_us, pending: HashMap::new(), jobs: Vec::new(), has_input: false }
@@ -772,6 +782,12 @@ impl World {
                 continue;
             }
             assert_eq!(cursor.next.max(row.log_start), row.next, "{group} has consumed everything in {partition}");
+        }
+        let is_drained = |queue| QUEUES.contains(&&*self.store.queues[&queue].name);
+        for row in self.store.partitions.values().filter(|row| row.next > row.log_start && is_drained(row.queue)) {
+            for (group, _) in GROUPS.into_iter().filter(|(_, start)| *start == Some(Start::All)) {
+                assert!(self.store.cursors.contains_key(&(row.id, group.into())), "{group} has not found {}", row.id);
+            }
         }
         self.check_replay();
     }

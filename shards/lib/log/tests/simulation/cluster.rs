@@ -54,11 +54,20 @@ pub struct Setup {
     pub has_retention: bool,
     pub has_timers: bool,
     pub transactions_open_max: usize,
+    /// Whether odd seeds leave them room for only two partitions.
+    pub may_be_cramped: bool,
 }
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { brokers: 2, cache_bytes_min: 500, has_retention: false, has_timers: false, transactions_open_max: 100 }
+        Self {
+            brokers: 2,
+            cache_bytes_min: 500,
+            has_retention: false,
+            has_timers: false,
+            transactions_open_max: 100,
+            may_be_cramped: true,
+        }
     }
 }
 
@@ -71,6 +80,8 @@ pub struct Cluster {
     pub refuses: fn(&Store, &Work) -> bool,
     pub brokers: Vec<Broker>,
     setup: Setup,
+
+    is_cramped: bool,
     tokens: Token,
     /// Work of crashed brokers that is still on its way to the store.
     orphans: Vec<Work>,
@@ -95,6 +106,7 @@ impl Cluster {
             refuses: |_, _| false,
             brokers: Vec::new(),
             setup,
+            is_cramped: setup.may_be_cramped && seed % 2 == 1,
             tokens: 0,
             orphans: Vec::new(),
             chained: 0,
@@ -124,6 +136,9 @@ impl Cluster {
             transactions_open_max: self.setup.transactions_open_max,
             seed: self.random.next_u64(),
         });
+        if self.is_cramped {
+            log.set_room_for_partitions(2);
+        }
         log.store_has_restarted(self.store.cache.restart);
         // Half of the brokers have a store with a pipeline, for which two or three small messages are large.
         log.set_large_commit_bytes(self.random.chance(50).then_some(100));

@@ -57,7 +57,7 @@ fn plain() -> Request {
 impl Rig {
     /// Brokers, and a row for each of some producers.
     fn new(setup: Setup, producers: u64) -> Self {
-        let mut cluster = Cluster::new(1, setup);
+        let mut cluster = Cluster::new(1, Setup { may_be_cramped: false, ..setup });
         for number in 0..producers {
             let init = TransactionCall::Init { timeout_ms: 60_000, given: None };
             let Ok(Step::Write(row)) = step(None, &init, number) else { panic!("a new row") };

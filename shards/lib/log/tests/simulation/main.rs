@@ -16,6 +16,7 @@ mod compaction;
 mod damage;
 mod directed;
 mod epochs;
+mod eviction;
 mod exactly_once;
 mod expiries;
 mod finisher;
@@ -83,6 +84,15 @@ fn two_brokers_on_one_store_keep_their_guarantees() {
 #[test]
 fn four_brokers_on_one_store_keep_their_guarantees() {
     run(4, 3000, seeds(2, 20));
+}
+
+/// With room for two partitions, all that is idle is evicted at once. With more, cached rows and evicted ones mix.
+#[test]
+fn brokers_that_evict_their_rows_keep_their_guarantees() {
+    for (brokers, room) in [(1, 2), (2, 2), (1, 16), (2, 16)] {
+        let _: Totals =
+            for_seeds(seeds(1, 100), |seed| World::with_room(seed, brokers, Some(room)).run(short_or_long(1500, 3000)));
+    }
 }
 
 /// Lost messages are stored when they are sent again. Messages that still exist are duplicates, no matter which broker

@@ -233,7 +233,8 @@ impl Subject<'_> {
             Load::Queue { tenant: TENANT, name: Arc::clone(&self.name) },
             Load::PartitionById(partition),
             Load::Partitions { queue, after: 0, limit: 5 },
-            Load::CursorsOf { queue, group: "g".into(), after: 0, limit: 5 },
+            Load::Candidates { queue, group: "g".into(), numbers: vec![0..=0, 1..=i64::MAX.cast_unsigned()], limit: 5 },
+            Load::Group { queue, group: "g".into() },
             Load::Cursor { partition, group: "g".into() },
             Load::Segments { partition, from: 0, max_bytes: 10_000, limit: 3 },
             Load::Indexes { partition, since_us: i64::MAX, below: 3 },
@@ -441,11 +442,18 @@ impl Subject<'_> {
         };
         self.meter.work(1, Work::Commit(Batch { cursors: vec![leased], ..Batch::default() })).await;
         for load in [
-            Load::Discover { tenant, namespace: Some("ns".into()), task: None },
+            Load::Discover {
+                tenant,
+                namespace: Some("ns".into()),
+                task: None,
+                group: "g".into(),
+                from: "".into(),
+                limit: 10_000,
+            },
             Load::RetentionQueues { after: Uuid::default() },
             Load::TopicsWithRetentionBytes { after: Uuid::default() },
             Load::Lease { tenant, lease, among: Vec::new() },
-            Load::Changed { since_us: 0 },
+            Load::Changed { since_us: 0, limit: 10_000 },
         ] {
             self.meter.load(OTHERS, load).await;
         }

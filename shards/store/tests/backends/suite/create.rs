@@ -129,7 +129,10 @@ pub async fn tenants_are_isolated(rig: &Rig) {
     };
     let Created::Queue(theirs, _) = rig.create(vec![theirs]).await.remove(0) else { panic!("a queue") };
     assert_ne!(mine.id, theirs.id);
-    let Loaded::Queues(found) = rig.load(Load::Discover { tenant: TENANT, namespace: None, task: None }).await else {
+    let (group, from) = ("g".into(), "".into());
+    let Loaded::Queues(found) =
+        rig.load(Load::Discover { tenant: TENANT, namespace: None, task: None, group, from, limit: 9 }).await
+    else {
         panic!("queues")
     };
     assert_eq!(found.into_iter().map(|(row, _)| row).collect::<Vec<_>>(), [mine]);

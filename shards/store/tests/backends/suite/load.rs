@@ -108,14 +108,19 @@ pub async fn partitions_and_cursors_come_in_pages(rig: &Rig) {
     with_cursor.sort_by_key(|row| row.id);
     let cursors = with_cursor.iter().map(|row| cursor(row, "g", 0)).collect();
     rig.commit(Batch { cursors, ..Batch::default() }).await;
-    let page =
-        async |after, limit| match rig.load(Load::CursorsOf { queue: queue.id, group: "g".into(), after, limit }).await
-        {
-            Loaded::Cursors(rows) => rows.into_iter().map(|(number, row)| (number, row.partition)).collect::<Vec<_>>(),
-            other => panic!("{other:?}"),
-        };
-    assert_eq!(page(0, 100).await, expected);
-    assert_eq!(page(expected[2].0, 3).await, expected[3..6]);
+    let page = async |numbers, limit| match rig
+        .load(Load::Candidates { queue: queue.id, group: "g".into(), numbers, limit })
+        .await
+    {
+        Loaded::Candidates(rows) => rows,
+        other => panic!("{other:?}"),
+    };
+    let rows = page(vec![0..=i64::MAX.cast_unsigned()], 100).await;
+    assert!(rows.iter().map(|(row, _)| row).eq(&all));
+    let cursors = rows.iter().filter_map(|(row, cursor)| Some((row.number, cursor.as_ref()?.partition)));
+    assert_eq!(Vec::from_iter(cursors), expected);
+    let ranges = [(1, 2), (5, 5), (9, 20), (22, 23)].map(|(first, last)| all[first].number..=all[last].number);
+    assert_eq!(page(ranges.into(), 5).await, [1, 2, 5, 9, 10].map(|at| rows[at].clone()));
 }
 
 pub async fn queues_are_discovered_by_namespace_and_task(rig: &Rig) {
@@ -129,7 +134,14 @@ pub async fn queues_are_discovered_by_namespace_and_task(rig: &Rig) {
     };
     rig.create(vec![made("a", "n", "t"), made("b", "n", "u"), made("c", "m", "t")]).await;
     let names = async |namespace: Option<&str>, task: Option<&str>| {
-        let load = Load::Discover { tenant: TENANT, namespace: namespace.map(Into::into), task: task.map(Into::into) };
+        let load = Load::Discover {
+            tenant: TENANT,
+            namespace: namespace.map(Into::into),
+            task: task.map(Into::into),
+            group: "g".into(),
+            from: "".into(),
+            limit: 10,
+        };
         match rig.load(load).await {
             Loaded::Queues(rows) => {
                 let mut names: Vec<_> = rows.iter().map(|(row, _)| row.name.to_string()).collect();
@@ -143,6 +155,36 @@ pub async fn queues_are_discovered_by_namespace_and_task(rig: &Rig) {
     assert_eq!(names(None, Some("t")).await, "ac");
     assert_eq!(names(Some("n"), Some("t")).await, "a");
     assert_eq!(names(Some("none"), None).await, "");
+
+    let page = async || {
+        let load = Load::Discover {
+            tenant: TENANT,
+            namespace: None,
+            task: None,
+            group: "g40".into(),
+            from: "b".into(),
+            limit: 1,
+        };
+        let Loaded::Queues(mut rows) = rig.load(load).await else { panic!("queues") };
+        assert_eq!(rows.len(), 1);
+        rows.remove(0)
+    };
+    let (queue, groups) = page().await;
+    assert_eq!((&*queue.name, groups), ("b", Vec::new()));
+    let group = |number| Create::Group {
+        queue: queue.id,
+        group: format!("g{number:02}").into(),
+        mode: "all".into(),
+        from_us: Some(0),
+        conflation: false,
+    };
+    rig.create((0..=40).map(group).collect()).await;
+    let (_, mut groups) = page().await;
+    assert_eq!(Vec::from_iter(groups.iter().map(|row| &*row.group)), ["g40"]);
+    assert_eq!(rig.load(Load::Group { queue: queue.id, group: "g40".into() }).await, Loaded::Group(groups.pop()));
+    assert_eq!(rig.load(Load::Group { queue: queue.id, group: "none".into() }).await, Loaded::Group(None));
+    let loaded = rig.load(Load::Queue { tenant: TENANT, name: "b".into() }).await;
+    assert!(matches!(loaded, Loaded::Queue(Some((_, groups))) if groups.len() == queen_log::store::GROUPS_PER_QUEUE));
 }
 
 pub async fn a_partition_by_id_comes_with_its_queue_and_groups(rig: &Rig) {
@@ -164,7 +206,8 @@ pub async fn a_partition_by_id_comes_with_its_queue_and_groups(rig: &Rig) {
 }
 
 pub async fn changes_are_seen_from_the_safe_time_on(rig: &Rig) {
-    let Loaded::Changed { safe_us, partitions, queues, .. } = rig.load(Load::Changed { since_us: i64::MAX }).await
+    let Loaded::Changed { safe_us, partitions, queues, .. } =
+        rig.load(Load::Changed { since_us: i64::MAX, limit: 10_000 }).await
     else {
         panic!("changed")
     };
@@ -173,7 +216,7 @@ pub async fn changes_are_seen_from_the_safe_time_on(rig: &Rig) {
     let stamp_us = rig.append(&partition, 0, 3).await.expect("stored");
     assert!(stamp_us >= safe_us);
     let Loaded::Changed { safe_us: later_us, partitions, queues, .. } =
-        rig.load(Load::Changed { since_us: safe_us }).await
+        rig.load(Load::Changed { since_us: safe_us, limit: 10_000 }).await
     else {
         panic!("changed")
     };
@@ -183,7 +226,11 @@ pub async fn changes_are_seen_from_the_safe_time_on(rig: &Rig) {
         [(partition.id, 3, stamp_us)]
     );
     assert_eq!(queues.iter().map(|row| row.id).collect::<Vec<_>>(), [partition.queue]);
-    let Loaded::Changed { partitions, queues, .. } = rig.load(Load::Changed { since_us: stamp_us + 1 }).await else {
+    let cut = rig.load(Load::Changed { since_us: 0, limit: 0 }).await;
+    assert!(matches!(cut, Loaded::Changed { partitions, queues, .. } if partitions.is_empty() && queues.is_empty()));
+    let Loaded::Changed { partitions, queues, .. } =
+        rig.load(Load::Changed { since_us: stamp_us + 1, limit: 10_000 }).await
+    else {
         panic!("changed")
     };
     assert!(partitions.is_empty() && queues.is_empty());

@@ -43,6 +43,9 @@ const WAIT_MAX_MS: i32 = 30_000;
 /// The maximum size of the batches in a response. The first batch is sent whatever its size.
 const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 
+/// The maximum number of partitions that one fetch reads, because storage holds them in memory meanwhile.
+const READS_MAX: usize = 4096;
+
 /// One look at the partitions of a fetch.
 #[derive(Default)]
 struct Round {
@@ -194,6 +197,8 @@ impl Round {
             return;
         }
         self.reads.sort_unstable_by_key(|read| read.turn);
+        self.is_final |= self.reads.len() > READS_MAX;
+        self.reads.truncate(READS_MAX);
         let (places, entries): (Vec<_>, _) = self.reads.drain(..).map(|read| (read.place, read.entry)).unzip();
         let results = match call.client.deliveries.read(call.storage(), &call.credential(), entries, max_bytes).await {
             Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),

@@ -19,6 +19,7 @@ use super::{
     isolation::{AbortedCache, Isolation},
     pinned::PinnedRequests,
     producer_state::ProducerState,
+    room::Residence,
     shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
     use_order::{Part, Use, UseOrder},
@@ -41,9 +42,13 @@ use crate::{
 pub(super) struct Queue {
     pub(super) row: QueueRow,
     pub(super) partitions: HashMap<Arc<str>, PartitionSlot>,
-    /// Whether `partitions` has every partition that existed when they were read.
-    pub(super) complete: bool,
+    listing: Listing,
     pub(super) groups: HashMap<Arc<str>, GroupSlot>,
+    /// Whether groups may be registered that are not among `groups`.
+    pub(super) lacks_groups: bool,
+    /// The last job that started before an operator changed one of those.
+    pub(super) groups_changed_by: JobId,
+    pub(super) residence: Residence,
     /// Whether it has had compaction at any time since it was cached.
     may_be_compacted: bool,
     /// Whether a cached message may be stored encrypted: it has had the option since it was cached, or such a segment was
@@ -51,7 +56,35 @@ pub(super) struct Queue {
     pub(super) may_be_encrypted: bool,
 }
 
+/// Which partitions of a queue are cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Listing {
+    /// Those that were asked for.
+    Named,
+    /// All that existed when they were read.
+    Complete,
+    /// Some were left out or evicted.
+    Partial,
+}
+
 impl Queue {
+    /// Whether a partition that is not cached is likely not to exist.
+    pub(super) fn is_complete(&self) -> bool {
+        self.listing == Listing::Complete
+    }
+
+    /// Notes that all its partitions have been read.
+    pub(super) fn note_all_read(&mut self) {
+        if self.listing == Listing::Named {
+            self.listing = Listing::Complete;
+        }
+    }
+
+    /// Notes that one of its partitions is left out or evicted.
+    pub(super) fn note_uncached(&mut self) {
+        self.listing = Listing::Partial;
+    }
+
     /// Takes a newer row, and returns the one before.
     pub(super) fn replace_row(&mut self, row: &QueueRow) -> QueueRow {
         self.may_be_compacted |= is_compacting(row);
@@ -93,7 +126,10 @@ pub(super) struct Partition {
     pub(super) load_limit: u32,
     pub(super) index: Index,
     pub(super) producers: ProducerState,
+    /// The end at which its producers did not fit its row, so that it was read again. That is done once.
+    pub(super) doubted_tails: Option<u64>,
     pub(super) isolation: Isolation,
+    pub(super) residence: Residence,
     compacted: Compacted,
     segments: BTreeMap<SegmentKey, CachedSegment>,
 }
@@ -154,7 +190,9 @@ impl Partition {
             load_limit: SEGMENTS_PER_LOAD,
             index: Index::starting_at(row.next, row.stamp_us),
             producers: ProducerState::of(row),
+            doubted_tails: None,
             isolation: Isolation::of(row.visibility),
+            residence: Residence::default(),
             compacted: Compacted::default(),
             segments: BTreeMap::new(),
         }
@@ -261,6 +299,11 @@ impl Cache {
         self.queues.iter()
     }
 
+    /// The numbers of slots for partitions and for queues.
+    pub(super) fn slots(&self) -> (usize, usize) {
+        (self.partitions.slots(), self.queues.slots())
+    }
+
     /// Has the row of every partition read again before it is used.
     pub(super) fn mark_all_stale(&mut self) {
         for (_, partition) in self.partitions.iter_mut() {
@@ -293,8 +336,11 @@ impl Cache {
         let key = self.queues.insert(Queue {
             row: row.clone(),
             partitions: HashMap::new(),
-            complete: false,
+            listing: Listing::Named,
             groups: HashMap::new(),
+            lacks_groups: false,
+            groups_changed_by: 0,
+            residence: Residence::default(),
             may_be_compacted: is_compacting(row),
             may_be_encrypted: row.options.encryption_enabled,
         });

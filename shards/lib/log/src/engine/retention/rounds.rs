@@ -90,7 +90,7 @@ impl<T: Copy> Log<T> {
         rounds.next_page = page.get(QUEUES_PER_PAGE as usize - 1).map(|(last, _)| last.id);
         for (row, _) in page {
             rounds.remaining.extend(first_step(row).map(|step| (row.into(), step, self.mono_us)));
-            self.retention.sizes.set_limit(row, self.mono_us);
+            self.retention.sizes.found_limit(row, self.mono_us);
         }
     }
 

@@ -25,6 +25,13 @@ const GATHER_US: u64 = 250_000;
 const STEP_PARTITIONS: usize = 250;
 const STEP_SEGMENTS: usize = 4000;
 
+/// Maximum number of grown partitions that are remembered of a queue. Beyond it, the next round sweeps the queue.
+const GROWN_MAX: usize = 20_000;
+
+/// Maximum number of queues that are remembered while they are idle. Others are only trimmed when they are written to or
+/// configured here, and as many of those may wait for that.
+const QUEUES_MAX: usize = 20_000;
+
 /// The queues that have a size limit.
 #[derive(Debug, Default)]
 pub(super) struct SizeLimits {
@@ -42,6 +49,8 @@ struct LimitedQueue {
     due_us: Option<u64>,
     /// During a sweep, the number of the last partition that it has read.
     sweep_after: Option<u64>,
+    /// Whether partitions have grown that are not among `grown`.
+    needs_sweep: bool,
     /// The partitions that have grown since their last step.
     grown: BTreeMap<PartitionId, Growth>,
     /// Those of them that are due, in the order in which they became so.
@@ -86,14 +95,25 @@ impl SizeLimits {
         self.schedule.first().filter(|_| !self.in_flight).map(|&(due_us, _)| due_us)
     }
 
+    /// Notes the limit of a queue that a round has found, if there is room for it.
+    pub(super) fn found_limit(&mut self, row: &QueueRow, mono_us: u64) {
+        if self.queues.len() < QUEUES_MAX || self.queues.contains_key(&row.id) {
+            self.set_limit(row, mono_us);
+        }
+    }
+
     /// Notes a queue's limit, or that it has none. A new one begins a sweep.
     pub(super) fn set_limit(&mut self, row: &QueueRow, mono_us: u64) {
         let Some(limit_bytes) = row.options.size_limit_bytes() else { return self.remove(row.id) };
+        if self.queues.len() >= 2 * QUEUES_MAX && !self.queues.contains_key(&row.id) {
+            return;
+        }
         let queue = self.queues.entry(row.id).or_insert_with(|| LimitedQueue {
             name: row.into(),
             limit_bytes: 0,
             due_us: None,
             sweep_after: None,
+            needs_sweep: false,
             grown: BTreeMap::new(),
             due: VecDeque::new(),
         });
@@ -106,6 +126,9 @@ impl SizeLimits {
     /// Notes that a partition has grown, if its queue has a limit.
     pub(super) fn grew(&mut self, id: QueueId, partition: PartitionId, bytes: u64, mono_us: u64) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
+        if queue.grown.len() >= GROWN_MAX {
+            (queue.grown, queue.due, queue.needs_sweep) = (BTreeMap::new(), VecDeque::new(), true);
+        }
         if let Growth::Bytes(grown) = queue.grown.entry(partition).or_insert(Growth::Bytes(0)) {
             *grown += bytes;
             if *grown <= queue.limit_bytes / GROWTH_PARTS {
@@ -119,7 +142,11 @@ impl SizeLimits {
     /// Makes every partition due that has grown at all. Each queue gets a step, which also tells if its limit is gone.
     pub(super) fn catch_up(&mut self, mono_us: u64) {
         for id in self.queues.keys().copied().collect::<Vec<_>>() {
-            let grown: Vec<_> = self.queues[&id].grown.keys().copied().collect();
+            let queue = self.queues.get_mut(&id).expect("just listed");
+            if queue.sweep_after.is_none() && std::mem::take(&mut queue.needs_sweep) {
+                queue.sweep_after = Some(0);
+            }
+            let grown: Vec<_> = queue.grown.keys().copied().collect();
             self.continue_with(id, grown, mono_us);
         }
     }
@@ -151,6 +178,13 @@ impl SizeLimits {
         self.in_flight = false;
         if !unfinished.is_empty() {
             self.continue_with(id, unfinished.iter().copied(), mono_us);
+        } else if self.queues.len() > QUEUES_MAX
+            && self
+                .queues
+                .get(&id)
+                .is_some_and(|queue| queue.due_us.is_none() && queue.grown.is_empty() && !queue.needs_sweep)
+        {
+            self.remove(id);
         }
     }
 

@@ -19,7 +19,12 @@ pub(super) struct RecentStarts {
 }
 
 fn reads_partitions(job: &Job) -> bool {
-    matches!(job, Job::Load(Load::Partition { .. } | Load::PartitionById(_) | Load::Partitions { .. }) | Job::Create(_))
+    matches!(
+        job,
+        Job::Load(Load::Partition { .. } | Load::PartitionById(_) | Load::Partitions { .. })
+            | Job::Candidates(..)
+            | Job::Create(_)
+    )
 }
 
 impl<T: Copy> Log<T> {
@@ -38,6 +43,8 @@ impl<T: Copy> Log<T> {
         for change in changes {
             if let Some(key) = self.cache.partition_by_id(change.partition) {
                 self.set_start(key, change.after);
+            } else if let Some(topic) = self.cache.queue_by_id(queue.id).filter(|&queue| self.is_topic(queue)) {
+                self.read_new_partition(topic, change.partition);
             }
         }
     }

@@ -3,6 +3,7 @@
 //! A shard keeps the watermarks of the topics that its clients read, so an idle fetch never reaches the log. It keeps
 //! them up to date with a watch, which is answered with the partitions that have changed since the last one.
 
+mod pages;
 mod tags;
 
 use std::{collections::BTreeMap, mem, sync::Arc};
@@ -24,12 +25,15 @@ use crate::{
     kafka::request::{Head, PARTITIONS_MAX, TopicPartition, TopicRequest, TopicUpdate, TopicWait, WATCH_US, index_of},
     options::{Indexing, QueueOptions},
     request::Answer,
-    row::{PartitionRow, QueueRow},
+    row::QueueRow,
     store::Load,
 };
 
 /// The partition that a ranked queue gets if it has none. Pushes that name no partition go there too.
 const FIRST_RANKED: &str = "Default";
+
+/// The size of a partition in a view, without the name that it has there if it is ranked.
+const HEAD_BYTES: usize = 384;
 
 /// The queues that Kafka's clients have asked for.
 #[derive(Debug, Default)]
@@ -39,6 +43,8 @@ pub(super) struct Topics {
     changes: u64,
     /// The reads in flight without which a view is not up to date: of new partitions, and of what may be lost.
     unread: HashMap<Load, QueueSlot>,
+    /// The size of all views.
+    bytes: usize,
 }
 
 /// The Kafka partitions of a queue. Unlike the cache, it keeps those that retention has emptied.
@@ -63,6 +69,8 @@ struct TopicView {
     /// Only if its partitions are ranked.
     ranks: Option<Ranks>,
     watches: Vec<(OpKey, TopicWait)>,
+    /// Its estimated size.
+    bytes: usize,
 }
 
 /// The partitions of a ranked queue. They only get their ranks from pages of the store, which have no gaps.
@@ -105,6 +113,10 @@ impl Topics {
     /// Notes that a read has ended.
     pub(super) fn load_ended(&mut self, load: &Load) {
         self.unread.remove(load);
+    }
+
+    pub(super) fn is_watched(&self, queue: QueueSlot) -> bool {
+        self.views.get(&queue).is_some_and(|view| !view.watches.is_empty())
     }
 
     /// The queues that somebody watches.
@@ -212,14 +224,18 @@ impl<T: Copy> Log<T> {
                 next_page: Some(0),
                 ranks: is_ranked(&self.cache[queue].row).then(Ranks::default),
                 watches: Vec::new(),
+                bytes: 0,
             }
         });
         let page = view.next_page.map(|after| Load::Partitions { queue: view.row.id, after, limit: PAGE_ROWS });
         page.map(|page| self.need(key, page)).is_some()
     }
 
-    /// Reads the row of a partition that a refresh has found.
+    /// Reads the row of a partition that is not cached and has changed. If there are very many, pages are cheaper.
     pub(super) fn read_new_partition(&mut self, queue: QueueSlot, id: PartitionId) {
+        if self.topics.unread.len() >= self.room.changes_max() {
+            return self.forget_topic(queue);
+        }
         self.read_for_topic(queue, Load::PartitionById(id));
     }
 
@@ -251,20 +267,6 @@ impl<T: Copy> Log<T> {
 
     pub(super) fn is_topic(&self, queue: QueueSlot) -> bool {
         self.topics.views.contains_key(&queue)
-    }
-
-    /// Notes that the page of a queue's partitions after this number has been read.
-    pub(super) fn topic_page_read(&mut self, queue: QueueSlot, after: u64, rows: &[PartitionRow]) {
-        let Some(view) = self.topics.views.get_mut(&queue).filter(|view| view.next_page == Some(after)) else { return };
-        view.next_page = rows.get(PAGE_ROWS as usize - 1).map(|last| last.number);
-        let Some(ranks) = &mut view.ranks else { return };
-        ranks.partitions.extend(rows.iter().take(ranks.room()).map(|row| (row.number, Arc::clone(&row.name))));
-        // The page may have been read before the newest partition was created.
-        let has_more = mem::take(&mut ranks.unranked) > ranks.last_number() || view.next_page.is_some();
-        view.next_page = (has_more && ranks.room() > 0).then(|| ranks.last_number());
-        for row in rows {
-            self.publish_head(self.cache.partition_by_id(row.id).expect("the page was just cached"));
-        }
     }
 
     /// Tells the watches if a queue's row has changed.
@@ -307,7 +309,11 @@ impl<T: Copy> Log<T> {
         let before = view.versions.insert(index, view.version);
         match before {
             Some(version) => view.digests.toggle(&view.heads.remove(&version).expect("each version has a head")),
-            None => view.metadata_version = view.version,
+            None => {
+                view.metadata_version = view.version;
+                view.bytes += HEAD_BYTES + row.name.len();
+                self.topics.bytes += HEAD_BYTES + row.name.len();
+            }
         }
         self.wake_watches(row.queue, |wait| before.is_none() || wait == TopicWait::Watermarks);
     }
@@ -324,11 +330,12 @@ impl<T: Copy> Log<T> {
     /// Drops the view of a queue. Its watches look for the queue again.
     pub(super) fn forget_topic(&mut self, queue: QueueSlot) {
         self.wake_watches(queue, |_| true);
-        self.topics.views.remove(&queue);
+        self.topics.bytes -= self.topics.views.remove(&queue).map_or(0, |view| view.bytes);
     }
 
     /// Drops all views, because something that another broker has done may have been missed.
     pub(super) fn forget_topics(&mut self) {
+        self.topics.bytes = 0;
         for (key, _) in mem::take(&mut self.topics.views).into_values().flat_map(|view| view.watches) {
             self.ops.make_ready(key);
         }
@@ -352,6 +359,7 @@ impl<T: Copy> Log<T> {
     ) -> Resolution<PartitionSlot> {
         let head = self.topics.views.get(&queue).and_then(|view| view.heads.get(view.versions.get(&index)?));
         if let Some(partition) = head.and_then(|head| self.cache.partition_by_id(head.id)) {
+            self.hold_partition(key, partition);
             return Resolution::Found(partition);
         }
         if !is_ranked(&self.cache[queue].row) {

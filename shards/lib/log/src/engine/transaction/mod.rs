@@ -164,6 +164,11 @@ impl TransactionOp {
         self.request.tenant
     }
 
+    /// How many partitions it pushes to, or acks in if those are more.
+    pub(super) fn width(&self) -> usize {
+        self.request.pushes.len().max(self.acks.iter().map(|acks| acks.groups.len()).sum())
+    }
+
     /// Notes the results of one part of its pushes.
     pub(super) fn part_done(&mut self, part: usize, result: PushPartResult) {
         self.results.pushes[part] = result;

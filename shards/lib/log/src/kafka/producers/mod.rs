@@ -124,6 +124,12 @@ pub(crate) struct Producers {
 }
 
 impl Producers {
+    /// How many there are.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.known.len()
+    }
+
     /// Restores the state from the tails back to a snapshot, newest first.
     pub(crate) fn restore(tails: &[Vec<u8>]) -> Self {
         let mut producers = Self::default();

@@ -72,6 +72,7 @@ impl World {
             has_retention: seed.is_multiple_of(3),
             has_timers: false,
             transactions_open_max: if seed % 7 == 2 { 2 } else { 100 },
+            may_be_cramped: true,
         };
         let mut cluster = Cluster::new(seed, setup);
         let producers = Producers::new(&mut cluster);

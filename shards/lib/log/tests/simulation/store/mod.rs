@@ -7,6 +7,7 @@ mod timers;
 mod transactions;
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -27,7 +28,7 @@ use queen_log::{
     retention::{QUEUES_PER_PAGE, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
     store::{
-        Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done,
+        Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done, GROUPS_PER_QUEUE,
         HORIZON_LAG_MAX_US, Load, Loaded, Work,
     },
     transaction::{RECEIPT_US, Receipt},
@@ -73,6 +74,8 @@ pub struct Store {
     has_lost: bool,
     /// Number of batches in which a write was skipped.
     pub conflicts: u64,
+    /// Number of rows in the pages that groups have read.
+    pub candidates_read: Cell<usize>,
     /// How far its clock is ahead of the true time, and when it was set.
     clock_ahead_us: i64,
     clock_set_us: Vec<u64>,
@@ -168,7 +171,8 @@ impl Store {
     }
 
     fn groups_of(&self, queue: QueueId) -> Vec<GroupRow> {
-        self.groups.iter().filter(|((of, _), _)| *of == queue).map(|(_, row)| row.clone()).collect()
+        let groups = self.groups.range((queue, "".into())..).take_while(|((of, _), _)| *of == queue);
+        groups.take(GROUPS_PER_QUEUE).map(|(_, row)| row.clone()).collect()
     }
 
     fn with_groups(&self, row: &QueueRow) -> (QueueRow, Vec<GroupRow>) {
@@ -189,13 +193,18 @@ impl Store {
     fn load(&self, load: &Load, now_us: i64) -> Loaded {
         match load {
             Load::Queue { tenant, name } => Loaded::Queue(self.queue(*tenant, name).map(|row| self.with_groups(row))),
-            Load::Discover { tenant, namespace, task } => {
+            Load::Group { queue, group } => Loaded::Group(self.groups.get(&(*queue, Arc::clone(group))).cloned()),
+            Load::Discover { tenant, namespace, task, group, from, limit } => {
                 let matches = |row: &&QueueRow| {
                     row.tenant == *tenant
+                        && row.name >= *from
                         && namespace.as_ref().is_none_or(|namespace| *namespace == row.namespace)
                         && task.as_ref().is_none_or(|task| *task == row.task)
                 };
-                Loaded::Queues(self.queues.values().filter(matches).map(|row| self.with_groups(row)).collect())
+                let mut rows: Vec<_> = self.queues.values().filter(matches).collect();
+                rows.sort_by_key(|row| &row.name);
+                let found = |row: &QueueRow| Vec::from_iter(self.groups.get(&(row.id, Arc::clone(group))).cloned());
+                Loaded::Queues(rows.into_iter().take(*limit as usize).map(|row| (row.clone(), found(row))).collect())
             }
             Load::Partition { queue, name } => {
                 let found = self.partitions.values().find(|row| row.queue == *queue && row.name == *name);
@@ -216,15 +225,16 @@ impl Store {
                 rows.truncate(*limit as usize);
                 Loaded::Partitions(rows)
             }
-            Load::CursorsOf { queue, group, after, limit } => {
-                let of = self.cursors.iter().filter(|((_, name), _)| name == group).filter_map(|((id, _), row)| {
-                    let partition = &self.partitions[id];
-                    (partition.queue == *queue && partition.number > *after).then(|| (partition.number, row.clone()))
-                });
-                let mut rows: Vec<_> = of.collect();
-                rows.sort_by_key(|(number, _)| *number);
-                rows.truncate(*limit as usize);
-                Loaded::Cursors(rows)
+            Load::Candidates { queue, group, numbers, limit } => {
+                let is_meant =
+                    |row: &&PartitionRow| row.queue == *queue && numbers.iter().any(|it| it.contains(&row.number));
+                let mut rows: Vec<_> = self.partitions.values().filter(is_meant).collect();
+                rows.sort_by_key(|row| row.number);
+                self.candidates_read.update(|read| read + rows.len().min(*limit as usize));
+                let cursor = |row: &PartitionRow| self.cursors.get(&(row.id, Arc::clone(group))).cloned();
+                Loaded::Candidates(
+                    rows.into_iter().take(*limit as usize).map(|row| (row.clone(), cursor(row))).collect(),
+                )
             }
             Load::Lease { lease, among, .. } => {
                 self.check_among(*lease, among);
@@ -302,7 +312,7 @@ impl Store {
                 Loaded::Queues(queues.take(QUEUES_PER_PAGE as usize).map(|row| (row.clone(), Vec::new())).collect())
             }
             Load::TopicsWithRetentionBytes { .. } => unreachable!("the log does not ask for them"),
-            Load::Changed { since_us } => self.changes(*since_us, now_us),
+            Load::Changed { since_us, .. } => self.changes(*since_us, now_us),
         }
     }
 
@@ -318,6 +328,7 @@ impl Store {
             .map(|row| ChangedPartition {
                 queue: row.queue,
                 partition: row.id,
+                number: row.number,
                 next: row.next,
                 stamp_us: row.stamp_us,
                 visibility: row.visibility,
