@@ -3,7 +3,11 @@
 //! A change is bounded by the letters that were counted for its question. So letters that arrive meanwhile stay, and a
 //! message that fails again at once cannot keep a redrive going.
 
-use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::ControlFlow,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
@@ -12,7 +16,7 @@ use crate::{
     Context,
     client::{Client, Request, Retry},
     error::{Error, Result},
-    output::{self, Format, Progress, Table, confirm, counted, safe, safe_json, shortened},
+    output::{self, Format, PART_ROWS, Progress, Table, confirm, counted, safe, safe_json, shortened},
     queue::Durable,
 };
 
@@ -177,13 +181,18 @@ impl Filter {
 fn list(context: &Context, queue: Option<&str>, filter: &Filter, limit: u64) -> Result {
     const OPENING: &str = "{\"deadLetters\":[";
     let mut table = Table::new(&["ID", "FAILED", "QUEUE", "PARTITION", "GROUP", "ERROR", "PAYLOAD"]);
-    let progress = (context.format == Format::Table).then(|| Progress::items("reading dead letters", None));
+    let mut progress = (context.format == Format::Table).then(|| Progress::items("reading dead letters", None));
     let mut count = 0;
     filter.each(&context.client, queue, |letter| {
-        if let Some(progress) = &progress {
+        if context.format == Format::Table {
+            if count > 0 && count % PART_ROWS as u64 == 0 {
+                // From here on the table itself shows the progress.
+                progress = None;
+                output::print(&std::mem::take(&mut table).to_string())?;
+            }
             let [error, payload] = [&letter.error, letter.payload.get()].map(|text| shortened(text, PREVIEW_COLUMNS));
             table.row([letter.id, letter.failed_at, letter.queue, letter.partition, letter.group, error, payload]);
-            progress.advance(1);
+            progress.iter().for_each(|progress| progress.advance(1));
         } else {
             // The document is written as it comes, because the payloads may not fit into memory.
             let json = serde_json::to_string(&letter).map_err(std::io::Error::from)?;
@@ -232,29 +241,27 @@ fn show(context: &Context, queue: &str, id: &str) -> Result {
 }
 
 impl Selection {
-    /// The ids of the selected letters, by partition.
-    fn find(&self, client: &Client) -> Result<BTreeMap<String, Vec<String>>> {
-        let (mut found, progress) = (Vec::new(), Progress::items("counting dead letters", None));
+    /// Goes through the selected letters, the newest first, and keeps what `keep` takes of the oldest `limit`.
+    fn find<T>(&self, client: &Client, mut keep: impl FnMut(Letter) -> T) -> Result<VecDeque<T>> {
+        let (mut found, progress) = (VecDeque::new(), Progress::items("counting dead letters", None));
+        let mut unseen: Vec<_> = self.ids.iter().collect();
         self.filter.each(client, Some(&self.queue), |letter| {
             if self.ids.is_empty() || self.ids.contains(&letter.id) {
-                found.push((letter.partition, letter.id));
+                unseen.retain(|id| **id != letter.id);
+                if self.limit.is_some_and(|limit| found.len() == limit as usize) {
+                    found.pop_front();
+                }
+                found.push_back(keep(letter));
                 progress.advance(1);
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        if let Some(id) = self.ids.iter().find(|id| !found.iter().any(|(_, found)| found == *id)) {
-            return Err(missing(&self.queue, id).and("nothing was changed"));
-        }
-        let mut by_partition = BTreeMap::<_, Vec<_>>::new();
-        for (partition, id) in found.into_iter().rev().take(self.limit.map_or(usize::MAX, |limit| limit as usize)) {
-            by_partition.entry(partition).or_default().push(id);
-        }
-        Ok(by_partition)
+        unseen.first().map_or(Ok(found), |id| Err(missing(&self.queue, id).and("nothing was changed")))
     }
 
     fn delete(&self, context: &Context) -> Result {
         let queue = &self.queue;
-        let ids: Vec<_> = self.find(&context.client)?.into_values().flatten().collect();
+        let ids = Vec::from(self.find(&context.client, |letter| letter.id.into_boxed_str())?);
         let total = ids.len() as u64;
         if total > 0 {
             confirm(&format!("delete {} of the queue {queue:?}", counted(total, "dead letter")), self.yes)?;
@@ -273,8 +280,15 @@ impl Selection {
 
     fn redrive(&self, context: &Context, to: Option<&str>) -> Result {
         let (queue, to) = (&self.queue, to.unwrap_or(&self.queue));
-        let partitions = self.find(&context.client)?;
-        let total = partitions.values().map(|ids| ids.len() as u64).sum();
+        // Only ids that were asked for are needed, and there may be too many others to keep.
+        let id_of = |id: String| (!self.ids.is_empty()).then(|| id.into_boxed_str());
+        let found = self.find(&context.client, |letter| (letter.partition.into_boxed_str(), id_of(letter.id)))?;
+        let (total, mut partitions) = (found.len() as u64, BTreeMap::<_, (u64, Vec<_>)>::new());
+        for (partition, id) in found {
+            let (count, ids) = partitions.entry(partition).or_default();
+            *count += 1;
+            ids.extend(id);
+        }
         if total > 0 {
             let new = if Durable::find(&context.client, to)?.is_none() { "new " } else { "" };
             let letters = counted(total, "dead letter");
@@ -282,7 +296,7 @@ impl Selection {
         }
         let (mut redriven, progress) = (0, Progress::items("putting back", Some(total)));
         // The broker goes by offsets, which keeps the order. So the letters that were counted come before newer ones.
-        for (partition, ids) in &partitions {
+        for (partition, (count, ids)) in &partitions {
             let mut body = json!({ "queue": queue, "toQueue": to, "partition": partition });
             if let Some(group) = &self.filter.group {
                 body["consumerGroup"] = json!(group);
@@ -290,7 +304,7 @@ impl Selection {
             if !self.ids.is_empty() {
                 body["ids"] = json!(ids);
             }
-            let mut left = ids.len() as u64;
+            let mut left = *count;
             while left > 0 {
                 body["limit"] = left.min(REDRIVE_STEP).into();
                 let request = Request::post(&format!("{DLQ}/redrive"), body.to_string()).waiting(REDRIVE_TIME);

@@ -13,6 +13,7 @@ use crate::{
     client::{Client, Request, escaped},
     error::{Error, Result},
     output::{
+        self, Format, Listing,
         cells::{self, elements, plain, seconds},
         confirm, counted, note,
     },
@@ -136,7 +137,12 @@ pub(crate) struct Group {
 pub(crate) fn list(client: &Client, group: Option<&str>, queue: Option<&str>) -> Result<Vec<Group>> {
     let is_wanted =
         |row: &Group| group.is_none_or(|group| row.group == group) && queue.is_none_or(|queue| row.queue == queue);
-    Ok(client.pages::<Vec<Group>>(GROUPS)?.into_iter().flatten().filter(is_wanted).collect())
+    let mut groups = Vec::new();
+    client.each_page(GROUPS, |page: Vec<Group>| {
+        groups.extend(page.into_iter().filter(is_wanted));
+        Ok(())
+    })?;
+    Ok(groups)
 }
 
 fn path(group: &str) -> String {
@@ -144,23 +150,19 @@ fn path(group: &str) -> String {
     if group == "lagging" { format!("{GROUPS}/%6Cagging") } else { format!("{GROUPS}/{}", escaped(group)) }
 }
 
-/// Where a group stands in each partition.
-fn positions(client: &Client, group: &str, queue: Option<&str>) -> Result<Vec<Value>> {
-    let mut rows = Vec::new();
-    for (name, of_queue) in client.pages::<BTreeMap<String, Value>>(&path(group))?.into_iter().flatten() {
-        let partitions = elements(&of_queue["partitions"]).iter().filter(|_| queue.is_none_or(|queue| queue == name));
-        rows.extend(partitions.map(|row| {
-            json!({
-                "queue": name, "partition": row["partition"], "lag": row["offsetLag"], "lagSeconds": row["timeLagSeconds"],
-                "consumed": row["totalConsumed"], "leased": row["leaseActive"],
-            })
-        }));
-    }
-    Ok(rows)
-}
-
-fn total_lag<'a>(positions: impl IntoIterator<Item = &'a Value>) -> u64 {
-    positions.into_iter().filter_map(|row| row["lag"].as_u64()).sum()
+/// Visits the places where a group stands, one for each partition.
+fn each_position(client: &Client, group: &str, queue: Option<&str>, mut visit: impl FnMut(Value) -> Result) -> Result {
+    client.each_page(&path(group), |page: BTreeMap<String, Value>| {
+        for (name, of_queue) in page.iter().filter(|(name, _)| queue.is_none_or(|queue| queue == *name)) {
+            for row in elements(&of_queue["partitions"]) {
+                visit(json!({
+                    "queue": name, "partition": row["partition"], "lag": row["offsetLag"],
+                    "lagSeconds": row["timeLagSeconds"], "consumed": row["totalConsumed"], "leased": row["leaseActive"],
+                }))?;
+            }
+        }
+        Ok(())
+    })
 }
 
 fn missing(group: &str, queue: Option<&str>) -> Error {
@@ -183,50 +185,48 @@ fn show_list(context: &Context, queue: Option<&str>) -> Result {
     if let Some(queue) = queue.filter(|_| groups.is_empty()) {
         Durable::require(&context.client, queue)?;
     }
-    let document = json!({ "groups": groups });
-    context.report(&document, || match elements(&document["groups"]) {
-        [] => "No consumer groups\n".to_owned(),
-        groups => cells::table(
-            groups,
-            &[
-                ("GROUP", "/group", plain),
-                ("QUEUE", "/queue", plain),
-                ("STATE", "/state", plain),
-                ("LAG", "/lag", plain),
-                ("OLDEST", "/lagSeconds", seconds),
-            ],
-        ),
-    })
+    let columns: [(_, _, cells::Cell); 5] = [
+        ("GROUP", "/group", plain),
+        ("QUEUE", "/queue", plain),
+        ("STATE", "/state", plain),
+        ("LAG", "/lag", plain),
+        ("OLDEST", "/lagSeconds", seconds),
+    ];
+    let mut listing = Listing::new(context.format, "groups", &columns);
+    groups.into_iter().try_for_each(|group| listing.add(json!(group)))?;
+    Ok(listing.finish(json!({}), "No consumer groups\n")?)
 }
 
 fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
-    let rows = positions(&context.client, group, queue)?;
-    if rows.is_empty() && list(&context.client, Some(group), queue)?.is_empty() {
+    let columns: [(_, _, cells::Cell); 6] = [
+        ("QUEUE", "/queue", plain),
+        ("PARTITION", "/partition", plain),
+        ("LAG", "/lag", plain),
+        ("OLDEST", "/lagSeconds", seconds),
+        ("CONSUMED", "/consumed", plain),
+        ("LEASED", "/leased", plain),
+    ];
+    let (mut listing, mut lag, mut oldest_s) = (Listing::new(context.format, "partitions", &columns), 0, 0);
+    each_position(&context.client, group, queue, |row| {
+        lag += row["lag"].as_u64().unwrap_or(0);
+        oldest_s = row["lagSeconds"].as_u64().unwrap_or(0).max(oldest_s);
+        Ok(listing.add(row)?)
+    })?;
+    if listing.is_empty() && list(&context.client, Some(group), queue)?.is_empty() {
         return Err(missing(group, queue));
     }
-    let lag = total_lag(&rows);
-    let oldest_s = rows.iter().filter_map(|row| row["lagSeconds"].as_u64()).max().unwrap_or(0);
-    context.report(&json!({ "group": group, "lag": lag, "lagSeconds": oldest_s, "partitions": rows }), || {
-        let table = cells::table(
-            &rows,
-            &[
-                ("QUEUE", "/queue", plain),
-                ("PARTITION", "/partition", plain),
-                ("LAG", "/lag", plain),
-                ("OLDEST", "/lagSeconds", seconds),
-                ("CONSUMED", "/consumed", plain),
-                ("LEASED", "/leased", plain),
-            ],
-        );
-        format!("{table}\n{} to consume\n", counted(lag, "message"))
-    })
+    listing.finish(json!({ "group": group, "lag": lag, "lagSeconds": oldest_s }), &cells::table(&[], &columns))?;
+    if context.format == Format::Table {
+        output::print(&format!("\n{} to consume\n", counted(lag, "message")))?;
+    }
+    Ok(())
 }
 
 impl Seek {
     fn run(self, context: &Context) -> Result {
         let (client, group, queue) = (&context.client, &self.group, &self.queue);
-        let partitions = Durable::require(client, queue)?.partitions;
-        if let Some(name) = self.partition.as_ref().filter(|name| !partitions.iter().any(|row| row["name"] == **name)) {
+        let found = Durable::require(client, queue)?;
+        if let Some(name) = self.partition.as_ref().filter(|name| found.lacks_partition(name)) {
             return Err(Error::Failed(format!("the queue {queue:?} has no partition {name:?}")));
         }
         let before = self.lag(client)?;
@@ -275,8 +275,12 @@ impl Seek {
 
     /// The group's lag where it is to be moved. `None` if it has no position in the queue.
     fn lag(&self, client: &Client) -> Result<Option<u64>> {
-        let rows = positions(client, &self.group, Some(&self.queue))?;
-        let is_moved = |row: &&Value| self.partition.as_ref().is_none_or(|partition| row["partition"] == *partition);
-        Ok((!rows.is_empty()).then(|| total_lag(rows.iter().filter(is_moved))))
+        let mut lag = None;
+        each_position(client, &self.group, Some(&self.queue), |row| {
+            let is_moved = self.partition.as_ref().is_none_or(|partition| row["partition"] == *partition);
+            *lag.get_or_insert(0) += row["lag"].as_u64().filter(|_| is_moved).unwrap_or(0);
+            Ok(())
+        })?;
+        Ok(lag)
     }
 }

@@ -7,6 +7,7 @@ use crate::{
     client::Request,
     error::{Error, Result},
     output::{
+        Listing,
         cells::{self, plain},
         confirm,
     },
@@ -51,21 +52,17 @@ impl Command {
 }
 
 fn list(context: &Context, prefix: Option<&str>, limit: Option<u64>) -> Result {
-    let rows = context.client.rows(LOCKS, prefix, limit)?;
-    context.report(&json!({ "locks": rows }), || {
-        if rows.is_empty() {
-            return "No lock is held\n".to_owned();
-        }
-        let columns: [(_, _, cells::Cell); 6] = [
-            ("LOCK", "/name", plain),
-            ("SLOT", "/slot", plain),
-            ("OWNER", "/owner", plain),
-            ("SINCE", "/since", plain),
-            ("EXPIRES AT", "/expiresAt", plain),
-            ("TOKEN", "/token", plain),
-        ];
-        cells::table(&rows, &columns)
-    })
+    let columns: [(_, _, cells::Cell); 6] = [
+        ("LOCK", "/name", plain),
+        ("SLOT", "/slot", plain),
+        ("OWNER", "/owner", plain),
+        ("SINCE", "/since", plain),
+        ("EXPIRES AT", "/expiresAt", plain),
+        ("TOKEN", "/token", plain),
+    ];
+    let mut listing = Listing::new(context.format, "locks", &columns);
+    context.client.each_row(LOCKS, prefix, limit, |row| Ok(listing.add(row)?))?;
+    Ok(listing.finish(json!({}), "No lock is held\n")?)
 }
 
 fn release(context: &Context, name: &str, slot: u32, yes: bool) -> Result {

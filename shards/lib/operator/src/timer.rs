@@ -8,6 +8,7 @@ use crate::{
     client::{Request, escaped},
     error::{Error, Result},
     output::{
+        Listing,
         cells::{self, plain},
         confirm, counted, safe_json,
     },
@@ -74,13 +75,7 @@ impl Command {
             Self::Ls { queue, limit } => list(context, &queue, limit),
             Self::Show { queue, key } => show(context, &queue, &key),
             Self::Cancel { queue, keys, all: false, .. } => cancel(context, &queue, keys),
-            Self::Cancel { queue, yes, .. } => {
-                let rows = context.client.rows(&path_of(&queue), None, None)?;
-                if !rows.is_empty() {
-                    confirm(&format!("cancel {} of the queue {queue:?}", counted(rows.len() as u64, "timer")), yes)?;
-                }
-                cancel(context, &queue, rows.iter().map(|row| plain(&row["timerKey"])).collect())
-            }
+            Self::Cancel { queue, yes, .. } => cancel_all(context, &queue, yes),
             Self::Pause => switch(context, false, "Timers are paused; `queen timer resume` lets them fire"),
             Self::Resume => switch(context, true, "Timers fire again"),
         }
@@ -94,30 +89,26 @@ fn path_of(queue: &str) -> String {
 /// The number of a queue's timers in words, if it has any.
 pub(crate) fn pending_in_words(context: &Context, queue: &str) -> Result<Option<String>> {
     const COUNT_MAX: u64 = 10_000;
-    let count = match context.client.rows(&path_of(queue), None, Some(COUNT_MAX)) {
+    let count = match context.client.each_row(&path_of(queue), None, Some(COUNT_MAX), |_| Ok(())) {
         // An older broker has no timers, and a tenant may have no grant for them.
         Err(Error::Refused { status: 403 | 404, .. }) => 0,
-        rows => rows?.len() as u64,
+        count => count?,
     };
     let bound = if count == COUNT_MAX { "at least " } else { "" };
     Ok((count > 0).then(|| format!("{bound}{}", counted(count, "timer"))))
 }
 
 fn list(context: &Context, queue: &str, limit: Option<u64>) -> Result {
-    let rows = context.client.rows(&path_of(queue), None, limit)?;
-    context.report(&json!({ "timers": rows }), || {
-        if rows.is_empty() {
-            return "There are no pending timers\n".to_owned();
-        }
-        let columns: [(_, _, cells::Cell); 5] = [
-            ("KEY", "/timerKey", plain),
-            ("PARTITION", "/partition", plain),
-            ("FIRES AT", "/deliverAt", plain),
-            ("TRANSACTION ID", "/txn", plain),
-            ("ATTEMPTS", "/attempts", plain),
-        ];
-        cells::table(&rows, &columns)
-    })
+    let columns: [(_, _, cells::Cell); 5] = [
+        ("KEY", "/timerKey", plain),
+        ("PARTITION", "/partition", plain),
+        ("FIRES AT", "/deliverAt", plain),
+        ("TRANSACTION ID", "/txn", plain),
+        ("ATTEMPTS", "/attempts", plain),
+    ];
+    let mut listing = Listing::new(context.format, "timers", &columns);
+    context.client.each_row(&path_of(queue), None, limit, |row| Ok(listing.add(row)?))?;
+    Ok(listing.finish(json!({}), "There are no pending timers\n")?)
 }
 
 fn show(context: &Context, queue: &str, key: &str) -> Result {
@@ -152,29 +143,79 @@ fn show(context: &Context, queue: &str, key: &str) -> Result {
 fn cancel(context: &Context, queue: &str, mut keys: Vec<String>) -> Result {
     keys.sort_unstable();
     keys.dedup();
-    let (mut cancelled, mut absent) = (0, Vec::new());
-    for step in keys.chunks(CANCEL_STEP) {
-        let ops: Value = step.iter().map(|key| json!({ "op": "cancel", "queue": queue, "timerKey": key })).collect();
-        let answer = context.client.call::<Value>(&Request::post(TIMERS, ops.to_string()));
-        let answer =
-            answer.map_err(|error| error.and(&format!("{} cancelled before that", counted(cancelled, "timer"))))?;
+    let mut cancels = Cancels::new(context, queue);
+    keys.into_iter().try_for_each(|key| cancels.add(key))?;
+    cancels.finish()
+}
+
+/// Goes through the timers twice, because there may be more than fit into memory: to count them, and to cancel them.
+fn cancel_all(context: &Context, queue: &str, yes: bool) -> Result {
+    let (path, mut newest) = (path_of(queue), String::new());
+    let count = context.client.each_row(&path, None, None, |row| {
+        newest = plain(&row["createdAt"]).max(std::mem::take(&mut newest));
+        Ok(())
+    })?;
+    let mut cancels = Cancels::new(context, queue);
+    if count > 0 {
+        confirm(&format!("cancel {} of the queue {queue:?}", counted(count, "timer")), yes)?;
+        // Those that were scheduled since the count stay.
+        let cancel =
+            |row: Value| if plain(&row["createdAt"]) <= newest { cancels.add(plain(&row["timerKey"])) } else { Ok(()) };
+        context.client.each_row(&path, None, None, cancel)?;
+    }
+    cancels.finish()
+}
+
+/// Timers of a queue that are cancelled step by step.
+struct Cancels<'a> {
+    context: &'a Context,
+    queue: &'a str,
+    /// The operations of the next request.
+    step: Vec<Value>,
+    cancelled: u64,
+    absent: Vec<String>,
+}
+
+impl<'a> Cancels<'a> {
+    fn new(context: &'a Context, queue: &'a str) -> Self {
+        Self { context, queue, step: Vec::new(), cancelled: 0, absent: Vec::new() }
+    }
+
+    fn add(&mut self, key: String) -> Result {
+        self.step.push(json!({ "op": "cancel", "queue": self.queue, "timerKey": key }));
+        if self.step.len() == CANCEL_STEP { self.send() } else { Ok(()) }
+    }
+
+    fn send(&mut self) -> Result {
+        let ops: Value = self.step.drain(..).collect();
+        let answer = self.context.client.call::<Value>(&Request::post(TIMERS, ops.to_string()));
+        let answer = answer
+            .map_err(|error| error.and(&format!("{} cancelled before that", counted(self.cancelled, "timer"))))?;
         for result in cells::elements(&answer["results"]) {
             if result["ok"] == true {
-                cancelled += 1;
+                self.cancelled += 1;
             } else {
-                absent.push(plain(&result["timerKey"]));
+                self.absent.push(plain(&result["timerKey"]));
             }
         }
+        Ok(())
     }
-    let rest = match &absent[..] {
-        [] => String::new(),
-        [key] => format!("; {key:?} was not pending, and may have fired"),
-        keys => format!("; {} were not pending, and may have fired", keys.len()),
-    };
-    context.say(
-        &json!({ "queue": queue, "cancelled": cancelled, "absent": absent }),
-        &format!("Cancelled {} of the queue {queue:?}{rest}", counted(cancelled, "timer")),
-    )
+
+    fn finish(mut self) -> Result {
+        if !self.step.is_empty() {
+            self.send()?;
+        }
+        let Self { context, queue, cancelled, absent, .. } = self;
+        let rest = match &absent[..] {
+            [] => String::new(),
+            [key] => format!("; {key:?} was not pending, and may have fired"),
+            keys => format!("; {} were not pending, and may have fired", keys.len()),
+        };
+        context.say(
+            &json!({ "queue": queue, "cancelled": cancelled, "absent": absent }),
+            &format!("Cancelled {} of the queue {queue:?}{rest}", counted(cancelled, "timer")),
+        )
+    }
 }
 
 fn switch(context: &Context, fires: bool, line: &str) -> Result {

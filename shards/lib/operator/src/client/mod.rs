@@ -228,41 +228,49 @@ impl Client {
         }
     }
 
-    /// All pages of a listing that names the next one in its header `Link`.
-    pub(crate) fn pages<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
-        let (mut pages, mut target) = (Vec::new(), path.to_owned());
+    /// Visits all pages of a listing that names the next one in its header `Link`.
+    pub(crate) fn each_page<T: DeserializeOwned>(&self, first: &str, mut visit: impl FnMut(T) -> Result) -> Result {
+        let (path, mut target) = (first.split_once('?').map_or(first, |(path, _)| path), first.to_owned());
         loop {
             let answer = self.send(&Request::get(&target))?;
-            pages.push(answer.json()?);
+            visit(answer.json()?)?;
             let link = answer.header("link").and_then(|link| link.strip_prefix("<?")?.split_once('>'));
             match link.map(|(query, _)| format!("{path}?{query}")) {
                 Some(next) if next == target => return Err(Error::Failed(answer.foreign())),
                 Some(next) => target = next,
-                None => return Ok(pages),
+                None => return Ok(()),
             }
         }
     }
 
-    /// The rows of a listing that names its next page in `nextAfter`: all of them, or the first `limit`.
-    pub(crate) fn rows(&self, path: &str, prefix: Option<&str>, limit: Option<u64>) -> Result<Vec<Value>> {
+    /// Visits the rows of a listing that names its next page in `nextAfter`: all of them, or the first `limit`. Returns their
+    /// number.
+    pub(crate) fn each_row(
+        &self,
+        path: &str,
+        prefix: Option<&str>,
+        limit: Option<u64>,
+        mut visit: impl FnMut(Value) -> Result,
+    ) -> Result<u64> {
         const PAGE_ROWS: u64 = 1000;
-        let (mut rows, mut after) = (Vec::new(), None::<String>);
+        let (mut count, mut after) = (0, None::<String>);
         loop {
-            let wanted = limit.map_or(PAGE_ROWS, |limit| limit.saturating_sub(rows.len() as u64).min(PAGE_ROWS));
+            let wanted = limit.map_or(PAGE_ROWS, |limit| limit.saturating_sub(count).min(PAGE_ROWS));
             if wanted == 0 {
-                return Ok(rows);
+                return Ok(count);
             }
             let request = Request::get(path).with("prefix", prefix).with("after", after.as_deref());
             let answer = self.send(&request.with("limit", Some(&wanted.to_string())))?;
             let mut page: serde_json::Map<String, Value> = answer.json()?;
-            let Some(Value::Array(mut more)) = page.remove("rows") else { return Err(Error::Failed(answer.foreign())) };
-            rows.append(&mut more);
+            let Some(Value::Array(rows)) = page.remove("rows") else { return Err(Error::Failed(answer.foreign())) };
+            count += rows.len() as u64;
+            rows.into_iter().try_for_each(&mut visit)?;
             match page.remove("nextAfter") {
                 Some(Value::String(next)) if after.as_ref() == Some(&next) => {
                     return Err(Error::Failed(answer.foreign()));
                 }
                 Some(Value::String(next)) => after = Some(next),
-                _ => return Ok(rows),
+                _ => return Ok(count),
             }
         }
     }

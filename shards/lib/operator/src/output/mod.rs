@@ -4,6 +4,7 @@
 
 pub(crate) mod cells;
 mod confirm;
+mod listing;
 mod progress;
 mod table;
 mod text;
@@ -13,6 +14,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use serde::Serialize;
 
+pub(crate) use self::listing::{Listing, PART_ROWS};
 pub use self::{
     confirm::{Refusal, confirm},
     progress::Progress,

@@ -53,7 +53,10 @@ pub(crate) struct Durable {
     pub(crate) created_at: String,
     pub(crate) retained_bytes: u64,
     pub(crate) totals: Totals,
-    pub(crate) partitions: Vec<Value>,
+    pub(crate) partitions: Vec<Partition>,
+    /// Whether it has more partitions than the broker lists in one answer.
+    #[serde(default)]
+    pub(crate) more: bool,
     /// An older broker shows none.
     #[serde(default)]
     pub(crate) options: Map<String, Value>,
@@ -68,6 +71,12 @@ pub(crate) struct Totals {
     pub(crate) pending: u64,
     pub(crate) processing: u64,
     pub(crate) dead_letter: u64,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Partition {
+    pub(crate) name: String,
+    pub(crate) stats: Totals,
 }
 
 /// An ephemeral queue, summed over all members.
@@ -108,36 +117,48 @@ impl Durable {
         Self::find(client, name)?.ok_or_else(|| missing(Some(Kind::Durable), name))
     }
 
+    pub(crate) fn lacks_partition(&self, name: &str) -> bool {
+        !self.more && !self.partitions.iter().any(|partition| partition.name == name)
+    }
+
     pub(crate) fn is_topic(&self) -> bool {
         self.kafka_partitions.is_some()
     }
 }
 
 impl Ephemeral {
-    /// The queues in the order of their names, up to the page that has `wanted`. Members that gave no answer are `failed`.
-    pub(crate) fn list(client: &Client, wanted: Option<&str>, failed: &mut Vec<Value>) -> Result<Vec<Self>> {
+    /// Visits the queues by name, up to the page that has `wanted`. Members that gave no answer are `failed`.
+    pub(crate) fn each(
+        client: &Client,
+        wanted: Option<&str>,
+        failed: &mut Vec<Value>,
+        mut visit: impl FnMut(Self),
+    ) -> Result {
         // No route shows one queue with its options. The list can begin just before it.
         let before = wanted.and_then(|name| Some(&name[..name.char_indices().last()?.0]));
         let mut after = before.filter(|before| !before.is_empty()).map(str::to_owned);
-        let mut queues = Vec::new();
         loop {
             let request = Request::get(&format!("/api/v1/ephemeral/queues?cluster=true&limit={PAGE_ROWS}"));
             let page: Page = client.call(&request.with("after", after.as_deref()))?;
             after = page.queues.last().map(|last| last.queue.clone());
-            queues.extend(page.queues);
+            page.queues.into_iter().for_each(&mut visit);
             if failed.is_empty() {
                 *failed = page.failed;
             }
             let is_past = |last: &str| wanted.is_some_and(|wanted| last >= wanted);
             if !page.more || after.as_deref().is_none_or(is_past) {
-                return Ok(queues);
+                return Ok(());
             }
         }
     }
 
     pub(crate) fn find(client: &Client, name: &str) -> Result<Option<Self>> {
-        let mut failed = Vec::new();
-        let found = Self::list(client, Some(name), &mut failed)?.into_iter().find(|queue| queue.queue == name);
+        let (mut failed, mut found) = (Vec::new(), None);
+        Self::each(client, Some(name), &mut failed, |queue| {
+            if queue.queue == name {
+                found = Some(queue);
+            }
+        })?;
         super::warn_of_members(&failed);
         Ok(found)
     }

@@ -4,7 +4,7 @@ mod lookup;
 mod set;
 mod values;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub(crate) use self::lookup::{Durable, Ephemeral, Kind, KindArgs, Queue, missing};
@@ -14,7 +14,7 @@ use crate::{
     error::{Error, Result},
     group,
     output::{
-        Progress, Table,
+        self, Format, Listing, Progress, Table,
         cells::{self, elements, plain, seconds, size},
         confirm, counted, note,
     },
@@ -59,8 +59,35 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Deserialize)]
-struct Listing {
-    queues: Vec<Value>,
+struct Page {
+    queues: Vec<Listed>,
+}
+
+/// A durable queue in the broker's list.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listed {
+    name: String,
+    messages: Messages,
+    retained_bytes: u64,
+    partitions: u64,
+}
+
+#[derive(Debug, Deserialize)]
+struct Messages {
+    total: u64,
+    pending: u64,
+}
+
+/// A queue of either kind in the command's list.
+#[derive(Debug, Serialize)]
+struct Row {
+    name: String,
+    kind: Kind,
+    messages: u64,
+    pending: u64,
+    bytes: u64,
+    partitions: u64,
 }
 
 impl Command {
@@ -77,46 +104,44 @@ impl Command {
 fn list(context: &Context, kinds: KindArgs) -> Result {
     let (client, mut failed) = (&context.client, Vec::new());
     let progress = Progress::waiting("counting");
-    let durable = kinds.read(Kind::Durable, || client.get::<Listing>("/api/v1/resources/queues?stats=cached"))?;
-    let ephemeral = kinds.read(Kind::Ephemeral, || Ephemeral::list(client, None, &mut failed))?;
+    let mut rows = Vec::new();
+    kinds.read(Kind::Durable, || {
+        client.each_page("/api/v1/resources/queues?stats=cached", |page: Page| {
+            for Listed { name, messages: Messages { total, pending }, retained_bytes: bytes, partitions } in page.queues
+            {
+                rows.push(Row { name, kind: Kind::Durable, messages: total, pending, bytes, partitions });
+            }
+            Ok(())
+        })
+    })?;
+    kinds.read(Kind::Ephemeral, || {
+        Ephemeral::each(client, None, &mut failed, |Ephemeral { queue: name, depth, bytes, partitions, .. }| {
+            rows.push(Row { name, kind: Kind::Ephemeral, messages: depth, pending: depth, bytes, partitions });
+        })
+    })?;
     drop(progress);
-    let durable = durable.into_iter().flat_map(|listing| listing.queues).map(|queue| {
-        json!({
-            "name": queue["name"], "kind": Kind::Durable, "messages": queue["messages"]["total"],
-            "pending": queue["messages"]["pending"], "bytes": queue["retainedBytes"], "partitions": queue["partitions"],
-        })
-    });
-    let ephemeral = ephemeral.into_iter().flatten().map(|queue| {
-        json!({
-            "name": queue.queue, "kind": Kind::Ephemeral, "messages": queue.depth, "pending": queue.depth,
-            "bytes": queue.bytes, "partitions": queue.partitions,
-        })
-    });
-    let mut queues: Vec<_> = durable.chain(ephemeral).collect();
-    queues.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
     warn_of_members(&failed);
-    context.report(&json!({ "queues": queues, "failed": failed }), || match queues.as_slice() {
-        [] => "No queues. `queen push QUEUE MESSAGE` makes one\n".to_owned(),
-        queues => cells::table(
-            queues,
-            &[
-                ("NAME", "/name", plain),
-                ("KIND", "/kind", plain),
-                ("MESSAGES", "/messages", plain),
-                ("PENDING", "/pending", plain),
-                ("SIZE", "/bytes", size),
-                ("PARTITIONS", "/partitions", plain),
-            ],
-        ),
-    })
+    let columns: [(_, _, cells::Cell); 6] = [
+        ("NAME", "/name", plain),
+        ("KIND", "/kind", plain),
+        ("MESSAGES", "/messages", plain),
+        ("PENDING", "/pending", plain),
+        ("SIZE", "/bytes", size),
+        ("PARTITIONS", "/partitions", plain),
+    ];
+    let mut listing = Listing::new(context.format, "queues", &columns);
+    rows.into_iter().try_for_each(|row| listing.add(json!(row)))?;
+    Ok(listing
+        .finish(json!({ "queues": null, "failed": failed }), "No queues. `queen push QUEUE MESSAGE` makes one\n")?)
 }
 
 fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
-    let queue = match kinds.require(&context.client, name)? {
+    let (queue, partitions) = match kinds.require(&context.client, name)? {
         Queue::Durable(queue) => describe_durable(&context.client, name, queue)?,
         Queue::Ephemeral(queue) => describe_ephemeral(&context.client, &queue)?,
     };
-    context.report(&queue, || {
+    if context.format == Format::Table {
         let summary = cells::fields(
             &queue,
             &[
@@ -138,39 +163,48 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
             &queue["groups"],
             &[("GROUP", "/group", plain), ("LAG", "/lag", plain), ("OLDEST", "/lagSeconds", seconds)],
         );
-        let partitions = cells::section(
-            &queue["partitions"],
-            &[("PARTITION", "/name", plain), ("MESSAGES", "/messages", plain), ("PENDING", "/pending", plain)],
-        );
-        [summary, options_table(&queue["options"]), groups, partitions].concat()
-    })
+        let gap = if partitions.is_empty() { "" } else { "\n" };
+        output::print(&format!("{summary}{}{groups}{gap}", options_table(&queue["options"])))?;
+    }
+    let columns: [(_, _, cells::Cell); 3] =
+        [("PARTITION", "/name", plain), ("MESSAGES", "/messages", plain), ("PENDING", "/pending", plain)];
+    let mut listing = Listing::new(context.format, "partitions", &columns);
+    for (name, messages, pending) in partitions {
+        listing.add(json!({ "name": name, "messages": messages, "pending": pending }))?;
+    }
+    Ok(listing.finish(queue, "")?)
 }
 
-fn describe_durable(client: &Client, name: &str, mut queue: Durable) -> Result<Value> {
+/// A queue without its partitions, and each of those with its name, its messages, and the pending ones.
+type Description = (Value, Vec<(String, u64, u64)>);
+
+fn describe_durable(client: &Client, name: &str, mut queue: Durable) -> Result<Description> {
     queue.options.extend([("namespace".to_owned(), queue.namespace.into()), ("task".to_owned(), queue.task.into())]);
-    let partitions = queue.partitions.iter().map(|partition| {
-        let counts = &partition["stats"];
-        json!({ "name": partition["name"], "messages": counts["total"], "pending": counts["pending"] })
-    });
-    Ok(json!({
+    if queue.more {
+        note(&format!("the broker lists only the first {} partitions; the sums are of all", queue.partitions.len()));
+    }
+    let partitions = queue.partitions.into_iter().map(|row| (row.name, row.stats.total, row.stats.pending));
+    let queue = json!({
         "name": name, "kind": Kind::Durable, "createdAt": queue.created_at, "messages": queue.totals.total,
         "pending": queue.totals.pending, "leased": queue.totals.processing, "deadLetters": queue.totals.dead_letter,
         "bytes": queue.retained_bytes, "options": queue.options, "groups": group::list(client, None, Some(name))?,
-        "partitions": partitions.collect::<Value>(),
-    }))
+    });
+    Ok((queue, partitions.collect()))
 }
 
-fn describe_ephemeral(client: &Client, queue: &Ephemeral) -> Result<Value> {
+fn describe_ephemeral(client: &Client, queue: &Ephemeral) -> Result<Description> {
     let depth = Ephemeral::depth(client, &queue.queue, None)?;
     let groups = elements(&depth["groups"]).iter().map(|row| json!({ "group": row["group"], "lag": row["pending"] }));
-    let partitions = elements(&depth["partitions"]).iter();
-    let partitions = partitions
-        .map(|row| json!({ "name": row["partition"], "messages": row["pending"], "pending": row["pending"] }));
-    Ok(json!({
+    let partitions = elements(&depth["partitions"]).iter().map(|row| {
+        let pending = row["pending"].as_u64().unwrap_or(0);
+        (plain(&row["partition"]), pending, pending)
+    });
+    let queue = json!({
         "name": queue.queue, "kind": Kind::Ephemeral, "declared": queue.tier == "declared", "messages": queue.depth,
         "pending": queue.depth, "bytes": queue.bytes, "dropped": queue.drops, "options": queue.options,
-        "groups": groups.collect::<Value>(), "partitions": partitions.collect::<Value>(),
-    }))
+        "groups": groups.collect::<Value>(),
+    });
+    Ok((queue, partitions.collect()))
 }
 
 /// A paragraph with the options, by the names that `set` takes.
