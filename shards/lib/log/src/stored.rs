@@ -43,6 +43,9 @@ pub const COMPRESS_FROM_BYTES: usize = 1536;
 /// This much of a large segment of batches is compressed first, to see whether it pays.
 const SAMPLE_BYTES: usize = 8 * 1024;
 
+/// Up to this size, a compressed body is copied into a buffer that fits. A larger one would be in memory once more for that.
+const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
 /// A load ends with the row that brings it to this size, decompressed.
 const LOAD_RAW_BYTES: usize = 8 * 1024 * 1024;
 
@@ -297,10 +300,15 @@ impl Packer {
             });
             self.shrink(&joined(sample))?;
         }
-        let compressed = self.shrink(&joined(content))?;
-        let mut stored = Header { form: ZSTD, ..header }.buffer(compressed.len());
-        stored.extend_from_slice(&compressed);
-        Some(stored)
+        let mut stored = self.shrink(&joined(content))?;
+        let header = Header { form: ZSTD, ..header };
+        if stored.len() > COPIED_BYTES_MAX {
+            stored.splice(..0, header.encode().bytes().iter().copied());
+            return Some(stored);
+        }
+        let mut copy = header.buffer(stored.len());
+        copy.extend_from_slice(&stored);
+        Some(copy)
     }
 
     /// `None` unless it saves an eighth.

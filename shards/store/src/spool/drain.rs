@@ -23,6 +23,7 @@ use super::{
     backlog::Task,
     batch::Batch,
     format::{FileName, Frame, Item, PLAIN, SEALED, decode_push},
+    pieces,
     positions::{Positions, Setback, TENANTS_MAX},
     seals,
 };
@@ -58,9 +59,9 @@ pub(super) struct Drain {
 }
 
 /// A record that was read.
-struct Entry<'a> {
+struct Entry {
     place: Range<u64>,
-    frame: Frame<'a>,
+    messages: u32,
     push: PushRequest,
 }
 
@@ -164,7 +165,8 @@ impl Drain {
         let bytes = self.read(file, &rest)?;
         let entries = self.decode(file, &bytes, rest.start)?;
         let Some(first) = entries.first() else { return self.set_damage_aside(file, &bytes, rest.start) };
-        let (first_place, first_frame, first_tenant) = (first.place.clone(), first.frame, first.push.tenant);
+        drop(bytes);
+        let (first_place, first_tenant) = (first.place.clone(), first.push.tenant);
         let tenants: HashSet<_> = entries.iter().map(|entry| entry.push.tenant).collect();
         if self.positions.load(file, tenants.into_iter().collect())? {
             tracing::warn!("spool: the database has lost commits, so {file} is drained again from where it stands now");
@@ -172,8 +174,12 @@ impl Drain {
             return Ok(());
         }
         let Round { batches, pushes, end, messages, new_messages } = self.join(entries)?;
-        let parts = batches.into_iter().map(|(tenant, batch)| (tenant, batch.into_parts())).collect();
-        match self.positions.commit(file, parts, end) {
+        let mut parts: Vec<_> = batches.into_iter().map(|(tenant, batch)| (tenant, batch.into_parts())).collect();
+        let committed = match parts.pop_if(|_| pushes == 1 && end - first_place.start > pieces::LARGE_BYTES) {
+            Some((tenant, parts)) => pieces::commit(&mut self.positions, file, &first_place, tenant, parts),
+            None => self.positions.commit(file, parts, end),
+        };
+        match committed {
             Ok(()) => {
                 (self.pushes_max, self.refusals) = ((self.pushes_max * 2).min(MESSAGES_MAX as usize), 0);
                 self.shared.backlog.note(|status| status.drained_total += new_messages);
@@ -185,7 +191,7 @@ impl Drain {
                 Ok(())
             }
             Err(Setback::Refused(why)) if self.refusals + 1 >= REFUSALS_MAX || seals::is_for_a_key(&why) => {
-                self.set_refused_aside(file, first_place, first_frame, first_tenant, &why)
+                self.set_refused_aside(file, first_place, first_tenant, &why)
             }
             Err(setback) => {
                 self.pushes_max = pushes.div_ceil(2);
@@ -205,7 +211,7 @@ impl Drain {
     }
 
     /// The records of a round. They end before one that cannot be read, which so becomes the first of the next round.
-    fn decode<'a>(&self, file: FileName, bytes: &'a [u8], offset: u64) -> Result<Vec<Entry<'a>>, Setback> {
+    fn decode(&self, file: FileName, bytes: &[u8], offset: u64) -> Result<Vec<Entry>, Setback> {
         let (mut entries, mut tenants, mut messages) = (Vec::new(), HashSet::new(), 0);
         let mut partitions = HashSet::new();
         for (place, item) in file.items(bytes, offset).take(self.pushes_max) {
@@ -219,7 +225,7 @@ impl Drain {
             partitions.extend(push.parts.iter().map(|part| (Arc::clone(&part.queue), Arc::clone(&part.partition))));
             messages += u64::from(frame.messages);
             let is_large = place.end - offset >= ROUND_BYTES || messages >= MESSAGES_MAX;
-            entries.push(Entry { place, frame, push });
+            entries.push(Entry { place, messages: frame.messages, push });
             if is_large || partitions.len() >= PARTITIONS_MAX || tenants.len() == TENANTS_MAX {
                 break;
             }
@@ -244,10 +250,10 @@ impl Drain {
     }
 
     /// Joins the pushes that are not stored yet.
-    fn join(&self, entries: Vec<Entry<'_>>) -> Result<Round, Setback> {
+    fn join(&self, entries: Vec<Entry>) -> Result<Round, Setback> {
         let mut round = Round::default();
         let mut windows_ms = HashMap::new();
-        for Entry { place, frame, push: PushRequest { tenant, parts } } in entries {
+        for Entry { place, messages, push: PushRequest { tenant, parts } } in entries {
             let batch = round.batches.entry(tenant).or_default();
             if place.start >= self.positions.of(tenant) {
                 if !self.may_join(batch, tenant, &parts, &mut windows_ms)? {
@@ -257,7 +263,7 @@ impl Drain {
                 parts.into_iter().for_each(|part| batch.add(part));
             }
             (round.pushes, round.end) = (round.pushes + 1, place.end);
-            round.messages += u64::from(frame.messages);
+            round.messages += u64::from(messages);
         }
         Ok(round)
     }
@@ -305,13 +311,16 @@ impl Drain {
         &mut self,
         file: FileName,
         place: Range<u64>,
-        frame: Frame<'_>,
         tenant: TenantId,
         why: &str,
     ) -> Result<(), Setback> {
         // The push is only to blame if the database takes the position without it.
         self.positions.load(file, vec![tenant])?;
         self.positions.commit(file, vec![(tenant, Vec::new())], place.start)?;
+        let bytes = self.shared.directory.read(file, place.start, place.end - place.start)?;
+        let Some((_, Item::Intact(frame))) = file.items(&bytes, place.start).next() else {
+            return Err(Setback::Failed(format!("{file} has changed")));
+        };
         let (name, mut record) = (file.of_record(place.start), Vec::new());
         name.append(&mut record, 0, frame);
         let path = self.shared.directory.set_aside(&seals::name_aside(name, why), &record)?;

@@ -214,7 +214,11 @@ fn part(reader: &mut Reader<'_>) -> Option<PushPart> {
     let (queue, partition) = (name(reader)?, name(reader)?);
     let time_max_ms = if reader.byte()? == 0 { None } else { Some(i64::from_le_bytes(take(&mut reader.0)?)) };
     let mut records = Records::default();
-    for _ in 0..reader.varint()? {
+    let count = reader.varint()?;
+    // A buffer that grows would need up to three times its size.
+    let rest = (0..count).try_fold(reader.0, |rest, _| Some(&rest[record::decode(rest)?.1..]))?;
+    records.bytes.reserve_exact(reader.0.len() - rest.len());
+    for _ in 0..count {
         let (message, length) = record::decode(reader.0)?;
         records.push(&message);
         reader.0 = &reader.0[length..];

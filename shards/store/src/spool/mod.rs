@@ -6,7 +6,7 @@
 //! | `directory` | locks, recovers and changes the directory |
 //! | `writer` | appends pushes and syncs them, on a thread of its own |
 //! | `drain` | reads them back and has them stored, on another thread |
-//! | `batch`, `positions` | make the drain's transactions |
+//! | `batch`, `pieces`, `positions` | make the drain's transactions |
 //! | `seals` | knows what the records are encrypted with, and puts back those that have waited for a key |
 //! | `backlog` | is what the two threads share |
 //!
@@ -17,6 +17,7 @@ mod batch;
 mod directory;
 mod drain;
 pub mod format;
+mod pieces;
 mod positions;
 mod seals;
 mod writer;

@@ -101,10 +101,47 @@ impl Positions {
         pushes: Vec<(TenantId, Vec<PushPart>)>,
         end: u64,
     ) -> Result<(), Setback> {
+        self.commit_with(file, pushes, end, None)
+    }
+
+    /// Stores a piece of the push at `start`, and that this many of its messages are done.
+    pub(super) fn commit_piece(
+        &mut self,
+        file: FileName,
+        tenant: TenantId,
+        piece: Vec<PushPart>,
+        start: u64,
+        messages: u64,
+    ) -> Result<(), Setback> {
+        let value = messages.to_string().into_bytes().into();
+        let change = Change::Put { value, expiry: Expiry::After(RETIRED_US), expect: None };
+        let progress = KeyOp::Write { name: key_of_push(file, start), change, required: true };
+        self.commit_with(file, vec![(tenant, piece)], start, Some(&progress))
+    }
+
+    /// How many messages of the push at `start` are stored. The position has to be loaded before: each piece changes its
+    /// version, so the next commit fails if this is out of date.
+    pub(super) fn messages_stored(&self, file: FileName, tenant: TenantId, start: u64) -> Result<u64, Setback> {
+        let read = transaction(tenant, Vec::new(), vec![KeyOp::Get(key_of_push(file, start))]);
+        let KeyResult::Found(Some(row)) = key_result(self.call_one(read)?).map_err(Setback::for_now)? else {
+            return Ok(0);
+        };
+        let messages = str::from_utf8(&row.value).ok().and_then(|text| text.parse().ok());
+        messages.ok_or_else(|| Setback::Failed(format!("the progress of a push in {file} is no number")))
+    }
+
+    fn commit_with(
+        &mut self,
+        file: FileName,
+        pushes: Vec<(TenantId, Vec<PushPart>)>,
+        end: u64,
+        progress: Option<&KeyOp>,
+    ) -> Result<(), Setback> {
         let tenants: Vec<_> = pushes.iter().map(|(tenant, _)| *tenant).collect();
         let requests = pushes.into_iter().map(|(tenant, parts)| {
             let position = self.known[&tenant];
-            transaction(tenant, parts, vec![put(file, position.offset.max(end), position.version, Expiry::Never)])
+            let position = put(file, position.offset.max(end), position.version, Expiry::Never);
+            transaction(tenant, parts, progress.cloned().into_iter().chain([position]).collect())
         });
         let mut outcome = Ok(());
         for (tenant, answer) in tenants.iter().zip(self.call(requests.collect())?) {
@@ -184,6 +221,10 @@ impl Setback {
 
 fn key(file: FileName) -> KeyName {
     KeyName { namespace: NAMESPACE.into(), key: format!("{:032x}", file.id).into() }
+}
+
+fn key_of_push(file: FileName, start: u64) -> KeyName {
+    KeyName { namespace: NAMESPACE.into(), key: format!("{:032x}/{start}", file.id).into() }
 }
 
 fn put(file: FileName, offset: u64, version: u64, expiry: Expiry) -> KeyOp {
