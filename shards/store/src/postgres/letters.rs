@@ -142,6 +142,43 @@ const LIST: Sql = Sql {
         Type::INT8,
     ],
 };
+/// The next letters by time, each with whether it belongs to the list. Parameters as in [`LIST`].
+const BY_TIME: Sql = Sql {
+    text: concat!(
+        "SELECT d.failed_us, d.id, ($3 IS NULL OR d.group_name = $3) AND EXISTS (SELECT FROM (SELECT) one",
+        with_owners!("d.partition_id"),
+        "WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2) OFFSET 0)
+        FROM queen.dead_letter d WHERE d.failed_us >= 0 AND (d.failed_us, d.id) < ($4, $5)
+        ORDER BY d.failed_us DESC, d.id DESC LIMIT $6"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::UUID, Type::INT8],
+};
+/// The number of partitions that have letters, up to a limit.
+const PARTITIONS: Sql = Sql {
+    text: "WITH RECURSIVE dead AS (
+            (SELECT partition_id AS id FROM queen.dead_letter ORDER BY partition_id LIMIT 1)
+            UNION ALL
+            SELECT (SELECT d.partition_id FROM queen.dead_letter d WHERE d.partition_id > dead.id
+                ORDER BY d.partition_id LIMIT 1)
+            FROM dead WHERE dead.id IS NOT NULL
+        ) SELECT count(id) FROM (SELECT id FROM dead LIMIT $1) dead",
+    types: &[Type::INT8],
+};
+/// A page of the letters with these ids. Parameters: 2 limit, 3 bytes.
+const LIST_BY_ID: Sql = Sql {
+    text: concat!(
+        "WITH l AS (SELECT ",
+        letter_columns!(),
+        " FROM (SELECT * FROM queen.dead_letter WHERE id = ANY($1) ORDER BY id OFFSET 0) d",
+        with_owners!("d.partition_id"),
+        ") ",
+        page!("failed_us DESC, id DESC", "0", "$2", "$3")
+    ),
+    types: &[Type::UUID_ARRAY, Type::INT8, Type::INT8],
+};
+/// The most letters that one step of a search by time looks at.
+const STEP_LETTERS_MAX: usize = 10_000;
+
 /// The types of the first nine parameters of a selection, and then these.
 macro_rules! selection_types {
     ($($type:expr),*) => {
@@ -190,7 +227,48 @@ const OF_MESSAGE: Sql = Sql {
 };
 
 /// A page of a list, newest failures first.
+///
+/// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
+/// Then it costs less to look into each of those. So all pages together read each letter about once.
 pub(super) async fn list(session: &Session, list: &LetterList) -> Result<LetterPage, QueryError> {
+    let Some(ids) = by_time(session, list).await? else { return by_partition(session, list).await };
+    let ids = ids.get(list.skip as usize..).unwrap_or_default();
+    page(&session.query(&LIST_BY_ID, &[&ids, &i64::from(list.limit), &i64::from(list.max_bytes)]).await?, 0)
+}
+
+/// The ids of the letters up to the one after the page. `None` if they are too far apart.
+async fn by_time(session: &Session, list: &LetterList) -> Result<Option<Vec<Id>>, QueryError> {
+    let (tenant, queue, group) = (Id::from(list.tenant), list.queue.as_deref(), list.group.as_deref());
+    let (mut after_us, mut after_id) = list.after.unwrap_or((i64::MAX, LAST));
+    let wanted = list.skip as usize + list.limit as usize + 1;
+    let (mut found, mut passed, mut passed_max) = (Vec::new(), 0, wanted);
+    loop {
+        let step = wanted.max(passed.min(STEP_LETTERS_MAX));
+        let rows =
+            session.query(&BY_TIME, &[&tenant, &queue, &group, &after_us, &Id(after_id), &(step as i64)]).await?;
+        for row in &rows {
+            (after_us, after_id) = (get(row, 0)?, id(row, 1)?);
+            if get(row, 2)? {
+                found.push(Id(after_id));
+            } else {
+                passed += 1;
+            }
+        }
+        if found.len() >= wanted || rows.len() < step {
+            found.truncate(wanted);
+            return Ok(Some(found));
+        }
+        if passed >= passed_max {
+            let partitions = session.query(&PARTITIONS, &[&(passed as i64)]).await?;
+            if partitions.first().map_or(Ok(0), |row| count(row, 0))? < passed as u64 {
+                return Ok(None);
+            }
+            passed_max = 2 * passed;
+        }
+    }
+}
+
+async fn by_partition(session: &Session, list: &LetterList) -> Result<LetterPage, QueryError> {
     let (after_us, after_id) = list.after.map_or((i64::MAX, Id(LAST)), |(failed_us, id)| (failed_us, Id(id)));
     let (skip, limit) = (i64::from(list.skip), i64::from(list.limit));
     let parameters: [&(dyn ToSql + Sync); 9] = [

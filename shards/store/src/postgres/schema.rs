@@ -51,6 +51,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_22.sql")),
     Migration::Additive(include_str!("schema_3_23.sql")),
     Migration::Additive(include_str!("schema_3_24.sql")),
+    Migration::Additive(include_str!("schema_3_25.sql")),
 ];
 
 /// The version that this broker writes.

@@ -14,9 +14,73 @@ const LETTERS_OF_MESSAGE_MAX: u32 = 1000;
 const LETTERS_OF_MESSAGE_MAX_BYTES: u32 = 8 * 1024 * 1024;
 
 /// A page of a list, newest failures first.
+///
+/// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
+/// Then it costs less to look into each of those. So all pages together read each letter about once.
 pub(super) fn list(connection: &Connection, list: &LetterList, now_us: i64) -> Result<LetterPage> {
-    let (after_us, after_id) = list.after.map_or((i64::MAX, [0xff; 16]), |(failed_us, id)| (failed_us, id.0));
-    let rows: Vec<i64> = connection
+    let after = list.after.map_or((i64::MAX, [0xff; 16]), |(failed_us, id)| (failed_us, id.0));
+    let count = list.skip as usize + list.limit as usize + 1;
+    let rows = match by_time(connection, list, after, count)? {
+        Some(rows) => rows,
+        None => by_partition(connection, list, after, count)?,
+    };
+    page(connection, rows.get(list.skip as usize..).unwrap_or_default(), list.limit, Some(list.max_bytes), now_us)
+}
+
+/// The row ids of the first `count` letters of a list. `None` if they are too far apart.
+fn by_time(
+    connection: &Connection,
+    list: &LetterList,
+    after: (i64, [u8; 16]),
+    count: usize,
+) -> Result<Option<Vec<i64>>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT d.rowid, (:group IS NULL OR d.group_name = :group) AND EXISTS (
+             SELECT 1 FROM partition p CROSS JOIN queue q ON q.id = p.queue_id
+             WHERE p.id = d.partition_id AND q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue))
+         FROM dead_letter d INDEXED BY dead_letter_newest
+         WHERE d.failed_us >= 0 AND (d.failed_us, d.id) < (:after_us, :after_id) ORDER BY d.failed_us DESC, d.id DESC",
+    )?;
+    let mut rows = statement.query(named_params! {
+        ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after.0, ":after_id": after.1
+    })?;
+    let (mut found, mut passed, mut passed_max) = (Vec::new(), 0, count);
+    while found.len() < count
+        && let Some(row) = rows.next()?
+    {
+        if row.get(1)? {
+            found.push(row.get(0)?);
+            continue;
+        }
+        passed += 1;
+        if passed == passed_max {
+            if partitions_with_letters(connection, passed)? < passed {
+                return Ok(None);
+            }
+            passed_max *= 2;
+        }
+    }
+    Ok(Some(found))
+}
+
+/// The number of partitions that have letters, up to `limit`.
+fn partitions_with_letters(connection: &Connection, limit: usize) -> Result<usize> {
+    connection
+        .prepare_cached(
+            "WITH RECURSIVE dead (id) AS (
+                 SELECT min(partition_id) FROM dead_letter
+                 UNION ALL
+                 SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
+                 WHERE dead.id IS NOT NULL LIMIT ?1)
+             SELECT count(id) FROM dead",
+        )?
+        .query_row([limit as i64], |row| Ok(columns::count(row, 0)? as usize))
+}
+
+/// The row ids of the first `count` letters of a list.
+fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16]), count: usize) -> Result<Vec<i64>> {
+    let (after_us, after_id) = after;
+    connection
         .prepare_cached(
             // `dead` finds the partitions that have letters with one search in the index for each.
             "WITH RECURSIVE dead (id) AS (
@@ -36,13 +100,11 @@ pub(super) fn list(connection: &Connection, list: &LetterList, now_us: i64) -> R
         .query_map(
             named_params! {
                 ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after_us,
-                ":after_id": after_id, ":count": i64::from(list.skip) + i64::from(list.limit) + 1
+                ":after_id": after_id, ":count": count as i64
             },
             |row| row.get(0),
         )?
-        .skip(list.skip as usize)
-        .collect::<Result<_>>()?;
-    page(connection, &rows, list.limit, Some(list.max_bytes), now_us)
+        .collect()
 }
 
 /// A page of selected letters.

@@ -8,6 +8,7 @@ mod meter;
 mod timers;
 
 use queen_contracts::Features;
+use queen_log::{id::Uuid, letter::LetterList, read::Read};
 
 use self::meter::Meter;
 use crate::{cluster::TestDatabase, rig, server::rig_on, tables::open};
@@ -50,6 +51,26 @@ fn check_jobs_after(history: &str) {
             }
             meter.assert_no_excess();
         }
+    });
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
+fn a_page_of_dead_letters_does_not_read_all_partitions_that_have_some() {
+    let database = TestDatabase::new();
+    Meter::prepare(&database);
+    let init = open(&database, Features::ALL);
+    database.sql(&other_rows(OTHERS));
+    database
+        .sql("UPDATE queen.dead_letter SET partition_id = md5('partition' || at_offset)::uuid, failed_us = at_offset");
+    rig::run(async move || {
+        let rig = rig_on(init.start(), &database);
+        let meter = Meter::new(&rig, &database);
+        for (queue, after) in [(None, None), (Some("wide".into()), Some((1000, Uuid::default())))] {
+            let list = LetterList { tenant: rig::TENANT, queue, group: None, after, skip: 0, limit: 10, max_bytes: 99 };
+            meter.read(10, Read::Letters(list)).await;
+        }
+        meter.assert_no_excess();
     });
 }
 
