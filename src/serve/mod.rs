@@ -163,7 +163,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let store_peers = mesh_lanes.pop().filter(|_| mesh_alone.is_none());
     let mut store_lanes = lanes::<StoreProtocol>(shards + 1, MeshOptions::default());
     let port = store_lanes.pop().expect("a port for every shard and the store");
-    let mut store_role = Some(StoreRole { store, port, peers: store_peers });
+    let mut store_role =
+        Some(StoreRole { store: store.with_unsent_budget(node.unsent_pool()), port, peers: store_peers });
     let mut declared = declared.map(|declared| by_owner(declared, shards));
     let engine = engine_config(&settings, boot_epoch);
     let peers = lanes(shards, MeshOptions::default());

@@ -43,7 +43,7 @@ pub struct QueueList {
 pub struct SurveyFindings {
     /// Backlogs, sorted by queue. A group may have several, which are to be added up.
     pub groups: Vec<GroupFindings>,
-    /// The bytes of the messages that tenants store in these partitions. A tenant may be in several rows.
+    /// The bytes of the messages and dead letters in these partitions, by tenant. A tenant may be in several rows.
     pub bytes: Vec<(TenantId, u64)>,
     /// The last partition of the page. `None` if there are no more pages.
     pub end: Option<(QueueId, u64)>,

@@ -17,6 +17,9 @@ from openapi_client import JSON, Client, Description
 UNSEEN = {
     "EphemeralExchanged.acksError": "needs a full lane between two shards",
     "LockResult.truncated": "needs 4 MiB of permits",
+    "QueueDetails.more": "needs more partitions than an answer holds",
+    "QueueDepth.more": "the same",
+    "QueueStatus.more": "the same",
     "Liveness.stalled": "needs a shard that stands still",
     "Liveness.stalled[]": "the same",
     "MeshStats.faults_by_reason[]": "needs a peer that breaks the protocol",

@@ -585,6 +585,11 @@ pub(crate) const CHANGED: &[Field] = &[required(
 pub(crate) const DURABLE_QUEUES: &[Field] = &[
     field("stats", Kind::Text, "`cached` leaves out what would have to be counted."),
     field(
+        "after",
+        Kind::Text,
+        "Where the page begins. A list that is too long for one answer has it in the header `Link`.",
+    ),
+    field(
         "view",
         Kind::Word(&["topic", "offsets", "groups"]),
         "Shows what Kafka's clients see, and counts no messages: the topics, a group's offsets in them, or the groups.",

@@ -25,6 +25,7 @@ pub(crate) mod reply;
 pub(crate) mod routes;
 pub(crate) mod switches;
 pub(crate) mod system;
+mod turns;
 
 use std::{
     cell::{Cell, RefCell},
@@ -36,7 +37,11 @@ use queen_auth::{Authenticator, TOKEN_BYTES_MAX};
 use queen_ids::TenantId;
 use queen_wire::{body::Span, http::Limits};
 
-use self::connection::{Buffers, ResponseBuffer};
+use self::{
+    connection::{Buffers, ResponseBuffer},
+    durable::SharedSums,
+    turns::ReportTurns,
+};
 use crate::{
     peers::Peers,
     rembus::Rembus,
@@ -61,6 +66,8 @@ pub(crate) struct Edge {
     out: RefCell<ResponseBuffer>,
     /// Buffers for small responses that wait for the end of a turn.
     buffers: Buffers,
+    reports: ReportTurns,
+    queue_sums: SharedSums,
     /// The payload spans of the push that is being parsed. Kept to reuse the memory.
     spans: Cell<Vec<Span>>,
     /// The tenant of the request that was handled last, if its caller was admitted.
@@ -86,6 +93,8 @@ impl Edge {
             authenticator: RefCell::new(peers.node.auth.as_ref().map(Auth::authenticator)),
             out: RefCell::default(),
             buffers: Buffers::default(),
+            reports: ReportTurns::default(),
+            queue_sums: SharedSums::default(),
             spans: Cell::default(),
             last_tenant: Cell::new(None),
             late_connections: Cell::new(0),

@@ -513,6 +513,11 @@ impl Route {
         }
     }
 
+    /// Whether it changes nothing.
+    pub(crate) fn only_reads(self) -> bool {
+        self.row().methods == Methods::Read
+    }
+
     /// The access level that the route needs, on a broker with or without tenants.
     pub(crate) fn access(self, tenants: bool) -> Access {
         match self.row() {

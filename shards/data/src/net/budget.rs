@@ -142,6 +142,10 @@ impl UnsentBudget {
         Self { pool: Pool::new(total), refused: AtomicU64::new(0) }
     }
 
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
     /// Charges a response to the budget, or returns `None` if there is no room for it. A response that is larger than
     /// the whole budget fits when no other is charged.
     pub(crate) fn charge(&self, answer_bytes: usize) -> Option<Charge> {
@@ -175,6 +179,11 @@ impl UnsentBudget {
         let has_room = self.pool.free() > 0;
         self.refused.fetch_add(u64::from(!has_room), Ordering::Relaxed);
         has_room
+    }
+
+    /// Counts a request that the store role has refused for lack of room.
+    pub(crate) fn count_refusal(&self) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Response bytes that are charged now.

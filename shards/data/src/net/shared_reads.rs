@@ -53,7 +53,13 @@ impl<K: Clone + PartialEq + 'static, V: Clone + 'static> SharedReads<K, V> {
         while let Some(clients) = self.take_clients(&list) {
             tracing::debug!(clients = clients.len(), "reading a list from the store");
             let result = read(list.clone()).await;
-            clients.into_iter().for_each(|client| drop(client.send(result.clone())));
+            for (index, client) in clients.into_iter().enumerate() {
+                // One response is made and sent before the next, or they would all need their memory at once.
+                if index > 0 {
+                    rt::yield_now().await;
+                }
+                drop(client.send(result.clone()));
+            }
         }
     }
 

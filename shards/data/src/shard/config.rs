@@ -78,6 +78,11 @@ impl DataConfig {
     pub fn rendered_bytes_within(max_unsent_bytes: u64) -> u64 {
         (max_unsent_bytes / 4).max(8 << 20)
     }
+
+    /// The size at which a list of queues or of partitions ends.
+    pub(crate) fn list_bytes_max(&self) -> usize {
+        (self.max_unsent_bytes / 2).max(1 << 20) as usize
+    }
 }
 
 /// The settings of Rembus.

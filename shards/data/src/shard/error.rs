@@ -251,6 +251,11 @@ impl ApiError {
         Self::overloaded("Responses that clients have not read yet hold all of QUEEN_HTTP_MAX_UNSENT_BYTES")
     }
 
+    /// There is no room for a request, or for what is made from it.
+    pub(crate) fn buffered() -> Self {
+        Self::overloaded("Unanswered requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES")
+    }
+
     pub(crate) fn overloaded(what: &str) -> Self {
         Self::new(Code::Overloaded, format!("{what}; nothing was done, try again"))
     }
@@ -289,7 +294,7 @@ impl ApiError {
     pub(crate) fn failed(failure: &Failure) -> Self {
         let code = match failure {
             Failure::Unavailable(_) => Code::StoreUnavailable,
-            Failure::Overloaded => Code::Overloaded,
+            Failure::Overloaded | Failure::NoRoom => Code::Overloaded,
             Failure::UnencodableName(_) => Code::BadRequest,
             Failure::KafkaMembers => Code::KafkaMembers,
         };

@@ -184,6 +184,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Its budget for unsent responses, for the store role.
+    #[must_use]
+    pub fn unsent_pool(&self) -> Pool {
+        self.unsent.pool().clone()
+    }
+
     /// A node with `data_shards` data shards, which do not serve yet.
     pub fn new(
         config: DataConfig,

@@ -14,7 +14,7 @@ use queen_contracts::{
     control::{Control, DurableLimits},
 };
 use queen_ids::TenantId;
-use queen_log::request::PushPart;
+use queen_log::{quota::RESERVED_BYTES_MIN, request::PushPart};
 
 use crate::{
     kafka::storage::Debt,
@@ -46,6 +46,16 @@ impl DurableQuotas {
     /// Charges a push to a tenant's limits, or returns the one that it would exceed. Then nothing is charged.
     fn take(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage, now_ns: u64) -> Result<(), Excess> {
         self.check_stored(tenant, limits, push.bytes)?;
+        self.take_rates(tenant, limits, push, now_ns)
+    }
+
+    fn take_rates(
+        &self,
+        tenant: TenantId,
+        limits: DurableLimits,
+        push: DurableUsage,
+        now_ns: u64,
+    ) -> Result<(), Excess> {
         let messages = RateLimit::granted(limits.max_msgs_per_sec);
         let taken = self.messages.take(tenant, messages, push.messages, now_ns);
         taken.map_err(|wait_ms| Excess::Messages { wait_ms })?;
@@ -126,15 +136,20 @@ impl Shard {
         taken.map_err(|excess| refusal(&excess, limits))
     }
 
-    /// The same for the messages of timers, which are charged when they are scheduled.
+    /// The same for a request that schedules timers beside these pushes. Their messages are charged to the rates now. What
+    /// they add to the stored bytes is judged by the store role, which knows the timers that they replace.
     pub(crate) fn check_durable_usage(
         &self,
         tenant: TenantId,
         usage: DurableUsage,
+        pushes: &[PushPart],
         now: Instant,
     ) -> Result<(), ApiError> {
         let Some(limits) = self.grants.durable_limits_of(tenant) else { return Ok(()) };
-        let taken = self.node.quotas.take(tenant, limits, usage, self.since_boot_ns(now));
+        if !pushes.is_empty() {
+            self.check_durable_storage(tenant, DurableUsage::of_messages(pushes).bytes)?;
+        }
+        let taken = self.node.quotas.take_rates(tenant, limits, usage, self.since_boot_ns(now));
         taken.map_err(|excess| refusal(&excess, limits))
     }
 
@@ -167,6 +182,21 @@ impl Shard {
     }
 }
 
+/// The error for keys or timers that would grow beyond a tenant's limit, or beyond that of its reserved keys.
+pub(crate) fn storage_exceeded(is_reserved: bool) -> ApiError {
+    let message = if is_reserved {
+        format!(
+            "The tenant's locks and `qk:` keys would take more than maxStoredBytes, and more than {RESERVED_BYTES_MIN} \
+             bytes; release locks, or delete Kafka groups"
+        )
+    } else {
+        "The tenant would store more than maxStoredBytes; delete queues, dead letters, keys or timers, or configure \
+         retention"
+            .to_owned()
+    };
+    ApiError::new(Code::StorageQuotaExceeded, message)
+}
+
 fn refusal(excess: &Excess, limits: DurableLimits) -> ApiError {
     let (rate, unit, wait_ms) = match *excess {
         Excess::Messages { wait_ms } => (limits.max_msgs_per_sec, "messages", wait_ms),
@@ -174,8 +204,8 @@ fn refusal(excess: &Excess, limits: DurableLimits) -> ApiError {
         Excess::Stored { bytes } => {
             let most = limits.max_stored_bytes.unwrap_or_default();
             let message = format!(
-                "The tenant stores about {bytes} of the {most} bytes that it may store in durable queues; delete queues, \
-                 or configure their retention"
+                "The tenant stores about {bytes} of the {most} bytes that it may store in durable queues (maxStoredBytes); \
+                 delete queues, dead letters, keys or timers, or configure retention"
             );
             return ApiError::new(Code::StorageQuotaExceeded, message);
         }

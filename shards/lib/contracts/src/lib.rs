@@ -6,6 +6,7 @@ pub mod mesh;
 pub mod observation;
 pub mod pace;
 pub mod ranking;
+pub mod room;
 pub mod spool;
 pub mod store;
 pub mod tier;

@@ -13,6 +13,7 @@ use queen_log::{
 use crate::{
     control::{Control, ControlAsk, DurableLimits},
     observation::{Latencies, StoreObservation, StoreOverview, TransactionCounts},
+    room::Room,
     spool::{SpoolOutcome, SpoolStatus},
     usage::DurableUsage,
 };
@@ -86,7 +87,7 @@ pub enum StoreEvent {
     Stored {
         /// The tenant.
         tenant: TenantId,
-        /// Bytes of messages.
+        /// Bytes of messages, dead letters, keys, timers and traces.
         bytes: u64,
     },
 }
@@ -228,8 +229,8 @@ pub enum StoreAnswer {
     },
     /// Declarations.
     Declarations(Vec<Declaration>),
-    /// The answer to a durable request.
-    Log(Box<Answer>),
+    /// The answer to a durable request. The receiver keeps the room for as long as nothing else counts the answer's memory.
+    Log(Box<Answer>, Room),
     /// A push went to the spool.
     Spooled(SpoolOutcome),
     /// The switches and grants.

@@ -25,6 +25,7 @@ mod number;
 pub mod options;
 pub mod permit;
 pub mod placement;
+pub mod quota;
 pub mod read;
 pub mod record;
 pub mod request;

@@ -139,7 +139,12 @@ pub fn read_holders(lock: &str) -> KeyOp {
 /// Whether a key with this value can be one that an operation on a lock writes.
 #[must_use]
 pub fn is_of_lock(name: &KeyName, value: &[u8]) -> bool {
-    [NAMESPACE, TURNS].contains(&&*name.namespace) && value.len() <= VALUE_BYTES_MAX
+    is_in_namespace(name) && value.len() <= VALUE_BYTES_MAX
+}
+
+/// Whether a key is in a namespace of locks.
+pub(crate) fn is_in_namespace(name: &KeyName) -> bool {
+    [NAMESPACE, TURNS].contains(&&*name.namespace)
 }
 
 /// The value of a permit. `since_us` is `None` for a new one, because only the commit knows its time.

@@ -12,7 +12,9 @@ use crate::{
         request::TopicRow,
         time::{TimeTarget, TimedSegment},
     },
+    key::KeyName,
     letter::{LetterList, LetterPage, LetterSelection},
+    quota::StoredPage,
     row::QueueRow,
     summary::{QueueSummary, SummaryPage},
     trace::{Page, TraceFilter, TraceName, TraceRow},
@@ -24,10 +26,14 @@ pub const TOPICS_LISTED_MAX: usize = 200_000;
 /// What to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
-    /// All queues of a tenant, newest first: [`ReadAnswer::Queues`].
+    /// A page of a tenant's queues, newest first: [`ReadAnswer::Queues`].
     Queues {
         /// The tenant.
         tenant: TenantId,
+        /// The time of creation and the id of the last queue of the previous page.
+        after: Option<(i64, QueueId)>,
+        /// The page ends with the queue that brings it to this [size](QueueStats::listed_bytes).
+        max_bytes: usize,
     },
     /// One queue with its partitions: [`ReadAnswer::Queue`].
     Queue {
@@ -35,6 +41,8 @@ pub enum Read {
         tenant: TenantId,
         /// Its name.
         queue: Arc<str>,
+        /// The list ends with the partition that brings it to this size: [`PARTITION_ROW_BYTES`] each, and the names.
+        max_bytes: usize,
     },
     /// A group's backlog: [`ReadAnswer::Depth`].
     Depth {
@@ -44,6 +52,8 @@ pub enum Read {
         queue: Arc<str>,
         /// The group. `None` means the slowest named group, or queue mode if there is no named group.
         group: Option<Arc<str>>,
+        /// The list ends with the partition that brings it to this size: [`DEPTH_ROW_BYTES`] each, and the names.
+        max_bytes: usize,
     },
     /// Partitions with the most pending messages: [`ReadAnswer::Lags`].
     Lags {
@@ -119,7 +129,21 @@ pub enum Read {
     SegmentAt(PartitionId, TimeTarget),
     /// The stored bytes of a queue's first 100,000 partitions: [`ReadAnswer::PartitionBytes`].
     PartitionBytes(QueueId),
+    /// What a tenant stores besides messages: [`ReadAnswer::Stored`].
+    Stored {
+        /// The tenant.
+        tenant: TenantId,
+        /// The last key of the previous page.
+        after: Option<KeyName>,
+    },
 }
+
+/// About the size of a queue, of a partition, and of a partition's backlog in a list, without their names.
+pub const QUEUE_ROW_BYTES: usize = 768;
+/// See [`QUEUE_ROW_BYTES`].
+pub const PARTITION_ROW_BYTES: usize = 400;
+/// See [`QUEUE_ROW_BYTES`].
+pub const DEPTH_ROW_BYTES: usize = 96;
 
 /// A queue of a [`Read::Changed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,6 +185,14 @@ pub struct QueueStats {
     pub segments: u64,
     /// Its messages.
     pub counts: Counts,
+}
+
+impl QueueStats {
+    /// About its size in a list.
+    #[must_use]
+    pub fn listed_bytes(&self) -> usize {
+        QUEUE_ROW_BYTES + self.row.name.len() + self.row.namespace.len() + self.row.task.len()
+    }
 }
 
 /// A partition with its counts.
@@ -218,6 +250,8 @@ pub struct ChangedRow {
 pub struct Depth {
     /// Pending messages by partition. Partitions without any are left out.
     pub pending: Vec<(Arc<str>, u64)>,
+    /// The number of partitions that have pending messages and did not fit into that list, and of their messages.
+    pub unlisted: (u64, u64),
     /// Whether the group conflates.
     pub conflation: bool,
 }
@@ -232,6 +266,8 @@ pub enum ReadAnswer {
     SegmentAt(Vec<TimedSegment>),
     /// The names of partitions with their sizes, in the order of creation.
     PartitionBytes(Vec<(Arc<str>, u64)>),
+    /// What a tenant stores.
+    Stored(StoredPage),
     /// Queues.
     Queues(Vec<QueueStats>),
     /// The queue, or `None` if it does not exist.

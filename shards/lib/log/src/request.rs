@@ -266,6 +266,36 @@ pub struct Popped {
     pub damage: Option<Box<(PartitionId, u64)>>,
 }
 
+/// The size of a message's metadata in a response, without the names of its partition and its group.
+pub(crate) const MESSAGE_METADATA_BYTES: usize = 256;
+
+/// An answer up to this size takes no room in the budget for answers.
+pub const SMALL_ANSWER_BYTES: usize = 64 * 1024;
+
+impl Popped {
+    /// About the size of its response.
+    #[must_use]
+    pub fn response_bytes(&self) -> usize {
+        let of_run =
+            |run: &Run| response_bytes(&run.slices, MESSAGE_METADATA_BYTES + self.group.len() + run.partition.len());
+        self.runs.iter().map(of_run).sum()
+    }
+}
+
+impl Fetched {
+    /// About its size in a response.
+    #[must_use]
+    pub fn response_bytes(&self) -> usize {
+        response_bytes(&self.slices, MESSAGE_METADATA_BYTES / 2)
+    }
+}
+
+fn response_bytes(slices: &[Slice], metadata_bytes: usize) -> usize {
+    let of_slice =
+        |Slice { segment, from, to }: &Slice| segment.bytes_between(*from, *to) + (to - from) as usize * metadata_bytes;
+    slices.iter().map(of_slice).sum()
+}
+
 /// A new group skips older messages, because it was created by a pop that did not say where it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Skipped {
@@ -630,6 +660,9 @@ pub enum Failure {
     /// Too many requests are waiting for the store.
     #[error("too many requests are waiting for the store")]
     Overloaded,
+    /// Other answers hold the memory that this one needs. Nothing was done.
+    #[error("other answers hold all of QUEEN_HTTP_MAX_UNSENT_BYTES; nothing was done, try again")]
+    NoRoom,
     /// The consumer group has Kafka members, which would not notice a pop or a seek.
     #[error("the consumer group has live Kafka members: stop them first, or pop with takeover=true")]
     KafkaMembers,

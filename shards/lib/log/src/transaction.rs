@@ -7,6 +7,7 @@ use queen_ids::TenantId;
 use crate::{
     id::{LeaseId, Uuid},
     key::{KeyOp, KeyResult, Written},
+    quota::StoredBytes,
     request::{AckRefusal, AckRequest, Acked, PushPart, PushPartResult},
     timer::{PendingTimers, TimerOps, TimerResult},
 };
@@ -26,6 +27,8 @@ pub struct TransactionRequest {
     pub keys: Vec<KeyOp>,
     /// The operations on timers.
     pub timers: TimerOps,
+    /// By how much its keys and timers may grow. `None` if the tenant has no limit.
+    pub storage_left: Option<StoredBytes>,
     /// Whether duplicates are left out, as in a push. Otherwise one rolls the transaction back.
     pub skips_duplicates: bool,
     /// Dead letters that the transaction removes, each named once.
@@ -62,6 +65,8 @@ pub struct Committed {
     pub keys: Vec<KeyResult>,
     /// For each operation on a timer.
     pub timers: Vec<TimerResult>,
+    /// By how much its keys and timers have grown, if it had a [limit](TransactionRequest::storage_left).
+    pub growth: StoredBytes,
     /// Whether it asked for writes and needed none. Its results then rest on what others have written.
     pub wrote_nothing: bool,
 }
@@ -108,6 +113,11 @@ pub enum Rollback {
         wanted: PendingTimers,
         /// The limit.
         limit: PendingTimers,
+    },
+    /// Its keys and timers would grow by more than is [left](TransactionRequest::storage_left).
+    StorageQuota {
+        /// Whether the [reserved](crate::quota) keys would.
+        is_reserved: bool,
     },
     /// The store refuses it, and would do so again. Only if it [skips duplicates](TransactionRequest::skips_duplicates):
     /// other transactions fail then.

@@ -226,9 +226,6 @@ pub(crate) async fn depth<T: Tables>(
     depth: &mut Depth,
 ) -> Result<(), T::Error> {
     let prefix = facade_keys::topic_offsets_prefix(group, &queue.name);
-    if !keys::any(tables, queue.tenant, &prefix).await? {
-        return Ok(());
-    }
     let partitions = tables.partitions(queue.id, 0, u32::MAX).await?;
     let Some(overlay) = overlays(tables, queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
     // A group that does not exist has everything before it.
@@ -240,6 +237,11 @@ pub(crate) async fn depth<T: Tables>(
         (pending > 0 && overlay.partitions.get(&id) != Some(&Keyed::Hidden)).then_some((name, pending))
     }));
     Ok(())
+}
+
+/// Whether a group has offsets of a queue in keys. [`depth`] then needs all partitions in its list.
+pub(crate) async fn has_keys<T: Tables>(tables: &T, queue: &QueueRow, group: &str) -> Result<bool, T::Error> {
+    keys::any(tables, queue.tenant, &facade_keys::topic_offsets_prefix(group, &queue.name)).await
 }
 
 /// Corrects what a survey has found of the groups that have keys.

@@ -84,6 +84,7 @@ mod silence;
 mod socket;
 mod staged_offsets;
 mod standby;
+mod stored;
 mod summary;
 mod survey;
 pub(crate) mod tier;

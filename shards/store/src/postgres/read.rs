@@ -8,8 +8,12 @@
 use queen_ids::TenantId;
 use queen_log::{
     encryption::KeyRing,
+    id::{QueueId, Uuid},
     kafka::transactions::Visibility,
-    read::{ChangedEntry, ChangedRow, Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
+    read::{
+        ChangedEntry, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag, PartitionStats,
+        QUEUE_ROW_BYTES, QueueStats, Read, ReadAnswer,
+    },
     row::{QUEUE_MODE, QueueRow},
 };
 use tokio_postgres::{Row, types::Type};
@@ -21,7 +25,7 @@ use super::{
     lookup::{group_by_name, is_hidden_from_group, offset_at_time, partitions_of, queues_of},
     messages,
     session::{QueryError, Session, Sql},
-    summary, topics, traces,
+    stored, summary, topics, traces,
     values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
 use crate::{facade::positions, tier::reader::Reader};
@@ -67,15 +71,22 @@ macro_rules! oldest_column {
 pub(super) use count_columns;
 pub(super) use partitions;
 
+/// Parameters: 2 tenant, 3 name; 4 time and 5 id of the queue before; 6 size of a row without its names, 7 size of the page.
 const QUEUES: Sql = Sql {
     text: concat!(
         "SELECT ",
         queue_columns!(),
         ", p.partitions, coalesce(p.bytes, 0), coalesce(p.segments, 0), coalesce(p.total, 0),
             coalesce(p.pending, 0), coalesce(p.processing, 0), coalesce(p.dead, 0)
-         FROM ",
+         FROM (
+            SELECT * FROM (
+                SELECT q.*, sum($6 + octet_length(q.name) + octet_length(q.namespace) + octet_length(q.task))
+                    OVER (ORDER BY q.created_us DESC, q.id DESC ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before
+                FROM ",
         queues_of!("$2", "$3"),
-        " q CROSS JOIN LATERAL (
+        " q WHERE (q.created_us, q.id) < ($4, $5)) q
+            WHERE coalesce(before, 0) < $7 OFFSET 0
+         ) q CROSS JOIN LATERAL (
             SELECT count(*) AS partitions, sum(p.bytes)::int8 AS bytes, sum(p.segments)::int8 AS segments,
                 sum(p.total)::int8 AS total, sum(p.pending)::int8 AS pending, sum(p.processing)::int8 AS processing,
                 sum(p.dead)::int8 AS dead
@@ -88,8 +99,9 @@ const QUEUES: Sql = Sql {
             ) p
          ) p ORDER BY q.created_us DESC, q.id DESC"
     ),
-    types: &[Type::TEXT, Type::UUID, Type::TEXT],
+    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8, Type::UUID, Type::INT4, Type::INT8],
 };
+/// Parameters: 2 queue, 3 size of a row without its name, 4 size of the list.
 const PARTITIONS: Sql = Sql {
     text: concat!(
         "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, ",
@@ -97,40 +109,72 @@ const PARTITIONS: Sql = Sql {
         ", ",
         count_columns!(),
         " FROM ",
-        partitions!(partitions_of!("$2")),
+        partitions!(
+            "(SELECT * FROM (
+                SELECT p.*, sum($3 + octet_length(p.name)) OVER (ORDER BY p.number) - $3 - octet_length(p.name) AS before
+                FROM (SELECT * FROM queen.partition WHERE queue_id = $2 ORDER BY number LIMIT $4 / $3 + 1) p) p
+            WHERE before < $4 OFFSET 0)"
+        ),
         " ORDER BY p.number"
     ),
-    types: &[Type::TEXT, Type::UUID],
+    types: &[Type::TEXT, Type::UUID, Type::INT4, Type::INT8],
 };
+/// The first rows of a subquery of partitions with their `pending` messages, each with the number of all that have some, and
+/// of all these messages. `$row` is the size of a row without its name, and `$max` that of the list.
+macro_rules! backlogs {
+    ($partitions:expr, $row:literal, $max:literal) => {
+        concat!(
+            "SELECT name, pending, partitions, messages FROM (
+                SELECT p.*, count(*) OVER () AS partitions, (sum(pending) OVER ())::int8 AS messages,
+                    sum(",
+            $row,
+            " + octet_length(name)) OVER (ORDER BY number) - ",
+            $row,
+            " - octet_length(name) AS before
+                FROM (",
+            $partitions,
+            " OFFSET 0) p WHERE pending > 0) p
+            WHERE before < ",
+            $max,
+            " ORDER BY number"
+        )
+    };
+}
 const PENDING: Sql = Sql {
-    text: concat!(
-        "SELECT p.name, p.readable_end - p.position FROM ",
-        partitions!(partitions_of!("$2")),
-        " WHERE p.readable_end > p.position ORDER BY p.number"
+    text: backlogs!(
+        concat!(
+            "SELECT p.number, p.name, p.readable_end - p.position AS pending FROM ",
+            partitions!(partitions_of!("$2"))
+        ),
+        "$3",
+        "$4"
     ),
-    types: &[Type::TEXT, Type::UUID],
+    types: &[Type::TEXT, Type::UUID, Type::INT4, Type::INT8],
 };
 const REGISTERED: Sql = Sql {
     text: "SELECT from_us, conflation FROM queen.queue_group WHERE queue_id = $1 AND group_name = $2",
     types: &[Type::UUID, Type::TEXT],
 };
 const PENDING_OF: Sql = Sql {
-    text: concat!(
-        "SELECT name, readable_end - position FROM (
-            SELECT p.number, p.name, coalesce(n.readable_end, 0) AS readable_end, greatest(p.log_start, coalesce(
+    text: backlogs!(
+        concat!(
+            "SELECT p.number, p.name, coalesce(n.readable_end, 0) - greatest(p.log_start, coalesce(
                 (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $2),
                 (SELECT 1::int8 << 62 FROM ",
-        group_by_name!("$1", "$2"),
-        " g WHERE ",
-        is_hidden_from_group!("p.name"),
-        "), ",
-        offset_at_time!("p.id", "$3"),
-        ", 0)) AS position
+            group_by_name!("$1", "$2"),
+            " g WHERE ",
+            is_hidden_from_group!("p.name"),
+            "), ",
+            offset_at_time!("p.id", "$3"),
+            ", 0)) AS pending
             FROM ",
-        partition_from!(),
-        " WHERE p.queue_id = $1) p WHERE readable_end > position ORDER BY number"
+            partition_from!(),
+            " WHERE p.queue_id = $1 ORDER BY p.number"
+        ),
+        "$4",
+        "$5"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::INT8],
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT4, Type::INT8],
 };
 const LAGS: Sql = Sql {
     text: concat!(
@@ -172,20 +216,23 @@ pub(super) async fn read(
             ReadAnswer::SegmentAt(topics::segment_at(session, tier, *partition, *target).await?)
         }
         Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(session, *queue).await?),
-        Read::Queues { tenant } => ReadAnswer::Queues(queues(session, *tenant, None).await?),
-        Read::Queue { tenant, queue } => {
-            let queues = queues(session, *tenant, Some(queue)).await?;
+        Read::Stored { tenant, after } => ReadAnswer::Stored(stored::page(session, *tenant, after.as_ref()).await?),
+        Read::Queues { tenant, after, max_bytes } => {
+            ReadAnswer::Queues(queues(session, *tenant, None, *after, *max_bytes).await?)
+        }
+        Read::Queue { tenant, queue, max_bytes } => {
+            let queues = queues(session, *tenant, Some(queue), None, 1).await?;
             ReadAnswer::Queue(match queues.into_iter().next() {
                 Some(stats) => {
-                    let partitions = partition_stats(session, &stats.row).await?;
+                    let partitions = partition_stats(session, &stats.row, *max_bytes).await?;
                     Some(Box::new((stats, partitions)))
                 }
                 None => None,
             })
         }
-        Read::Depth { tenant, queue, group } => {
+        Read::Depth { tenant, queue, group, max_bytes } => {
             ReadAnswer::Depth(match load::queue_named(session, *tenant, queue).await? {
-                Some(row) => Some(depth(session, &row, group.as_deref()).await?),
+                Some(row) => Some(depth(session, &row, group.as_deref(), *max_bytes).await?),
                 None => None,
             })
         }
@@ -233,8 +280,18 @@ pub(super) fn counts(row: &Row, at: usize) -> Result<Counts, QueryError> {
     })
 }
 
-async fn queues(session: &Session, tenant: TenantId, name: Option<&str>) -> Result<Vec<QueueStats>, QueryError> {
-    let rows = session.query(&QUEUES, &[&QUEUE_MODE, &Id::from(tenant), &name]).await?;
+async fn queues(
+    session: &Session,
+    tenant: TenantId,
+    name: Option<&str>,
+    after: Option<(i64, QueueId)>,
+    max_bytes: usize,
+) -> Result<Vec<QueueStats>, QueryError> {
+    let (after_us, after_id) = after.unwrap_or((i64::MAX, Uuid([0xff; 16])));
+    let (tenant, row_bytes) = (Id::from(tenant), QUEUE_ROW_BYTES as i32);
+    let rows = session
+        .query(&QUEUES, &[&QUEUE_MODE, &tenant, &name, &after_us, &Id(after_id), &row_bytes, &int8(max_bytes)])
+        .await?;
     let stats = |row: &Row| {
         Ok(QueueStats {
             row: values::queue(row, 0)?,
@@ -247,8 +304,13 @@ async fn queues(session: &Session, tenant: TenantId, name: Option<&str>) -> Resu
     rows.iter().map(stats).collect()
 }
 
-async fn partition_stats(session: &Session, queue: &QueueRow) -> Result<Vec<PartitionStats>, QueryError> {
-    let rows = session.query(&PARTITIONS, &[&QUEUE_MODE, &Id(queue.id)]).await?;
+async fn partition_stats(
+    session: &Session,
+    queue: &QueueRow,
+    max_bytes: usize,
+) -> Result<Vec<PartitionStats>, QueryError> {
+    let row_bytes = PARTITION_ROW_BYTES as i32;
+    let rows = session.query(&PARTITIONS, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &int8(max_bytes)]).await?;
     let stats = |row: &Row| {
         let stored: bool = get(row, 3)?;
         Ok(PartitionStats {
@@ -263,24 +325,45 @@ async fn partition_stats(session: &Session, queue: &QueueRow) -> Result<Vec<Part
     rows.iter().map(stats).collect()
 }
 
-async fn depth(session: &Session, queue: &QueueRow, group: Option<&str>) -> Result<Depth, QueryError> {
+async fn depth(
+    session: &Session,
+    queue: &QueueRow,
+    group: Option<&str>,
+    max_bytes: usize,
+) -> Result<Depth, QueryError> {
+    let keyed = match group {
+        Some(group) if positions::has_keys(&Schema(session), queue, group).await? => Some(group),
+        _ => None,
+    };
+    let (row_bytes, max_bytes) = (DEPTH_ROW_BYTES as i32, if keyed.is_some() { i64::MAX } else { int8(max_bytes) });
     let (rows, conflation) = match group {
-        None => (session.query(&PENDING, &[&QUEUE_MODE, &Id(queue.id)]).await?, false),
+        None => (session.query(&PENDING, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &max_bytes]).await?, false),
         Some(group) => {
             let registered = session.query(&REGISTERED, &[&Id(queue.id), &group]).await?;
             let (from_us, conflation) = match registered.first() {
                 Some(row) => (get(row, 0)?, get(row, 1)?),
                 None => (i64::MIN, false),
             };
-            (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us]).await?, conflation)
+            (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us, &row_bytes, &max_bytes]).await?, conflation)
         }
     };
-    let pending = rows.iter().map(|row| Ok((text(row, 0)?, count(row, 1)?))).collect::<Result<_, QueryError>>()?;
-    let mut depth = Depth { pending, conflation };
-    if let Some(group) = group {
+    let pending: Vec<_> =
+        rows.iter().map(|row| Ok((text(row, 0)?, count(row, 1)?))).collect::<Result<_, QueryError>>()?;
+    let unlisted = match rows.first() {
+        Some(row) => {
+            (count(row, 2)? - pending.len() as u64, count(row, 3)? - pending.iter().map(|row| row.1).sum::<u64>())
+        }
+        None => (0, 0),
+    };
+    let mut depth = Depth { pending, unlisted, conflation };
+    if let Some(group) = keyed {
         positions::depth(&Schema(session), queue, group, &mut depth).await?;
     }
     Ok(depth)
+}
+
+fn int8(bytes: usize) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 fn lag(row: &Row) -> Result<PartitionLag, QueryError> {

@@ -99,7 +99,10 @@ const BYTES: Sql = Sql {
         queue_by_id!("p.queue_id"),
         " q CROSS JOIN LATERAL (
             SELECT coalesce(s.bytes, octet_length(s.data)) AS bytes FROM queen.segment s
-            WHERE q.tenant = ANY ($4) AND s.partition_id = p.id AND s.next > p.log_start OFFSET 0) s
+            WHERE q.tenant = ANY ($4) AND s.partition_id = p.id AND s.next > p.log_start
+            UNION ALL
+            SELECT octet_length(d.record) + octet_length(d.error) FROM queen.dead_letter d
+            WHERE q.tenant = ANY ($4) AND d.partition_id = p.id OFFSET 0) s
         GROUP BY q.tenant"
     ),
     types: &[Type::UUID_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::UUID_ARRAY],

@@ -4,9 +4,10 @@
 //! return to the log, and its answers leave over the port. Declarations of ephemeral queues bypass the log, as do
 //! switches, grants ([`control`]) and [`features`], what tenants use ([`usage`]) and what the metrics
 //! and the live report show of the store ([`survey`], [`overview`]).
-//! Pushes may take a detour through the [`spool`].
+//! Pushes may take a detour through the [`spool`], and reads wait for their memory in [`admission`].
 //! Nothing here blocks, so the task may run on a data shard's executor.
 
+mod admission;
 mod control;
 mod dormant_limits;
 mod features;
@@ -17,6 +18,7 @@ mod peers;
 mod queue_findings;
 mod recount;
 mod spool;
+mod storage_quota;
 mod survey;
 mod unconfirmed;
 mod usage;
@@ -38,6 +40,7 @@ use queen_contracts::{
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
 use queen_fabric::{
+    budget::Pool,
     port::{Incoming, Port, Ticket},
     slice,
 };
@@ -53,12 +56,14 @@ use queen_runtime::Deadline;
 use queen_wire::mesh::{Message, Place, QueueName};
 
 use self::{
+    admission::Admission,
     control::ControlState,
     dormant_limits::DormantLimits,
     features::FeatureWatch,
     overview::Overview,
     peers::Peers,
     spool::SpoolGate,
+    storage_quota::StorageQuota,
     survey::SurveyState,
     unconfirmed::UnconfirmedAnswers,
     usage::{UsageState, durable_limits},
@@ -144,7 +149,11 @@ pub struct Store {
     spool: SpoolGate,
     config: StoreConfig,
     on_event: OnEvent,
+    unsent: Pool,
 }
+
+/// The budget for unsent responses of a store that has no node.
+const UNSENT_BYTES: u64 = 256 << 20;
 
 impl Store {
     /// Opens the database; `dir` is the data directory. Returns the declarations of ephemeral queues, too. They are
@@ -167,7 +176,13 @@ impl Store {
             // The shards may serve before the role's first turn.
             on_event(StoreEvent::Disconnected);
         }
-        Ok((Self { init, control, spool, config, on_event }, declarations))
+        Ok((Self { init, control, spool, config, on_event, unsent: Pool::new(UNSENT_BYTES) }, declarations))
+    }
+
+    /// The same store with its node's budget for unsent responses, to which it fits what it reads at a time.
+    #[must_use]
+    pub fn with_unsent_budget(self, unsent: Pool) -> Self {
+        Self { unsent, ..self }
     }
 }
 
@@ -193,6 +208,7 @@ struct Role {
     deadline: Deadline,
     /// The log's operations for unanswered durable requests, so that they can be cancelled.
     operations: HashMap<Ticket, OpKey>,
+    admission: Admission,
     unconfirmed: UnconfirmedAnswers,
     /// How many failovers of the database the log knows of.
     failovers: u64,
@@ -202,6 +218,7 @@ struct Role {
     control: ControlState,
     features: FeatureWatch,
     usage: UsageState,
+    storage_quota: StorageQuota,
     survey: SurveyState,
     overview: Overview,
     dormant_limits: DormantLimits,
@@ -241,7 +258,7 @@ struct DeclarationRequests {
 
 impl Role {
     fn new(store: Store, port: Port<StoreProtocol>, peers: Option<Port<MeshProtocol>>) -> Self {
-        let Store { init, control, spool, config, on_event } = store;
+        let Store { init, control, spool, config, on_event, unsent } = store;
         let database = init.start();
         let refresh_intervals_us = database.is_shared().then(|| {
             let most_us = micros(config.refresh_interval_max).max(1000);
@@ -281,6 +298,7 @@ impl Role {
             started: Instant::now(),
             deadline: Deadline::new(),
             operations: HashMap::new(),
+            admission: Admission::new(unsent, config.tier.is_some()),
             unconfirmed: UnconfirmedAnswers::default(),
             failovers: 0,
             observed: Default::default(),
@@ -288,6 +306,7 @@ impl Role {
             control,
             features: FeatureWatch::new(config.new_store_features),
             usage: UsageState::default(),
+            storage_quota: StorageQuota::default(),
             survey: SurveyState::new(config.metrics_names_max),
             overview: Overview::new(),
             dormant_limits,
@@ -309,6 +328,7 @@ impl Role {
         // Polls every source before it returns `Pending`, so that each has the waker.
         let mut more = false;
         self.check_failover();
+        self.report_answer_budget();
         if let Poll::Ready(outcomes) = self.database.poll_done(cx) {
             more = true;
             for (job, outcome) in outcomes {
@@ -316,6 +336,7 @@ impl Role {
             }
         }
         self.check_health();
+        self.admit_waiting();
         let mut envelopes = 0;
         while envelopes < ENVELOPES_PER_TURN
             && let Poll::Ready(incoming) = self.port.poll_incoming(cx)
@@ -328,13 +349,18 @@ impl Role {
         let spool = self.turn_spool(cx);
         self.log.turn(self.now_us());
         for (job, work) in self.log.take_work() {
-            self.encryption.start(job, work, &self.database);
+            if let Some(work) = self.admission.keep_load(job, work) {
+                self.encryption.start(job, work, &self.database);
+            }
         }
+        more |= self.start_loads();
         for (caller, answer) in self.log.take_answers() {
             match caller {
                 Caller::Shard(ticket) => {
                     self.operations.remove(&ticket);
-                    self.unconfirmed.send(ticket, answer, &self.database, &self.port);
+                    self.count_growth(ticket, &answer);
+                    let room = self.admission.room_of(ticket, &answer);
+                    self.unconfirmed.send(ticket, answer, room, &self.database, &self.port);
                 }
                 Caller::Drain(index) => self.spool.answered(index, answer),
             }
@@ -387,7 +413,7 @@ impl Role {
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
         let due = [log_time, self.control.due(), features, keys, surveys, overview, hints, timeout, standby, spool];
-        self.deadline.set(due.into_iter().flatten().min());
+        self.deadline.set(due.into_iter().flatten().chain(self.admission.due()).min());
         more |= self.deadline.poll(cx).is_ready();
         if more {
             cx.waker().wake_by_ref();
@@ -541,14 +567,21 @@ impl Role {
     }
 
     /// Hands a shard's request to the log.
-    fn submit(&mut self, ticket: Ticket, request: Request) {
+    fn submit(&mut self, ticket: Ticket, mut request: Request) {
         if let Request::Delete { tenant, queue } = &request {
             self.encryption.note_deletion(*tenant, queue, self.log.is_known_as_encrypted(*tenant, queue));
         }
         if let Some(why) = self.encryption.refusal(&request) {
             return self.port.answer(ticket, StoreAnswer::Unavailable(why));
         }
+        self.mark_limited(&mut request);
+        self.admit(ticket, request);
+    }
+
+    /// Hands the log a request that has room for what it reads.
+    fn start_request(&mut self, ticket: Ticket, mut request: Request) {
         if self.counts_usage() {
+            self.limit_growth(ticket, &mut request);
             self.usage.count(&request);
         }
         let key = self.log.submit(Caller::Shard(ticket), request, self.now_us());
@@ -576,6 +609,7 @@ impl Role {
                 other => panic!("a job of the log was answered with {other:?}"),
             });
             self.log.done(job, outcome, self.now_us());
+            self.admission.job_ended(job);
             self.encryption.job_ended(job, &self.database);
             return;
         }

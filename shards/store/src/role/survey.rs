@@ -12,7 +12,13 @@ use std::{
 
 use queen_contracts::observation::{Backlog, Backlogs, GroupBacklog};
 use queen_ids::TenantId;
-use queen_log::{id::QueueId, store::StoreFailure};
+use queen_log::{
+    id::QueueId,
+    key::KeyName,
+    quota::StoredBytes,
+    read::{Read, ReadAnswer},
+    store::{Done, StoreFailure, Work},
+};
 
 use super::{
     OnEvent, Role,
@@ -53,7 +59,9 @@ struct Survey {
     since: Instant,
     /// The tenants with a limit on what they store, in order.
     measured: Vec<TenantId>,
-    bytes: HashMap<TenantId, u64>,
+    bytes: HashMap<TenantId, StoredBytes>,
+    /// Of how many of them the keys, timers and traces are counted. That follows the last page of partitions.
+    finished: usize,
     pages: PageJoiner,
     full_pages: u32,
     ranking: Ranking,
@@ -130,10 +138,23 @@ impl SurveyState {
     ) -> Progress {
         let mut survey = self.running.take().expect("an outcome has a survey");
         let since = survey.since;
-        let progress = match outcome {
+        let next_key = match outcome {
             Ok(JobOutput::Surveyed(findings)) => {
                 if let Some(end) = survey.add(*findings, self.names_max) {
                     survey.read(end, database);
+                    self.running = Some(survey);
+                    return Progress::Running;
+                }
+                Ok(None)
+            }
+            Ok(JobOutput::Log(done)) => Ok(survey.add_stored(*done)),
+            Ok(other) => panic!("a survey was answered with {other:?}"),
+            Err(failure) => Err(failure),
+        };
+        let progress = match next_key {
+            Ok(after) => {
+                if let Some(&tenant) = survey.measured.get(survey.finished) {
+                    database.start(JOB, Job::Log(Work::Read(Read::Stored { tenant, after })));
                     self.running = Some(survey);
                     return Progress::Running;
                 }
@@ -141,7 +162,6 @@ impl SurveyState {
                 self.backlogs = Arc::new(survey.ranking.backlogs());
                 Progress::Done { since, full_pages: survey.full_pages, leaders: survey.leaders }
             }
-            Ok(other) => panic!("a survey was answered with {other:?}"),
             Err(failure) => {
                 tracing::debug!("survey of the store ended early: {failure}");
                 Progress::Failed
@@ -170,7 +190,7 @@ impl Role {
 impl Survey {
     fn new(measured: Vec<TenantId>) -> Self {
         let (bytes, pages, ranking, leaders) = Default::default();
-        Self { since: Instant::now(), measured, bytes, pages, full_pages: 0, ranking, leaders }
+        Self { since: Instant::now(), measured, bytes, finished: 0, pages, full_pages: 0, ranking, leaders }
     }
 
     fn read(&self, after: (QueueId, u64), database: &Database) {
@@ -181,7 +201,7 @@ impl Survey {
     /// Adds a page. Returns where the next one begins; without one, all queues are complete.
     fn add(&mut self, findings: SurveyFindings, names_max: usize) -> Option<(QueueId, u64)> {
         for (tenant, bytes) in findings.bytes {
-            *self.bytes.entry(tenant).or_default() += bytes;
+            self.bytes.entry(tenant).or_default().counted += bytes.cast_signed();
         }
         let now = Instant::now();
         for queue in self.pages.join(findings.groups, findings.end.is_none()) {
@@ -190,6 +210,14 @@ impl Survey {
         }
         self.full_pages += u32::from(findings.end.is_some());
         findings.end
+    }
+
+    /// Adds a page of a tenant's keys. Returns its last key, if the tenant may have more.
+    fn add_stored(&mut self, done: Done) -> Option<KeyName> {
+        let Done::Read(ReadAnswer::Stored(page)) = done else { panic!("a survey was answered with {done:?}") };
+        *self.bytes.entry(self.measured[self.finished]).or_default() += page.bytes;
+        self.finished += usize::from(page.next.is_none());
+        page.next
     }
 }
 

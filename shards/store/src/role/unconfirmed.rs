@@ -9,7 +9,10 @@ use std::{
 };
 
 use hashbrown::HashSet;
-use queen_contracts::store::{StoreAnswer, StoreProtocol};
+use queen_contracts::{
+    room::Room,
+    store::{StoreAnswer, StoreProtocol},
+};
 use queen_fabric::port::{Port, Ticket};
 use queen_log::{
     kafka::transactions::TransactionAnswer,
@@ -30,7 +33,7 @@ pub(super) const JOB: u64 = u64::MAX - 3;
 #[derive(Default)]
 pub(super) struct UnconfirmedAnswers {
     /// The oldest first, each with the time since when it waits.
-    held: VecDeque<(Ticket, Answer, Instant)>,
+    held: VecDeque<(Ticket, Answer, Room, Instant)>,
     /// How many of them the running job covers; `None` if there is no job.
     covered: Option<usize>,
     /// Requests that were in progress at a failover. They may have read from the former primary.
@@ -39,14 +42,21 @@ pub(super) struct UnconfirmedAnswers {
 
 impl UnconfirmedAnswers {
     /// Sends an answer, now or once it is safe.
-    pub(super) fn send(&mut self, ticket: Ticket, answer: Answer, database: &Database, port: &Port<StoreProtocol>) {
+    pub(super) fn send(
+        &mut self,
+        ticket: Ticket,
+        answer: Answer,
+        room: Room,
+        database: &Database,
+        port: &Port<StoreProtocol>,
+    ) {
         let is_overtaken = !self.overtaken.is_empty() && self.overtaken.remove(&ticket);
         if !database.is_shared() || !reports_earlier_write(&answer) {
-            port.answer(ticket, StoreAnswer::Log(Box::new(blame_name(answer))));
+            port.answer(ticket, StoreAnswer::Log(Box::new(blame_name(answer)), room));
         } else if is_overtaken {
             fail(ticket, FAILED_OVER, port);
         } else {
-            self.held.push_back((ticket, answer, Instant::now()));
+            self.held.push_back((ticket, answer, room, Instant::now()));
         }
     }
 
@@ -72,9 +82,9 @@ impl UnconfirmedAnswers {
 
     /// Takes the outcome of the job.
     pub(super) fn done(&mut self, outcome: Result<(), StoreFailure>, port: &Port<StoreProtocol>) {
-        for (ticket, answer, _) in self.held.drain(..self.covered.take().expect("the job was running")) {
+        for (ticket, answer, room, _) in self.held.drain(..self.covered.take().expect("the job was running")) {
             match &outcome {
-                Ok(()) => port.answer(ticket, StoreAnswer::Log(Box::new(answer))),
+                Ok(()) => port.answer(ticket, StoreAnswer::Log(Box::new(answer), room)),
                 Err(failure) => fail(ticket, &failure.clone().into_reason(), port),
             }
         }
@@ -90,7 +100,10 @@ impl UnconfirmedAnswers {
 
 fn fail(ticket: Ticket, reason: &str, port: &Port<StoreProtocol>) {
     let reason = format!("{reason}; the request may have been served");
-    port.answer(ticket, StoreAnswer::Log(Box::new(Answer::Failed(Failure::Unavailable(reason.into())))));
+    port.answer(
+        ticket,
+        StoreAnswer::Log(Box::new(Answer::Failed(Failure::Unavailable(reason.into()))), Room::default()),
+    );
 }
 
 /// Whether an answer may tell a client that repeats a request that its first attempt has succeeded.
@@ -103,9 +116,10 @@ fn reports_earlier_write(answer: &Answer) -> bool {
         Answer::Produced(batches) => batches.iter().flatten().any(|batch| batch.is_duplicate),
         Answer::Acked(acks) => acks.iter().any(is_repeated),
         Answer::Transaction(TransactionOutcome::Committed(done)) => done.wrote_nothing,
-        Answer::Transaction(TransactionOutcome::RolledBack(rollback)) => {
-            !matches!(rollback, Rollback::Placement { .. } | Rollback::LetterBytes { .. })
-        }
+        Answer::Transaction(TransactionOutcome::RolledBack(rollback)) => !matches!(
+            rollback,
+            Rollback::Placement { .. } | Rollback::LetterBytes { .. } | Rollback::StorageQuota { .. }
+        ),
         Answer::Deleted(false) | Answer::TopicCreated(None) => true,
         Answer::KafkaTransaction(answer) => matches!(**answer, TransactionAnswer::Row(Some(_))),
         _ => false,

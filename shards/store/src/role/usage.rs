@@ -16,6 +16,7 @@ use std::{
 use queen_contracts::{DurableLimits, DurableUsage, store::StoreEvent};
 use queen_ids::TenantId;
 use queen_log::{
+    quota::StoredBytes,
     request::{PushRequest, Request},
     store::StoreFailure,
 };
@@ -59,30 +60,41 @@ struct TenantState {
     unwritten: DurableUsage,
     /// What it had used at all brokers at the last write, and when that was.
     sum: Option<(DurableUsage, Instant)>,
-    stored: StoredBytes,
+    stored: Stored,
 }
 
 /// The bytes that a tenant stores.
 #[derive(Default)]
-struct StoredBytes {
+struct Stored {
     /// The result of the last survey, if there was one.
-    measured: Option<u64>,
-    /// Bytes that were pushed after that survey had begun.
-    pushed: u64,
-    /// Bytes that were pushed after the running survey has begun.
-    pushed_during_survey: u64,
+    measured: Option<StoredBytes>,
+    /// What was added after that survey had begun.
+    added: StoredBytes,
+    /// What was added after the running survey has begun.
+    added_during_survey: StoredBytes,
     /// Bytes that wait in the spool, where no survey finds them.
     spooled: u64,
 }
 
-impl StoredBytes {
+impl Stored {
     fn push(&mut self, bytes: u64) {
-        self.pushed += bytes;
-        self.pushed_during_survey += bytes;
+        self.add(StoredBytes { counted: bytes.cast_signed(), reserved: 0 });
+    }
+
+    fn add(&mut self, bytes: StoredBytes) {
+        self.added += bytes;
+        self.added_during_survey += bytes;
+    }
+
+    /// All that is known of, even before the first survey.
+    fn known(&self) -> StoredBytes {
+        let mut sum = self.measured.unwrap_or_default();
+        sum += self.added;
+        StoredBytes { counted: sum.counted.max(0) + self.spooled.cast_signed(), reserved: sum.reserved.max(0) }
     }
 
     fn total(&self) -> Option<u64> {
-        self.measured.map(|measured| measured + self.pushed + self.spooled)
+        self.measured.map(|_| self.known().counted.unsigned_abs())
     }
 }
 
@@ -90,7 +102,22 @@ impl UsageState {
     /// Counts a request.
     pub(super) fn count(&mut self, request: &Request) {
         let Some((tenant, messages)) = counted(request) else { return };
-        self.add(tenant, messages).push(messages.bytes);
+        // Timers count as stored once it is known what they replace.
+        let bytes = match request {
+            Request::Transaction(transaction) => DurableUsage::of_messages(&transaction.pushes).bytes,
+            _ => messages.bytes,
+        };
+        self.add(tenant, messages).push(bytes);
+    }
+
+    /// What a tenant with a limit is known to store.
+    pub(super) fn stored(&self, tenant: TenantId) -> StoredBytes {
+        self.tenants.get(&tenant).map(|state| state.stored.known()).unwrap_or_default()
+    }
+
+    /// Counts a change of the keys, timers or traces of a tenant with a limit.
+    pub(super) fn add_stored(&mut self, tenant: TenantId, bytes: StoredBytes) {
+        self.tenants.entry(tenant).or_default().stored.add(bytes);
     }
 
     /// Counts a push that goes to the spool, and reports what its tenant stores with it.
@@ -118,7 +145,7 @@ impl UsageState {
     }
 
     /// Counts a request with these messages, and returns what its tenant stores.
-    fn add(&mut self, tenant: TenantId, messages: DurableUsage) -> &mut StoredBytes {
+    fn add(&mut self, tenant: TenantId, messages: DurableUsage) -> &mut Stored {
         if self.unwritten_since.is_none() && self.writing.is_none() {
             self.unwritten_since = Some(Instant::now());
         }
@@ -193,16 +220,16 @@ impl UsageState {
     /// Notes that a survey of these tenants begins.
     pub(super) fn begin_survey(&mut self, tenants: &[TenantId]) {
         for tenant in tenants {
-            self.tenants.entry(*tenant).or_default().stored.pushed_during_survey = 0;
+            self.tenants.entry(*tenant).or_default().stored.added_during_survey = StoredBytes::default();
         }
     }
 
     /// Takes the bytes that a survey has found for these tenants, and reports them.
-    pub(super) fn surveyed(&mut self, tenants: &[TenantId], found: &HashMap<TenantId, u64>, report: &OnEvent) {
+    pub(super) fn surveyed(&mut self, tenants: &[TenantId], found: &HashMap<TenantId, StoredBytes>, report: &OnEvent) {
         for tenant in tenants {
             let stored = &mut self.tenants.entry(*tenant).or_default().stored;
-            stored.measured = Some(found.get(tenant).copied().unwrap_or(0));
-            stored.pushed = stored.pushed_during_survey;
+            stored.measured = Some(found.get(tenant).copied().unwrap_or_default());
+            stored.added = stored.added_during_survey;
             if let Some(bytes) = stored.total() {
                 report(StoreEvent::Stored { tenant: *tenant, bytes });
             }
@@ -294,7 +321,7 @@ mod tests {
         push(&mut usage);
         usage.begin_survey(&[TENANT]);
         let during = push(&mut usage);
-        usage.surveyed(&[TENANT], &HashMap::from([(TENANT, 1_000)]), &report);
+        usage.surveyed(&[TENANT], &HashMap::from([(TENANT, StoredBytes { counted: 1_000, reserved: 0 })]), &report);
         let after = push(&mut usage);
         write(&mut usage, DurableUsage::default(), &limits, &report);
         let stored = [1_000 + during.bytes, 1_000 + during.bytes + after.bytes];

@@ -17,7 +17,7 @@ use queen_log::{
         transactions::{Decision, TransactionJob, TransactionalId},
     },
     key::KeyRange,
-    letter::{LetterPlace, LetterSelection},
+    letter::{LetterList, LetterPlace, LetterSelection},
     read::Read,
     store::{Admin, Load},
 };
@@ -26,7 +26,7 @@ use rusqlite::{Connection, Result};
 use super::{
     Sqlite, admin,
     bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
-    keys, load, read, reclaim, usage,
+    keys, letters, load, read, reclaim, usage,
 };
 
 const TENANT: TenantId = TenantId([1; 16]);
@@ -109,7 +109,7 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
     let after = LetterPlace::default();
     let selection = LetterSelection { tenant, queue: wide, partition, group: None, ids: None, after, until_us: None };
     for job in [
-        Read::Queue { tenant, queue: "small".into() },
+        Read::Queue { tenant, queue: "small".into(), max_bytes: usize::MAX },
         Read::Lags { tenant, queue: Some("small".into()), limit: 10 },
         Read::Topics { tenant, id: Some(Uuid(*b"0000000000000001")) },
         Read::Messages(messages),
@@ -119,6 +119,33 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
             read::read(connection, &mut meter.bodies(), &KeyRing::default(), &job, 0, 0)
         });
     }
+}
+
+#[test]
+fn a_page_of_dead_letters_reads_neither_all_partitions_nor_all_letters_of_others() {
+    let meter = Meter::new();
+    let add = |partition: &str| {
+        let sql = format!(
+            "DELETE FROM dead_letter;
+             INSERT INTO dead_letter SELECT id, CAST(format('%016d', {partition}) AS BLOB), n, 'g', n, '', 0, x'', n FROM other"
+        );
+        meter.connection.execute_batch(&sql).unwrap();
+    };
+    let expect = |queue: Option<&str>, after_us: Option<i64>, failed_us: &[i64]| {
+        let (queue, after) = (queue.map(Arc::from), after_us.map(|us| (us, Uuid::default())));
+        let list = LetterList { tenant: TENANT, queue, group: None, after, skip: 0, limit: 3, max_bytes: 99 };
+        meter.assert_cheap(&list, |connection| {
+            let page = letters::list(connection, &list, 0)?;
+            assert_eq!(page.rows.iter().map(|row| row.failed_us).collect::<Vec<_>>(), failed_us);
+            Ok(())
+        });
+    };
+    add("n");
+    expect(None, None, &[5000, 4999, 4998]);
+    expect(Some("wide"), Some(2000), &[1999, 1998, 1997]);
+    expect(Some("wide"), Some(4), &[3, 2]);
+    add("min(n, 2)");
+    expect(Some("small"), None, &[1]);
 }
 
 #[test]
@@ -190,7 +217,7 @@ fn a_job_reads_no_other_transactions_and_no_older_segments() {
     for job in [Load::Aborted { partition, from: 4990 }, Load::OffsetAt { partition, stamp_us: 4990 }] {
         meter.assert_cheap(&job, |connection| load::load(connection, &job, 0, 0));
     }
-    let depth = Read::Depth { tenant, queue, group: Some("g".into()) };
+    let depth = Read::Depth { tenant, queue, group: Some("g".into()), max_bytes: usize::MAX };
     meter.assert_cheap(&depth, |connection| {
         read::read(connection, &mut meter.bodies(), &KeyRing::default(), &depth, 0, 0)
     });

@@ -43,6 +43,7 @@ mod retain;
 mod segments;
 mod spin;
 mod staged_offsets;
+mod stored;
 mod summary;
 mod survey;
 pub(crate) mod threads;
@@ -150,6 +151,8 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_22.sql")),
     // 5.23: timers that bring an acked message back.
     Migration::Additive(include_str!("schema_5_23.sql")),
+    // 5.24: dead letters by time.
+    Migration::Additive(include_str!("schema_5_24.sql")),
 ];
 
 /// The version that this broker writes.

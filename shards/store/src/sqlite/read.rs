@@ -11,8 +11,12 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 use queen_log::{
     encryption::KeyRing,
+    id::QueueId,
     kafka::transactions::Visibility,
-    read::{ChangedEntry, ChangedRow, Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
+    read::{
+        ChangedEntry, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag, PartitionStats,
+        QUEUE_ROW_BYTES, QueueStats, Read, ReadAnswer,
+    },
     row::{QUEUE_MODE, QueueRow},
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
@@ -22,7 +26,7 @@ use super::{
     columns::{self, PARTITION, PARTITION_FROM, QUEUE},
     facade::with_tables,
     filter::{equals_if, is_hidden_from_group},
-    letters, messages, summary, topics, traces,
+    letters, messages, stored, summary, topics, traces,
 };
 use crate::facade::positions;
 
@@ -68,20 +72,22 @@ pub(super) fn read(
             ReadAnswer::SegmentAt(topics::segment_at(connection, bodies, *partition, *target)?)
         }
         Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(connection, *queue)?),
-        Read::Queues { tenant } => ReadAnswer::Queues(queues(connection, *tenant, None, now_us)?),
-        Read::Queue { tenant, queue } => {
-            let queues = queues(connection, *tenant, Some(queue), now_us)?;
-            ReadAnswer::Queue(match queues.into_iter().next() {
-                Some(stats) => {
-                    let partitions = partitions(connection, &stats.row, now_us)?;
-                    Some(Box::new((stats, partitions)))
+        Read::Stored { tenant, after } => ReadAnswer::Stored(stored::page(connection, *tenant, after.as_ref())?),
+        Read::Queues { tenant, after, max_bytes } => {
+            ReadAnswer::Queues(queues(connection, *tenant, *after, *max_bytes, now_us)?)
+        }
+        Read::Queue { tenant, queue, max_bytes } => {
+            ReadAnswer::Queue(match columns::queue_named(connection, *tenant, queue)? {
+                Some(row) => {
+                    let partitions = partitions(connection, &row, *max_bytes, now_us)?;
+                    Some(Box::new((with_counts(connection, row, now_us)?, partitions)))
                 }
                 None => None,
             })
         }
-        Read::Depth { tenant, queue, group } => {
+        Read::Depth { tenant, queue, group, max_bytes } => {
             ReadAnswer::Depth(match columns::queue_named(connection, *tenant, queue)? {
-                Some(row) => Some(depth(connection, &row, group.as_deref(), now_us)?),
+                Some(row) => Some(depth(connection, &row, group.as_deref(), *max_bytes, now_us)?),
                 None => None,
             })
         }
@@ -123,46 +129,59 @@ pub(super) fn counts(row: &Row<'_>, at: usize) -> Result<Counts> {
     })
 }
 
-fn queues(connection: &Connection, tenant: TenantId, name: Option<&Arc<str>>, now_us: i64) -> Result<Vec<QueueStats>> {
+fn queues(
+    connection: &Connection,
+    tenant: TenantId,
+    after: Option<(i64, QueueId)>,
+    max_bytes: usize,
+    now_us: i64,
+) -> Result<Vec<QueueStats>> {
+    let (after_us, after_id) = after.map_or((i64::MAX, [0xff; 16]), |(created_us, id)| (created_us, id.0));
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (q.created_us, q.id) < (:after_us, :after_id)
+         ORDER BY q.created_us DESC, q.id DESC LIMIT :limit"
+    ))?;
+    let limit = (max_bytes / QUEUE_ROW_BYTES + 1) as i64;
+    let mut rows = statement.query_map(
+        named_params! {":tenant": tenant.0, ":after_us": after_us, ":after_id": after_id, ":limit": limit},
+        |row| with_counts(connection, columns::queue(row)?, now_us),
+    )?;
+    first_rows(&mut rows, max_bytes, QueueStats::listed_bytes)
+}
+
+fn with_counts(connection: &Connection, queue: QueueRow, now_us: i64) -> Result<QueueStats> {
+    let id = queue.id.0;
     connection
         .prepare_cached(&format!(
-            "SELECT {QUEUE}, count(p.id), coalesce(sum(p.bytes), 0), coalesce(sum(p.segments), 0),
-                 coalesce(sum(p.total), 0), coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0),
-                 coalesce(sum(p.dead), 0)
-             FROM queue q LEFT JOIN (
-                 SELECT p.id, p.queue_id, {COUNTS},
+            "SELECT count(*), coalesce(sum(p.bytes), 0), coalesce(sum(p.segments), 0), coalesce(sum(p.total), 0),
+                 coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0), coalesce(sum(p.dead), 0)
+             FROM (
+                 SELECT {COUNTS},
                      (SELECT sum(coalesce(s.bytes, length(s.data))) FROM segment s
                       WHERE s.partition_id = p.id AND s.next > p.log_start) AS bytes,
                      (SELECT count(*) FROM segment s
                       WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments
-                 FROM queue q CROSS JOIN ({PARTITIONS}) AS p ON p.queue_id = q.id WHERE q.tenant = :tenant AND {0}
-             ) AS p ON p.queue_id = q.id
-             WHERE q.tenant = :tenant AND {0}
-             GROUP BY q.id ORDER BY q.created_us DESC, q.id DESC",
-            equals_if("q.name", ":name", name.is_some())
+                 FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p) AS p"
         ))?
-        .query_map(
-            named_params! {":tenant": tenant.0, ":name": name, ":now_us": now_us, ":queue_mode": QUEUE_MODE},
-            |row| {
-                Ok(QueueStats {
-                    row: columns::queue(row)?,
-                    partitions: columns::count(row, 7)?,
-                    retained_bytes: columns::count(row, 8)?,
-                    segments: columns::count(row, 9)?,
-                    counts: counts(row, 10)?,
-                })
-            },
-        )?
-        .collect()
+        .query_row(named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
+            Ok(QueueStats {
+                row: queue,
+                partitions: columns::count(row, 0)?,
+                retained_bytes: columns::count(row, 1)?,
+                segments: columns::count(row, 2)?,
+                counts: counts(row, 3)?,
+            })
+        })
 }
 
-fn partitions(connection: &Connection, queue: &QueueRow, now_us: i64) -> Result<Vec<PartitionStats>> {
-    connection
-        .prepare_cached(&format!(
-            "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, {OLDEST}, {COUNTS}
+fn partitions(connection: &Connection, queue: &QueueRow, max_bytes: usize, now_us: i64) -> Result<Vec<PartitionStats>> {
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, {OLDEST}, {COUNTS}
              FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p ORDER BY p.number"
-        ))?
-        .query_map(named_params! {":queue": queue.id.0, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
+    ))?;
+    let mut rows = statement.query_map(
+        named_params! {":queue": queue.id.0, ":now_us": now_us, ":queue_mode": QUEUE_MODE},
+        |row| {
             let stored: bool = row.get(3)?;
             Ok(PartitionStats {
                 id: columns::id(row, 0)?,
@@ -172,48 +191,78 @@ fn partitions(connection: &Connection, queue: &QueueRow, now_us: i64) -> Result<
                 oldest_us: row.get(5)?,
                 counts: counts(row, 6)?,
             })
-        })?
-        .collect()
+        },
+    )?;
+    first_rows(&mut rows, max_bytes, |partition| PARTITION_ROW_BYTES + partition.name.len())
 }
 
-fn depth(connection: &Connection, queue: &QueueRow, group: Option<&str>, now_us: i64) -> Result<Depth> {
+fn depth(
+    connection: &Connection,
+    queue: &QueueRow,
+    group: Option<&str>,
+    max_bytes: usize,
+    now_us: i64,
+) -> Result<Depth> {
     let row = |row: &Row<'_>| Ok((columns::text(row, 0)?, columns::count(row, 1)?));
     let Some(group) = group else {
-        let pending = connection
-            .prepare_cached(&format!(
-                "SELECT p.name, p.readable_end - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
+        let mut statement = connection.prepare_cached(&format!(
+            "SELECT p.name, p.readable_end - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
                  WHERE p.readable_end > p.position ORDER BY p.number"
-            ))?
-            .query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?
-            .collect::<Result<_>>()?;
-        return Ok(Depth { pending, conflation: false });
+        ))?;
+        let rows = statement.query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?;
+        return depth_of(rows, max_bytes);
     };
     let registered: Option<(i64, bool)> = connection
         .prepare_cached("SELECT from_us, conflation FROM queue_group WHERE queue_id = :queue AND group_name = :group")?
         .query_row(named_params! {":queue": queue.id.0, ":group": group}, |row| Ok((row.get(0)?, row.get(1)?)))
         .optional()?;
     let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
-    let pending = connection
-        .prepare_cached(concat!(
-            "SELECT name, readable_end - position FROM (
+    let has_keys = with_tables(connection, now_us, async |file| positions::has_keys(file, queue, group).await)?;
+    let mut statement = connection.prepare_cached(concat!(
+        "SELECT name, readable_end - position FROM (
                  SELECT p.number, p.name,
                      coalesce((SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id
                          ORDER BY s.base DESC LIMIT 1), 0) AS readable_end,
                      max(p.log_start, coalesce(
                          (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :group),
                          (SELECT 1 << 62 FROM queue_group g WHERE g.queue_id = :queue AND g.group_name = :group AND ",
-            is_hidden_from_group!("p.name"),
-            "),
+        is_hidden_from_group!("p.name"),
+        "),
                          (SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < :from_us
                           ORDER BY e.base DESC LIMIT 1), 0)) AS position
                  FROM partition p WHERE p.queue_id = :queue)
              WHERE readable_end > position ORDER BY number"
-        ))?
-        .query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?
-        .collect::<Result<_>>()?;
-    let mut depth = Depth { pending, conflation };
-    with_tables(connection, now_us, async |file| positions::depth(file, queue, group, &mut depth).await)?;
+    ))?;
+    let rows = statement.query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?;
+    let mut depth = Depth { conflation, ..depth_of(rows, if has_keys { usize::MAX } else { max_bytes })? };
+    if has_keys {
+        with_tables(connection, now_us, async |file| positions::depth(file, queue, group, &mut depth).await)?;
+    }
     Ok(depth)
+}
+
+/// Lists the first of these backlogs, and sums up the others.
+fn depth_of(mut rows: impl Iterator<Item = Result<(Arc<str>, u64)>>, max_bytes: usize) -> Result<Depth> {
+    let pending = first_rows(&mut rows, max_bytes, |(name, _)| DEPTH_ROW_BYTES + name.len())?;
+    let unlisted =
+        rows.try_fold((0, 0), |(partitions, messages), row| row.map(|row| (partitions + 1, messages + row.1)))?;
+    Ok(Depth { pending, unlisted, conflation: false })
+}
+
+/// The first rows, up to the one that brings them to `max_bytes`.
+fn first_rows<T>(
+    rows: &mut impl Iterator<Item = Result<T>>,
+    max_bytes: usize,
+    bytes_of: impl Fn(&T) -> usize,
+) -> Result<Vec<T>> {
+    let (mut first, mut bytes) = (Vec::new(), 0);
+    while bytes < max_bytes
+        && let Some(row) = rows.next().transpose()?
+    {
+        bytes += bytes_of(&row);
+        first.push(row);
+    }
+    Ok(first)
 }
 
 fn lags(

@@ -55,8 +55,9 @@ const GROUPS: &str = concat!(
     SELECT d.group_name, 0, 0, NULL, count(*) FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name"
 );
 
-const BYTES: &str = "SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
-    WHERE s.partition_id = ?1 AND s.next > ?2";
+const BYTES: &str = "SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0)
+        + (SELECT coalesce(sum(length(d.record) + octet_length(d.error)), 0) FROM dead_letter d WHERE d.partition_id = ?1)
+    FROM segment s WHERE s.partition_id = ?1 AND s.next > ?2";
 
 /// A page ends early once it has this many rows, one for each group in each partition.
 const PAGE_GROUPS_MAX: usize = 10_000;

@@ -218,7 +218,11 @@ pub(super) const QUEUES: Kind = shape(
         always("queues", List(&LISTED_QUEUE), "The queues, sorted by name."),
         always("count", Count, "The number of queues on this page."),
         always("cellBytes", Count, "The payload bytes of all queues, also of those on other pages."),
-        maybe("more", Boolean, "With `cluster=true`: whether more queues follow."),
+        maybe(
+            "more",
+            Boolean,
+            "Whether more queues follow: with `cluster=true`, and if the list is too long for one answer.",
+        ),
         AllOf(SOURCES),
     ],
 );

@@ -151,6 +151,12 @@ pub(super) const PARTITION_MEMBERS: &[Entry] = &[
 
 const PARTITION: Kind = shape("Partition", "A partition of a durable queue.", PARTITION_MEMBERS);
 
+pub(super) const MORE_PARTITIONS: Entry = maybe(
+    "more",
+    Is(true),
+    "There if the list of partitions is too long for one answer, and ends early. The sums include all partitions.",
+);
+
 const DETAILS: Kind = shape(
     "QueueDetails",
     "A durable queue with its partitions.",
@@ -162,6 +168,7 @@ const DETAILS: Kind = shape(
         always("segments", SEGMENTS, "Its segments."),
         always("totals", COUNTS, "Its messages."),
         always("partitions", List(&PARTITION), "Its partitions."),
+        MORE_PARTITIONS,
     ],
 );
 
@@ -211,6 +218,7 @@ pub(super) const DEPTH: Kind = shape(
         always("conflation", Boolean, "Whether the group gets only the newest message of each partition."),
         always("effectivePending", Count, "The number of messages that it will get."),
         always("partitions", List(&PARTITION_DEPTH), "The partitions that have some."),
+        MORE_PARTITIONS,
     ],
 );
 

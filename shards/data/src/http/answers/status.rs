@@ -123,6 +123,7 @@ pub(super) const QUEUE: Kind = shape(
         ),
         always("totals", Object(&[always("messages", COUNTS, "Its messages.")]), "The sums of its partitions."),
         always("partitions", List(&PARTITION), "Its partitions."),
+        super::queues::MORE_PARTITIONS,
     ],
 );
 

@@ -13,7 +13,7 @@ use std::{
 use queen_runtime as rt;
 use queen_wire::http::{Method, Request, browser::Provenance};
 
-use super::{Abort, Connection, Next, no_room, out::Frame};
+use super::{Abort, Connection, Next, out::Frame};
 use crate::{
     http::{Edge, dispatch::HandlerOutcome},
     net::requests::Reservation,
@@ -60,7 +60,7 @@ impl UnverifiedRequest {
         ];
         let mut memory = edge.requests.reservation();
         if !memory.try_resize(pieces.iter().sum::<usize>() + request.authorization.map_or(0, <[u8]>::len)) {
-            return Err(no_room());
+            return Err(ApiError::buffered());
         }
         Ok(Self {
             started,

@@ -323,7 +323,7 @@ impl Connection {
                         && !is_charged
                         && !edge.requests.has_room_for_small() =>
                 {
-                    out.reply(&Frame::last(started), &no_room().into());
+                    out.reply(&Frame::last(started), &ApiError::buffered().into());
                     break Next::Close;
                 }
                 Decoded::Request { request, .. }
@@ -395,14 +395,10 @@ impl Connection {
         self.input.is_cut_off = true;
         let edge = Rc::clone(&self.edge);
         let mut out = edge.out.borrow_mut();
-        out.reply(&Frame::last(Instant::now()), &no_room().into());
+        out.reply(&Frame::last(Instant::now()), &ApiError::buffered().into());
         self.next = Next::Close;
         self.send(cx, &mut out)
     }
-}
-
-fn no_room() -> ApiError {
-    ApiError::overloaded("Unanswered requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES")
 }
 
 impl Drop for Connection {

@@ -188,7 +188,9 @@ impl ResponseBuffer {
         if bytes <= UNCHARGED_MAX_BYTES || self.charges.len() > mark.charges {
             return;
         }
-        if !frame.route.allows_late_error() {
+        // Operators need their reports most when the budget is used up, so those may overdraw it for a while.
+        let is_spare_report = frame.route.only_reads() && edge.node.unsent.is_overdrawn();
+        if !frame.route.allows_late_error() && !is_spare_report {
             return self.charge_anyway(mark, edge);
         }
         if let Some(charge) = edge.node.unsent.charge(bytes) {
@@ -258,7 +260,16 @@ impl ResponseBuffer {
     pub(crate) fn with_body(&mut self, frame: &Frame, status: u16, render: impl FnOnce(&mut Vec<u8>)) {
         self.body.clear();
         render(&mut self.body);
-        response::write(&mut self.bytes, &head(frame, status, ContentType::Json), &self.body);
+        let head = head(frame, status, ContentType::Json);
+        if self.body.len() > KEEP_BYTES && !head.body_omitted {
+            // A copy would need the same amount again.
+            response::write_head(&mut self.bytes, &head, self.body.len());
+            self.body.reserve_exact(self.bytes.len());
+            self.body.splice(0..0, self.bytes.drain(..));
+            std::mem::swap(&mut self.bytes, &mut self.body);
+        } else {
+            response::write(&mut self.bytes, &head, &self.body);
+        }
         empty(&mut self.body);
     }
 

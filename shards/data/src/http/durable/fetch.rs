@@ -125,7 +125,9 @@ impl Edge {
     }
 
     async fn find_by_time(&self, partition: PartitionId, target: TimeTarget) -> Result<Found, ApiError> {
-        let segments = match self.ask_log(Request::Read(Read::SegmentAt(partition, target))).await? {
+        let read = self.store.request_with_room(Request::Read(Read::SegmentAt(partition, target)));
+        let (answer, _room) = read.await.map_err(|failure| ApiError::failed(&failure))?;
+        let segments = match answer {
             Answer::Read(ReadAnswer::SegmentAt(segments)) => segments,
             answer => unreachable!("asked for the segment at a time, got {answer:?}"),
         };

@@ -31,6 +31,7 @@ use crate::{
     shard::{
         error::{ApiError, Code},
         key_counters::{KeyCounters, KeyOpKind, KeyOutcome},
+        quotas::storage_exceeded,
     },
 };
 
@@ -129,6 +130,12 @@ fn precondition_failed(version: u64) -> Reply {
     error_reply(Code::PreconditionFailed, "kv_precondition", &preconditions::failure(version))
 }
 
+/// The response to a call that would make its tenant store too much.
+pub(super) fn over_quota(is_reserved: bool) -> Reply {
+    let error = storage_exceeded(is_reserved);
+    error_reply(error.code, error.code.word(), &error.message)
+}
+
 /// Why a call is refused while keys are switched off.
 pub(super) const KEYS_DISABLED: &str = "an operator has switched keys and locks off (POST /api/v1/system/kv-timers)";
 
@@ -179,6 +186,7 @@ impl KeysPlan {
                         let detail = format!("{name:?} is not stored together with the keys before it");
                         out.reply(frame, &refusal(&KeyFault { reason: KeyReason::Placement, detail }));
                     }
+                    Rollback::StorageQuota { is_reserved } => out.reply(frame, &over_quota(*is_reserved)),
                     _ => unreachable!("the call has only keys"),
                 }
             }

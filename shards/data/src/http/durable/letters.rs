@@ -53,7 +53,7 @@ fn cursor(row: &LetterRow) -> String {
     format!("{}-{}", row.failed_us, row.letter.id)
 }
 
-fn parse_cursor(text: &str) -> Option<(i64, Uuid)> {
+pub(super) fn parse_cursor(text: &str) -> Option<(i64, Uuid)> {
     let (failed_us, id) = text.split_once('-')?;
     Some((failed_us.parse().ok()?, Uuid::parse(id)?))
 }

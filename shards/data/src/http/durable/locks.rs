@@ -9,7 +9,7 @@ use queen_log::{
     key::{KeyOp, KeyRange, KeyResult, KeyRow},
     permit::{self, Holder, PermitChange, PermitResult},
     request::{Failure, Request},
-    transaction::{TransactionOutcome, TransactionRequest},
+    transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
 use queen_wire::{
     durable::{KEY_BYTES_MAX, LockAction, LockOp, parse_locks},
@@ -19,7 +19,7 @@ use queen_wire::{
 
 use super::{
     Plan,
-    keys::{error_reply, keys_disabled, unavailable},
+    keys::{error_reply, keys_disabled, over_quota, unavailable},
     paging::rows_wanted,
 };
 use crate::{
@@ -119,8 +119,11 @@ fn plan_list(call: &Call<'_>) -> Result<KeyOp, ApiError> {
 
 impl LocksPlan {
     pub(super) fn write(&self, outcome: &TransactionOutcome, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
+        if let TransactionOutcome::RolledBack(Rollback::StorageQuota { is_reserved }) = outcome {
+            return out.reply(frame, &over_quota(*is_reserved));
+        }
         let TransactionOutcome::Committed(committed) = outcome else {
-            // Nothing in the call is required, so only the placement of its names can stand in the way.
+            // Nothing in the call is required, so only the placement of its names can still stand in the way.
             let detail = "the locks of this call are not stored together";
             return out.reply(frame, &error_reply(Code::LocksBadRequest, "locks_placement", detail));
         };

@@ -30,9 +30,14 @@ use crate::{
     shard::error::{ApiError, Code},
 };
 
+/// About the size of a message in a list, without its payload.
+const ROW_BYTES: usize = 1024;
+
 /// What was asked for.
 pub(super) struct MessagesPlan {
     plain_payloads: Option<bool>,
+    /// A page takes no more messages once it has this size.
+    bytes_max: usize,
 }
 
 impl Edge {
@@ -46,7 +51,7 @@ impl Edge {
         if status == Some(None) {
             let instead = "no message has it; there are pending, processing, completed and dead_letter";
             call.value_ignored("status", query.status.as_deref().unwrap_or_default(), instead);
-            out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default(), None));
+            out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default(), None, 0));
             return Ok(HandlerOutcome::Done);
         }
         let name = |name: Option<std::borrow::Cow<'_, str>>| name.map(|name| Arc::from(&*name));
@@ -62,16 +67,16 @@ impl Edge {
             skip: query.page.offset,
             limit: query.page.limit,
         };
-        self.serve_from_store(
-            call,
-            Request::Read(Read::Messages(list)),
-            Plan::Messages(MessagesPlan { plain_payloads: call.plain_payloads()? }),
-        )
+        self.serve_from_store(call, Request::Read(Read::Messages(list)), Plan::Messages(self.messages_plan(call)?))
     }
 
     pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let request = Request::Read(Read::Message(call.message_address()?));
-        self.serve_from_store(call, request, Plan::Messages(MessagesPlan { plain_payloads: call.plain_payloads()? }))
+        self.serve_from_store(call, request, Plan::Messages(self.messages_plan(call)?))
+    }
+
+    fn messages_plan(&self, call: &Call<'_>) -> Result<MessagesPlan, ApiError> {
+        Ok(MessagesPlan { plain_payloads: call.plain_payloads()?, bytes_max: self.node.config.rendered_bytes_max() })
     }
 }
 
@@ -79,7 +84,7 @@ impl MessagesPlan {
     pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
         match answer {
             ReadAnswer::Messages(page) => {
-                out.with_body(frame, 200, |body| append_page(body, &page, self.plain_payloads))
+                out.with_body(frame, 200, |body| append_page(body, &page, self.plain_payloads, self.bytes_max))
             }
             ReadAnswer::Message(Some(detail)) => out.with_body(frame, 200, |body| {
                 Value::new(body).object(|body| append_detail(body, &detail, self.plain_payloads));
@@ -93,12 +98,20 @@ impl MessagesPlan {
 }
 
 /// `{"messages":[…],"mode":{…},"total","more"}`. `total` is the number of messages on the page.
-fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>) {
+fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>, bytes_max: usize) {
+    // Each payload is there twice.
+    let mut bytes = 0;
+    let fitting = page.rows.iter().take_while(|row| {
+        bytes += 2 * row.record.len();
+        bytes <= bytes_max
+    });
+    let rows = &page.rows[..fitting.count().max(1).min(page.rows.len())];
     Value::new(body).object(|body| {
-        member(body, "messages").array(&page.rows, |row, value| value.object(|body| append_row(body, row, plain)));
-        append_mode(body, page.rows.iter().map(|row| &*row.progress));
-        member(body, "total").number(page.rows.len() as u64);
-        member(body, "more").boolean(page.more);
+        body.reserve(rows.iter().map(|row| 2 * row.record.len() + ROW_BYTES).sum());
+        member(body, "messages").array(rows, |row, value| value.object(|body| append_row(body, row, plain)));
+        append_mode(body, rows.iter().map(|row| &*row.progress));
+        member(body, "total").number(rows.len() as u64);
+        member(body, "more").boolean(page.more || rows.len() < page.rows.len());
     });
 }
 

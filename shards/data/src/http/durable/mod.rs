@@ -23,6 +23,7 @@ mod pop;
 mod push;
 mod push_batches;
 mod queue_ids;
+mod queue_sums;
 mod quota;
 mod redrive;
 mod render;
@@ -43,6 +44,7 @@ use std::{
 
 use futures_channel::oneshot::Receiver;
 use queen_contracts::{
+    room::Room,
     spool::SpoolOutcome,
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
@@ -55,6 +57,7 @@ use queen_log::{
 };
 use queen_wire::{body::BodyError, name, target, target::Query};
 
+pub(super) use self::queue_sums::SharedSums;
 use self::{
     ack::AckPlan,
     changed::ChangedPlan,
@@ -161,25 +164,30 @@ impl Stored {
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Answered> {
-        let answer = match &mut self.source {
+        let (answer, room) = match &mut self.source {
             Source::Own(asked) => match ready!(Pin::new(asked).poll(cx)).answer {
-                StoreAnswer::Log(answer) => *answer,
-                StoreAnswer::Unavailable(why) => Answer::Failed(Failure::Unavailable(why)),
+                StoreAnswer::Log(answer, room) => (*answer, room),
+                StoreAnswer::Unavailable(why) => (Answer::Failed(Failure::Unavailable(why)), Room::default()),
                 StoreAnswer::Spooled(outcome) => {
                     let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
-                    return Poll::Ready(Answered(Served::Spool(plan, outcome)));
+                    return Poll::Ready(Answered { served: Served::Spool(plan, outcome), _room: Room::default() });
                 }
                 _ => unreachable!("the answer matches the request"),
             },
             Source::Shared(list) => {
                 match ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard") {
-                    Ok(list) => Answer::Read(Rc::unwrap_or_clone(list)),
-                    Err(failure) => Answer::Failed(failure),
+                    Ok((list, room)) => {
+                        (Answer::Read(Rc::unwrap_or_clone(list)), Rc::into_inner(room).unwrap_or_default())
+                    }
+                    Err(failure) => (Answer::Failed(failure), Room::default()),
                 }
             }
         };
+        if matches!(answer, Answer::Failed(Failure::NoRoom)) {
+            self.edge.node.unsent.count_refusal();
+        }
         let plan = self.plan.take().expect("not polled after its answer");
-        Poll::Ready(Answered(Served::Log(plan, answer)))
+        Poll::Ready(Answered { served: Served::Log(plan, answer), _room: room })
     }
 
     /// Ends the wait. A fetch or a watch is replaced by one that does not wait, which is returned. A pop is cancelled. The
@@ -212,7 +220,11 @@ impl Drop for Stored {
 }
 
 /// The store role's answer, and what is needed to turn it into a response.
-pub(crate) struct Answered(Served);
+pub(crate) struct Answered {
+    served: Served,
+    /// Kept until the response is made.
+    _room: Room,
+}
 
 /// Who has served a request.
 #[expect(clippy::large_enum_variant, reason = "the large one is the usual one, and is not to allocate")]
@@ -224,12 +236,12 @@ enum Served {
 impl Answered {
     /// Whether it has leased messages, which can be requeued.
     pub(crate) fn has_leased_messages(&self) -> bool {
-        matches!(&self.0, Served::Log(_, Answer::Popped(popped)) if popped.lease.is_some() && !popped.runs.is_empty())
+        matches!(&self.served, Served::Log(_, Answer::Popped(popped)) if popped.lease.is_some() && !popped.runs.is_empty())
     }
 
     /// Requeues the messages of a client that is gone, and leaves an answer without messages.
     pub(crate) fn requeue(&mut self, edge: &Edge) {
-        if let Served::Log(_, Answer::Popped(popped)) = &mut self.0
+        if let Served::Log(_, Answer::Popped(popped)) = &mut self.served
             && let Some(leased) = LeasedMessages::of(&std::mem::take(popped))
         {
             edge.store.requeue(leased);
@@ -238,7 +250,7 @@ impl Answered {
 
     /// Renders the response.
     pub(crate) fn write(self, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
-        let (plan, answer) = match self.0 {
+        let (plan, answer) = match self.served {
             Served::Spool(plan, outcome) => return plan.write_spooled(&outcome, frame, out),
             Served::Log(plan, Answer::Failed(failure)) => {
                 return match plan {
@@ -405,7 +417,7 @@ impl Edge {
     /// Sends a request for a task of this shard, and waits for the answer.
     async fn ask_log(&self, request: Request) -> Result<Answer, ApiError> {
         match self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer {
-            StoreAnswer::Log(answer) => match *answer {
+            StoreAnswer::Log(answer, _) => match *answer {
                 Answer::Failed(failure) => Err(ApiError::failed(&failure)),
                 answer => Ok(answer),
             },
@@ -423,7 +435,12 @@ impl Edge {
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
         if let Request::Read(
-            read @ (Read::Queues { .. } | Read::Topics { id: None, .. } | Read::Summaries(_) | Read::Lags { .. }),
+            read @ (Read::Queues { .. }
+            | Read::Queue { .. }
+            | Read::Depth { .. }
+            | Read::Topics { id: None, .. }
+            | Read::Summaries(_)
+            | Read::Lags { .. }),
         ) = &request
             && let Some(list) = self.join_read(read)
         {

@@ -31,6 +31,7 @@ use crate::{
         dispatch::{Call, HandlerOutcome},
         reply::{Reply, StopSignal},
     },
+    net::requests::Reservation,
     shard::error::{ApiError, Code},
 };
 
@@ -125,7 +126,7 @@ impl Edge {
         let (edge, address) = (Rc::clone(self), call.message_address()?);
         Ok(call.respond_with(async move {
             loop {
-                let letters = edge.letters_of(&address).await?;
+                let (letters, _memory) = edge.letters_of(&address).await?;
                 let Some(letter) = letters.first() else { return Ok(not_found(&address)) };
                 let action = Action::PutBack(Arc::clone(&letter.queue));
                 if let Some(settled) = edge.settle(address.tenant, &letters, &action).await? {
@@ -142,7 +143,7 @@ impl Edge {
         let (edge, address) = (Rc::clone(self), call.message_address()?);
         Ok(call.respond_with(async move {
             loop {
-                let letters = edge.letters_of(&address).await?;
+                let (letters, _memory) = edge.letters_of(&address).await?;
                 if letters.is_empty() {
                     return Ok(not_found(&address));
                 }
@@ -158,17 +159,28 @@ impl Edge {
     }
 
     /// The dead letters of one message: one for each group that gave it up.
-    async fn letters_of(&self, address: &MessageAddress) -> Result<Vec<LetterRow>, ApiError> {
-        let mut letters = self.read_letters(Read::MessageLetters(address.clone())).await?.rows;
+    async fn letters_of(&self, address: &MessageAddress) -> Result<(Vec<LetterRow>, Reservation), ApiError> {
+        let (LetterPage { rows: mut letters, .. }, memory) =
+            self.read_letters(Read::MessageLetters(address.clone())).await?;
         // A later message may have the same transaction id, if it was pushed after the deduplication window.
         letters.truncate(letters.chunk_by(is_same_message).next().map_or(0, <[_]>::len));
-        Ok(letters)
+        Ok((letters, memory))
     }
 
-    async fn read_letters(&self, read: Read) -> Result<LetterPage, ApiError> {
-        match self.ask_log(Request::Read(read)).await? {
-            Answer::Read(ReadAnswer::Letters(page)) => Ok(page),
+    /// Reads letters. They count as a part of their request, with the push that is made from them.
+    async fn read_letters(&self, read: Read) -> Result<(LetterPage, Reservation), ApiError> {
+        let page = match self.ask_log(Request::Read(read)).await? {
+            Answer::Read(ReadAnswer::Letters(page)) => page,
             answer => unreachable!("asked for dead letters, got {answer:?}"),
+        };
+        let bytes_of = |LetterRow { letter, .. }: &LetterRow| {
+            size_of::<LetterRow>() + 2 * letter.record.len() + letter.error.len() + letter.transaction_id.len()
+        };
+        let mut memory = self.requests.reservation();
+        if memory.try_resize(page.rows.iter().map(bytes_of).sum()) {
+            Ok((page, memory))
+        } else {
+            Err(ApiError::buffered())
         }
     }
 
@@ -274,7 +286,7 @@ impl Settling {
         let started = Instant::now();
         while self.settled < self.limit && started.elapsed() < TIME_MAX && !stop.is_set() {
             let left = self.limit - self.settled;
-            let page = match self.action {
+            let (page, _memory) = match self.action {
                 Action::PutBack(_) => self.next_messages(left).await?,
                 Action::Delete => self.next_letters(left.min(PAGE_LETTERS_MAX.into()) as u32, None).await?,
             };
@@ -296,19 +308,19 @@ impl Settling {
         }
     }
 
-    async fn next_letters(&self, limit: u32, max_bytes: Option<u32>) -> Result<LetterPage, ApiError> {
+    async fn next_letters(&self, limit: u32, max_bytes: Option<u32>) -> Result<(LetterPage, Reservation), ApiError> {
         let selection = self.selection.clone();
         self.edge.read_letters(Read::SelectedLetters { selection, limit, max_bytes }).await
     }
 
     /// The next letters: about `limit`, but all those of a message together. Otherwise it would be pushed once more with
     /// the next page.
-    async fn next_messages(&self, limit: u64) -> Result<LetterPage, ApiError> {
-        let mut page = self.next_letters(PAGE_LETTERS_MAX, Some(PAGE_BYTES_MAX)).await?;
+    async fn next_messages(&self, limit: u64) -> Result<(LetterPage, Reservation), ApiError> {
+        let (mut page, memory) = self.next_letters(PAGE_LETTERS_MAX, Some(PAGE_BYTES_MAX)).await?;
         if page.more && page.rows.chunk_by(is_same_message).count() == 1 {
             // The message is so large that its letters do not fit into a page. The record of the first is enough.
             page.rows.truncate(1);
-            let all = self.next_letters(PAGE_LETTERS_MAX, None).await?.rows.into_iter();
+            let all = self.next_letters(PAGE_LETTERS_MAX, None).await?.0.rows.into_iter();
             let others =
                 all.filter(|row| is_same_message(row, &page.rows[0]) && row.letter.id != page.rows[0].letter.id);
             let others: Vec<_> = others.collect();
@@ -316,7 +328,7 @@ impl Settling {
         } else {
             cut_between_messages(&mut page, limit);
         }
-        Ok(page)
+        Ok((page, memory))
     }
 
     /// The error, and what was done before it.

@@ -18,6 +18,9 @@ const MESSAGE_BYTES: usize = 248;
 /// The same for a fetched record.
 const RECORD_BYTES: usize = 128;
 
+/// Room for the head and the end of the response, so that a large buffer need not grow for them.
+const FRAME_BYTES: usize = 1024;
+
 /// A Kafka record's value that is nested more deeply is returned as a string, so that the client can parse the response.
 const VALUE_DEPTH_MAX: u32 = 100;
 
@@ -119,7 +122,7 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
     let shared = &shared[1..];
 
     let length: u64 = run.slices.iter().map(|slice| slice.to - slice.from).sum();
-    out.reserve(encoded_bytes(&run.slices) + length as usize * (MESSAGE_BYTES + shared.len()));
+    out.reserve(encoded_bytes(&run.slices) + length as usize * (MESSAGE_BYTES + shared.len()) + FRAME_BYTES);
     let mut count = 0;
     for_each_message(&run.slices, |offset, stamp_us, timestamp, record| {
         count += 1;
@@ -150,7 +153,7 @@ pub(super) fn append_records(
     bytes_max: usize,
 ) -> Option<u64> {
     let length: u64 = slices.iter().map(|slice| slice.to - slice.from).sum();
-    out.reserve(encoded_bytes(slices) + length as usize * RECORD_BYTES);
+    out.reserve(encoded_bytes(slices) + length as usize * RECORD_BYTES + FRAME_BYTES);
     let mut left_out = None;
     for_each_message(slices, |offset, stamp_us, timestamp, record| {
         if out.len() >= bytes_max {

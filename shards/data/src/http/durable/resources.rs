@@ -1,15 +1,9 @@
-//! GET resources/…: queues, depths and the lag of partitions. Namespaces, tasks and the overview are computed from the
-//! list of queues.
+//! GET resources/…: queues, depths and the lag of partitions.
 
-use std::{
-    borrow::Cow,
-    collections::BTreeMap,
-    rc::Rc,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{borrow::Cow, rc::Rc, sync::Arc};
 
 use queen_log::{
+    id::QueueId,
     read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
     request::Request,
     row::QueueRow,
@@ -23,6 +17,7 @@ use queen_wire::{
 use super::{
     Plan,
     configure::{append_options, append_topic_options},
+    letters::parse_cursor,
 };
 use crate::{
     http::{
@@ -45,21 +40,19 @@ pub(super) enum ReadPlan {
     Queues {
         /// `stats=cached`: leave out the members that must be counted.
         cached: bool,
+        max_bytes: usize,
     },
     Queue,
     Depth {
         queue: Arc<str>,
         group: Option<Arc<str>>,
     },
-    Namespaces,
-    Tasks,
-    Overview,
     Partitions,
 }
 
 impl Edge {
     pub(crate) fn read_resource(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let tenant = call.tenant;
+        let (tenant, max_bytes) = (call.tenant, self.node.config.list_bytes_max());
         let query = Query::new(call.request.query);
         let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
         // Names are checked here, so that clients get the usual error message and not the store's.
@@ -79,18 +72,19 @@ impl Edge {
         let (read, plan) = match call.frame.route {
             Route::DurableQueues => {
                 let cached = once("stats")?.as_deref() == Some("cached");
-                (Read::Queues { tenant }, ReadPlan::Queues { cached })
+                let invalid =
+                    || ApiError::new(Code::BadRequest, "`after` must come from the `Link` header of the previous page");
+                let after = once("after")?.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
+                (Read::Queues { tenant, after, max_bytes }, ReadPlan::Queues { cached, max_bytes })
             }
-            Route::DurableQueue => (Read::Queue { tenant, queue: call.durable_queue()? }, ReadPlan::Queue),
+            Route::DurableQueue => (Read::Queue { tenant, queue: call.durable_queue()?, max_bytes }, ReadPlan::Queue),
             Route::DurableDepth => {
                 let queue = call.durable_queue()?;
                 let group = name("group", query.group())?;
-                let read = Read::Depth { tenant, queue: Arc::clone(&queue), group: group.clone() };
+                let read = Read::Depth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
                 (read, ReadPlan::Depth { queue, group })
             }
-            Route::Namespaces => (Read::Queues { tenant }, ReadPlan::Namespaces),
-            Route::Tasks => (Read::Queues { tenant }, ReadPlan::Tasks),
-            Route::Overview => (Read::Queues { tenant }, ReadPlan::Overview),
+            Route::Namespaces | Route::Tasks | Route::Overview => return Ok(self.sum_queues(call)),
             _ => {
                 let queue = name("queue", query.once("queue"))?;
                 // As in other listings, an invalid limit means the default.
@@ -105,43 +99,46 @@ impl Edge {
 
 impl ReadPlan {
     pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        let found = match (self, answer) {
-            (Self::Queues { cached }, ReadAnswer::Queues(queues)) => {
-                Some(object(|body| append_queues(body, &queues, *cached)))
+        let link = match (self, &answer) {
+            (_, ReadAnswer::Queue(None) | ReadAnswer::Depth(None)) => {
+                return out.reply(frame, &queue_not_found().into());
             }
-            (Self::Namespaces, ReadAnswer::Queues(queues)) => {
-                Some(object(|body| append_grouped(body, &queues, ["namespaces", "namespace"], |row| &row.namespace)))
+            (Self::Queues { cached, max_bytes }, ReadAnswer::Queues(queues)) => {
+                let stats = if *cached { "stats=cached&" } else { "" };
+                next_page(queues, *max_bytes)
+                    .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""))
             }
-            (Self::Tasks, ReadAnswer::Queues(mut queues)) => {
-                queues.retain(|queue| !queue.row.task.is_empty());
-                Some(object(|body| append_grouped(body, &queues, ["tasks", "task"], |row| &row.task)))
-            }
-            (Self::Overview, ReadAnswer::Queues(queues)) => Some(object(|body| append_overview(body, &queues))),
-            (Self::Queue, ReadAnswer::Queue(found)) => {
-                found.map(|found| object(|body| append_queue(body, &found.0, &found.1)))
-            }
-            (Self::Depth { queue, group }, ReadAnswer::Depth(found)) => {
-                found.map(|depth| object(|body| append_depth(body, queue, group.as_deref(), &depth)))
-            }
-            (Self::Partitions, ReadAnswer::Lags(rows)) => Some(object(|body| append_lags(body, &rows))),
-            _ => unreachable!("the answer matches the request"),
+            _ => None,
         };
-        match found {
-            Some(body) => out.with_body(frame, 200, |out| out.extend_from_slice(&body)),
-            None => out.reply(frame, &queue_not_found().into()),
-        }
+        out.with_body(&frame.with_header_lines(&link.unwrap_or_default()), 200, |body| {
+            Value::new(body).object(|body| match (self, answer) {
+                (Self::Queues { cached, .. }, ReadAnswer::Queues(queues)) => append_queues(body, &queues, *cached),
+                (Self::Queue, ReadAnswer::Queue(Some(found))) => append_queue(body, &found.0, &found.1),
+                (Self::Depth { queue, group }, ReadAnswer::Depth(Some(depth))) => {
+                    append_depth(body, queue, group.as_deref(), &depth);
+                }
+                (Self::Partitions, ReadAnswer::Lags(rows)) => append_lags(body, &rows),
+                _ => unreachable!("the answer matches the request"),
+            });
+        });
+    }
+}
+
+/// Where the page after these queues begins, if they have filled theirs.
+pub(super) fn next_page(queues: &[QueueStats], max_bytes: usize) -> Option<(i64, QueueId)> {
+    let is_full = queues.iter().map(QueueStats::listed_bytes).sum::<usize>() >= max_bytes;
+    queues.last().filter(|_| is_full).map(|last| (last.row.created_us, last.row.id))
+}
+
+/// Says so if a list of partitions has ended early because of its size.
+pub(super) fn append_more(body: &mut Vec<u8>, listed: usize, partitions: u64) {
+    if (listed as u64) < partitions {
+        member(body, "more").boolean(true);
     }
 }
 
 pub(super) fn queue_not_found() -> ApiError {
     ApiError::new(Code::QueueNotFound, "Queue not found")
-}
-
-/// An object whose members `append` writes.
-fn object(append: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut body = Vec::with_capacity(1024);
-    Value::new(&mut body).object(append);
-    body
 }
 
 /// Appends an array member with an object for each item.
@@ -208,6 +205,7 @@ fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionS
     member(body, "options").object(|body| append_options(body, &queue.row));
     append_counts(body, "totals", queue.counts);
     append_array(body, "partitions", partitions, append_partition);
+    append_more(body, partitions.len(), queue.partitions);
 }
 
 pub(super) fn append_partition(body: &mut Vec<u8>, partition: &PartitionStats) {
@@ -220,8 +218,8 @@ pub(super) fn append_partition(body: &mut Vec<u8>, partition: &PartitionStats) {
 }
 
 fn append_depth(body: &mut Vec<u8>, queue: &str, group: Option<&str>, depth: &Depth) {
-    let pending: u64 = depth.pending.iter().map(|(_, pending)| pending).sum();
-    let partitions = depth.pending.len() as u64;
+    let pending = depth.pending.iter().map(|(_, pending)| pending).sum::<u64>() + depth.unlisted.1;
+    let partitions = depth.pending.len() as u64 + depth.unlisted.0;
     member(body, "queue").text(queue);
     member(body, "group").or_null(group, Value::text);
     member(body, "pending").number(pending);
@@ -233,72 +231,7 @@ fn append_depth(body: &mut Vec<u8>, queue: &str, group: Option<&str>, depth: &De
         member(body, "partition").text(partition);
         member(body, "pending").number(*pending);
     });
-}
-
-/// Appends the sums of the queues, grouped by `key`: the namespace or the task. `list` is the name of the array, and
-/// `item` that of the key in its elements.
-fn append_grouped(
-    body: &mut Vec<u8>,
-    queues: &[QueueStats],
-    [list, item]: [&str; 2],
-    key: impl Fn(&QueueRow) -> &Arc<str>,
-) {
-    #[derive(Default)]
-    struct Sum {
-        queues: u64,
-        partitions: u64,
-        total: u64,
-        pending: u64,
-    }
-    let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
-    for queue in queues {
-        let sum = sums.entry(key(&queue.row)).or_default();
-        sum.queues += 1;
-        sum.partitions += queue.partitions;
-        sum.total += queue.counts.total;
-        sum.pending += queue.counts.pending;
-    }
-    let sums: Vec<(&str, Sum)> = sums.into_iter().collect();
-    append_array(body, list, &sums, |body, (name, sum)| {
-        member(body, item).text(name);
-        member(body, "queues").number(sum.queues);
-        member(body, "partitions").number(sum.partitions);
-        member(body, "messages").object(|body| {
-            member(body, "total").number(sum.total);
-            member(body, "pending").number(sum.pending);
-        });
-    });
-}
-
-fn append_overview(body: &mut Vec<u8>, queues: &[QueueStats]) {
-    let distinct = |key: fn(&QueueRow) -> &Arc<str>| {
-        let mut names: Vec<&str> =
-            queues.iter().map(|queue| &**key(&queue.row)).filter(|name| !name.is_empty()).collect();
-        names.sort_unstable();
-        names.dedup();
-        names.len() as u64
-    };
-    let mut counts = Counts::default();
-    for queue in queues {
-        counts.total += queue.counts.total;
-        counts.pending += queue.counts.pending;
-        counts.processing += queue.counts.processing;
-        counts.dead += queue.counts.dead;
-    }
-    member(body, "queues").number(queues.len() as u64);
-    member(body, "partitions").number(queues.iter().map(|queue| queue.partitions).sum());
-    member(body, "namespaces").number(distinct(|row| &row.namespace));
-    member(body, "tasks").number(distinct(|row| &row.task));
-    append_counts(body, "messages", counts);
-    member(body, "lag").object(|body| {
-        for name in ["time", "offset"] {
-            member(body, name).json(b"{\"avg\":0,\"min\":0,\"max\":0,\"median\":0}");
-        }
-    });
-    member(body, "throughput").json(b"{\"ingestedPerSecond\":0,\"processedPerSecond\":0}");
-    member(body, "statsAge").number(0);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    member(body, "timestamp").time_with_ms(now.as_micros() as i64);
+    append_more(body, depth.pending.len(), partitions);
 }
 
 fn append_lags(body: &mut Vec<u8>, rows: &[PartitionLag]) {
@@ -314,13 +247,13 @@ fn append_lags(body: &mut Vec<u8>, rows: &[PartitionLag]) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use queen_ids::TenantId;
     use queen_log::{id::Uuid, options::QueueOptions};
 
     use super::*;
 
-    fn queue(name: &str, namespace: &str, task: &str, counts: Counts) -> QueueStats {
+    pub(in super::super) fn queue(name: &str, namespace: &str, task: &str, counts: Counts) -> QueueStats {
         let row = QueueRow {
             id: Uuid([0x11; 16]),
             tenant: TenantId::DEFAULT,
@@ -333,11 +266,13 @@ mod tests {
         QueueStats { row, partitions: 2, retained_bytes: 9, segments: 3, counts }
     }
 
-    fn text(append: impl FnOnce(&mut Vec<u8>)) -> String {
-        String::from_utf8(object(append)).expect("text")
+    pub(in super::super) fn text(append: impl FnOnce(&mut Vec<u8>)) -> String {
+        let mut body = Vec::new();
+        Value::new(&mut body).object(append);
+        String::from_utf8(body).expect("text")
     }
 
-    const COUNTS: Counts = Counts { total: 10, pending: 4, processing: 2, dead: 1 };
+    pub(in super::super) const COUNTS: Counts = Counts { total: 10, pending: 4, processing: 2, dead: 1 };
 
     #[test]
     fn the_cached_list_of_queues_has_no_segments() {
@@ -355,25 +290,9 @@ mod tests {
     }
 
     #[test]
-    fn queues_are_summed_by_namespace() {
-        let queues = [queue("a", "n", "", COUNTS), queue("b", "m", "", COUNTS), queue("c", "n", "", COUNTS)];
-        assert_eq!(
-            text(|body| append_grouped(body, &queues, ["namespaces", "namespace"], |row| &row.namespace)),
-            r#"{"namespaces":[{"namespace":"m","queues":1,"partitions":2,"messages":{"total":10,"pending":4}},{"namespace":"n","queues":2,"partitions":4,"messages":{"total":20,"pending":8}}]}"#
-        );
-    }
-
-    #[test]
-    fn the_overview_sums_everything() {
-        let queues = [queue("a", "n", "t", COUNTS), queue("b", "n", "", COUNTS)];
-        let text = text(|body| append_overview(body, &queues));
-        let expected = r#"{"queues":2,"partitions":4,"namespaces":1,"tasks":1,"messages":{"total":20,"pending":8,"processing":4,"completed":10,"failed":null,"deadLetter":2},"lag":{"time":{"avg":0,"#;
-        assert!(text.starts_with(expected), "{text}");
-    }
-
-    #[test]
     fn a_conflating_group_has_one_effective_message_per_partition() {
-        let depth = |conflation| Depth { pending: vec![("p".into(), 3), ("q".into(), 4)], conflation };
+        let depth =
+            |conflation| Depth { pending: vec![("p".into(), 3), ("q".into(), 4)], unlisted: (0, 0), conflation };
         let text = |conflation| text(|body| append_depth(body, "q", Some("g"), &depth(conflation)));
         let partitions = r#""partitions":[{"partition":"p","pending":3},{"partition":"q","pending":4}]}"#;
         assert_eq!(

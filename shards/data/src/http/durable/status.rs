@@ -12,11 +12,14 @@ use queen_log::{
     summary::{QueueSummary, SummaryPage},
     trace::Page,
 };
-use queen_wire::{json::write::member, target::Query};
+use queen_wire::{
+    json::write::{Value, member},
+    target::Query,
+};
 
 use super::{
     Plan, paging,
-    resources::{append_array, append_counts, append_identity, append_partition, completed},
+    resources::{append_array, append_counts, append_identity, append_more, append_partition, completed},
 };
 use crate::{
     http::{
@@ -59,7 +62,10 @@ impl Edge {
         let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
         let text = |parameter| Ok::<_, ApiError>(once(parameter)?.filter(|text| !text.is_empty()).map(Into::into));
         let (read, plan) = match call.frame.route {
-            Route::QueueStatus => (Read::Queue { tenant, queue: call.durable_queue()? }, StatusPlan::Queue),
+            Route::QueueStatus => {
+                let max_bytes = self.node.config.list_bytes_max();
+                (Read::Queue { tenant, queue: call.durable_queue()?, max_bytes }, StatusPlan::Queue)
+            }
             Route::QueueStatuses => {
                 let page = paging::page(&query, QUEUE_ROWS, QUEUES_MAX)?;
                 let summaries = SummaryPage { tenant, namespace: text("namespace")?, task: text("task")?, page };
@@ -120,7 +126,8 @@ impl StatusPlan {
                 paging::append_pagination(body, *page);
             }),
             (Self::Queue, ReadAnswer::Queue(Some(found))) => {
-                Reply::object(200, |body| append_queue(body, &found.0, &found.1))
+                let append = |body: &mut Vec<u8>| append_queue(body, &found.0, &found.1);
+                return out.with_body(frame, 200, |body| Value::new(body).object(append));
             }
             (Self::Queue, ReadAnswer::Queue(None)) => ApiError::new(Code::QueueNotFound, "Queue not found").into(),
             _ => unreachable!("the answer matches the request"),
@@ -201,4 +208,5 @@ fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionS
             member(body, "batchesConsumed").number(0);
         });
     });
+    append_more(body, partitions.len(), queue.partitions);
 }

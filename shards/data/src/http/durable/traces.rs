@@ -4,6 +4,7 @@ use std::{ops::Range, rc::Rc};
 
 use queen_log::{
     id::{PartitionId, Uuid},
+    quota::StoredBytes,
     read::{Read, ReadAnswer},
     request::Request,
     row::QUEUE_MODE,
@@ -63,6 +64,7 @@ impl Edge {
             names: names.into_iter().map(Into::into).collect(),
             data: body[Range::from(data)].into(),
         };
+        self.check_durable_storage(call.tenant, StoredBytes::of_trace(&trace).counted.unsigned_abs())?;
         let request = Request::Trace { tenant: call.tenant, trace: Box::new(trace) };
         self.serve_from_store(call, request, Plan::Trace)
     }

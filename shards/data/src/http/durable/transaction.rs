@@ -40,6 +40,7 @@ use crate::{
     shard::{
         error::{ApiError, Code},
         key_counters::KeyOutcome,
+        quotas::storage_exceeded,
     },
 };
 
@@ -80,6 +81,8 @@ impl Edge {
         if let Err(TransactionFault::Body(fault @ BodyError::Json(_))) = &parsed {
             return Err(ApiError::bad_request(fault));
         }
+        let memory =
+            parsed.as_ref().ok().map(|parsed| PlannedTimers::reserve(&parsed.timers, &self.requests)).transpose()?;
         let planned = parsed.and_then(|transaction| {
             call.name_unknown_status(transaction.steps.iter().filter_map(|step| match step {
                 Step::Ack(_, ack) => ack.status.as_deref(),
@@ -89,7 +92,7 @@ impl Edge {
             plan(call.tenant, call.producer(), transaction, receipt, self.node.config.json_depth_max)
         });
         let planned = planned.map_err(|fault| refusal(new_id(), &fault));
-        let (mut request, plan) = match planned.and_then(|planned| self.check_switches(planned)) {
+        let (mut request, mut plan) = match planned.and_then(|planned| self.check_switches(planned)) {
             Ok(planned) => planned,
             Err(refusal) => {
                 out.reply(&call.frame, &refusal);
@@ -99,6 +102,7 @@ impl Edge {
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
+        plan.timers.keep(memory);
         if plan.timers.has_schedules() {
             self.charge_schedules(&mut request, call)?;
         } else {
@@ -381,6 +385,10 @@ impl TransactionPlan {
             }
             Rollback::TimerLimit { wanted, limit } => {
                 return of_timers(self.id, &TimerRefusal::over_limit(*wanted, *limit));
+            }
+            Rollback::StorageQuota { is_reserved } => {
+                let ApiError { code, message, .. } = storage_exceeded(*is_reserved);
+                return failure(self.id, Some(code), code.word(), &message, |_| {});
             }
             Rollback::Letter { .. } | Rollback::Refused { .. } => {
                 unreachable!("the route takes no dead letters, and skips no duplicates")

@@ -21,13 +21,18 @@ use crate::{
     },
 };
 
+/// About the memory that a queue takes in the listing and in its response.
+const ROW_BYTES: usize = 1024;
+
 impl Edge {
     pub(crate) fn queues(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let selection = selection(call.request.query)?;
+        let mut selection = selection(call.request.query)?;
+        let rows_max = self.node.config.list_bytes_max() / ROW_BYTES;
         let is_cluster_wide = is_cluster_wide(call.request.query)?;
         let (edge, tenant) = (Rc::clone(self), call.tenant);
         Ok(call.respond_with(async move {
             if is_cluster_wide {
+                let _turn = edge.reports.of_cluster.turn().await;
                 let all = edge.cluster_listing(tenant, selection).await?;
                 return Ok(Reply::object(200, |body| {
                     append_listing(body, &all.sum);
@@ -35,9 +40,15 @@ impl Edge {
                     append_members(body, &all);
                 }));
             }
+            let _turn = edge.reports.of_queues.turn().await;
+            let is_capped = selection.limit > rows_max;
+            selection.limit = selection.limit.min(rows_max);
             let listing = edge.list_here(tenant, selection).await?;
             Ok(Reply::object(200, |body| {
                 append_listing(body, &listing);
+                if is_capped && listing.is_more {
+                    member(body, "more").boolean(true);
+                }
                 append_node(body, edge.node_id());
             }))
         }))
@@ -51,12 +62,14 @@ impl Edge {
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             if is_cluster_wide {
+                let _turn = edge.reports.of_cluster.turn().await;
                 let all = edge.cluster_depth(&ask).await?;
                 return Ok(Reply::object(200, |body| {
                     append_depth(body, &ask, &all.sum);
                     append_members(body, &all);
                 }));
             }
+            let _turn = edge.reports.of_queues.turn().await;
             let share = edge.depth_of(&ask).await?.ok_or_else(|| {
                 let message = format!("No ephemeral queue {} on this node", ask.key.queue);
                 ApiError::new(Code::EphemeralQueueNotFound, message)

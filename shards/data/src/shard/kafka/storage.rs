@@ -237,7 +237,9 @@ impl Storage for StoreRole {
         id: PartitionId,
         target: TimeTarget,
     ) -> Result<Result<TimedOffset, PartitionError>, Refusal> {
-        let segments = match self.ask(Request::Read(Read::SegmentAt(id, target))).await? {
+        let read = self.shard.store.request_with_room(Request::Read(Read::SegmentAt(id, target)));
+        let (answer, _room) = read.await.map_err(refusal)?;
+        let segments = match answer {
             Answer::Read(ReadAnswer::SegmentAt(segments)) => segments,
             other => mismatch(other),
         };
@@ -439,7 +441,7 @@ async fn read_groups(shard: &Shard, tenant: TenantId, name: Option<&str>) -> Res
 /// The client is not told the details, which may name the database.
 fn refusal(failure: Failure) -> Refusal {
     match failure {
-        Failure::Overloaded => {
+        Failure::Overloaded | Failure::NoRoom => {
             Refusal { cause: Cause::Unavailable, message: "The broker's database is overloaded; try again".into() }
         }
         Failure::Unavailable(reason) if reason.starts_with(queen_log::encryption::MissingKey::TEXT_START) => {

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use queen_contracts::{
     control::Control,
     observation::{StoreObservation, TransactionCounts},
+    room::Room,
     store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::{
@@ -25,8 +26,8 @@ use queen_runtime as rt;
 use crate::net::shared_reads::SharedReads;
 use crate::shard::{Shard, error::ApiError};
 
-/// A list that several clients may have.
-pub(crate) type SharedList = Result<Rc<ReadAnswer>, Failure>;
+/// A list that several clients may have, with its room. Other lists may wait for that.
+pub(crate) type SharedList = Result<(Rc<ReadAnswer>, Rc<Room>), Failure>;
 
 /// The lane to the store role.
 pub(crate) struct StoreLane {
@@ -44,11 +45,12 @@ impl Shard {
     }
 
     /// Reads a long list, together with others if that is possible.
-    pub(crate) async fn read_list(self: &Rc<Self>, read: Read) -> SharedList {
-        match self.join_read(&read) {
+    pub(crate) async fn read_list(self: &Rc<Self>, read: Read) -> Result<Rc<ReadAnswer>, Failure> {
+        let list = match self.join_read(&read) {
             Some(list) => list.await.expect("its task runs as long as the shard"),
             None => self.store.read(read).await,
-        }
+        };
+        list.map(|(list, _room)| list)
     }
 }
 
@@ -81,10 +83,18 @@ impl StoreLane {
 
     /// Sends a request for a task of this shard, at once. The future waits for the answer, however long it takes.
     pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
+        self.request_with_room(request).map(|answered| answered.map(|(answer, _)| answer))
+    }
+
+    /// The same for a caller that keeps the answer while it waits for something else. That must not be another read.
+    pub(crate) fn request_with_room(
+        &self,
+        request: Request,
+    ) -> impl Future<Output = Result<(Answer, Room), Failure>> + use<> {
         self.ask_parked(request).map(|answered| match answered.answer {
-            StoreAnswer::Log(answer) => match *answer {
+            StoreAnswer::Log(answer, room) => match *answer {
                 Answer::Failed(failure) => Err(failure),
-                answer => Ok(answer),
+                answer => Ok((answer, room)),
             },
             StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
             other => unreachable!("asked the log, got {other:?}"),
@@ -92,8 +102,8 @@ impl StoreLane {
     }
 
     fn read(&self, read: Read) -> impl Future<Output = SharedList> + use<> {
-        self.request(Request::Read(read)).map(|answer| match answer? {
-            Answer::Read(answer) => Ok(Rc::new(answer)),
+        self.request_with_room(Request::Read(read)).map(|answer| match answer? {
+            (Answer::Read(answer), room) => Ok((Rc::new(answer), Rc::new(room))),
             other => unreachable!("asked for a list, got {other:?}"),
         })
     }
@@ -196,7 +206,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     loop {
         let incoming = poll_fn(|cx| shard.store.port.poll_incoming(cx)).await;
         match incoming {
-            Incoming::Orphan { answer: StoreAnswer::Log(answer), .. } => {
+            Incoming::Orphan { answer: StoreAnswer::Log(answer, _), .. } => {
                 if let Answer::Popped(popped) = &*answer
                     && let Some(leased) = LeasedMessages::of(popped)
                 {

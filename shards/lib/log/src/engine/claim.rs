@@ -130,20 +130,26 @@ impl<T: Copy> Log<T> {
     }
 
     fn claim_appended(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot, position: Option<Position>) {
-        self.counters.claims_on_append += 1;
-        let messages_max = (self.metadata_bytes_max() / self.metadata_bytes(group, partition)) as u64;
+        let metadata_bytes = self.metadata_bytes(group, partition);
+        let messages_max = (self.metadata_bytes_max() / metadata_bytes) as u64;
         let op = &mut self.ops[key];
         op.parked = false;
         let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
         let append = self.commits.open_append(partition).expect("the next batch appends to it");
         let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);
+        let payload_bytes = append.ends[..messages as usize].last().map_or(0, |&end| end as usize);
+        let base = append.base;
+        if !self.take_answer_room(key, payload_bytes + messages as usize * metadata_bytes) {
+            return;
+        }
+        self.counters.claims_on_append += 1;
         let claim = Claim {
             group,
             partition,
             position,
-            next: append.base,
-            end: append.base + messages,
+            next: base,
+            end: base + messages,
             slices: Vec::new(),
             messages,
             bytes: 0,

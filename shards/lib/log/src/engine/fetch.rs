@@ -49,6 +49,9 @@ impl<T: Copy> Log<T> {
             return self.fail_for_bucket();
         }
         if has_error || fetch.request.max_wait_ms == 0 || bytes >= fetch.request.min_bytes {
+            if !self.take_answer_room(key, answer.iter().map(Fetched::response_bytes).sum()) {
+                return StepResult::Pending;
+            }
             for Fetched { partition, slices, next, .. } in &answer {
                 if let Some(first) = slices.first()
                     && let Some(key) = partition.and_then(|id| self.cache.partition_by_id(id))

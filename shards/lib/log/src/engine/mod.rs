@@ -22,6 +22,7 @@
 mod ack;
 mod ack_search;
 mod admin;
+mod answer_room;
 mod attempts;
 mod batch;
 mod body;
@@ -48,6 +49,7 @@ mod deliveries;
 mod discovery;
 mod done;
 mod encryption;
+mod evicted;
 mod facades;
 mod fetch;
 mod first_read;
@@ -106,6 +108,7 @@ mod waitlists;
 use std::{mem, sync::Arc};
 
 use self::{
+    answer_room::AnswerRoom,
     bundles::Bundles,
     cache::Cache,
     changes::ChangeOp,
@@ -205,6 +208,7 @@ pub struct Log<T> {
     waitlists: Waitlists,
     lines: Lines,
     locks: Locks,
+    answer_room: AnswerRoom,
 
     // The work for the store.
     jobs: Jobs,
@@ -305,6 +309,7 @@ impl<T: Copy> Log<T> {
             waitlists: Waitlists::default(),
             lines: Lines::default(),
             locks: Locks::default(),
+            answer_room: AnswerRoom::default(),
             jobs: Jobs::default(),
             commits: Commits::new(config.commits_max),
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
@@ -538,6 +543,9 @@ impl<T: Copy> Log<T> {
                     return StepResult::Pending;
                 }
             }
+        }
+        if let Some(step) = self.await_answer_room(key) {
+            return step;
         }
         if let Some(paced) = &mut self.ops[key].paced {
             paced.begin_step();

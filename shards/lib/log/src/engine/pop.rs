@@ -23,7 +23,7 @@ use super::{
     targets::Targets,
 };
 use crate::{
-    request::{Answer, Conflation, FacadeRule, PopRequest, Popped},
+    request::{Answer, Conflation, FacadeRule, MESSAGE_METADATA_BYTES, PopRequest, Popped},
     store::Load,
 };
 
@@ -51,9 +51,6 @@ struct PopBudget {
 /// The metadata of an answer may be this many times as large as its payloads may be, or the minimum if that is more.
 const METADATA_FACTOR: usize = 4;
 const METADATA_BYTES_MIN: usize = 8 * 1024 * 1024;
-
-/// The size of a message's metadata without the names of its partition and its group.
-const MESSAGE_METADATA_BYTES: usize = 256;
 
 impl PopBudget {
     fn is_left(&self) -> bool {
@@ -167,6 +164,11 @@ impl<T: Copy> Log<T> {
         }
         if !self.can_plan_writes() {
             return StepResult::Stalled;
+        }
+        let bytes_of =
+            |claim: &Claim| claim.bytes + claim.messages as usize * self.metadata_bytes(claim.group, claim.partition);
+        if !self.take_answer_room(key, claims.iter().map(bytes_of).sum()) {
+            return StepResult::Pending;
         }
         self.note_turn(pop, claims[claims.len() - 1].group);
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };

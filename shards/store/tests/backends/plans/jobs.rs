@@ -252,9 +252,9 @@ impl Subject<'_> {
         let entries = vec![ChangedEntry { queue: queue(), since_us: Some(0), after: 0, limit: 1000 }];
         let after = Place { queue: queue(), partition: 0 };
         for read in [
-            Read::Queue { tenant, queue: queue() },
-            Read::Depth { tenant, queue: queue(), group: None },
-            Read::Depth { tenant, queue: queue(), group: Some("new".into()) },
+            Read::Queue { tenant, queue: queue(), max_bytes: usize::MAX },
+            Read::Depth { tenant, queue: queue(), group: None, max_bytes: usize::MAX },
+            Read::Depth { tenant, queue: queue(), group: Some("new".into()), max_bytes: usize::MAX },
             Read::Lags { tenant, queue: Some(queue()), limit: 10 },
             Read::Changed { tenant, entries },
             Read::Positions(PositionsPage { tenant, group: None, after, limit: 10 }),
@@ -461,8 +461,9 @@ impl Subject<'_> {
         let among = vec![(row.id, "leased".into())];
         self.meter.load(1, Load::Lease { tenant, lease, among: among.clone() }).await;
         self.meter.admin(1, Admin::Extend { tenant, lease, among, for_us: 1 }).await;
-        self.meter.read(OTHERS, Read::Queues { tenant }).await;
+        self.meter.read(OTHERS, Read::Queues { tenant, after: None, max_bytes: usize::MAX }).await;
         self.meter.read(OTHERS, Read::Topics { tenant, id: None }).await;
+        self.meter.read(OTHERS, Read::Stored { tenant, after: None }).await;
     }
 
     async fn limit_size(&self, name: &str, bytes: i64) {

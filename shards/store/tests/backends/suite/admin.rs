@@ -169,6 +169,6 @@ pub async fn no_rows_remain_of_a_deleted_queue(rig: &Rig) {
         queen_runtime::sleep(std::time::Duration::from_millis(50)).await;
     }
     assert_eq!(left, 0);
-    let queues = rig.read(Read::Queues { tenant: rig::TENANT }).await;
+    let queues = rig.read(Read::Queues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await;
     assert_eq!(queues, ReadAnswer::Queues(Vec::new()));
 }

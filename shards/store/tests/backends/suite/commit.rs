@@ -207,7 +207,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
     let batch = Batch { cursors: vec![replaced], dead: vec![(0, letter(1, "made"))], ..Batch::default() };
     assert_eq!(rig.commit(batch).await.cursors, [true]);
     let queen_log::read::ReadAnswer::Queues(queues) =
-        rig.read(queen_log::read::Read::Queues { tenant: rig::TENANT }).await
+        rig.read(queen_log::read::Read::Queues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await
     else {
         panic!("queues")
     };

@@ -12,7 +12,7 @@ use queen_log::{
 use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, cursor, id};
 
 async fn depth(rig: &Rig, group: Option<&str>) -> Depth {
-    let read = Read::Depth { tenant: TENANT, queue: "q".into(), group: group.map(Into::into) };
+    let read = Read::Depth { tenant: TENANT, queue: "q".into(), group: group.map(Into::into), max_bytes: usize::MAX };
     match rig.read(read).await {
         ReadAnswer::Depth(Some(depth)) => depth,
         other => panic!("{other:?}"),
@@ -23,7 +23,8 @@ pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig
     let partition = rig.partition("q").await;
     let stamp_us = rig.append(&partition, 0, 4).await.expect("stored");
     let later_us = rig.append(&partition, 4, 10).await.expect("stored");
-    let stats = async || match rig.read(Read::Queue { tenant: TENANT, queue: "q".into() }).await {
+    let stats = async || match rig.read(Read::Queue { tenant: TENANT, queue: "q".into(), max_bytes: usize::MAX }).await
+    {
         ReadAnswer::Queue(Some(found)) => *found,
         other => panic!("{other:?}"),
     };
@@ -51,7 +52,10 @@ pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig
     rig.commit(Batch { cursors: vec![on], ..Batch::default() }).await;
     let (queue, partitions) = stats().await;
     assert_eq!((queue.counts.pending, partitions[0].oldest_us), (0, None));
-    assert_eq!(rig.read(Read::Queue { tenant: TENANT, queue: "none".into() }).await, ReadAnswer::Queue(None));
+    assert_eq!(
+        rig.read(Read::Queue { tenant: TENANT, queue: "none".into(), max_bytes: usize::MAX }).await,
+        ReadAnswer::Queue(None)
+    );
 }
 
 pub async fn depth_counts_for_one_group(rig: &Rig) {
@@ -67,7 +71,7 @@ pub async fn depth_counts_for_one_group(rig: &Rig) {
         conflation,
     };
     rig.create(vec![group("new", None, true), group("all", Some(0), false)]).await;
-    assert_eq!(depth(rig, Some("new")).await, Depth { pending: Vec::new(), conflation: true });
+    assert_eq!(depth(rig, Some("new")).await, Depth { pending: Vec::new(), unlisted: (0, 0), conflation: true });
     assert_eq!(depth(rig, Some("all")).await.pending, [("Default".into(), 4)]);
     rig.append(&partition, 4, 5).await.expect("stored");
     assert_eq!(depth(rig, Some("new")).await.pending, [("Default".into(), 1)]);
@@ -76,7 +80,7 @@ pub async fn depth_counts_for_one_group(rig: &Rig) {
     assert_eq!(depth(rig, Some("all")).await.pending, [("Default".into(), 3)]);
     assert_eq!(depth(rig, Some("new")).await.pending, []);
     assert_eq!(depth(rig, None).await.pending, [("Default".into(), 3)]);
-    let unknown = Read::Depth { tenant: TENANT, queue: "none".into(), group: None };
+    let unknown = Read::Depth { tenant: TENANT, queue: "none".into(), group: None, max_bytes: usize::MAX };
     assert_eq!(rig.read(unknown).await, ReadAnswer::Depth(None));
 }
 
@@ -130,7 +134,11 @@ pub async fn queues_are_listed_newest_first(rig: &Rig) {
         let partition = rig.partition(name).await;
         rig.append(&partition, 0, 2).await.expect("stored");
     }
-    let ReadAnswer::Queues(queues) = rig.read(Read::Queues { tenant: TENANT }).await else { panic!("queues") };
+    let ReadAnswer::Queues(queues) =
+        rig.read(Read::Queues { tenant: TENANT, after: None, max_bytes: usize::MAX }).await
+    else {
+        panic!("queues")
+    };
     assert_eq!(queues.iter().map(|stats| &*stats.row.name).collect::<Vec<_>>(), ["third", "second", "first"]);
     assert!(queues.iter().all(|stats| stats.counts.total == 2 && stats.partitions == 1));
 }

@@ -141,7 +141,8 @@ pub async fn markers_and_aborted_records_count_as_consumed_with_the_last_message
 /// Checks every read that counts the messages of the only partition, which has the group `g`.
 async fn assert_counts(rig: &Rig, total: u64, pending: u64) {
     let (tenant, queue, is_behind) = (TENANT, || "q".into(), pending > 0);
-    let ReadAnswer::Queue(Some(found)) = rig.read(Read::Queue { tenant, queue: queue() }).await else {
+    let ReadAnswer::Queue(Some(found)) = rig.read(Read::Queue { tenant, queue: queue(), max_bytes: usize::MAX }).await
+    else {
         panic!("stats")
     };
     let ReadAnswer::Lags(lags) = rig.read(Read::Lags { tenant, queue: None, limit: 9 }).await else { panic!("lags") };
@@ -152,7 +153,7 @@ async fn assert_counts(rig: &Rig, total: u64, pending: u64) {
     }
     assert_eq!((found.1[0].oldest_us.is_some(), lags[0].lag_us.is_some()), (is_behind, is_behind));
     for group in [None, Some("g".into())] {
-        let answer = rig.read(Read::Depth { tenant, queue: queue(), group }).await;
+        let answer = rig.read(Read::Depth { tenant, queue: queue(), group, max_bytes: usize::MAX }).await;
         let ReadAnswer::Depth(Some(depth)) = answer else { panic!("{answer:?}") };
         assert_eq!(depth.pending, Vec::from_iter(is_behind.then(|| ("Default".into(), pending))));
     }

@@ -33,7 +33,10 @@ use crate::{
         reply::Reply,
         routes::Route,
     },
-    shard::error::{ApiError, Code},
+    shard::{
+        error::{ApiError, Code},
+        quotas::storage_exceeded,
+    },
 };
 
 /// What the response needs from the request.
@@ -114,8 +117,11 @@ impl Edge {
         let is_single = call.frame.route == Route::CancelTimer;
         let mut request = TransactionRequest { tenant: call.tenant, ..TransactionRequest::default() };
         let parsed = if is_single { cancel_in_path(call) } else { parse_timers(call.request.body, call) };
-        let planned = parsed.and_then(|ops| PlannedTimers::new(ops, call.producer(), call.depth_max()));
-        let (ops, planned) = planned.map_err(|fault| TimerRefusal::from(&fault))?;
+        let parsed = parsed.map_err(|fault| TimerRefusal::from(&fault))?;
+        let memory = PlannedTimers::reserve(&parsed, &self.requests).map_err(TimerRefusal::failed)?;
+        let planned = PlannedTimers::new(parsed, call.producer(), call.depth_max());
+        let (ops, mut planned) = planned.map_err(|fault| TimerRefusal::from(&fault))?;
+        planned.keep(Some(memory));
         request.timers.ops = ops;
         self.check_timers_switch(&planned)?;
         Ok((request, TimersPlan { ops: planned, is_single }))
@@ -139,7 +145,7 @@ impl Edge {
         let bytes = self.grants.durable_limits_of(call.tenant).and_then(|limits| limits.max_stored_bytes);
         request.timers.limit =
             Some(PendingTimers { count: self.node.config.timers_max, bytes: bytes.unwrap_or(u64::MAX) });
-        self.check_durable_usage(call.tenant, usage, call.now)
+        self.check_durable_usage(call.tenant, usage, &request.pushes, call.now)
     }
 
     /// Whether the store has to be asked before these timers may be scheduled.
@@ -200,6 +206,9 @@ impl TimersPlan {
             TransactionOutcome::Committed(committed) => self.results(&committed.timers),
             TransactionOutcome::RolledBack(Rollback::TimerLimit { wanted, limit }) => {
                 TimerRefusal::over_limit(*wanted, *limit).reply()
+            }
+            TransactionOutcome::RolledBack(Rollback::StorageQuota { is_reserved }) => {
+                storage_exceeded(*is_reserved).into()
             }
             TransactionOutcome::RolledBack(_) => error_reply(
                 Code::TimersBadRequest,

@@ -1,7 +1,7 @@
 //! Converts parsed operations on timers to the log's type, with their payloads unpacked and checked, and renders their
 //! results.
 
-use std::sync::Arc;
+use std::{rc::Rc, sync::Arc};
 
 use queen_log::timer::{self, TimerMessage, TimerName, TimerOp, TimerResult};
 use queen_wire::{
@@ -10,6 +10,11 @@ use queen_wire::{
         self,
         write::{Value, element, member},
     },
+};
+
+use crate::{
+    net::requests::{RequestBudget, Reservation},
+    shard::error::ApiError,
 };
 
 /// The most bytes that the compressed payloads of one call may have once they are unpacked. A small request must not take
@@ -27,6 +32,8 @@ pub(in crate::http::durable) struct PlannedTimers {
     has_schedules: bool,
     /// The queues for which the client has encrypted a payload.
     encrypted_for: Vec<Arc<str>>,
+    /// The room of the unpacked payloads.
+    memory: Option<Reservation>,
 }
 
 impl PlannedTimers {
@@ -63,6 +70,25 @@ impl PlannedTimers {
             ops.push(TimerOp::Schedule { name, delay_us: schedule.delay_us, message });
         }
         Ok((ops, planned))
+    }
+
+    /// Takes room in the budget for requests, for all that the payloads of these operations may unpack to.
+    pub(in crate::http::durable) fn reserve(
+        parsed: &[durable::TimerOp<'_>],
+        budget: &Rc<RequestBudget>,
+    ) -> Result<Reservation, ApiError> {
+        let bytes_of = |op: &durable::TimerOp<'_>| match &op.action {
+            TimerAction::Schedule(schedule) if schedule.is_zstd => unpacked_bytes_max(&schedule.payload),
+            _ => 0,
+        };
+        let mut memory = budget.reservation();
+        let bytes = parsed.iter().map(bytes_of).sum::<usize>().min(UNPACKED_BYTES_MAX);
+        memory.try_resize(bytes).then_some(memory).ok_or_else(ApiError::buffered)
+    }
+
+    /// Keeps that room until the request is answered.
+    pub(in crate::http::durable) fn keep(&mut self, memory: Option<Reservation>) {
+        self.memory = memory;
     }
 
     pub(in crate::http::durable) fn has_schedules(&self) -> bool {
@@ -129,6 +155,13 @@ fn payload(schedule: &Schedule<'_>, unpacked_bytes: &mut usize, depth_max: u32) 
         Ok(()) => Ok(Arc::from(&bytes[..])),
         Err(fault) => Err(TimerFault::new(TimerReason::Payload, format!("`payload` is not JSON: {fault}"))),
     }
+}
+
+/// The most that a payload unpacks to. Unpacking fails if a frame has more than it declares.
+fn unpacked_bytes_max(packed: &[u8]) -> usize {
+    let is_one_frame = zstd::zstd_safe::find_frame_compressed_size(packed) == Ok(packed.len());
+    let declared = zstd::zstd_safe::get_frame_content_size(packed).ok().flatten().filter(|_| is_one_frame);
+    declared.unwrap_or(u64::MAX).min(TIMER_PAYLOAD_BYTES_MAX as u64) as usize
 }
 
 /// Unpacks a payload. Whatever its frame declares, this needs no more memory than the longest payload.

@@ -15,6 +15,7 @@ use queen_ids::TenantId;
 use self::compacted::{Compacted, is_compacting};
 use super::{
     dedup::{ID_BYTES, Index},
+    evicted::Evicted,
     inflight::InflightAppends,
     isolation::{AbortedCache, Isolation},
     pinned::PinnedRequests,
@@ -249,6 +250,7 @@ pub(super) struct Cache {
     segment_count: usize,
     segment_bytes: usize,
     pinned: PinnedRequests,
+    pub(super) evicted: Evicted,
     /// Cached segments that were read from the store, in the order of their last use.
     read: UseOrder,
     /// Partitions with indexed segments, one entry per segment, oldest first. May contain stale entries, which are
@@ -602,6 +604,7 @@ impl Cache {
         self.segment_count -= 1;
         self.segment_bytes -= bytes;
         self.pinned.remove(&cached.segment);
+        self.evicted.add(&cached.segment);
         if let Some(used) = cached.used {
             self.read.remove(used, bytes);
         }

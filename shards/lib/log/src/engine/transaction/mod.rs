@@ -6,6 +6,7 @@
 //!
 //! Reads of several keys come last. They see what the transaction has written.
 
+mod growth;
 mod results;
 
 use std::{mem, sync::Arc};
@@ -43,6 +44,10 @@ use crate::{
 /// one may have any size.
 const LETTER_BYTES_MIN: usize = 1024 * 1024;
 
+/// A transaction of the spool with more bytes of messages does not keep them beside its segments, because they may not fit
+/// into memory so often. It fails if it has to be planned again, and the spool reads them anew.
+const KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// The state of a transaction.
 #[derive(Debug)]
 pub(super) struct TransactionOp {
@@ -67,6 +72,8 @@ pub(super) struct TransactionOp {
     pub(super) alone: bool,
     /// Whether the store has rejected its bundle.
     pub(super) was_rejected: bool,
+    /// Whether only its bundle has its messages.
+    has_dropped_pushes: bool,
     keys: KeyPlan,
     results: Committed,
     /// What the last read of several keys has found so far.
@@ -132,6 +139,7 @@ impl TransactionOp {
             missing_letter: None,
             alone: false,
             was_rejected: false,
+            has_dropped_pushes: false,
             keys: KeyPlan::default(),
             results: Committed::default(),
             partial: Partial::default(),
@@ -241,6 +249,9 @@ impl<T: Copy> Log<T> {
         match tx.stage {
             Stage::Committing => return StepResult::Pending,
             Stage::Reading => return self.read_for_answer(key, tx),
+            Stage::Preparing if tx.has_dropped_pushes => {
+                return StepResult::Answer(Answer::Failed(Failure::Unavailable("another write came first".into())));
+            }
             Stage::Preparing => {}
         }
         if !tx.was_rejected
@@ -283,7 +294,7 @@ impl<T: Copy> Log<T> {
         }
         let mut writes = Writes::default();
         let mut is_ready = true;
-        let names = keys::names_to_read(&tx.request.keys, false);
+        let names = keys::names_to_read(&tx.request.keys, tx.request.storage_left.is_some());
         if tx.rows.is_none() && !names.is_empty() {
             self.read_keys(key, names);
             is_ready = false;
@@ -303,6 +314,9 @@ impl<T: Copy> Log<T> {
         };
         let Some(timers) = timers else { return Ok(None) };
         writes.timers = timers;
+        if is_ready {
+            tx.check_growth(&writes)?;
+        }
         is_ready &= self.decide_all_acks(key, tx, &mut writes)?;
         if is_ready && !writes.timers.writes.is_empty() {
             writes
@@ -522,6 +536,11 @@ impl<T: Copy> Log<T> {
             receipt: tx.request.receipt,
         });
         self.bundles.push(plan);
+        let pushed_bytes = || tx.request.pushes.iter().map(|part| part.records.bytes.len()).sum::<usize>();
+        if tx.request.skips_duplicates && tx.firing.is_none() && pushed_bytes() > KEPT_BYTES_MAX {
+            tx.request.pushes.clear();
+            tx.has_dropped_pushes = true;
+        }
         tx.stage = Stage::Committing;
     }
 

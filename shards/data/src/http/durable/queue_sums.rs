@@ -1,0 +1,165 @@
+//! GET resources/namespaces, tasks and overview: sums over all queues of a tenant, which are read page by page.
+
+use std::{
+    collections::BTreeMap,
+    rc::Rc,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use queen_ids::TenantId;
+use queen_log::{
+    read::{Counts, QueueStats, Read, ReadAnswer},
+    request::{Answer, Failure, Request},
+};
+use queen_wire::json::write::member;
+
+use super::resources::{append_counts, next_page};
+use crate::{
+    http::{
+        Edge,
+        dispatch::{Call, HandlerOutcome},
+        reply::Reply,
+        routes::Route,
+    },
+    net::shared_reads::SharedReads,
+    shard::error::ApiError,
+};
+
+/// Clients that ask at the same time share the sums.
+pub(crate) type SharedSums = SharedReads<TenantId, Result<Rc<Sums>, Failure>>;
+
+/// The sums of a tenant's queues.
+#[derive(Default)]
+pub(crate) struct Sums {
+    all: Sum,
+    by_namespace: BTreeMap<Arc<str>, Sum>,
+    /// Without the queues that have no task.
+    by_task: BTreeMap<Arc<str>, Sum>,
+}
+
+#[derive(Default)]
+struct Sum {
+    queues: u64,
+    partitions: u64,
+    counts: Counts,
+}
+
+impl Edge {
+    pub(crate) fn sum_queues(self: &Rc<Self>, call: &Call<'_>) -> HandlerOutcome {
+        let (edge, tenant, route) = (Rc::clone(self), call.tenant, call.frame.route);
+        call.respond_with(async move {
+            let reader = Rc::clone(&edge);
+            let sums = match edge.queue_sums.join(&tenant, move |tenant| Rc::clone(&reader).read_sums(tenant)) {
+                Some(sums) => sums.await.expect("its task runs as long as the shard"),
+                None => edge.read_sums(tenant).await,
+            };
+            let sums = sums.map_err(|failure| ApiError::failed(&failure))?;
+            Ok(Reply::object(200, |body| match route {
+                Route::Namespaces => append_grouped(body, &sums.by_namespace, ["namespaces", "namespace"]),
+                Route::Tasks => append_grouped(body, &sums.by_task, ["tasks", "task"]),
+                _ => append_overview(body, &sums),
+            }))
+        })
+    }
+
+    async fn read_sums(self: Rc<Self>, tenant: TenantId) -> Result<Rc<Sums>, Failure> {
+        let (mut sums, mut after, max_bytes) = (Sums::default(), None, self.node.config.list_bytes_max());
+        loop {
+            let answer = self.store.request(Request::Read(Read::Queues { tenant, after, max_bytes })).await?;
+            let Answer::Read(ReadAnswer::Queues(queues)) = answer else {
+                unreachable!("the answer matches the request")
+            };
+            queues.iter().for_each(|queue| sums.add(queue));
+            after = next_page(&queues, max_bytes);
+            if after.is_none() {
+                return Ok(Rc::new(sums));
+            }
+        }
+    }
+}
+
+impl Sums {
+    fn add(&mut self, queue: &QueueStats) {
+        self.all.add(queue);
+        self.by_namespace.entry(Arc::clone(&queue.row.namespace)).or_default().add(queue);
+        if !queue.row.task.is_empty() {
+            self.by_task.entry(Arc::clone(&queue.row.task)).or_default().add(queue);
+        }
+    }
+}
+
+impl Sum {
+    fn add(&mut self, queue: &QueueStats) {
+        self.queues += 1;
+        self.partitions += queue.partitions;
+        self.counts.total += queue.counts.total;
+        self.counts.pending += queue.counts.pending;
+        self.counts.processing += queue.counts.processing;
+        self.counts.dead += queue.counts.dead;
+    }
+}
+
+/// `list` is the name of the array, and `item` that of the key in its elements.
+fn append_grouped(body: &mut Vec<u8>, sums: &BTreeMap<Arc<str>, Sum>, [list, item]: [&str; 2]) {
+    member(body, list).array(sums, |(name, sum), value| {
+        value.object(|body| {
+            member(body, item).text(name);
+            member(body, "queues").number(sum.queues);
+            member(body, "partitions").number(sum.partitions);
+            member(body, "messages").object(|body| {
+                member(body, "total").number(sum.counts.total);
+                member(body, "pending").number(sum.counts.pending);
+            });
+        });
+    });
+}
+
+fn append_overview(body: &mut Vec<u8>, sums: &Sums) {
+    let namespaces = sums.by_namespace.len() - usize::from(sums.by_namespace.contains_key(""));
+    member(body, "queues").number(sums.all.queues);
+    member(body, "partitions").number(sums.all.partitions);
+    member(body, "namespaces").number(namespaces as u64);
+    member(body, "tasks").number(sums.by_task.len() as u64);
+    append_counts(body, "messages", sums.all.counts);
+    member(body, "lag").object(|body| {
+        for name in ["time", "offset"] {
+            member(body, name).json(b"{\"avg\":0,\"min\":0,\"max\":0,\"median\":0}");
+        }
+    });
+    member(body, "throughput").json(b"{\"ingestedPerSecond\":0,\"processedPerSecond\":0}");
+    member(body, "statsAge").number(0);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    member(body, "timestamp").time_with_ms(now.as_micros() as i64);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::resources::tests::{COUNTS, queue, text},
+        *,
+    };
+
+    fn sums(queues: &[QueueStats]) -> Sums {
+        let mut sums = Sums::default();
+        queues.iter().for_each(|queue| sums.add(queue));
+        sums
+    }
+
+    #[test]
+    fn queues_are_summed_by_namespace() {
+        let queues = [queue("a", "n", "", COUNTS), queue("b", "m", "", COUNTS), queue("c", "n", "", COUNTS)];
+        assert_eq!(
+            text(|body| append_grouped(body, &sums(&queues).by_namespace, ["namespaces", "namespace"])),
+            r#"{"namespaces":[{"namespace":"m","queues":1,"partitions":2,"messages":{"total":10,"pending":4}},{"namespace":"n","queues":2,"partitions":4,"messages":{"total":20,"pending":8}}]}"#
+        );
+    }
+
+    #[test]
+    fn the_overview_sums_everything() {
+        let queues = [queue("a", "n", "t", COUNTS), queue("b", "n", "", COUNTS)];
+        let text = text(|body| append_overview(body, &sums(&queues)));
+        let expected = r#"{"queues":2,"partitions":4,"namespaces":1,"tasks":1,"messages":{"total":20,"pending":8,"processing":4,"completed":10,"failed":null,"deadLetter":2},"lag":{"time":{"avg":0,"#;
+        assert!(text.starts_with(expected), "{text}");
+    }
+}
