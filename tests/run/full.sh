@@ -49,8 +49,8 @@ timers      timers and locks at two brokers, through kills, pauses, outages and 
 engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
 cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way
 faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
-            every kind and a million partitions under a memory limit, and 1,000 times a limit that is put in force while it is
-            drawn on
+            every kind, the largest answer of every route and a million partitions under a memory limit, and 1,000 times a
+            limit that is put in force while it is drawn on
 answers     the same 4,000 generated requests to a published queen-engine and to this broker: every difference between the
             answers is listed with its reason (four minutes, and some to install queen-engine once)
 api         thousands of generated requests, valid and not: every answer is one that /openapi.json describes (two minutes)
@@ -208,6 +208,7 @@ full_tier() {
 full_spool() {
     build_all
     python_tests --timeout $((2 * HANGS_AFTER_S)) tests/python/durable/test_spool.py
+    python_tests tests/python/durable/test_read_memory.py -k spooled
 }
 
 full_encryption() {

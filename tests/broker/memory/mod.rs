@@ -1,6 +1,7 @@
 //! What clients send is counted against a budget, and the budgets fit the memory that the broker may use.
 
 mod budgets;
+mod crowd;
 mod http;
 mod kafka;
 mod largest;
