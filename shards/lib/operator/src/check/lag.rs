@@ -99,7 +99,7 @@ impl Backlog {
     /// The same with the age of the queue's oldest message, by this machine's clock.
     fn aged(self, client: &Client) -> Result<Self> {
         let partitions = Durable::find(client, &self.queue)?.map(|queue| queue.partitions).unwrap_or_default();
-        let times = partitions.iter().filter_map(|row| humantime::parse_rfc3339(row["oldestMessage"].as_str()?).ok());
+        let times = partitions.iter().filter_map(|row| humantime::parse_rfc3339(row.oldest_message.as_deref()?).ok());
         let age = times.min().and_then(|oldest| SystemTime::now().duration_since(oldest).ok());
         Ok(Self { age_s: age.unwrap_or_default().as_secs(), ..self })
     }
@@ -171,13 +171,16 @@ impl Lag {
             return Ok(Vec::new());
         }
         let read: BTreeSet<_> = groups.iter().map(|group| group.queue.as_str()).collect();
-        let listing: Value = client.get("/api/v1/resources/queues?stats=cached")?;
-        let unread = elements(&listing["queues"]).iter().filter_map(|row| {
+        let backlog = |row: &Value| {
             let (name, messages) = (row["name"].as_str()?, row["messages"]["pending"].as_u64()?);
             let is_wanted = messages > 0 && !read.contains(name) && self.queue.as_ref().is_none_or(|only| only == name);
             is_wanted.then(|| Backlog { group: None, queue: name.to_owned(), messages, age_s: 0 })
-        });
-        let mut unread: Vec<_> = unread.collect();
+        };
+        let mut unread = Vec::new();
+        client.each_page("/api/v1/resources/queues?stats=cached", |page: Value| {
+            unread.extend(elements(&page["queues"]).iter().filter_map(backlog));
+            Ok(())
+        })?;
         unread.sort_by_key(|queue| std::cmp::Reverse(queue.messages));
         Ok(unread)
     }

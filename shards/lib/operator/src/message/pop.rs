@@ -196,8 +196,8 @@ impl Consumer<'_> {
         };
         let (id, offset) = header.trim_start_matches("partitionId=").split_once("; offset=").unwrap_or((header, "?"));
         let partitions = Durable::find(self.client, &self.pop.queue).ok().flatten().map(|queue| queue.partitions);
-        let row = partitions.iter().flatten().find(|row| row["id"] == id);
-        let name = row.and_then(|row| row["name"].as_str()).unwrap_or(id);
+        let row = partitions.iter().flatten().find(|row| row.id == id);
+        let name = row.map_or(id, |row| &row.name);
         format!("the group stops at a damaged message, at offset {offset} of partition {name:?}: {DAMAGE_ADVICE}")
     }
 

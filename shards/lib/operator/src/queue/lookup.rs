@@ -74,8 +74,12 @@ pub(crate) struct Totals {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Partition {
+    #[serde(default)]
+    pub(crate) id: String,
     pub(crate) name: String,
+    pub(crate) oldest_message: Option<String>,
     pub(crate) stats: Totals,
 }
 
