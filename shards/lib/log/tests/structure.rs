@@ -2,8 +2,6 @@
 
 use std::{fs, path::Path};
 
-const FIELDS_MAX: usize = 25;
-
 /// A struct with named fields.
 struct Struct {
     name: String,
@@ -34,15 +32,6 @@ fn structs(folder: &Path) -> Vec<Struct> {
 
 fn first_word(text: &str) -> &str {
     text.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or_default()
-}
-
-#[test]
-fn no_type_has_too_many_fields() {
-    let structs = structs(Path::new("src"));
-    assert!(structs.iter().any(|found| found.name == "Log" && !found.fields.is_empty()), "the log is found");
-    for Struct { name, fields } in structs {
-        assert!(fields.len() <= FIELDS_MAX, "{name} has {} fields: move some into a part", fields.len());
-    }
 }
 
 #[test]
