@@ -316,7 +316,7 @@ mod tests {
     fn row() -> QueueRow {
         let topic = TopicOptions {
             partitions: Some(8),
-            configs: [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
+            configs: [("cleanup.policy".to_owned(), "compact,delete".to_owned())].into(),
             indexing: Some(Indexing::Ranked),
             plain_payloads: true,
             hashes_names: false,
