@@ -1,8 +1,10 @@
 """Backups on hosts as people set them up, and what a backup says about what it lacks."""
 
+import contextlib
 import json
 import os
 import shutil
+import sqlite3
 import subprocess
 from pathlib import Path
 
@@ -101,3 +103,13 @@ def test_a_backup_says_that_it_lacks_the_pushes_in_the_spool(tmp_path, is_elsewh
         assert (done.stderr, json.loads(done.stdout)["spooledBytes"]) == ("", 0)
     finally:
         node.kill()
+
+
+def test_a_damaged_row_is_taken_from_the_earlier_backup_or_reported(data, tmp_path):
+    backed_up(data, tmp_path / "earlier")
+    with contextlib.closing(sqlite3.connect(data / "queen.db")) as database:
+        database.executescript("UPDATE segment SET data = substr(data, 1, 9) WHERE holder IS NULL")
+    assert backed_up(data, tmp_path / "earlier")["damagedSegments"] == 0
+    assert queen(data, "restore", tmp_path / "earlier", "--check").returncode == 0
+    done = back_up(data, tmp_path / "new")
+    assert (done.returncode, json.loads(done.stdout)["damagedSegments"]) == (1, 1)

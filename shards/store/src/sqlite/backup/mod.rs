@@ -14,6 +14,7 @@ mod files;
 mod objects;
 mod origin;
 pub mod restore;
+mod rows;
 
 use std::{
     collections::BTreeSet,
@@ -122,6 +123,7 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
             needed.insert(holder.number);
         }
     }
+    report.damaged_bodies += rows::mend(&rows, destination.open_database().as_ref()).map_err(failed)?;
     report.objects = NeededObjects::of(&rows).map_err(failed)?;
     rows.commit().map_err(failed)?;
     drop(copy);

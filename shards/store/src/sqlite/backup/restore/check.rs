@@ -4,23 +4,23 @@
 
 use std::{fs::File, io, path::Path};
 
-use queen_log::{encryption::key_of_body, stored::Packer};
+use queen_log::stored::Packer;
 use rusqlite::Connection;
 
 use super::Backup;
 use crate::{
     SchemaVersion, StoreError,
-    bodies::Reference,
     sqlite::{
         DATABASE_FILE,
-        backup::{BackupError, Step, cannot, checksum, files::Bodies},
+        backup::{
+            BackupError, Step, cannot, checksum,
+            files::Bodies,
+            rows::{LIVE_SEGMENTS, is_damaged},
+        },
         bodies::holders::{self, State},
         columns, identity,
     },
 };
-
-/// The segments that consumers can still reach.
-const LIVE_SEGMENTS: &str = "segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
 
 /// What a backup has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,23 +111,17 @@ pub(super) fn contents(
     Ok(contents)
 }
 
-/// Counts what the database has. The bodies in its rows have no checksums of their own, so they are decoded, unless that
-/// would take a key.
+/// Counts what the database has.
 fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
     let mut contents = Contents { schema: identity(connection)?.1, ..Contents::default() };
     contents.queues = connection.query_row("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
-    let mut segments = connection.prepare(&format!(
-        "SELECT s.partition_id, s.base, s.next, s.stamp_us, s.hashes, s.data, p.log_start FROM {LIVE_SEGMENTS}"
-    ))?;
+    let mut segments = connection.prepare(LIVE_SEGMENTS)?;
     let (mut rows, mut packer) = (segments.query([])?, Packer::default());
     while let Some(row) = rows.next()? {
-        let segment = columns::segment(row)?;
-        contents.messages += segment.next.saturating_sub(segment.base.max(columns::count(row, 6)?));
-        contents.newest_us = contents.newest_us.max(Some(segment.stamp_us));
-        let is_readable = Reference::decode(&segment.data).is_none() && key_of_body(&segment.data).is_none();
-        if is_readable && packer.unpack(segment).is_err() {
-            contents.damaged_segments += 1;
-        }
+        let start = columns::count(row, 1)?.max(columns::count(row, 6)?);
+        contents.messages += columns::count(row, 2)?.saturating_sub(start);
+        contents.newest_us = contents.newest_us.max(Some(row.get(3)?));
+        contents.damaged_segments += u64::from(is_damaged(row, &mut packer)?);
     }
     Ok(contents)
 }
