@@ -1,6 +1,7 @@
 """With tokens, a Rembus link gets what its own credential gives, whatever name it takes."""
 
 import asyncio
+import contextlib
 import json
 import time
 import urllib.request
@@ -23,6 +24,7 @@ from rembus_link import (
     REGISTER,
     RESPONSE,
     UNKNOWN_METHOD,
+    UNREGISTER,
     Link,
 )
 
@@ -152,3 +154,22 @@ async def test_a_key_whose_name_is_in_use_gives_no_right_under_another_name(star
     assert await prove(second, "ann") == REFUSED
     assert (await second.command("broker_config"))[2] == REFUSED
     assert (await holder.call("rid"))[2] == OK
+
+
+async def test_a_publisher_cannot_register_the_name_of_a_subscriber(start_with_tokens):
+    broker = start_with_tokens()
+    ann = await link(broker, "ann")
+    assert (await ann.command("subscribe", "news", msg_from=float("inf")))[2] == OK
+    await ann.socket.close()
+    assert await register(broker, "ann", token(role="write-only")) == REFUSED
+
+
+async def test_a_link_whose_key_is_gone_ends_with_its_token(start_with_tokens):
+    broker = start_with_tokens()
+    assert await register(broker, "ann", PIN) == OK
+    ann = await link(broker, exp=int(time.time()) + 5)
+    # On a slow machine the token may end the link earlier.
+    with contextlib.suppress(websockets.ConnectionClosed):
+        assert await prove(ann, "ann") == OK
+        assert (await ann.ask(UNREGISTER))[2] == OK
+    assert await ann.close_code() == 1008

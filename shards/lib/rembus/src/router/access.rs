@@ -179,6 +179,9 @@ impl<H: Host> Router<H> {
             // Only those who could register the name learn that it has a key.
             Ok(_) if self.access.keys.contains_key(name) => return self.answer(link, id, Status::NAME_TAKEN, &[]),
             Ok(grant) if !self.may_take(&grant, name) => RESERVED_NAME.into(),
+            Ok(grant) if grant.level < Level::Use && !grant.vouches_for(name) && self.has_topics(name) => {
+                "the name is that of a subscriber or a server, and the pin may only publish".into()
+            }
             Ok(_) if !self.host.is_key(key) => "the key is not an RSA key or one on the curve P-256".into(),
             Ok(_) if self.access.keys.len() >= self.config.names_max => "too many keys".into(),
             Ok(grant) => {
@@ -189,6 +192,16 @@ impl<H: Host> Router<H> {
             }
         };
         self.answer_with_text(link, id, Status::REFUSED, &refusal);
+    }
+
+    fn has_topics(&self, name: &str) -> bool {
+        self.names.get(name).is_some_and(|&peer| !self.peers[peer].has_no_topics())
+    }
+
+    /// Whether a peer has proved a key that still exists.
+    pub(super) fn has_key(&self, link: LinkId) -> bool {
+        let peer = self.links.get(&link).map(|open| &self.peers[open.peer]).filter(|peer| peer.is_proved);
+        peer.and_then(|peer| peer.name.as_ref()).is_some_and(|name| self.access.keys.contains_key(name))
     }
 
     /// Forgets the key of a peer that has proved its name.

@@ -90,8 +90,9 @@ impl<H: Host> Router<H> {
     /// Reports that the token with which a link was opened is no longer valid. It stays only if it has proved a key.
     pub fn token_ended(&mut self, link: LinkId, now_ms: u64) {
         self.now_ms = now_ms;
+        let has_key = self.has_key(link);
         match self.links.get_mut(&link) {
-            Some(open) if self.peers[open.peer].is_proved => open.is_exempt = !self.config.needs_proof,
+            Some(open) if has_key => open.is_exempt = !self.config.needs_proof,
             Some(_) => self.close(link, close_code::TOKEN_ENDED, "its token has expired, or is no longer valid"),
             None => {}
         }
