@@ -109,3 +109,13 @@ def test_what_was_stored_before_a_start_is_measured(node):
     missing = {"type": "ack", "transactionId": "t", "partitionId": OTHER}
     eventually("the survey", lambda: post(node, "transaction", {"kv": probe, "operations": [missing]}) == OVER)
     assert post(node, "push", {"items": [item("x" * 120_000)]}) == OVER
+
+
+def test_the_error_of_an_ack_is_cut_if_it_does_not_fit(node):
+    limit(node)
+    assert node.offer(item(1), tenant=TENANT) == "queued"
+    [message] = node.send("GET", "pop/queue/q", tenant=TENANT)[1]["messages"]
+    ack = {name: message[name] for name in ("transactionId", "partitionId", "leaseId")}
+    assert node.send("POST", "ack", ack | {"status": "dlq", "error": "é" * LIMIT}, TENANT)[1][0]["success"]
+    [letter] = node.send("GET", "dlq?queue=q", tenant=TENANT)[1]["messages"]
+    assert len(letter["errorMessage"]) == 512

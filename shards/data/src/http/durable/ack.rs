@@ -66,12 +66,25 @@ impl Edge {
             append_string(&mut plan.ids, ack.transaction_id.as_deref().unwrap_or_default());
             plan.ends.push(plan.ids.len() as u32);
         }
-        let request = AckRequest {
+        let mut request = AckRequest {
             tenant: call.tenant,
             group: acks.group.as_deref().map_or_else(|| Arc::from(QUEUE_MODE), Arc::from),
             acks: acks.acks.into_iter().map(to_log_ack).collect(),
         };
+        self.fit_errors(&mut request);
         self.serve_from_store(call, Request::Ack(request), Plan::Ack(plan))
+    }
+
+    /// Shortens the error texts for which the tenant's storage has no room. An ack is never refused for that.
+    pub(super) fn fit_errors(&self, request: &mut AckRequest) {
+        const KEPT_BYTES: usize = 1024;
+        let mut bytes = 0;
+        for error in request.acks.iter_mut().filter_map(|ack| ack.error.as_mut()) {
+            bytes += error.len() as u64;
+            if error.len() > KEPT_BYTES && self.check_durable_storage(request.tenant, bytes).is_err() {
+                *error = error[..error.floor_char_boundary(KEPT_BYTES)].into();
+            }
+        }
     }
 }
 

@@ -113,6 +113,7 @@ impl Edge {
             plan.write(&TransactionOutcome::Committed(Committed::default()), self, &call.frame, out);
             return Ok(HandlerOutcome::Done);
         }
+        request.acks.iter_mut().for_each(|acks| self.fit_errors(acks));
         let lock_break = LockBreak::of(call, &request.keys);
         if self.must_confirm(&plan.timers) {
             let edge = Rc::clone(self);
