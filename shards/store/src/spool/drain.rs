@@ -207,7 +207,11 @@ impl Drain {
         let bytes = directory.read(file, rest.start, all_bytes.min(ROUND_BYTES))?;
         let is_enough =
             all_bytes <= ROUND_BYTES || matches!(file.items(&bytes, rest.start).next(), Some((_, Item::Intact(_))));
-        if is_enough { Ok(bytes) } else { directory.read(file, rest.start, all_bytes) }
+        if is_enough {
+            return Ok(bytes);
+        }
+        pieces::check_copy(all_bytes as usize).map_err(io::Error::other)?;
+        directory.read(file, rest.start, all_bytes)
     }
 
     /// The records of a round. They end before one that cannot be read, which so becomes the first of the next round.
@@ -233,14 +237,15 @@ impl Drain {
         Ok(entries)
     }
 
-    /// The push in a record; `None` if it is damaged. An error means that another key or another broker can read it.
+    /// The push in a record; `None` if it is damaged. An error means that another key, another broker or more memory can read it.
     fn open(&self, frame: Frame<'_>) -> Result<Option<PushRequest>, String> {
+        pieces::check_copy(frame.body.len())?;
         match frame.form {
             PLAIN => Ok(decode_push(frame.body)),
             SEALED => {
                 let mut body = frame.body.to_vec();
                 match self.shared.keys.open(Purpose::Spool, &mut body) {
-                    Ok(Some(_)) => Ok(decode_push(&body).map(seals::as_encrypted)),
+                    Ok(Some(_)) => pieces::check_copy(body.len()).map(|()| decode_push(&body).map(seals::as_encrypted)),
                     Ok(None) | Err(OpenError::Damaged) => Ok(None),
                     Err(OpenError::Missing(key)) => Err(key.to_string()),
                 }

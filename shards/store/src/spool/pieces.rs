@@ -69,10 +69,24 @@ pub(super) fn commit(
 /// it twice.
 fn check_memory(piece: &[PushPart]) -> Result<(), Setback> {
     let bytes: usize = piece.iter().map(|part| part.records.bytes.len()).sum();
-    let mut probe = Vec::<u8>::new();
-    // The compiler may leave out an allocation that nothing uses.
-    if bytes as u64 > LARGE_BYTES && std::hint::black_box(&mut probe).try_reserve_exact(2 * bytes).is_err() {
+    if bytes as u64 > LARGE_BYTES && !can_allocate(2 * bytes) {
         return Err(Setback::Refused(format!("a message of {bytes} bytes needs more memory than RLIMIT_DATA allows")));
     }
     Ok(())
+}
+
+/// Fails if a copy of a record of this size would end the process. The record then waits for a broker with more memory.
+pub(super) fn check_copy(bytes: usize) -> Result<(), String> {
+    if bytes as u64 > LARGE_BYTES && !can_allocate(bytes + LARGE_BYTES as usize) {
+        return Err(format!(
+            "a push of {bytes} bytes needs more memory than RLIMIT_DATA allows: raise that until it is drained"
+        ));
+    }
+    Ok(())
+}
+
+fn can_allocate(bytes: usize) -> bool {
+    let mut probe = Vec::<u8>::new();
+    // The compiler may leave out an allocation that nothing uses.
+    std::hint::black_box(&mut probe).try_reserve_exact(bytes).is_ok()
 }
