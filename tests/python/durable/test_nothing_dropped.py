@@ -65,6 +65,17 @@ def test_a_job_that_is_acked_and_scheduled_under_its_own_id_comes_back_once_each
     assert node.payloads() == ["first", {"key": "job"}, {"key": "job"}]
 
 
+def test_an_id_that_two_groups_pass_on_to_another_queue_arrives_there_once(start):
+    node = start()
+    node.offer(item("first", transactionId="job"))
+    for group in "ab":
+        [job] = pop(node, f"group={group}&subscriptionMode=all")
+        ack = {"type": "ack", "consumerGroup": group} | ack_of(job)
+        assert node.call("POST", "transaction", {"operations": [ack], "timers": [schedule("job", 0, queue="next")]})["success"]
+        eventually("the timer to fire", lambda: not node.call("GET", "timers/next")["rows"])
+    assert node.payloads("next") == [{"key": "job"}]
+
+
 def test_the_window_of_a_spooled_push_counts_from_the_push(start):
     node = start()
     configure(node, dedupWindowSeconds=1)

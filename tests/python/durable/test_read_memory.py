@@ -163,3 +163,25 @@ def test_the_command_lists_and_cancels_more_timers_than_fit_into_its_memory(star
     table = run("timer", "ls", "q", "-n", "2001", "-o", "table").decode()
     assert [line.split()[0] for line in table.splitlines()] == ["KEY", *keys[:2001]]
     assert json.loads(run("timer", "cancel", "q", "--all", "--yes")) == {"queue": "q", "cancelled": count, "absent": []}
+
+
+def test_a_spooled_push_that_cannot_be_read_within_the_limit_waits_for_more_memory(start):
+    node = start()
+    node.maintenance(True)
+    assert node.offer(*[item(noise(1_000_000))] * 60) == "buffered"
+    node.kill()
+    node = start(128)
+    node.maintenance(False)
+    node.logged("RLIMIT_DATA")
+    assert node.stop() == 0
+    node = start()
+    node.wait_until_drained()
+    assert node.call("GET", "resources/queues/q")["totals"]["total"] == 60
+
+
+def test_a_push_to_many_partitions_is_repeated_beside_a_small_cache(start):
+    node = start(QUEEN_LOG_CACHE_BYTES=str(MIB))
+    body = {"items": [item(1, partition=str(number), transactionId="t") for number in range(1500)]}
+    insist(node, "POST", "push", body)
+    node.restart()
+    assert {result["status"] for result in insist(node, "POST", "push", body)} == {"duplicate"}

@@ -2,7 +2,8 @@
 //!
 //! A pop looks at a page of queues, and begins behind the one that its group has last got messages from. Most often one
 //! page has them all. Otherwise the pages take turns too: a group stays on a page for as many pops as that has queues, and
-//! a pop that finds nothing goes on to the next. Such a pop cannot wait on all its queues, so it polls them.
+//! a pop that finds nothing goes on to the next. Such a pop cannot wait on all its queues, so it polls them. So does one
+//! whose groups would take more than the room has, since those of a waiting pop cannot be evicted.
 
 use std::{mem, sync::Arc};
 
@@ -25,6 +26,9 @@ use crate::{
 
 /// The pause of a waiting pop that has found nothing in several pages.
 const POLL_US: u64 = 1_000_000;
+
+/// A pop may wait on this many queues, however full the room is.
+const WAITING_GROUPS_MIN: usize = 8;
 
 /// Maximum number of turns that are remembered.
 const TURNS_MAX: usize = 4096;
@@ -144,10 +148,12 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Takes a pop that has found nothing to its next page. Returns `None` if one page has all its queues.
+    /// Takes a pop that has found nothing to its next page. Returns `None` if one page has all its queues, and there is
+    /// room for it to wait on them.
     pub(super) fn discover_more(&mut self, key: OpKey, pop: &mut PopOp) -> Option<StepResult> {
         let (from, next) = (pop.discovery.from.clone()?, pop.discovery.page.as_ref()?.next.clone());
-        if from.is_empty() && next.is_none() {
+        let may_wait = pop.groups.len() <= WAITING_GROUPS_MIN || self.room.has_room_for_groups();
+        if from.is_empty() && next.is_none() && may_wait {
             return None;
         }
         if self.refresh_once(key, &mut pop.refreshed, &[]) {

@@ -220,8 +220,15 @@ impl Group {
         self.timed.first().map(|&(at_us, _)| at_us).into_iter().chain(unread_us).min()
     }
 
-    /// Keeps the number of a partition that is about to be evicted, if it may have messages.
-    pub(super) fn note_eviction(&mut self, key: PartitionSlot, partition: &Partition) {
+    /// Keeps the number of a partition that is about to be evicted, if it may have messages. One with a lease is read again
+    /// by `leased_check_us`.
+    pub(super) fn note_eviction(
+        &mut self,
+        key: PartitionSlot,
+        partition: &Partition,
+        now_us: i64,
+        leased_check_us: i64,
+    ) {
         let Some(Scan { unread, has_served, .. }) = &mut self.scan else { return };
         let cursor = self.cursors.get(&key);
         match cursor.map_or(CandidateList::None, |cursor| cursor.list) {
@@ -230,6 +237,9 @@ impl Group {
             }
             CandidateList::None if !partition.stale => {}
             CandidateList::None | CandidateList::Ready => unread.add(partition.number),
+            CandidateList::Timed(at_us) if cursor.is_some_and(|cursor| cursor.is_leased(now_us)) => {
+                unread.add_timed(partition.number, at_us.min(leased_check_us));
+            }
             CandidateList::Timed(at_us) => unread.add_timed(partition.number, at_us),
         }
     }

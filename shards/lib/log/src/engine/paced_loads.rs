@@ -2,25 +2,33 @@
 //!
 //! An operation goes on when all its loads have ended, and by then the later ones may have evicted the first. Only the last
 //! is certain to be there. So such an operation keeps what it finds in each step, and asks for less when a load was in vain.
+//! Otherwise it asks for twice as much: the segments may be small, and each step goes through the whole request again.
+
+use hashbrown::HashSet;
 
 use super::{Log, operations::OpKey, slices::LOAD_BYTES};
 use crate::store::Load;
 
-/// The loads of one operation may take this part of the cache together, if they have their usual size.
+/// The first loads of an operation may take this part of the cache together, if they have their usual size.
 const CACHE_PARTS: usize = 4;
 
 /// What an operation has asked for so far.
 #[derive(Debug, Default)]
 pub(super) struct PacedLoads {
     /// The loads that it waits for, and those that it has waited for before this step.
-    asked: Vec<Load>,
-    asked_before: Vec<Load>,
-    /// How many of them had been evicted again.
-    in_vain: u32,
+    asked: HashSet<Load>,
+    asked_before: HashSet<Load>,
+    /// How many it may wait for.
+    loads_max: usize,
+    /// Whether this step has found one of them evicted again.
+    was_in_vain: bool,
 }
 
 impl PacedLoads {
     pub(super) fn begin_step(&mut self) {
+        if !std::mem::take(&mut self.was_in_vain) && self.asked.len() >= self.loads_max {
+            self.loads_max *= 2;
+        }
         self.asked_before = std::mem::take(&mut self.asked);
     }
 }
@@ -32,15 +40,12 @@ impl<T: Copy> Log<T> {
         // Otherwise it only has to be converted.
         let is_missing =
             self.cache.partition_by_id(partition).is_none_or(|it| self.cache[it].stored_segment(from).is_none());
-        let loads_max = self.config.cache_bytes / (CACHE_PARTS * LOAD_BYTES as usize);
-        let paced = self.ops[key].paced.get_or_insert_default();
-        if let Some(at) = paced.asked_before.iter().position(|asked| is_missing && *asked == load) {
-            paced.asked_before.swap_remove(at);
-            paced.in_vain += 1;
+        let loads_max = (self.config.cache_bytes / (CACHE_PARTS * LOAD_BYTES as usize)).max(1);
+        let paced = self.ops[key].paced.get_or_insert_with(|| Box::new(PacedLoads { loads_max, ..Default::default() }));
+        if is_missing && paced.asked_before.remove(&load) {
+            (paced.loads_max, paced.was_in_vain) = (paced.loads_max.div_ceil(2), true);
         }
-        let loads_max = loads_max.checked_shr(paced.in_vain).unwrap_or(0).max(1);
-        if paced.asked.len() < loads_max && !paced.asked.contains(&load) {
-            paced.asked.push(load.clone());
+        if paced.asked.len() < paced.loads_max && paced.asked.insert(load.clone()) {
             self.need(key, load);
         }
     }

@@ -57,6 +57,10 @@ struct Reads {
     partitions: HashSet<PartitionId>,
 }
 
+/// Another broker may end a lease early, and a refresh only tells that of cached cursors. So an evicted one is read again
+/// after this time.
+const LEASED_CHECK_US: i64 = 5_000_000;
+
 /// What a hand finds in a slot.
 enum Visit {
     /// Nothing, or a row that was used lately.
@@ -147,9 +151,11 @@ impl<T: Copy> Log<T> {
     fn evict_partitions(&mut self, partitions: &[PartitionSlot]) {
         let queue = self.cache[partitions[0]].queue;
         self.cache[queue].note_uncached();
+        let now_us = self.now_us();
+        let leased_check_us = self.config.refresh_intervals_us.map_or(i64::MAX, |_| now_us + LEASED_CHECK_US);
         for group in self.cache.groups_of(queue) {
             for &partition in partitions {
-                self.groups[group].note_eviction(partition, &self.cache[partition]);
+                self.groups[group].note_eviction(partition, &self.cache[partition], now_us, leased_check_us);
             }
         }
         self.forget_partitions(queue, partitions);

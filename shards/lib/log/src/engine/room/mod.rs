@@ -108,6 +108,11 @@ pub(super) struct Room {
 }
 
 impl Room {
+    /// Whether queues and groups take no more than their part.
+    pub(super) fn has_room_for_groups(&self) -> bool {
+        self.owners.bytes <= self.bytes_max / 2
+    }
+
     pub(super) fn new(cache_bytes: usize) -> Self {
         Self {
             bytes_max: (cache_bytes / 2).max(ROOM_BYTES_MIN),

@@ -42,18 +42,6 @@ impl TimerPlan {
         Self { results: ops.iter().map(result).collect(), ..Self::default() }
     }
 
-    /// Marks the timers that bring back a message which their transaction acks. An ack that changes nothing and has no live
-    /// lease does not count: its request may be a repeated one.
-    pub(in crate::engine) fn follow_acks<'a>(&mut self, acks: impl Iterator<Item = (&'a Ack, &'a Acked)>) {
-        let acks = acks.filter(|(ack, acked)| ack.lease.is_some() || acked.result.is_ok_and(|done| !done.noop));
-        let ids: HashSet<&str> = acks.filter_map(|(ack, _)| ack.transaction_id.as_deref()).collect();
-        for write in &mut self.writes {
-            if let TimerChange::Schedule { message, follows_ack, .. } = &mut write.change {
-                *follows_ack |= ids.contains(&*message.transaction_id);
-            }
-        }
-    }
-
     /// Adds the ids and times to the results of schedules, which were committed at `now_us` with these numbers.
     pub(in crate::engine) fn complete(results: &mut [TimerResult], ops: &[TimerOp], now_us: i64, numbers: &[u64]) {
         let mut numbers = numbers.iter();
@@ -91,6 +79,30 @@ fn check_limit(timers: &TimerOps, held: &TimersFound) -> Result<(), Rollback> {
 }
 
 impl<T: Copy> Log<T> {
+    /// Marks the timers that bring a message back to the partition in which their transaction acks it. Elsewhere its id is
+    /// still a duplicate. An ack that changes nothing and has no live lease does not count: its request may be a repeated one.
+    pub(in crate::engine) fn follow_acks<'a>(
+        &self,
+        plan: &mut TimerPlan,
+        acks: impl Iterator<Item = (&'a Ack, &'a Acked)>,
+    ) {
+        let acks = acks.filter(|(ack, acked)| ack.lease.is_some() || acked.result.is_ok_and(|done| !done.noop));
+        // Where names are hashed, the timer's partition is not known yet.
+        let place = |(ack, _): (&'a Ack, _)| {
+            let partition = self.cache.partition_by_id(ack.partition?)?;
+            let queue = &self.cache.queue_of(partition).row;
+            let name = (!queue.options.topic.hashes_names).then(|| &*self.cache[partition].name);
+            Some((&*queue.name, name, ack.transaction_id.as_deref()?))
+        };
+        let acked: HashSet<_> = acks.filter_map(place).collect();
+        for TimerWrite { name, change, .. } in &mut plan.writes {
+            if let TimerChange::Schedule { message, follows_ack, .. } = change {
+                let is_acked = |partition| acked.contains(&(&*name.queue, partition, &*message.transaction_id));
+                *follows_ack |= is_acked(Some(&*message.partition)) || is_acked(None);
+            }
+        }
+    }
+
     /// Reads the timers that a transaction names.
     pub(in crate::engine) fn read_timers(&mut self, key: OpKey, tenant: TenantId, ops: &[TimerOp]) {
         let names = ops.iter().map(|op| op.name().clone()).collect();

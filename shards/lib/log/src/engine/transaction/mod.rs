@@ -319,9 +319,8 @@ impl<T: Copy> Log<T> {
         }
         is_ready &= self.decide_all_acks(key, tx, &mut writes)?;
         if is_ready && !writes.timers.writes.is_empty() {
-            writes
-                .timers
-                .follow_acks(tx.acks.iter().flat_map(|acks| &acks.request.acks).zip(writes.results.iter().flatten()));
+            let acks = tx.acks.iter().flat_map(|acks| &acks.request.acks).zip(writes.results.iter().flatten());
+            self.follow_acks(&mut writes.timers, acks);
         }
         is_ready &= self.check_leases(key, tx, &mut writes)?;
         for (index, part) in tx.request.pushes.iter().enumerate() {
