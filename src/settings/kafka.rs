@@ -9,7 +9,7 @@ use super::{Contradiction, Program, SettingError, Settings, half_a_certificate};
 /// How the names of these settings begin, except for `QUEEN_KAFKA` itself.
 pub(super) const PREFIX: &str = "QUEEN_KAFKA_";
 
-/// These play no part without a node id, whatever their values.
+/// These play no part without a node id. A facade then takes any value.
 pub(super) const CLUSTER_TIMING: [&str; 2] = ["QUEEN_KAFKA_CLUSTER_HEARTBEAT_MS", "QUEEN_KAFKA_CLUSTER_TTL_MS"];
 
 /// How Kafka's clients are served.

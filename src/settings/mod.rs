@@ -307,7 +307,8 @@ impl Settings {
             // Without a facade, these are there for a client. QUEEN_KAFKA_EMBEDDED comes before them in the table.
             let is_for_client = facade::CLIENT_VARIABLES.contains(&row.name) && !settings.has_facade();
             if !is_for_client && let Err(error) = secret_file::read(row, lookup, &mut settings) {
-                if kafka::CLUSTER_TIMING.contains(&row.name) && lookup("QUEEN_KAFKA_NODE_ID").is_none() {
+                let is_lone_facade = program == Program::Facade && lookup("QUEEN_KAFKA_NODE_ID").is_none();
+                if is_lone_facade && kafka::CLUSTER_TIMING.contains(&row.name) {
                     errors.extend(row.read(|_: &str| None, &mut settings).err());
                 } else {
                     errors.push(error);

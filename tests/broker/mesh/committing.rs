@@ -48,11 +48,10 @@ fn blocked_sessions(database: &str) -> usize {
     String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number")
 }
 
-/// A stop ends waiting pops. It used to answer a pop with no messages while one was being claimed for it. The claim had
-/// already acked the message, so it was lost.
+/// A stop ends waiting pops. The claim of one with autoAck has acked its message, so it has to be taken back first.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
-fn a_pop_gets_the_message_being_claimed_for_it_when_its_broker_stops() {
+fn a_message_that_is_being_claimed_when_its_broker_stops_stays_in_its_queue() {
     let database = database();
     let mut broker = Broker::start(&[("DATABASE_URL", &database), ("QUEEN_SHUTDOWN_GRACE_MS", "3600000")]);
     let queue = unique("claimed");
@@ -69,7 +68,11 @@ fn a_pop_gets_the_message_being_claimed_for_it_when_its_broker_stops() {
     broker.signal(Signal::TERM);
     assert!(consumer.is_silent_for(Duration::from_millis(500)), "the pop waits for the result of the claim");
     drop(lock);
-    assert_eq!(consumer.durable_popped(), [json!("second")]);
+    assert!(consumer.durable_popped().is_empty());
     assert_eq!(producer.response().status, 201);
     assert!(broker.wait().success());
+    let next = Broker::start(&[("DATABASE_URL", &database)]);
+    let mut consumer = next.connect();
+    consumer.send_durable_pop(&queue, WAIT);
+    assert_eq!(consumer.durable_popped(), [json!("second")]);
 }

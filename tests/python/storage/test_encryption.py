@@ -234,7 +234,7 @@ def test_timers_wait_for_a_missing_key_in_order_and_hold_up_no_others(start_node
     restart(node, OLD_KEY)
     for queue, rows in before.items():
         eventually("the timers to fire", lambda queue=queue: not timers(node, queue))
-        popped = node.call("GET", f"pop/queue/{queue}?batch=1000")["messages"]
+        popped = node.call("GET", f"pop/queue/{queue}?batch=1000&partitions=2")["messages"]
         assert [message["id"] for message in popped if message["data"] != "first"] == sorted(row["messageId"] for row in rows)
 
 

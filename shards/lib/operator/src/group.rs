@@ -106,14 +106,16 @@ fn place(text: &str) -> std::result::Result<Place, &'static str> {
 /// A time in the broker's form, which has no space before its zone. One without a zone gets a warning.
 fn time(text: &str) -> String {
     let Some((date, rest)) = text.trim().split_at_checked("2026-11-30".len()) else { return text.to_owned() };
-    let Some(zone_at) = rest.find("UTC").or_else(|| rest.find(['Z', 'z', '+', '-'])) else {
+    let is_of_zone =
+        |letter: char| letter.is_alphabetic() && !letter.eq_ignore_ascii_case(&'T') || "+-".contains(letter);
+    let Some(zone_at) = rest.find(is_of_zone) else {
         let midnight = if rest.is_empty() { "midnight in " } else { "" };
         note(&format!("{text} has no time zone, and is read as {midnight}UTC; name one as in 2026-11-30T14:00+01:00"));
         return text.to_owned();
     };
     let (clock, zone) = rest.split_at(zone_at);
     let clock = Some(clock.trim_end()).filter(|clock| !clock.is_empty()).unwrap_or("T00:00");
-    format!("{date}{clock}{}", if zone == "UTC" { "Z" } else { zone })
+    format!("{date}{clock}{}", if zone.eq_ignore_ascii_case("UTC") { "Z" } else { zone })
 }
 
 /// A group on one queue.

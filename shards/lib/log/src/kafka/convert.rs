@@ -100,10 +100,11 @@ pub(crate) fn decode(batch: RecordBatch<'_>, source: &Segment) -> Segment {
     let (mut records, mut payload) = (Records::default(), Vec::new());
     let (mut bytes, bytes_max) = (0, envelopes_bytes_max());
     let decoded = batch.for_each_record(|_, record| {
+        bytes += envelope::bytes_max(&record);
         // An envelope has the names of headers as text. A dead letter has to keep their bytes for its redrive.
-        let has_other_bytes = { record.headers }.any(|(name, _)| str::from_utf8(name).is_err());
+        let has_other_bytes = bytes <= bytes_max && { record.headers }.any(|(name, _)| str::from_utf8(name).is_err());
         let headers = has_other_bytes.then_some(record.headers.0);
-        bytes += envelope::bytes_max(&record) + headers.map_or(0, <[u8]>::len);
+        bytes += headers.map_or(0, <[u8]>::len);
         if bytes > bytes_max {
             return;
         }

@@ -23,3 +23,5 @@ pub mod time;
 pub mod topic_json;
 pub mod topic_tag;
 pub mod transactions;
+
+pub use crate::read::TOPICS_LISTED_MAX;
