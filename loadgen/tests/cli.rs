@@ -123,7 +123,7 @@ fn an_error_names_the_invalid_flag() {
         ("push --rate fast", ["--rate", "above zero"]),
         ("push --rate 5 --closed", ["--rate", "--closed"]),
         ("push --arrivals late", ["--arrivals", "poisson"]),
-        ("push --duration 5", ["--duration", "time unit"]),
+        ("push --duration 5", ["--duration", "needs a unit"]),
         ("push --duration 0s", ["--duration", "nothing to measure"]),
         ("push --warmup soon", ["--warmup", ""]),
         ("push --connections 0", ["--connections", "zero"]),

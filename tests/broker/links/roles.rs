@@ -173,6 +173,15 @@ fn check(broker: &Broker, login: Login, role: &str, credential: Option<&str>, na
     let mut away = Login::Named(None).link(broker, Some(&member), name).expect("a link");
     assert_eq!(["subscribe", "expose"].map(|command| away.command(command, name)), [Status::OK; 2]);
     away.close();
+    let has_key = matches!(login, Login::Key(_) | Login::KeyBehind(_));
+    // A publisher's key would lock that component out, so it only gets a name without topics.
+    let keeps_topics = !has_key || is_given(role, "expose");
+    if !keeps_topics {
+        assert!(login.link(broker, credential, name).is_none(), "{case}: a name with topics");
+        let mut back = Login::Named(None).link(broker, Some(&member), name).expect("a link");
+        assert_eq!(["unsubscribe", "unexpose"].map(|command| back.command(command, name)), [Status::OK; 2]);
+        back.close();
+    }
     let link = login.link(broker, credential, name);
     assert_eq!(link.is_some(), is_given(role, "publish"), "{case}: the login");
     let Some(mut link) = link else { return };
@@ -201,10 +210,9 @@ fn check(broker: &Broker, login: Login, role: &str, credential: Option<&str>, na
             assert_eq!(link.command(command, &format!("{command} of {name}")), expected, "{case}: {command}");
         }
     }
-    if !is_given(role, "unexpose") {
+    if keeps_topics && !is_given(role, "unexpose") {
         assert_eq!(other.ask(&call(name, b"\x80")), Status::UNAVAILABLE, "{case}: the name keeps its topics");
     }
-    let has_key = matches!(login, Login::Key(_) | Login::KeyBehind(_));
     assert_eq!(link.ask(&[b"\x82\x09", ID].concat()) == Status::OK, has_key, "{case}: unregister");
 }
 

@@ -16,13 +16,13 @@ use queen_ids::TenantId;
 use queen_wire::kafka::error_message;
 use serde::de::IgnoredAny;
 
-pub(super) use self::{
-    identity::{may_be_of_tenant, name_own_tenant},
-    recent::Recent,
-};
 use self::{
     identity::{Identity, anonymous_label, identify, own_label},
     verdicts::Verdicts,
+};
+pub(super) use self::{
+    identity::{may_be_of_tenant, name_own_tenant},
+    recent::Recent,
 };
 use super::{
     Backend,

@@ -66,7 +66,7 @@ impl<T: Copy> Log<T> {
                 }
                 if let Some(id) = id {
                     self.reports.add_created_or_deleted(id);
-                    self.reports.damaged.forget_queue(id);
+                    self.reports.damaged_mut().forget_queue(id);
                 }
                 if let Some(queue) = id.and_then(|id| self.cache.queue_by_id(id)) {
                     self.forget_queue(queue);

@@ -96,7 +96,7 @@ impl<T: Copy> Log<T> {
     #[must_use]
     pub fn damaged_segments(&self) -> u64 {
         let log_start = |id| self.cache.partition_by_id(id).map_or(0, |partition| self.cache[partition].log_start);
-        let known = self.reports.damaged.known.iter();
+        let known = self.reports.damaged().known.iter();
         known.filter(|((id, _), known)| self.mono_us < known.found_us + KNOWN_US && known.end > log_start(*id)).count()
             as u64
     }
@@ -107,7 +107,7 @@ impl<T: Copy> Log<T> {
         groups: &[GroupSlot],
         only: Option<PartitionSlot>,
     ) -> Option<(PartitionId, u64)> {
-        let stops = self.reports.damaged.known.iter().filter_map(|(&(id, base), known)| {
+        let stops = self.reports.damaged().known.iter().filter_map(|(&(id, base), known)| {
             let partition = self.cache.partition_by_id(id).filter(|&found| only.is_none_or(|only| only == found))?;
             let row = &self.cache[partition];
             let group = groups.iter().map(|&group| &self.groups[group]).find(|group| group.queue == row.queue)?;

@@ -33,7 +33,7 @@ impl Evicted {
 impl<T: Copy> Log<T> {
     /// The size of the segments that have left the cache and are still in memory.
     pub fn evicted_bytes(&mut self) -> usize {
-        self.cache.evicted.bytes()
+        self.cache.evicted_bytes()
     }
 
     /// Answers the fetches that have messages and wait for more. They would keep their segments until their time is up.

@@ -161,7 +161,7 @@ impl<T: Copy> Log<T> {
             match unpacked.and_then(|segment| Ok((segment, hashes?))) {
                 Ok((segment, hashes)) => {
                     self.counters.segments_loaded += 1;
-                    self.reports.damaged.note_sound(self.cache[key].id, offsets.start);
+                    self.reports.damaged_mut().note_sound(self.cache[key].id, offsets.start);
                     behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
                     read.push((segment, hashes));
                 }
@@ -178,7 +178,7 @@ impl<T: Copy> Log<T> {
         let row = &self.cache[key];
         let QueueRow { id, tenant, name, .. } = &self.cache[row.queue].row;
         let (tenant, queue, partition) = (*tenant, Arc::clone(name), Arc::clone(&row.name));
-        self.reports.damaged.add(
+        self.reports.damaged_mut().add(
             *id,
             row.id,
             DamagedSegment { tenant, queue, partition, offsets, error },

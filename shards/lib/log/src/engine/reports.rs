@@ -19,12 +19,12 @@ use crate::{
 /// The reports that the caller has not taken yet, and the delivery times.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    pub(super) damaged: DamageReports,
+    damaged: DamageReports,
     /// Partitions whose newest messages the store has lost.
     lost: Vec<PartitionId>,
     /// What new groups skip.
     skipped: Vec<Skipped>,
-    pub(super) hidden_pushes: HiddenPushes,
+    hidden_pushes: HiddenPushes,
     news: Vec<News>,
     changed_queues: ChangedQueues,
     delivery_times: TimeHistogram,
@@ -32,6 +32,18 @@ pub(super) struct Reports {
 }
 
 impl Reports {
+    pub(super) fn damaged(&self) -> &DamageReports {
+        &self.damaged
+    }
+
+    pub(super) fn damaged_mut(&mut self) -> &mut DamageReports {
+        &mut self.damaged
+    }
+
+    pub(super) fn hidden_pushes(&mut self) -> &mut HiddenPushes {
+        &mut self.hidden_pushes
+    }
+
     pub(super) fn add_lost(&mut self, partition: PartitionId) {
         self.lost.push(partition);
     }

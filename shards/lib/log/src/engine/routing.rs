@@ -58,7 +58,7 @@ impl<T: Copy> Log<T> {
             Routing::Hashed(index) => return self.resolve_partition(key, queue, &index.to_string().into(), make),
             Routing::Hidden => {
                 let place = || (row.tenant, Arc::clone(&row.name), Arc::clone(name));
-                self.reports.hidden_pushes.add(row.id, self.mono_us, place);
+                self.reports.hidden_pushes().add(row.id, self.mono_us, place);
             }
             Routing::AsNamed => {}
         }
@@ -76,6 +76,6 @@ impl<T: Copy> Log<T> {
 
     /// Takes the tenants, queues and partitions of pushes that Kafka's consumers do not get: one an hour for each queue.
     pub fn take_hidden_pushes(&mut self) -> Vec<Place> {
-        mem::take(&mut self.reports.hidden_pushes.untaken)
+        mem::take(&mut self.reports.hidden_pushes().untaken)
     }
 }

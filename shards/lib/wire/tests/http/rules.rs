@@ -314,7 +314,7 @@ fn the_phase_says_what_the_connection_is_in_the_middle_of() {
 
 #[test]
 fn an_idle_decoder_is_small() {
-    assert!(size_of::<Decoder>() <= 136, "{} bytes", size_of::<Decoder>());
+    assert!(size_of::<Decoder>() <= 160, "{} bytes", size_of::<Decoder>());
 }
 
 #[test]

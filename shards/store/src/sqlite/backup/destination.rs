@@ -203,7 +203,7 @@ fn check_entries(path: &Path) -> Result<(), BackupError> {
             .map(OsStr::new);
     let is_of_file_system =
         |name: &OsStr| OF_FILE_SYSTEMS.iter().any(|start| name.as_bytes().starts_with(start.as_bytes()));
-    match names.iter().find(|&name| !is_of_file_system(name) && !(is_backup && of_backup.contains(&name.as_os_str()))) {
+    match names.iter().find(|&name| !(is_of_file_system(name) || is_backup && of_backup.contains(&name.as_os_str()))) {
         Some(name) => {
             let reason = format!("has {name:?}, which no backup has put there");
             Err(BackupError::Destination { path: path.to_owned(), reason })

@@ -250,7 +250,7 @@ pub(super) struct Cache {
     segment_count: usize,
     segment_bytes: usize,
     pinned: PinnedRequests,
-    pub(super) evicted: Evicted,
+    evicted: Evicted,
     /// Cached segments that were read from the store, in the order of their last use.
     read: UseOrder,
     /// Partitions with indexed segments, one entry per segment, oldest first. May contain stale entries, which are
@@ -277,6 +277,11 @@ impl Cache {
 
     pub(super) fn partition(&self, queue: QueueSlot, name: &str) -> Option<PartitionSlot> {
         self.queues[queue].partitions.get(name).copied()
+    }
+
+    /// The size of the segments that have left it and are still in memory.
+    pub(super) fn evicted_bytes(&mut self) -> usize {
+        self.evicted.bytes()
     }
 
     pub(super) fn partition_by_id(&self, id: PartitionId) -> Option<PartitionSlot> {
