@@ -37,7 +37,8 @@ pub(crate) fn run_command<C: Command>(dir: &Path, command: C) -> Result<Outcome<
     if version.version > VERSION.version {
         return Err(StoreError::Newer { path, version, known: VERSION });
     }
-    if version.is_older_than(VERSION) {
+    // The commands need nothing that was added later, so they work on a restored backup before it is migrated.
+    if version.is_older_than(crate::SchemaVersion { version: 5, additions: 22 }) {
         return unusable("is from an older release: start the broker on it once");
     }
     Ok(queen_bucket::wait(command.run(&SqliteCatalog(connection))))
