@@ -128,7 +128,7 @@ fn an_error_names_the_invalid_flag() {
         ("push --warmup soon", ["--warmup", ""]),
         ("push --connections 0", ["--connections", "zero"]),
         ("push --batch x", ["--batch", ""]),
-        ("push --size 1k", ["--size", "64-1024"]),
+        ("push --size big", ["--size", "64-1024"]),
         ("push --size 1024-64", ["--size", "backwards"]),
         ("push --spread zipf:0", ["--spread", "zipf:EXPONENT"]),
         ("push --style quick", ["--style", "verbs"]),
