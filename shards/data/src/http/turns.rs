@@ -12,6 +12,8 @@ pub(crate) struct ReportTurns {
     pub(crate) of_queues: Line,
     pub(crate) of_cluster: Line,
     pub(crate) of_metrics: Line,
+    /// For each page of a redrive. Many at once would take each other's memory between reading and committing.
+    pub(crate) of_redrives: Line,
 }
 
 /// Tasks that run one after the other, in the order of their arrival. Each belongs to a request, which limits their number.

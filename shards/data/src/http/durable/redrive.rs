@@ -284,7 +284,14 @@ impl Settling {
     /// once would keep this busy.
     async fn run(&mut self, stop: &StopSignal) -> Result<u64, ApiError> {
         let started = Instant::now();
-        while self.settled < self.limit && started.elapsed() < TIME_MAX && !stop.is_set() {
+        while self.settled < self.limit {
+            let _turn = match self.action {
+                Action::PutBack(_) => Some(self.edge.reports.of_redrives.turn().await),
+                Action::Delete => None,
+            };
+            if started.elapsed() >= TIME_MAX || stop.is_set() {
+                break;
+            }
             let left = self.limit - self.settled;
             let (page, _memory) = match self.action {
                 Action::PutBack(_) => self.next_messages(left).await?,
