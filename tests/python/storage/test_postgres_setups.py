@@ -8,14 +8,9 @@ import time
 import pytest
 from conftest import TIMEOUT_S, eventually, fresh_database
 from holding_proxy import HoldingProxy
+from kafka_cluster import query
 from spool_node import SpoolNode, item
 from store_features import pooled  # noqa: F401
-
-
-def sql(url, statement):
-    command = ["psql", "-qXAt", "-v", "ON_ERROR_STOP=1", url]
-    done = subprocess.run(command, input=statement, check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S)
-    return done.stdout.strip()
 
 
 @contextlib.contextmanager
@@ -35,16 +30,16 @@ def schedule(node, key):
 
 
 def test_keys_and_timers_work_while_all_tables_are_published(tmp_path, database):
-    sql(database, "SET client_min_messages = error; CREATE PUBLICATION p FOR ALL TABLES")
+    query(database, "SET client_min_messages = error; CREATE PUBLICATION p FOR ALL TABLES")
     with serving(tmp_path, database) as node:
         for number in range(2):
             assert node.send("PUT", "kv/space/key", {"value": number, "forever": True})[0] == 200
             schedule(node, "one")
-        sql(database, "INSERT INTO queen.holder VALUES (64); SELECT queen.make_body_table(64)")
+        query(database, "INSERT INTO queen.holder VALUES (64); SELECT queen.make_body_table(64)")
     without_identity = """SELECT relname FROM pg_class c WHERE relnamespace = 'queen'::regnamespace
         AND relkind IN ('r', 'p') AND relreplident <> 'f' AND NOT EXISTS (
             SELECT FROM pg_index WHERE indrelid = c.oid AND (indisreplident OR indisprimary AND relreplident = 'd'))"""
-    assert sql(database, without_identity) == ""
+    assert query(database, without_identity) == ""
 
 
 def test_a_copy_without_its_sequences_numbers_new_rows_above_the_old_ones(tmp_path, database):
@@ -55,14 +50,15 @@ def test_a_copy_without_its_sequences_numbers_new_rows_above_the_old_ones(tmp_pa
     dump = subprocess.check_output(["pg_dump", "--schema=queen", database], text=True)
     with fresh_database() as copy:
         # Logical replication copies the same.
-        sql(copy, "\n".join(line for line in dump.splitlines() if "pg_catalog.setval" not in line))
+        rows = "\n".join(line for line in dump.splitlines() if "pg_catalog.setval" not in line)
+        subprocess.run(["psql", "-qX", "-v", "ON_ERROR_STOP=1", copy], input=rows, check=True, text=True, timeout=TIMEOUT_S)
         with serving(tmp_path / "second", copy) as node:
             assert node.offer(item(2, partition="new")) == "queued"
             schedule(node, "d")
             assert sorted(node.payloads()) == [1] * 60 + [2]
-        assert sql(copy, "SELECT string_agg(key, '' ORDER BY number) FROM queen.timer") == "abcd"
-        sequences = sql(copy, "SELECT sequencename FROM pg_sequences WHERE schemaname = 'queen'").split()
-        raised = sql(copy, "SELECT prosrc FROM pg_proc WHERE proname = 'raise_sequences'")
+        assert query(copy, "SELECT string_agg(key, '' ORDER BY number) FROM queen.timer") == "abcd"
+        sequences = query(copy, "SELECT sequencename FROM pg_sequences WHERE schemaname = 'queen'").split()
+        raised = query(copy, "SELECT prosrc FROM pg_proc WHERE proname = 'raise_sequences'")
         assert [name for name in sequences if f"'queen.{name.removesuffix('_number_seq')}'" not in raised] == []
 
 
@@ -86,9 +82,9 @@ def test_a_partition_goes_on_when_a_proxy_holds_its_commit(tmp_path, request, ti
 def test_a_commit_that_waits_for_a_lock_keeps_its_connection(tmp_path, database):
     with serving(tmp_path, database) as node, concurrent.futures.ThreadPoolExecutor() as pool:
         assert node.offer(item("first")) == "queued"
-        locked = pool.submit(sql, database, "BEGIN; LOCK queen.segment IN SHARE MODE; SELECT pg_sleep(8); COMMIT")
+        locked = pool.submit(query, database, "BEGIN; LOCK queen.segment IN SHARE MODE; SELECT pg_sleep(8); COMMIT")
         sleepers = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
-        eventually("the lock", lambda: sql(database, sleepers))
+        eventually("the lock", lambda: query(database, sleepers))
         eventually("the push", lambda: node.offer(item("waits", transactionId="t")) in ("queued", "duplicate"))
         locked.result()
         assert not [line for line in node.log if "silent" in line]
