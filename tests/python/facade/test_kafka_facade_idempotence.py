@@ -64,7 +64,11 @@ class Sender:
 @pytest.fixture(scope="module")
 def checking(tmp_path_factory):
     with contextlib.ExitStack() as stack:
-        yield Cluster(stack, tmp_path_factory.mktemp("queen"))
+        cluster = Cluster(stack, tmp_path_factory.mktemp("queen"))
+        # A facade learns from its first answer that Queen checks sequence numbers.
+        for facade in cluster.facades:
+            assert Sender(facade).send(0) == [0]
+        yield cluster
 
 
 @pytest.fixture(scope="module")

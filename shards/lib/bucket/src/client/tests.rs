@@ -200,9 +200,11 @@ fn a_listing_has_all_pages_and_not_the_folder_itself() {
 #[test]
 fn reads_end_within_seconds_when_the_store_is_frozen_or_keeps_refusing() {
     assert!(Limits::READS.stall + Limits::READS.retry <= Duration::from_secs(5));
-    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let limits = Limits { stall: Duration::from_secs(1), requests_max: 1, ..PATIENT };
-    let frozen = with_keys(&format!("http://{}", frozen.local_addr().unwrap()), limits);
+    let frozen = with_keys(&format!("http://{}", listener.local_addr().unwrap()), limits);
+    // With a full backlog, requests would fail to connect instead.
+    thread::spawn(move || listener.incoming().collect::<Vec<_>>());
     let began = Instant::now();
     // One after the other, they would take far longer than `TIMEOUT`.
     let stuck: Vec<_> = (0..150).map(|_| frozen.get("o", 0..8 << 20)).collect();
@@ -213,7 +215,8 @@ fn reads_end_within_seconds_when_the_store_is_frozen_or_keeps_refusing() {
     assert!(reason(with_keys(&url, limits).get("o", 0..9)).contains("503 SlowDown"));
     assert!(seen.lock().unwrap().len() <= 2, "the time for retries is over after the first pause");
 
-    assert!(reason(upload).ends_with("has not answered for 1s"));
+    let upload = reason(upload);
+    assert!(upload.ends_with("has not answered for 1s"), "{upload}");
     for read in stuck {
         assert!(reason(read).ends_with(" for 1s"));
         assert!(began.elapsed() < TIMEOUT, "the wait for a connection has no limit");
