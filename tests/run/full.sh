@@ -162,7 +162,7 @@ full_standby() {
 
 # Builds the broker of a release from its commit, unless it is there.
 build_older() {
-    local commit=$1 directory="$TARGET/older/$1"
+    local commit=$1 directory="$TARGET/older/$1" flags=(-p queen --profile quick --locked)
     [[ -x $directory/queen ]] && return
     git cat-file -e "$commit^{commit}" 2>/dev/null ||
         fail "this copy has no commit $commit, which the older broker is built from; in a shallow clone: git fetch --unshallow"
@@ -170,7 +170,8 @@ build_older() {
     rm -rf "$directory"
     mkdir -p "$directory/source"
     git archive "$commit" | tar -x -C "$directory/source"
-    cargo build --manifest-path "$directory/source/Cargo.toml" --target-dir "$directory/target" -p queen --profile quick --locked
+    if grep -q '^tier = ' "$directory/source/Cargo.toml"; then flags+=(--features tier); fi
+    cargo build --manifest-path "$directory/source/Cargo.toml" --target-dir "$directory/target" "${flags[@]}"
     mv "$directory/target/quick/queen" "$directory/queen"
     rm -rf "$directory/source" "$directory/target"
 }
