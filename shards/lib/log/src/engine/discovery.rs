@@ -46,7 +46,7 @@ struct Turn {
     from: Arc<str>,
     served: usize,
     last: Option<QueueId>,
-    /// When the first pop came, until the group has been through all pages. It starts there in the queues of each.
+    /// When the group's first pop came, until it has been through all pages. It starts there in the queues of each.
     since_us: Option<i64>,
 }
 
@@ -122,6 +122,9 @@ impl<T: Copy> Log<T> {
         let Load::Discover { group: name, limit, .. } = load else { unreachable!("asked for queues") };
         let next = (rows.len() == *limit as usize).then(|| rows.pop()).flatten().map(|(row, _)| row.name);
         let page = Page { queues: rows.iter().map(|(row, _)| row.id).collect(), next };
+        // The group may have begun at another broker, or before a restart.
+        let starts = rows.iter().flat_map(|(_, groups)| groups).filter(|group| &*group.mode == "new");
+        let began_us = starts.map(|group| group.from_us - 1).min().filter(|_| page.next.is_some());
         let user = waiters.iter().copied().find(|&key| self.ops.get(key).is_some());
         for (row, mut found) in rows {
             let is_new = self.cache.queue_by_id(row.id).is_none();
@@ -133,6 +136,9 @@ impl<T: Copy> Log<T> {
         for &key in waiters {
             if let Some(Kind::Pop(pop)) = self.ops.get_mut(key).map(|op| &mut op.kind) {
                 pop.discovery.page = Some(page.clone());
+                if let Some((began_us, turn)) = began_us.zip(self.waitlists.turns().of(pop)) {
+                    turn.since_us = turn.since_us.map(|since_us| since_us.min(began_us));
+                }
             }
         }
     }
@@ -166,7 +172,9 @@ impl<T: Copy> Log<T> {
             turn.turn_page(next.clone());
         }
         (pop.discovery.page, pop.page_rounds, self.ops[key].rounds) = (None, 0, 0);
-        if next.is_some() || mem::take(&mut pop.discovery.must_wrap) {
+        // Otherwise it would always time out among very many queues. The next pop goes on from here.
+        let is_late = pop.request.wait_ms == 0 && self.ops[key].due_us <= self.mono_us + self.config.timeout_us / 2;
+        if !is_late && (next.is_some() || mem::take(&mut pop.discovery.must_wrap)) {
             pop.discovery.from = Some(next.unwrap_or_default());
             self.discover(key, pop);
             return Some(StepResult::Pending);

@@ -48,7 +48,8 @@ impl<T: Copy> Log<T> {
         if fetch.lacks_bucket && bytes == 0 && !has_error {
             return self.fail_for_bucket();
         }
-        if has_error || fetch.request.max_wait_ms == 0 || bytes >= fetch.request.min_bytes {
+        let may_wait = fetch.request.max_wait_ms > 0 && self.room.may_await(answer.len());
+        if has_error || !may_wait || bytes >= fetch.request.min_bytes {
             if !self.take_answer_room(key, answer.iter().map(Fetched::response_bytes).sum()) {
                 return StepResult::Pending;
             }

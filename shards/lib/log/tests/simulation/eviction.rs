@@ -267,3 +267,82 @@ fn a_waiting_pop_sees_the_last_of_more_queues_than_fit_from_its_first_pop_on() {
     node.run_until_idle();
     assert!(matches!(node.answer(waiting), Some(Answer::Popped(popped)) if directed::payload(&popped) == "new"));
 }
+
+#[test]
+fn a_new_group_begins_at_its_first_pop_in_all_pages_although_it_goes_on_at_another_broker() {
+    let mut node = cramped(2);
+    let as_new = |request: &mut PopRequest| {
+        of_namespace(request);
+        request.start = Some(Start::New);
+    };
+    for queue in 0..4 * ROOM {
+        push(&mut node, 0, &format!("ns.{queue:02}"), 0, "old");
+    }
+    node.now_us += 10;
+    // The first broker has only registered it in the first page.
+    node.holds = Some((0, |work| matches!(work, Work::Load(Load::Discover { from, .. }) if !from.is_empty())));
+    node.start(0, request("g", as_new));
+    node.now_us += 10;
+    push(&mut node, 1, &format!("ns.{}", 4 * ROOM - 1), 0, "new");
+    node.now_us += 10;
+    let Answer::Popped(popped) = node.ask(1, request("g", as_new)) else { panic!("the pop has failed") };
+    assert_eq!(directed::payload(&popped), "new");
+}
+
+#[test]
+fn a_pop_without_time_for_all_pages_has_no_messages_and_the_next_goes_on() {
+    let mut node = cramped(1);
+    let last = format!("ns.{}", 4 * ROOM - 1);
+    for queue in 0..4 * ROOM {
+        push(&mut node, 0, &format!("ns.{queue:02}"), 0, "old");
+    }
+    partitions_of(&mut node, 4 * ROOM + 1, of_namespace);
+    push(&mut node, 0, &last, 0, "new");
+    node.holds = Some((0, |work| matches!(work, Work::Load(Load::Discover { .. }))));
+    let mut slow_pop = || {
+        let token = node.start(0, request("g", of_namespace));
+        loop {
+            if let Some(answer) = node.answer(token) {
+                let Answer::Popped(popped) = answer else { panic!("{answer:?}") };
+                return popped;
+            }
+            node.now_us += 6 * SECOND_US;
+            let (job, page) = node.held.remove(0);
+            let outcome = node.store.work(&page, node.now_us.cast_signed());
+            node.brokers[0].done(job, Ok(outcome), node.now_us);
+            node.run_until_idle();
+        }
+    };
+    let popped = (0..4 * ROOM).map(|_| slow_pop()).find(|popped| !popped.runs.is_empty());
+    assert_eq!(directed::payload(&popped.expect("a pop reaches the last page")), "new");
+}
+
+#[test]
+fn an_evicted_lease_that_another_broker_has_ended_holds_nothing_back_for_its_length() {
+    let mut node = cramped(2);
+    ["a", "b"].into_iter().for_each(|id| fill(&mut node, id));
+    let leases = |request: &mut PopRequest| (request.auto_ack, request.lease_s) = (false, Some(300));
+    let first = pop(&mut node, "g", leases);
+    assert_eq!(partitions_of(&mut node, 2 * PARTITIONS, leases).len(), PARTITIONS - 1);
+    let waiting = node.start(0, request("g", |request| request.wait_ms = 60_000));
+    assert!(node.ack(1, "g", first.runs[0].partition_id, "a", first.lease).result.is_ok());
+    node.now_us += 6 * SECOND_US;
+    node.run_until_idle();
+    assert!(matches!(node.answer(waiting), Some(Answer::Popped(popped)) if directed::payload(&popped) == "b"));
+}
+
+#[test]
+fn a_fetch_does_not_wait_on_far_more_partitions_than_fit() {
+    use queen_log::request::{FetchEntry, FetchRequest};
+    let mut node = cramped(1);
+    fill(&mut node, "a");
+    let fetch = |partitions: usize| {
+        let entry = |at| FetchEntry { queue: "q".into(), partition: format!("p{at}").into(), offset: 1, max_bytes: 99 };
+        let entries = (0..partitions).map(entry).collect();
+        let request = FetchRequest { tenant: TENANT, entries, max_bytes: 99, ..FetchRequest::default() };
+        Request::Fetch(FetchRequest { max_wait_ms: 5000, min_bytes: 1, ..request })
+    };
+    let waiting = node.start(0, fetch(2 * ROOM));
+    assert!(node.answer(waiting).is_none());
+    assert!(matches!(node.ask(0, fetch(PARTITIONS)), Answer::Fetched(entries) if entries.len() == PARTITIONS));
+}

@@ -39,6 +39,14 @@ const CHANGES_MAX: usize = 1_000_000;
 /// The views of topics may have this size in any case, which is enough for one of the greatest width.
 const VIEW_BYTES_MIN: usize = 48 << 20;
 
+/// The partitions that fetches wait on cannot be evicted. They may overfill the room by this many times its size, and
+/// by this many bytes.
+const AWAITED_ROOMS_MAX: usize = 3;
+const AWAITED_BYTES_MAX: usize = 32 << 20;
+
+/// A fetch may wait on this many partitions, however full the room is.
+const AWAITED_MIN: usize = 16;
+
 /// What decides when a cached row is evicted.
 #[derive(Debug, Default)]
 pub(super) struct Residence {
@@ -151,6 +159,12 @@ impl Room {
     /// Whether eviction is behind, so that no rows should be added that can be done without.
     pub(super) fn is_crowded(&self) -> bool {
         self.partitions.bytes > self.partition_bytes_max() + self.bytes_max / 4
+    }
+
+    /// Whether a fetch may wait on this many partitions, which are cached.
+    pub(super) fn may_await(&self, partitions: usize) -> bool {
+        let excess_bytes = self.partitions.bytes.saturating_sub(self.bytes_max);
+        partitions <= AWAITED_MIN || excess_bytes <= AWAITED_BYTES_MAX.min(AWAITED_ROOMS_MAX * self.bytes_max)
     }
 
     /// How many candidates a page may bring, so that those of all groups fit together.
