@@ -218,7 +218,7 @@ async fn drop_staged<T: Tables>(tables: &T, change: &GroupChange) -> Result<(), 
     let mut staged = keys::with_prefix(tables, tenant, &prefix, deletion).await?;
     if let (Some(name), Some(queue), false) = (partition, &change.queue, staged.is_empty()) {
         let Some(queue) = tables.queue_named(tenant, queue).await? else { return Ok(()) };
-        let rows = tables.partitions(queue.id, 0, u32::MAX).await?;
+        let rows = offsets::indexable(tables, &queue).await?;
         let moved = rows.iter().find(|row| row.name == *name).map(|row| row.id);
         let index = offsets::indexed(offsets::indexing(&queue, &rows), 0, &rows).find(|(_, id)| Some(*id) == moved);
         let own = index.map(|(index, _)| format!("{prefix}{index}"));

@@ -25,6 +25,9 @@ use super::{
 /// The number of queues in a step that deletes a group.
 const STEP_QUEUES: u32 = 1000;
 
+/// The number of partitions that are read at a time. A queue may have millions besides those with an index.
+pub(super) const PAGE_PARTITIONS: u32 = 10_000;
+
 /// A group's keys for one queue.
 pub(super) struct QueueKeys {
     pub(super) queue: QueueRow,
@@ -55,7 +58,7 @@ impl Merge {
         let QueueKeys { queue, keys } = of;
         let job = GroupJob::Offsets(group.clone(), Some(vec![queue.id]));
         let stored = stored(tables, &job).await?.pop().unwrap_or_else(|| QueueOffsets::none(queue.id));
-        let rows = tables.partitions(queue.id, 0, u32::MAX).await?;
+        let rows = indexable(tables, &queue).await?;
         let partitions: HashMap<_, _> = indexed(indexing(&queue, &rows), 0, &rows).collect();
         let keyed: Vec<_> = keys.iter().filter_map(|key| partitions.get(&key.offset.index).copied()).collect();
         let moves = if keyed.is_empty() { HashMap::new() } else { tables.moves(&group.name, &keyed).await? };
@@ -106,6 +109,25 @@ impl Merge {
         }
         let (queue, ranges) = (self.stored.queue, (ranges != self.stored.ranges).then_some(ranges));
         Adoption { queue, group: Arc::clone(&group.name), moved, deleted, ranges }
+    }
+}
+
+/// The partitions of a queue that may have an index: the first ones, and those with a number for a name.
+pub(super) async fn indexable<T: Tables>(tables: &T, queue: &QueueRow) -> Result<Vec<Partition>, T::Error> {
+    let first = if queue.options.topic.indexing == Some(Indexing::Numbered) { 0 } else { PARTITIONS_MAX as usize };
+    let (mut found, mut after) = (Vec::new(), 0);
+    loop {
+        let page = tables.partitions(queue.id, after, PAGE_PARTITIONS).await?;
+        let is_last = page.len() < PAGE_PARTITIONS as usize;
+        for row in page {
+            after = row.number;
+            if found.len() < first || index_of(&row.name).is_some() {
+                found.push(row);
+            }
+        }
+        if is_last {
+            return Ok(found);
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use queen_log::{
         groups::GroupId,
     },
     options::Indexing,
-    read::Depth,
+    read::{DEPTH_ROW_BYTES, Depth},
     retention::Retain,
     row::{GroupRow, QueueRow},
 };
@@ -142,7 +142,7 @@ async fn indexes<T: Tables>(
     let mut indexing = offsets::indexing(queue, partitions);
     if indexing == Indexing::Ranked && queue.options.topic.indexing.is_none() {
         // Any other partition may have a number for a name.
-        indexing = offsets::indexing(queue, &tables.partitions(queue.id, 0, u32::MAX).await?);
+        indexing = offsets::indexing(queue, &offsets::indexable(tables, queue).await?);
     }
     let rank = match partitions.first() {
         Some(first) if indexing == Indexing::Ranked => tables.rank(queue.id, first.number).await?,
@@ -218,30 +218,59 @@ pub(crate) async fn read<T: Tables>(tables: &T, page: &PositionsPage) -> Result<
     Ok(positions)
 }
 
-/// Corrects the backlog of a group in a queue, if it has keys there.
+/// Corrects the backlog of a group in a queue, if it has keys there. Its list ends with the row that brings it to
+/// `max_bytes`.
 pub(crate) async fn depth<T: Tables>(
     tables: &T,
     queue: &QueueRow,
     group: &str,
+    max_bytes: usize,
     depth: &mut Depth,
 ) -> Result<(), T::Error> {
-    let prefix = facade_keys::topic_offsets_prefix(group, &queue.name);
-    let partitions = tables.partitions(queue.id, 0, u32::MAX).await?;
-    let Some(overlay) = overlays(tables, queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
-    // A group that does not exist has everything before it.
-    let keyed = overlay.partitions.iter().filter(|(_, keyed)| !matches!(keyed, Keyed::Unread | Keyed::Hidden));
-    let lags = tables.lags(&Vec::from_iter(keyed.map(|(&id, keyed)| (id, keyed.offset().unwrap_or(0))))).await?;
-    let by_cursors: HashMap<_, _> = depth.pending.drain(..).collect();
-    depth.pending.extend(partitions.into_iter().filter_map(|Partition { id, name, .. }| {
-        let pending = lags.get(&id).map(|lag| lag.pending).or_else(|| by_cursors.get(&name).copied())?;
-        (pending > 0 && overlay.partitions.get(&id) != Some(&Keyed::Hidden)).then_some((name, pending))
-    }));
+    let (mut queue, prefix) = (queue.clone(), facade_keys::topic_offsets_prefix(group, &queue.name));
+    if !keys::any(tables, queue.tenant, &prefix).await? {
+        return Ok(());
+    }
+    if queue.options.topic.indexing.is_none() {
+        // Otherwise each page would have to find it out.
+        let indexing = offsets::indexing(&queue, &offsets::indexable(tables, &queue).await?);
+        Arc::make_mut(&mut queue.options.topic).indexing = Some(indexing);
+    }
+    let (mut found, mut bytes, mut after) = (Depth { conflation: depth.conflation, ..Depth::default() }, 0, 0);
+    loop {
+        let partitions = tables.partitions(queue.id, after, offsets::PAGE_PARTITIONS).await?;
+        let Some(last) = partitions.last() else { break };
+        let Some(overlay) = overlays(tables, &queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
+        let (place, limit) = (Place { queue: Arc::clone(&queue.name), partition: after }, partitions.len() as u32);
+        after = last.number;
+        let page = PositionsPage { tenant: queue.tenant, group: Some(group.into()), after: place, limit };
+        let rows = tables.positions(&page).await?.positions.rows;
+        let by_cursors: HashMap<_, _> = rows.into_iter().map(|row| (row.id, row.pending)).collect();
+        // A group that does not exist has everything before it.
+        let keyed = overlay.partitions.iter().filter_map(|(&id, &keyed)| match keyed {
+            Keyed::Hidden => None,
+            Keyed::Unread if by_cursors.contains_key(&id) => None,
+            _ => Some((id, keyed.offset().unwrap_or(0))),
+        });
+        let lags = tables.lags(&Vec::from_iter(keyed)).await?;
+        for Partition { id, name, .. } in partitions {
+            let pending = lags.get(&id).map(|lag| lag.pending).or_else(|| by_cursors.get(&id).copied()).unwrap_or(0);
+            if pending == 0 || overlay.partitions.get(&id) == Some(&Keyed::Hidden) {
+                continue;
+            }
+            if bytes < max_bytes {
+                bytes += DEPTH_ROW_BYTES + name.len();
+                found.pending.push((name, pending));
+            } else {
+                found.unlisted = (found.unlisted.0 + 1, found.unlisted.1 + pending);
+            }
+        }
+        if limit < offsets::PAGE_PARTITIONS {
+            break;
+        }
+    }
+    *depth = found;
     Ok(())
-}
-
-/// Whether a group has offsets of a queue in keys. [`depth`] then needs all partitions in its list.
-pub(crate) async fn has_keys<T: Tables>(tables: &T, queue: &QueueRow, group: &str) -> Result<bool, T::Error> {
-    keys::any(tables, queue.tenant, &facade_keys::topic_offsets_prefix(group, &queue.name)).await
 }
 
 /// Corrects what a survey has found of the groups that have keys.

@@ -331,20 +331,16 @@ async fn depth(
     group: Option<&str>,
     max_bytes: usize,
 ) -> Result<Depth, QueryError> {
-    let keyed = match group {
-        Some(group) if positions::has_keys(&Schema(session), queue, group).await? => Some(group),
-        _ => None,
-    };
-    let (row_bytes, max_bytes) = (DEPTH_ROW_BYTES as i32, if keyed.is_some() { i64::MAX } else { int8(max_bytes) });
+    let (row_bytes, list_bytes) = (DEPTH_ROW_BYTES as i32, int8(max_bytes));
     let (rows, conflation) = match group {
-        None => (session.query(&PENDING, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &max_bytes]).await?, false),
+        None => (session.query(&PENDING, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &list_bytes]).await?, false),
         Some(group) => {
             let registered = session.query(&REGISTERED, &[&Id(queue.id), &group]).await?;
             let (from_us, conflation) = match registered.first() {
                 Some(row) => (get(row, 0)?, get(row, 1)?),
                 None => (i64::MIN, false),
             };
-            (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us, &row_bytes, &max_bytes]).await?, conflation)
+            (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us, &row_bytes, &list_bytes]).await?, conflation)
         }
     };
     let pending: Vec<_> =
@@ -356,8 +352,8 @@ async fn depth(
         None => (0, 0),
     };
     let mut depth = Depth { pending, unlisted, conflation };
-    if let Some(group) = keyed {
-        positions::depth(&Schema(session), queue, group, &mut depth).await?;
+    if let Some(group) = group {
+        positions::depth(&Schema(session), queue, group, max_bytes, &mut depth).await?;
     }
     Ok(depth)
 }

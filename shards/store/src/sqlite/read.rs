@@ -217,7 +217,6 @@ fn depth(
         .query_row(named_params! {":queue": queue.id.0, ":group": group}, |row| Ok((row.get(0)?, row.get(1)?)))
         .optional()?;
     let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
-    let has_keys = with_tables(connection, now_us, async |file| positions::has_keys(file, queue, group).await)?;
     let mut statement = connection.prepare_cached(concat!(
         "SELECT name, readable_end - position FROM (
                  SELECT p.number, p.name,
@@ -234,10 +233,8 @@ fn depth(
              WHERE readable_end > position ORDER BY number"
     ))?;
     let rows = statement.query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?;
-    let mut depth = Depth { conflation, ..depth_of(rows, if has_keys { usize::MAX } else { max_bytes })? };
-    if has_keys {
-        with_tables(connection, now_us, async |file| positions::depth(file, queue, group, &mut depth).await)?;
-    }
+    let mut depth = Depth { conflation, ..depth_of(rows, max_bytes)? };
+    with_tables(connection, now_us, async |file| positions::depth(file, queue, group, max_bytes, &mut depth).await)?;
     Ok(depth)
 }
 
