@@ -196,8 +196,8 @@ impl Role {
         while let Poll::Ready(event) = self.spool.spool.poll_event(cx) {
             self.on_spool_event(event);
         }
-        if self.spool.is_empty() && self.spool.progress.status.failed_files == 0 {
-            self.spool.seals.clear();
+        if self.spool.is_empty() {
+            self.spool.seals.drained(self.spool.progress.status.failed_files > 0);
         }
         self.serve_drain();
         while let Some((ticket, _)) = self.spool.writing.pop_front_if(|(_, since)| since.elapsed() >= self.timeout) {

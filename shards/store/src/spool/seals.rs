@@ -85,9 +85,17 @@ impl Seals {
         }
     }
 
-    /// Notes that the spool has no files.
-    pub(crate) fn clear(&mut self) {
-        *self = Self { has_key: self.has_key, ..Self::default() };
+    /// Notes that the spool has no files, but perhaps for some that were set aside.
+    ///
+    /// A broker with a key encrypts those when it stores them. If it kept their queues, it would list these again and again,
+    /// and no pass over them would be the last.
+    pub(crate) fn drained(&mut self, has_failed_files: bool) {
+        if !has_failed_files {
+            self.keys.clear();
+        }
+        if !has_failed_files || self.has_key {
+            self.plain = PlainWrites::default();
+        }
     }
 }
 
@@ -142,4 +150,23 @@ fn put_back(directory: &Path) -> io::Result<()> {
     }
     tracing::info!(pushes = waiting.len(), "spool: what was set aside for want of a key is tried again");
     File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use queen_ids::TenantId;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_set_aside_keeps_queues_listed_only_at_a_broker_without_a_key() {
+        for has_key in [false, true] {
+            let mut seals = Seals { has_key, ..Seals::default() };
+            seals.plain.note_names([(TenantId::DEFAULT, Arc::from("q"))]);
+            seals.drained(true);
+            assert_eq!(seals.plain.names.is_empty(), has_key);
+            seals.drained(false);
+            assert!(seals.plain.names.is_empty());
+        }
+    }
 }
