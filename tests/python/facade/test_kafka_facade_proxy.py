@@ -54,6 +54,7 @@ from kafka_wire import (
 )
 
 NO_TOPIC, NO_GROUP = Code.TOPIC_AUTHORIZATION_FAILED, Code.GROUP_AUTHORIZATION_FAILED
+LOGIN = f"{QUEUES}?view=topic&id=00000000-0000-4000-8000-000000000000"
 PAGE = b"<html>\r\n<head><title>nginx</title></head>\r\n</html>"
 TWO_CREDENTIALS = "two credentials run one group id"
 
@@ -128,7 +129,7 @@ def alter_codes(wire):
 
 
 def checks(proxy, key):
-    return [call for call in proxy.calls_of(key) if call.path == QUEUES]
+    return [call for call in proxy.calls_of(key) if call.path == LOGIN]
 
 
 def test_the_proxy_fails_closed_and_counts_only_the_keys_of_the_facade_as_consuming():
@@ -155,7 +156,7 @@ def test_a_password_is_identified_once_for_many_connections_and_the_user_is_only
         ok(wire.receive())
     ok(facade.connect().log_in(key.token, username=key.token))
     calls = [(call.method, call.path) for call in proxy.calls_of(key)]
-    assert calls[:2] == [("GET", QUEUES), ("GET", ME)] and set(calls[2:]) == {("GET", QUEUES)}
+    assert calls[:2] == [("GET", LOGIN), ("GET", ME)] and set(calls[2:]) == {("GET", LOGIN)}
     facade.wait_for_log(f"{user} 7")
 
 
@@ -186,7 +187,7 @@ def test_a_password_that_cannot_be_checked_closes_the_connection_without_a_code(
     key = proxy.issue()
     with key.answered(answer), pytest.raises(ConnectionError):
         facade.connect().log_in(key.token)
-    assert [call.path for call in proxy.calls_of(key)] == [QUEUES]
+    assert [call.path for call in proxy.calls_of(key)] == [LOGIN]
     ok(facade.connect().log_in(key.token))
 
 

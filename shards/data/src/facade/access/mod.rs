@@ -33,8 +33,8 @@ use crate::kafka::{
     unix_ms,
 };
 
-/// The route that checks a token.
-const QUEUES: &str = "/api/v1/resources/queues";
+/// The route that checks a token. No queue has this id, so that a login costs the same however many there are.
+const QUEUES: &str = "/api/v1/resources/queues?view=topic&id=00000000-0000-4000-8000-000000000000";
 
 /// Two reads that need the right to consume, and find nothing.
 const FETCH_PROBE: &str = r#"{"entries":[{"queue":"__queen_kafka_probe","partition":"0","offset":0}]}"#;
