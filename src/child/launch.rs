@@ -76,6 +76,8 @@ pub(super) struct Launch {
     queen_url: String,
     /// Whether that is the broker's own listener, because no `QUEEN_URL` is set.
     is_loopback: bool,
+    /// The grace period of a node of a cluster. It serves on for up to half of that, so it must not outlast SIGKILL.
+    cluster_grace_ms: Option<u64>,
 }
 
 impl Launch {
@@ -84,7 +86,8 @@ impl Launch {
         let scheme = if settings.listen.tls().is_some() { "https" } else { "http" };
         let is_loopback = explicit.is_none();
         let queen_url = explicit.unwrap_or_else(|| format!("{scheme}://{}", reachable(bound, has_ipv6_loopback)));
-        Self { binary, queen_url, is_loopback }
+        let grace_ms = settings.process.shutdown_grace_ms.min(settings.facade.shutdown_grace_ms);
+        Self { binary, queen_url, is_loopback, cluster_grace_ms: settings.kafka.node_id.map(|_| grace_ms) }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -99,6 +102,9 @@ impl Launch {
         command.env(PARENT_VARIABLE, process::id().to_string());
         if self.is_loopback {
             command.env("QUEEN_URL", &self.queen_url).env(PARENT_URL_VARIABLE, &self.queen_url);
+        }
+        if let Some(grace_ms) = self.cluster_grace_ms {
+            command.env("QUEEN_SHUTDOWN_GRACE_MS", grace_ms.to_string());
         }
         command.stdin(Stdio::null()).process_group(0);
         command

@@ -330,6 +330,13 @@ def test_a_stop_does_not_wait_for_long_polls_and_keeps_what_was_acknowledged(sta
     assert acknowledged <= set(node.connect().values())
 
 
+def test_a_child_in_a_cluster_plans_its_stop_by_the_time_until_it_is_killed(start_script):
+    cluster = {"QUEEN_KAFKA_NODE_ID": "1", "QUEEN_TOKEN": "any"}
+    graces = {"QUEEN_SHUTDOWN_GRACE_MS": "60000", "QUEEN_KAFKA_SHUTDOWN_GRACE_MS": "4000"}
+    node = start_script(f"echo own grace $QUEEN_SHUTDOWN_GRACE_MS; {STAY}", **cluster, **graces)
+    assert "own grace 4000" in logged(node, "own grace")
+
+
 def test_a_child_in_a_cluster_hands_its_id_back_before_its_broker_stops(start_node):
     cluster = {"QUEEN_KAFKA_NODE_ID": "1", "QUEEN_TOKEN": "any", "QUEEN_KAFKA_CLUSTER_TTL_MS": "120000"}
     node = start_node(mode="child", QUEEN_KAFKA_SHUTDOWN_GRACE_MS=HOUR_MS, **cluster)
