@@ -23,9 +23,9 @@ pub(crate) mod preconditions;
 pub(crate) mod reference;
 pub(crate) mod reply;
 pub(crate) mod routes;
+mod serial;
 pub(crate) mod switches;
 pub(crate) mod system;
-mod turns;
 
 use std::{
     cell::{Cell, RefCell},
@@ -40,7 +40,7 @@ use queen_wire::{body::Span, http::Limits};
 use self::{
     connection::{Buffers, ResponseBuffer},
     durable::SharedSums,
-    turns::ReportTurns,
+    serial::SerialWork,
 };
 use crate::{
     peers::Peers,
@@ -66,7 +66,7 @@ pub(crate) struct Edge {
     out: RefCell<ResponseBuffer>,
     /// Buffers for small responses that wait for the end of a turn.
     buffers: Buffers,
-    reports: ReportTurns,
+    serial: SerialWork,
     queue_sums: SharedSums,
     /// The payload spans of the push that is being parsed. Kept to reuse the memory.
     spans: Cell<Vec<Span>>,
@@ -93,7 +93,7 @@ impl Edge {
             authenticator: RefCell::new(peers.node.auth.as_ref().map(Auth::authenticator)),
             out: RefCell::default(),
             buffers: Buffers::default(),
-            reports: ReportTurns::default(),
+            serial: SerialWork::default(),
             queue_sums: SharedSums::default(),
             spans: Cell::default(),
             last_tenant: Cell::new(None),

@@ -11,13 +11,20 @@ use queen_kafka::topic::TopicRef;
 use queen_log::kafka::TOPICS_LISTED_MAX;
 use queen_runtime as rt;
 
-use super::storage::{Credential, Refusal, Storage};
+use super::{
+    Host, Kafka,
+    storage::{Credential, Refusal, Storage},
+};
+use crate::net::requests::Reservation;
 
 /// A list may be long, so it is only read for a request with this many unknown topics.
 const MISSES_BEFORE_LIST: usize = 100;
 
 /// Other tasks get their turn after this many topics.
 const TOPICS_PER_TURN: usize = 512;
+
+/// The most memory that the two hashes of a topic take.
+const TOPIC_BYTES: usize = 48;
 
 /// What one request has learnt about the topics that do not exist.
 #[derive(Default)]
@@ -28,6 +35,8 @@ pub(super) struct UnknownTopics {
     hasher: RandomState,
     /// Whether that has all of them.
     is_complete: Cell<bool>,
+    /// What the hashes hold of the budget for requests.
+    memory: Cell<Option<Reservation>>,
 }
 
 impl UnknownTopics {
@@ -35,6 +44,7 @@ impl UnknownTopics {
     pub(super) fn clear(&self) {
         if self.misses.take() > 0 {
             self.hashes.take();
+            self.memory.set(None);
             self.is_complete.set(false);
         }
     }
@@ -51,18 +61,24 @@ impl UnknownTopics {
     }
 
     /// Counts a topic that was not found.
-    async fn note_miss(&self, storage: &impl Storage, credential: &Credential) {
+    async fn note_miss(&self, kafka: &Kafka<impl Host>, credential: &Credential) {
         self.misses.update(|misses| misses + 1);
         match self.misses.get() {
-            // After a refusal, each topic is asked for.
-            MISSES_BEFORE_LIST => drop(Box::pin(self.list(storage, credential)).await),
+            // After a refusal, or without memory for the list, each topic is asked for.
+            MISSES_BEFORE_LIST => drop(Box::pin(self.list(kafka, credential)).await),
             misses if misses % TOPICS_PER_TURN == 0 => rt::yield_now().await,
             _ => {}
         }
     }
 
-    async fn list(&self, storage: &impl Storage, credential: &Credential) -> Result<(), Refusal> {
-        let rows = storage.list_topics(credential).await?;
+    async fn list(&self, kafka: &Kafka<impl Host>, credential: &Credential) -> Result<(), Refusal> {
+        let rows = kafka.storage().list_topics(credential).await?;
+        let mut memory = kafka.host.requests().reservation();
+        if !memory.try_resize(rows.len() * TOPIC_BYTES) {
+            return Ok(());
+        }
+        self.memory.set(Some(memory));
+        self.hashes.borrow_mut().reserve(2 * rows.len());
         for rows in rows.chunks(TOPICS_PER_TURN) {
             let topics =
                 rows.iter().flat_map(|row| [TopicRef::Name(row.queue.name.clone()), TopicRef::Id(row.queue.id)]);
@@ -76,13 +92,14 @@ impl UnknownTopics {
     /// Looks a topic up with `find`, unless it is known not to exist.
     pub(super) async fn unless_known<T>(
         &self,
-        (storage, credential): (&impl Storage, &Credential),
+        kafka: &Kafka<impl Host>,
+        credential: &Credential,
         topic: &TopicRef,
         find: impl AsyncFnOnce() -> Result<Option<T>, Refusal>,
     ) -> Result<Option<T>, Refusal> {
         let found = if self.has(topic) { None } else { find().await? };
         if found.is_none() {
-            self.note_miss(storage, credential).await;
+            self.note_miss(kafka, credential).await;
         }
         Ok(found)
     }

@@ -6,6 +6,7 @@
 pub(crate) mod budget;
 pub(crate) mod listener;
 pub(crate) mod requests;
+pub(crate) mod semaphore;
 pub(crate) mod shared_reads;
 pub(crate) mod stream;
 pub(crate) mod timeouts;

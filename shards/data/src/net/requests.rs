@@ -43,6 +43,17 @@ impl RequestBudget {
         Reservation { budget: Rc::clone(self), bytes: 0 }
     }
 
+    /// The most to reserve for what is made from a body of this size. More might never fit, since the body is charged too,
+    /// and its buffer may be twice as large. It is never so little that it could overdraw the budget.
+    pub(crate) fn bytes_max_beside(&self, body_bytes: usize) -> usize {
+        self.largest_bytes().saturating_sub(2 * body_bytes as u64).max(SMALL_BYTES + 1) as usize
+    }
+
+    /// What fits when it is alone, beside the chunks that idle shards keep.
+    fn largest_bytes(&self) -> u64 {
+        self.pool.total() / 8 * 7
+    }
+
     /// Whether any room is left.
     pub(crate) fn has_room(&self) -> bool {
         self.counter.has_room(&self.pool)
@@ -96,10 +107,10 @@ impl Reservation {
         self.bytes == 0
     }
 
-    /// A request that is as large as the budget has to fit when it is alone, beside the chunks that idle shards keep.
+    /// A request that is as large as the budget has to fit when it is alone.
     fn counted(&self, bytes: usize) -> u64 {
         let bytes = bytes as u64;
-        if bytes <= SMALL_BYTES { bytes } else { bytes.min(self.budget.pool.total() / 8 * 7) }
+        if bytes <= SMALL_BYTES { bytes } else { bytes.min(self.budget.largest_bytes()) }
     }
 }
 
@@ -157,6 +168,14 @@ mod tests {
         assert!(b.reservation().try_resize(4 * MIB));
         let mut large = a.reservation();
         assert!(large.try_resize(17 * MIB) && !b.reservation().try_resize(17 * MIB));
+    }
+
+    #[test]
+    fn what_is_made_from_a_body_fits_beside_it() {
+        let [a, _] = shards();
+        let mut body = a.reservation();
+        assert!(body.try_resize(3 * MIB) && !a.reservation().try_resize(17 * MIB));
+        assert!(a.reservation().try_resize(a.bytes_max_beside(3 * MIB)));
     }
 
     #[test]

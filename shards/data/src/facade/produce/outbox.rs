@@ -182,7 +182,7 @@ pub(super) struct Outbox {
     pushes: usize,
     /// Whether its topic is among those that wait for their turn to push.
     pub(super) has_turn: bool,
-    /// The batches that it has refused, and of which the windows have not heard yet.
+    /// Batches that were refused here. The caller records them as failures in the [`Windows`].
     pub(super) refused: Vec<(PartitionKey, Producer)>,
 }
 

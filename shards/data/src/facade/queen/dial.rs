@@ -12,8 +12,8 @@ use std::{
 use queen_runtime::{self as rt, TcpStream};
 use rustls::ClientConnection;
 
-use super::{QueenConfig, turns::Turns};
-use crate::net::stream::Stream;
+use super::QueenConfig;
+use crate::net::{semaphore::Semaphore, stream::Stream};
 
 /// The time for each step: to resolve the name, to connect to one address, and for the TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,10 +32,10 @@ pub(super) struct Dialer {
     /// The one that has last worked comes first.
     addresses: RefCell<Vec<SocketAddr>>,
     resolved: Cell<Option<Instant>>,
-    resolving: Turns,
+    resolving: Semaphore,
     /// The last attempt, if it has failed.
     failure: RefCell<Option<Failure>>,
-    retrying: Turns,
+    retrying: Semaphore,
 }
 
 #[derive(Clone)]
@@ -52,9 +52,9 @@ impl Dialer {
             config,
             addresses: RefCell::default(),
             resolved: Cell::new(None),
-            resolving: Turns::new(1),
+            resolving: Semaphore::new(1),
             failure: RefCell::default(),
-            retrying: Turns::new(1),
+            retrying: Semaphore::new(1),
         }
     }
 
@@ -62,7 +62,7 @@ impl Dialer {
     /// Why Queen cannot be reached.
     pub(super) async fn dial(&self) -> Result<Stream, String> {
         let (asked, is_away) = (Instant::now(), self.failure.borrow().is_some());
-        let mut turn = if is_away { Some(self.retrying.take().await) } else { None };
+        let mut turn = if is_away { Some(self.retrying.acquire().await) } else { None };
         let failure = self.failure.borrow().clone();
         match failure {
             Some(failure) if asked <= failure.holds_until => return Err(failure.reason),
@@ -108,7 +108,7 @@ impl Dialer {
 
     /// The addresses of Queen's name. The last ones stay in use while the name cannot be resolved.
     async fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
-        let _turn = self.resolving.take().await;
+        let _turn = self.resolving.acquire().await;
         if self.resolved.get().is_none_or(|resolved| resolved.elapsed() >= ADDRESSES_TTL) {
             let found = step(rt::resolve(&self.config.host, self.config.port)).await;
             let mut addresses = self.addresses.borrow_mut();

@@ -15,7 +15,6 @@ mod request;
 mod response;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::{
     cell::{Cell, RefCell},
@@ -40,9 +39,11 @@ use self::{
     dial::Dialer,
     link::{Link, READ_BYTES_MAX, Scratch},
     request::request,
-    turns::Turns,
 };
-use crate::kafka::storage::{Cause, Credential, Refusal};
+use crate::{
+    kafka::storage::{Cause, Credential, Refusal},
+    net::semaphore::Semaphore,
+};
 
 /// The time for a call, without the wait of a long poll. It is below the request timeout of every Kafka client.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,8 +62,8 @@ const IDLE_BEFORE_WRITE_MAX: Duration = Duration::from_millis(1500);
 pub(super) struct Queen {
     config: Arc<QueenConfig>,
     dialer: Dialer,
-    short_calls: Turns,
-    long_polls: Turns,
+    short_calls: Semaphore,
+    long_polls: Semaphore,
     /// The one that was used last is at the back.
     idle: RefCell<VecDeque<Box<Link>>>,
     scratch: Scratch,
@@ -72,8 +73,8 @@ impl Queen {
     pub(super) fn new(config: Arc<QueenConfig>) -> Self {
         Self {
             dialer: Dialer::new(Arc::clone(&config)),
-            short_calls: Turns::new(SHORT_CALLS_MAX),
-            long_polls: Turns::new(LONG_POLLS_MAX),
+            short_calls: Semaphore::new(SHORT_CALLS_MAX),
+            long_polls: Semaphore::new(LONG_POLLS_MAX),
             idle: RefCell::default(),
             scratch: Rc::new(RefCell::new(vec![0; READ_BYTES_MAX].into())),
             config,
@@ -174,7 +175,7 @@ impl Queen {
     }
 
     async fn exchange(&self, caller: Caller<'_>, call: &Call, is_sent: &Cell<bool>) -> Result<Answer, String> {
-        let _turn = if call.wait.is_zero() { &self.short_calls } else { &self.long_polls }.take().await;
+        let _turn = if call.wait.is_zero() { &self.short_calls } else { &self.long_polls }.acquire().await;
         let mut idle = self.take_idle(if call.is_repeatable { IDLE_MAX } else { IDLE_BEFORE_WRITE_MAX });
         loop {
             let request = request(&self.config, caller, call).map_err(|error| error.to_string())?;

@@ -109,7 +109,7 @@ fn a_read_is_sent_again_if_its_connection_is_lost_but_a_write_is_not() {
 #[test]
 fn a_call_that_is_dropped_closes_its_connection_and_gives_up_its_turn() {
     run(async |queen, server| {
-        let queen = Queen { short_calls: Turns::new(1), ..queen };
+        let queen = Queen { short_calls: Semaphore::new(1), ..queen };
         let mut peer = match select(Box::pin(status(&queen, write())), Box::pin(server.request())).await {
             Either::Left((answer, _)) => panic!("nobody has answered: {answer:?}"),
             Either::Right((peer, _)) => peer,
@@ -122,7 +122,7 @@ fn a_call_that_is_dropped_closes_its_connection_and_gives_up_its_turn() {
 #[test]
 fn long_polls_that_use_all_their_turns_do_not_delay_a_short_call() {
     run(async |queen, server| {
-        let queen = Rc::new(Queen { long_polls: Turns::new(1), short_calls: Turns::new(1), ..queen });
+        let queen = Rc::new(Queen { long_polls: Semaphore::new(1), short_calls: Semaphore::new(1), ..queen });
         let _polls = [(); 2].map(|()| {
             let queen = Rc::clone(&queen);
             rt::spawn_local(async move { status(&queen, write().waiting(WAIT_MAX)).await })

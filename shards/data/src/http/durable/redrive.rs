@@ -167,12 +167,16 @@ impl Edge {
         Ok((letters, memory))
     }
 
+    async fn ask_for_letters(&self, read: Read) -> Result<LetterPage, ApiError> {
+        match self.ask_log(Request::Read(read)).await? {
+            Answer::Read(ReadAnswer::Letters(page)) => Ok(page),
+            answer => unreachable!("asked for dead letters, got {answer:?}"),
+        }
+    }
+
     /// Reads letters. They count as a part of their request, with the push that is made from them.
     async fn read_letters(&self, read: Read) -> Result<(LetterPage, Reservation), ApiError> {
-        let page = match self.ask_log(Request::Read(read)).await? {
-            Answer::Read(ReadAnswer::Letters(page)) => page,
-            answer => unreachable!("asked for dead letters, got {answer:?}"),
-        };
+        let page = self.ask_for_letters(read).await?;
         let bytes_of = |LetterRow { letter, .. }: &LetterRow| {
             size_of::<LetterRow>() + 2 * letter.record.len() + letter.error.len() + letter.transaction_id.len()
         };
@@ -286,7 +290,7 @@ impl Settling {
         let started = Instant::now();
         while self.settled < self.limit {
             let _turn = match self.action {
-                Action::PutBack(_) => Some(self.edge.reports.of_redrives.turn().await),
+                Action::PutBack(_) => Some(self.edge.serial.redrives.turn().await),
                 Action::Delete => None,
             };
             if started.elapsed() >= TIME_MAX || stop.is_set() {
@@ -327,7 +331,10 @@ impl Settling {
         if page.more && page.rows.chunk_by(is_same_message).count() == 1 {
             // The message is so large that its letters do not fit into a page. The record of the first is enough.
             page.rows.truncate(1);
-            let all = self.next_letters(PAGE_LETTERS_MAX, None).await?.0.rows.into_iter();
+            // Most of these are dropped at once. A reservation for them might never fit beside the first.
+            let (selection, limit) = (self.selection.clone(), PAGE_LETTERS_MAX);
+            let read = Read::SelectedLetters { selection, limit, max_bytes: None };
+            let all = self.edge.ask_for_letters(read).await?.rows.into_iter();
             let others =
                 all.filter(|row| is_same_message(row, &page.rows[0]) && row.letter.id != page.rows[0].letter.id);
             let others: Vec<_> = others.collect();

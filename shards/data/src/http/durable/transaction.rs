@@ -81,8 +81,9 @@ impl Edge {
         if let Err(TransactionFault::Body(fault @ BodyError::Json(_))) = &parsed {
             return Err(ApiError::bad_request(fault));
         }
+        let timers = parsed.as_ref().ok().map(|parsed| &parsed.timers);
         let memory =
-            parsed.as_ref().ok().map(|parsed| PlannedTimers::reserve(&parsed.timers, &self.requests)).transpose()?;
+            timers.map(|timers| PlannedTimers::reserve(timers, call.request.body, &self.requests)).transpose()?;
         let planned = parsed.and_then(|transaction| {
             call.name_unknown_status(transaction.steps.iter().filter_map(|step| match step {
                 Step::Ack(_, ack) => ack.status.as_deref(),

@@ -32,7 +32,7 @@ impl Edge {
         let (edge, tenant) = (Rc::clone(self), call.tenant);
         Ok(call.respond_with(async move {
             if is_cluster_wide {
-                let _turn = edge.reports.of_cluster.turn().await;
+                let _turn = edge.serial.cluster_reports.turn().await;
                 let all = edge.cluster_listing(tenant, selection).await?;
                 return Ok(Reply::object(200, |body| {
                     append_listing(body, &all.sum);
@@ -40,7 +40,7 @@ impl Edge {
                     append_members(body, &all);
                 }));
             }
-            let _turn = edge.reports.of_queues.turn().await;
+            let _turn = edge.serial.queue_reports.turn().await;
             let is_capped = selection.limit > rows_max;
             selection.limit = selection.limit.min(rows_max);
             let listing = edge.list_here(tenant, selection).await?;
@@ -62,14 +62,14 @@ impl Edge {
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             if is_cluster_wide {
-                let _turn = edge.reports.of_cluster.turn().await;
+                let _turn = edge.serial.cluster_reports.turn().await;
                 let all = edge.cluster_depth(&ask).await?;
                 return Ok(Reply::object(200, |body| {
                     append_depth(body, &ask, &all.sum);
                     append_members(body, &all);
                 }));
             }
-            let _turn = edge.reports.of_queues.turn().await;
+            let _turn = edge.serial.queue_reports.turn().await;
             let share = edge.depth_of(&ask).await?.ok_or_else(|| {
                 let message = format!("No ephemeral queue {} on this node", ask.key.queue);
                 ApiError::new(Code::EphemeralQueueNotFound, message)

@@ -78,7 +78,7 @@ impl Edge {
     }
 
     async fn render_report(&self, route: Route, shows_names: bool) -> Result<Reply, ApiError> {
-        let _turn = if route == Route::Prometheus { Some(self.reports.of_metrics.turn().await) } else { None };
+        let _turn = if route == Route::Prometheus { Some(self.serial.metrics.turn().await) } else { None };
         let shards = self.observe_all().await?;
         match route {
             Route::Metrics => return Ok(json::metrics(&self.node, &shards)),

@@ -66,7 +66,7 @@ impl<H: Host> Kafka<H> {
             let reads = stream::iter(unread).map(|name| async move {
                 let topic = TopicRef::Name(Arc::clone(name));
                 let find = || self.topics.find(credential, &topic, freshness);
-                let copy = unknown.unless_known((self.storage(), credential), &topic, find).await?;
+                let copy = unknown.unless_known(self, credential, &topic, find).await?;
                 Ok::<_, Refusal>((Arc::clone(name), copy.map(|copy| self.shape(&copy.get().row))))
             });
             named.extend(reads.buffered(CONCURRENT_READS).try_collect::<Vec<_>>().await?);

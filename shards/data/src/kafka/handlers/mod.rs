@@ -310,14 +310,14 @@ impl<'c, H: Host> Call<'c, H> {
     async fn find_topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Option<Rc<TopicCopy>>, Refusal> {
         let credential = self.credential();
         let find = || self.kafka.topics.find(&credential, topic, freshness);
-        self.client.unknown_topics.unless_known((self.storage(), &credential), topic, find).await
+        self.client.unknown_topics.unless_known(self.kafka, &credential, topic, find).await
     }
 
     /// The row of a topic, for a request that only needs to know whether it exists.
     async fn topic_row(self, topic: &TopicRef) -> Result<Option<QueueRow>, KafkaError> {
         let credential = self.credential();
         let find = || self.unthrottled(|| self.kafka.topics.row(&credential, topic));
-        let found = self.client.unknown_topics.unless_known((self.storage(), &credential), topic, find).await;
+        let found = self.client.unknown_topics.unless_known(self.kafka, &credential, topic, find).await;
         found.map_err(|refusal| self.refused(refusal))
     }
 

@@ -118,7 +118,8 @@ impl Edge {
         let mut request = TransactionRequest { tenant: call.tenant, ..TransactionRequest::default() };
         let parsed = if is_single { cancel_in_path(call) } else { parse_timers(call.request.body, call) };
         let parsed = parsed.map_err(|fault| TimerRefusal::from(&fault))?;
-        let memory = PlannedTimers::reserve(&parsed, &self.requests).map_err(TimerRefusal::failed)?;
+        let memory =
+            PlannedTimers::reserve(&parsed, call.request.body, &self.requests).map_err(TimerRefusal::failed)?;
         let planned = PlannedTimers::new(parsed, call.producer(), call.depth_max());
         let (ops, mut planned) = planned.map_err(|fault| TimerRefusal::from(&fault))?;
         planned.keep(Some(memory));

@@ -75,6 +75,7 @@ impl PlannedTimers {
     /// Takes room in the budget for requests, for all that the payloads of these operations may unpack to.
     pub(in crate::http::durable) fn reserve(
         parsed: &[durable::TimerOp<'_>],
+        body: &[u8],
         budget: &Rc<RequestBudget>,
     ) -> Result<Reservation, ApiError> {
         let bytes_of = |op: &durable::TimerOp<'_>| match &op.action {
@@ -83,6 +84,7 @@ impl PlannedTimers {
         };
         let mut memory = budget.reservation();
         let bytes = parsed.iter().map(bytes_of).sum::<usize>().min(UNPACKED_BYTES_MAX);
+        let bytes = bytes.min(budget.bytes_max_beside(body.len()));
         memory.try_resize(bytes).then_some(memory).ok_or_else(ApiError::buffered)
     }
 

@@ -7,31 +7,31 @@ use std::{
     task::{Poll, Waker},
 };
 
-pub(super) struct Turns {
+pub(crate) struct Semaphore {
     free: Cell<usize>,
     next_ticket: Cell<u64>,
     waiting: RefCell<BTreeMap<u64, Waker>>,
 }
 
-/// A turn, or a place among those who wait for one. Dropping it gives up either.
-pub(super) struct Turn<'t> {
-    turns: &'t Turns,
+/// A permit, or a place among those who wait for one. Dropping it gives up either.
+pub(crate) struct Permit<'s> {
+    semaphore: &'s Semaphore,
     ticket: Option<u64>,
 }
 
-impl Turns {
-    pub(super) fn new(at_a_time: usize) -> Self {
-        Self { free: Cell::new(at_a_time), next_ticket: Cell::new(0), waiting: RefCell::default() }
+impl Semaphore {
+    pub(crate) fn new(permits: usize) -> Self {
+        Self { free: Cell::new(permits), next_ticket: Cell::new(0), waiting: RefCell::default() }
     }
 
-    pub(super) async fn take(&self) -> Turn<'_> {
+    pub(crate) async fn acquire(&self) -> Permit<'_> {
         if let Some(free) = self.free.get().checked_sub(1) {
             self.free.set(free);
-            return Turn { turns: self, ticket: None };
+            return Permit { semaphore: self, ticket: None };
         }
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
         self.waiting.borrow_mut().insert(ticket, Waker::noop().clone());
-        let turn = Turn { turns: self, ticket: Some(ticket) };
+        let permit = Permit { semaphore: self, ticket: Some(ticket) };
         poll_fn(|cx| match self.waiting.borrow_mut().get_mut(&ticket) {
             Some(waker) => {
                 waker.clone_from(cx.waker());
@@ -40,19 +40,19 @@ impl Turns {
             None => Poll::Ready(()),
         })
         .await;
-        turn
+        permit
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.turns.waiting.borrow_mut();
+        let mut waiting = self.semaphore.waiting.borrow_mut();
         if self.ticket.is_some_and(|ticket| waiting.remove(&ticket).is_some()) {
             return;
         }
         match waiting.pop_first() {
             Some((_, waker)) => waker.wake(),
-            None => self.turns.free.update(|free| free + 1),
+            None => self.semaphore.free.update(|free| free + 1),
         }
     }
 }
@@ -64,16 +64,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_goes_to_the_first_who_still_waits_and_is_never_lost() {
-        let turns = Turns::new(1);
-        let first = turns.take().now_or_never().expect("it is free");
-        let [mut gone, mut late, mut last] = [(); 3].map(|()| Box::pin(turns.take()));
-        assert!([&mut gone, &mut late, &mut last].into_iter().all(|turn| turn.now_or_never().is_none()));
-        drop((gone, first));
+    fn a_permit_goes_to_the_first_who_still_waits_and_is_never_lost() {
+        let semaphore = Semaphore::new(1);
+        let first = semaphore.acquire().now_or_never().expect("it is free");
+        let [mut gone, mut late, mut last] = [(); 3].map(|()| Box::pin(semaphore.acquire()));
+        assert!([&mut gone, &mut late, &mut last].into_iter().all(|permit| permit.now_or_never().is_none()));
+        drop(gone);
+        assert!((&mut late).now_or_never().is_none());
+        drop(first);
         assert!((&mut last).now_or_never().is_none());
         drop(late);
-        assert_eq!(turns.free.get(), 0);
+        assert_eq!(semaphore.free.get(), 0);
         drop(last.now_or_never().expect("it was passed on"));
-        assert_eq!(turns.free.get(), 1);
+        assert_eq!(semaphore.free.get(), 1);
     }
 }
