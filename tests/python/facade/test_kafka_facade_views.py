@@ -200,10 +200,12 @@ def test_the_later_commit_counts_on_both_sides_also_after_a_rewind(shared, name)
     assert listener.offsets() == {0: 5, 7: 0}
 
 
+@pytest.mark.full
 def test_keys_count_in_the_depth_of_more_partitions_than_are_read_at_a_time(team):
     team.commit(team.facade, {0: 2})
     items = [{"queue": team.topic, "partition": str(number), "payload": 1} for number in range(2, 10_052)]
-    team.node.call("POST", "push", {"items": items})
+    for start in range(0, len(items), 500):
+        team.node.call("POST", "push", {"items": items[start:start + 500]})
     depth = team.node.call("GET", f"resources/queues/{team.topic}/depth?group={quote(team.name)}")
     assert (depth["pending"], len(depth["partitions"])) == (10 - 2 + 10_050, 10_052)
     team.node.call("DELETE", f"resources/queues/{team.topic}")
