@@ -2,8 +2,8 @@
 # The long forms: ./test --full. Each part is a function `full_NAME`, and runs the profile `quick`, which is optimised.
 
 readonly FULL_PARTS=(
-    long simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults api
-    answers operator page boards package rembus glommio kafka
+    long simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
+    api answers operator page boards package rembus glommio kafka
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -49,8 +49,9 @@ timers      timers and locks at two brokers, through kills, pauses, outages and 
 engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
 cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way
 faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
-            every kind, the largest answer of every route and a million partitions under a memory limit, and 1,000 times a
-            limit that is put in force while it is drawn on
+            every kind and a million partitions under a memory limit, and 1,000 times a limit that is put in force while it
+            is drawn on
+crowd       under a memory limit, 200 clients at once ask each route for its largest answer, on both databases (within an hour)
 answers     the same 4,000 generated requests to a published queen-engine and to this broker: every difference between the
             answers is listed with its reason (four minutes, and some to install queen-engine once)
 api         thousands of generated requests, valid and not: every answer is one that /openapi.json describes (two minutes)
@@ -128,6 +129,10 @@ full_faults() {
     # These keep the cores busy, and more of them at once would make the store miss its deadlines.
     RUST_TEST_THREADS=2 run_ignored "./test --full faults" --profile quick
     QUEEN_TEST_ROUNDS=1000 cargo test --profile quick --test broker -- --include-ignored operators::a_new_limit_counts
+}
+
+full_crowd() {
+    run_ignored "./test --full crowd" --profile quick
 }
 
 full_cluster() {

@@ -71,7 +71,8 @@ fn ask_routes(site: &Site, is_wanted: impl Fn(&str) -> bool) {
 
 fn ask_all_routes(database_url: Option<&str>) {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-    let (rows, clients) = (number("QUEEN_TEST_ROWS", 100_000), number("QUEEN_TEST_CLIENTS", 200));
+    // Under this limit, lists end at 26,000 partitions and at 10,000 queues. More rows only take more time.
+    let (rows, clients) = (number("QUEEN_TEST_ROWS", 48_000), number("QUEEN_TEST_CLIENTS", 200));
     let names = std::env::var("QUEEN_TEST_ROUTES").ok();
     let is_wanted = |route: &str| names.as_ref().is_none_or(|names| names.split(',').any(|name| name == route));
     ask_routes(&Site::start(database_url, clients, rows), is_wanted);
@@ -90,13 +91,13 @@ fn every_route_has_its_largest_answer_in_the_table() {
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full crowd"]
 fn each_of_200_clients_gets_the_largest_answer_of_every_route_from_sqlite() {
     ask_all_routes(None);
 }
 
 #[test]
-#[ignore = "slow: ./test --full faults"]
+#[ignore = "slow: ./test --full crowd"]
 fn each_of_200_clients_gets_the_largest_answer_of_every_route_from_postgresql() {
     ask_all_routes(Some(&Database::new().url));
 }
