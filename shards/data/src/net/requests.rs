@@ -103,10 +103,6 @@ impl Reservation {
         &self.budget
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.bytes == 0
-    }
-
     /// A request that is as large as the budget has to fit when it is alone.
     fn counted(&self, bytes: usize) -> u64 {
         let bytes = bytes as u64;

@@ -42,11 +42,6 @@ impl Input {
         self.decoder.phase() == Phase::Idle && self.bytes.is_empty()
     }
 
-    /// Whether the node's budget has made room for the requests in it.
-    pub(super) fn is_charged(&self) -> bool {
-        !self.reservation.is_empty()
-    }
-
     /// Appends bytes that were read. Returns false if the node's budget has no room for them, or for the next piece of
     /// a chunked body.
     pub(super) fn keep(&mut self, bytes: &[u8], limits: &Limits) -> bool {

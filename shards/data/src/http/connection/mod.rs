@@ -258,7 +258,6 @@ impl Connection {
         let mut out = edge.out.borrow_mut();
         let mut consumed = 0;
         let mut started = Instant::now();
-        let is_charged = self.input.is_charged();
         let next = loop {
             match self.input.decoder.decode(&bytes[consumed..], &edge.limits) {
                 Decoded::NeedMore { consumed: taken } => {
@@ -319,10 +318,9 @@ impl Connection {
                     }
                 }
                 Decoded::Request { request, .. }
-                    if request.body.len() > UNCHARGED_BODY_BYTES
-                        && !is_charged
-                        && !edge.requests.has_room_for_small() =>
+                    if request.body.len() > UNCHARGED_BODY_BYTES && !edge.requests.has_room_for_small() =>
                 {
+                    // Even if its body is charged already: the work on many small items takes ten times as much.
                     out.reply(&Frame::last(started), &ApiError::buffered().into());
                     break Next::Close;
                 }
