@@ -315,7 +315,7 @@ impl Gate {
         if let Some((failed_at, _)) = self.failed {
             return Some(failed_at + if self.held.is_empty() { INTERVAL } else { RETRY_AFTER });
         }
-        self.chores_at(spooled).into_iter().flatten().chain([self.list_at(now, database)]).min()
+        Some(self.chores_at(spooled).iter().flatten().fold(self.list_at(now, database), |first, &at| first.min(at)))
     }
 
     /// When the list is to be read or added to. That goes before the chores.

@@ -412,8 +412,9 @@ impl Role {
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
-        let due = [log_time, self.control.due(), features, keys, surveys, overview, hints, timeout, standby, spool];
-        self.deadline.set(due.into_iter().flatten().chain(self.admission.due()).min());
+        let (control, room) = (self.control.due(), self.admission.due());
+        let due = [log_time, control, features, keys, surveys, overview, hints, timeout, standby, spool, room];
+        self.deadline.set(due.iter().flatten().min().copied());
         more |= self.deadline.poll(cx).is_ready();
         if more {
             cx.waker().wake_by_ref();

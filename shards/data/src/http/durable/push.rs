@@ -36,8 +36,8 @@ const LINEAR_SEARCH_MAX: usize = 8;
 /// Size in bytes of a record without its id and payload: flags and two lengths.
 const RECORD_OVERHEAD_BYTES: usize = 12;
 
-/// Size in bytes of a rendered result without the transaction id and the queue's name.
-const RESULT_BYTES: usize = 160;
+/// Size in bytes of a rendered result without its own transaction id and the queue's name.
+const RESULT_BYTES: usize = 184;
 
 /// A message to push.
 pub(super) struct Message<'a> {
@@ -64,6 +64,8 @@ pub(super) struct PushPlan {
 struct PlannedItem {
     /// Index of its partition in the parts of the request.
     part: u32,
+    /// Its index in that part.
+    at: u32,
     /// End of its transaction id in `ids`. An item without one has the same end as the item before it.
     id_end: u32,
 }
@@ -127,25 +129,24 @@ pub(super) fn plan<'m>(
     let overhead = RECORD_OVERHEAD_BYTES + producer.map_or(0, str::len);
     for message in messages.clone() {
         let part = parts.index_of((message.queue, message.partition));
-        let size = &mut parts.sizes[part];
-        size.records += 1;
-        size.bytes += message.payload.len() + message.id.map_or(0, str::len) + overhead;
+        let Part { records, bytes, .. } = &mut parts.all[part];
         if let Some(id) = message.id {
             append_string(&mut ids, id);
         }
-        planned.push(PlannedItem { part: part as u32, id_end: ids.len() as u32 });
+        planned.push(PlannedItem { part: part as u32, at: *records as u32, id_end: ids.len() as u32 });
+        *records += 1;
+        *bytes += message.payload.len() + message.id.map_or(0, str::len) + overhead;
     }
     let mut push_parts: Vec<PushPart> = parts
-        .names
+        .all
         .iter()
-        .zip(&parts.sizes)
-        .map(|(&(queue, partition), size)| PushPart {
+        .map(|&Part { name: (queue, partition), records, bytes }| PushPart {
             queue: queue.into(),
             partition: partition.into(),
             records: Records {
-                bytes: Vec::with_capacity(size.bytes),
-                ends: Vec::with_capacity(size.records),
-                hashes: Vec::with_capacity(size.records),
+                bytes: Vec::with_capacity(bytes),
+                ends: Vec::with_capacity(records),
+                hashes: Vec::with_capacity(records),
             },
             was_encrypted: false,
             queue_id: queue_ids.get(queue).copied(),
@@ -185,17 +186,16 @@ pub(super) fn queue_is_gone(queue: &[u8]) -> ApiError {
 /// The distinct partitions of a push.
 #[derive(Default)]
 struct Parts<'i> {
-    /// Their queues and partitions.
-    names: Vec<(&'i str, &'i str)>,
-    sizes: Vec<Size>,
+    all: Vec<Part<'i>>,
     /// Index of the previous item's partition. Most pushes go to few partitions, many to just one.
     last: usize,
     /// Index by name. Empty up to [`LINEAR_SEARCH_MAX`] partitions.
     indexes: HashMap<(&'i str, &'i str), usize>,
 }
 
-#[derive(Default)]
-struct Size {
+struct Part<'i> {
+    /// Its queue and its partition.
+    name: (&'i str, &'i str),
     records: usize,
     bytes: usize,
 }
@@ -203,11 +203,11 @@ struct Size {
 impl<'i> Parts<'i> {
     /// The index of a partition, which is added if it is new.
     fn index_of(&mut self, name: (&'i str, &'i str)) -> usize {
-        if self.names.get(self.last) == Some(&name) {
+        if self.all.get(self.last).is_some_and(|last| last.name == name) {
             return self.last;
         }
-        let known = if self.names.len() <= LINEAR_SEARCH_MAX {
-            self.names.iter().position(|known| *known == name)
+        let known = if self.all.len() <= LINEAR_SEARCH_MAX {
+            self.all.iter().position(|known| known.name == name)
         } else {
             self.indexes.get(&name).copied()
         };
@@ -216,11 +216,10 @@ impl<'i> Parts<'i> {
     }
 
     fn add(&mut self, name: (&'i str, &'i str)) -> usize {
-        let index = self.names.len();
-        self.names.push(name);
-        self.sizes.push(Size::default());
+        let index = self.all.len();
+        self.all.push(Part { name, records: 0, bytes: 0 });
         if index == LINEAR_SEARCH_MAX {
-            self.indexes.extend(self.names.iter().enumerate().map(|(index, &name)| (name, index)));
+            self.indexes.extend(self.all.iter().enumerate().map(|(index, part)| (part.name, index)));
         } else if index > LINEAR_SEARCH_MAX {
             self.indexes.insert(name, index);
         }
@@ -251,8 +250,14 @@ impl PushPlan {
         }
     }
 
+    /// A buffer that has to grow would take twice the size of the response.
+    fn reserve(&self, body: &mut Vec<u8>) {
+        let bytes = self.items.iter().map(|item| RESULT_BYTES + self.queues[item.part as usize].len());
+        body.reserve(bytes.sum::<usize>() + self.ids.len());
+    }
+
     fn render_buffered(&self, ids: BufferedIds, body: &mut Vec<u8>) {
-        body.reserve(self.items.len() * RESULT_BYTES + self.ids.len());
+        self.reserve(body);
         Value::new(body).array(self.places().enumerate(), |(index, (part, at, own_id)), value| {
             let id = ids.of(part, at);
             value.object(|body| {
@@ -267,36 +272,29 @@ impl PushPlan {
 
     /// Each message's part, its place there and its own transaction id, in the order of the request.
     fn places(&self) -> impl Iterator<Item = (usize, usize, &[u8])> {
-        let mut next = vec![0; self.queues.len()];
         let mut id_start = 0;
         self.items.iter().map(move |item| {
-            let part = item.part as usize;
             let own_id = &self.ids[id_start..item.id_end as usize];
             id_start = item.id_end as usize;
-            next[part] += 1;
-            (part, next[part] - 1, own_id)
+            (item.part as usize, item.at as usize, own_id)
         })
     }
 
     /// Renders the results and returns how many messages were stored.
     fn render(&self, parts: &[PushPartResult], body: &mut Vec<u8>) -> u64 {
-        body.reserve(self.items.len() * RESULT_BYTES + self.ids.len());
+        self.reserve(body);
         let mut queued = 0;
         Value::new(body).array(self.results(parts).enumerate(), |(index, result), value| {
             value.object(|body| {
-                member(body, "index").number(index as u64);
+                body.extend_from_slice(br#""index":"#);
+                Value::new(body).number(index as u64);
                 let Some(result) = result else {
                     member(body, "queueName").json(&self.queues[self.items[index].part as usize]);
                     member(body, "status").plain("failed");
                     return member(body, "code").plain(Code::QueueNotFound.word());
                 };
                 queued += u64::from(!result.is_duplicate);
-                member(body, "message_id").plain(result.id.text());
-                result.append_transaction_id(member(body, "transaction_id"));
-                member(body, "queueName").json(result.queue);
-                member(body, "status").plain(if result.is_duplicate { "duplicate" } else { "queued" });
-                member(body, "offset").number(result.offset);
-                result.append_routing(body);
+                result.append_members(body);
             });
         });
         queued
@@ -326,8 +324,7 @@ impl PushPlan {
 
     /// The place in the request of a message, which is given by its part and its place there.
     pub(super) fn position(&self, part: usize, message: usize) -> Option<usize> {
-        let of_part = self.items.iter().enumerate().filter(|(_, item)| item.part as usize == part);
-        of_part.map(|(index, _)| index).nth(message)
+        self.items.iter().position(|item| (item.part as usize, item.at as usize) == (part, message))
     }
 }
 
@@ -344,6 +341,30 @@ pub(super) struct PushedMessage<'p> {
 }
 
 impl PushedMessage<'_> {
+    /// Appends what follows the index in the result of a push. Every message pays for this, so it writes whole fragments.
+    fn append_members(&self, body: &mut Vec<u8>) {
+        let id = self.id.text();
+        body.extend_from_slice(br#","message_id":""#);
+        body.extend_from_slice(&id);
+        if self.own_id.is_empty() {
+            body.extend_from_slice(br#"","transaction_id":""#);
+            body.extend_from_slice(&id);
+            body.push(b'"');
+        } else {
+            body.extend_from_slice(br#"","transaction_id":"#);
+            body.extend_from_slice(self.own_id);
+        }
+        body.extend_from_slice(br#","queueName":"#);
+        body.extend_from_slice(self.queue);
+        if self.is_duplicate {
+            body.extend_from_slice(br#","status":"duplicate","offset":"#);
+        } else {
+            body.extend_from_slice(br#","status":"queued","offset":"#);
+        }
+        Value::new(body).number(self.offset);
+        self.append_routing(body);
+    }
+
     /// Appends a member if the message is not where the producer would expect it.
     pub(super) fn append_routing(&self, body: &mut Vec<u8>) {
         match self.routing {

@@ -47,6 +47,8 @@ pub(super) struct Op<T> {
     pub(super) committing: bool,
     /// Whether it was cancelled during such a commit.
     pub(super) is_cancelled: bool,
+    /// Whether it pushes to a partition whose routing the result has to name.
+    pub(super) is_routed: bool,
     /// The last job that started before the operation came.
     pub(super) last_job_before: JobId,
     /// When it has to be answered at the latest: the end of its wait for messages, or its timeout.
@@ -141,6 +143,7 @@ impl<T> Operations<T> {
             parked: false,
             committing: false,
             is_cancelled: false,
+            is_routed: false,
             last_job_before,
             due_us,
             absent: HashSet::new(),

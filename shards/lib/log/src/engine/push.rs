@@ -86,7 +86,7 @@ impl<T: Copy> Log<T> {
                 return StepResult::Answer(push.verdicts.answer(&push.request.parts));
             }
             let mut results = push.results();
-            self.add_routing(push.request.tenant, &push.request.parts, &mut results);
+            self.add_routing(key, push.request.tenant, &push.request.parts, &mut results);
             return StepResult::Answer(Answer::Pushed(results));
         }
         if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }

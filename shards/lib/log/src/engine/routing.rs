@@ -54,7 +54,11 @@ impl<T: Copy> Log<T> {
         make: bool,
     ) -> Resolution<PartitionSlot> {
         let row = &self.cache[queue].row;
-        match Routing::of(&row.options.topic, name) {
+        let routing = Routing::of(&row.options.topic, name);
+        if routing != Routing::AsNamed {
+            self.ops[key].is_routed = true;
+        }
+        match routing {
             Routing::Hashed(index) => return self.resolve_partition(key, queue, &index.to_string().into(), make),
             Routing::Hidden => {
                 let place = || (row.tenant, Arc::clone(&row.name), Arc::clone(name));
@@ -66,7 +70,10 @@ impl<T: Copy> Log<T> {
     }
 
     /// Tells the results of a request's parts where these have gone.
-    pub(super) fn add_routing(&self, tenant: TenantId, parts: &[PushPart], results: &mut [PushPartResult]) {
+    pub(super) fn add_routing(&self, key: OpKey, tenant: TenantId, parts: &[PushPart], results: &mut [PushPartResult]) {
+        if !self.ops[key].is_routed {
+            return;
+        }
         for (part, result) in parts.iter().zip(results) {
             if let Some(queue) = self.cache.queue(tenant, &part.queue) {
                 result.routing = Routing::of(&self.cache[queue].row.options.topic, &part.partition);

@@ -107,7 +107,7 @@ impl<T: Copy> Log<T> {
             tx.partial = Partial::default();
         }
         let keys = mem::take(&mut tx.keys.results).into_iter().flatten().collect();
-        self.add_routing(tenant, &tx.request.pushes, &mut tx.results.pushes);
+        self.add_routing(key, tenant, &tx.request.pushes, &mut tx.results.pushes);
         let committed = Committed { keys, ..mem::take(&mut tx.results) };
         StepResult::Answer(Answer::Transaction(TransactionOutcome::Committed(committed)))
     }
