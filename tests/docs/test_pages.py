@@ -33,7 +33,7 @@ class Pages(unittest.TestCase):
             # While the port is bound here, the kernel gives it to nobody but the facade, which also sets this option.
             reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             reserved.bind(("127.0.0.1", 0))
-            page = (ROOT / "docs/operate/facade.md").read_text()
+            page = (ROOT / "docs/kafka/facade.md").read_text()
             console.run(page.replace(":9092", f":{reserved.getsockname()[1]}"), port)
 
     def test_relative_links_lead_somewhere(self):

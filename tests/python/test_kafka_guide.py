@@ -1,4 +1,4 @@
-"""docs/guide/kafka.md and exactly-once.md are true: their commands print what they show."""
+"""docs/kafka/clients.md and exactly-once.md are true: their commands print what they show."""
 
 import pathlib
 import re
@@ -15,10 +15,10 @@ import console  # noqa: E402
 
 
 @pytest.mark.parametrize("name, with_java", [
-    ("kafka.md", False), pytest.param("kafka.md", True, marks=pytest.mark.full), ("exactly-once.md", False),
+    ("clients.md", False), pytest.param("kafka.md", True, marks=pytest.mark.full), ("exactly-once.md", False),
 ])
 def test_the_commands_of_the_guide_print_what_it_shows(start_node, name, with_java):
-    page = (ROOT / "docs/guide" / name).read_text()
+    page = (ROOT / "docs/kafka" / name).read_text()
     node = start_node(flag_host=re.search(r"cargo run --release -- --kafka (\S+):9092", page)[1])
     page = page.replace("localhost:9092", node.address)
     if not with_java:

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::socket::{ID, Socket, UPGRADE, call, command, head, masked, text};
 use crate::common::{Broker, SECRET, cpus, token};
 
-const MANUAL: &str = include_str!("../../../docs/guide/access.md");
+const MANUAL: &str = include_str!("../../../docs/operate/access.md");
 const PRIVATE_KEY: &[u8] = include_bytes!("../../../shards/lib/auth/tests/keys/p256.pem");
 const PUBLIC_KEY: &str = include_str!("../../../shards/lib/auth/tests/keys/p256-public.pem");
 
@@ -32,7 +32,7 @@ fn is_given(role: &str, right: &str) -> bool {
         section.lines().find(is_of_role).expect("a row for each role")
     };
     let first = ROLES.iter().position(|role| row(role).contains(&format!("`{right}`")));
-    let first = first.unwrap_or_else(|| panic!("docs/guide/access.md does not say which role may use `{right}`"));
+    let first = first.unwrap_or_else(|| panic!("docs/operate/access.md does not say which role may use `{right}`"));
     ROLES[first..].contains(&role)
 }
 

@@ -1,4 +1,4 @@
-"""docs/guide/from-kafka.md is true: with its settings, MirrorMaker 2 moves topics and groups from Apache Kafka."""
+"""docs/kafka/moving.md is true: with its settings, MirrorMaker 2 moves topics and groups from Apache Kafka."""
 
 import re
 
@@ -13,7 +13,7 @@ from perf.lib.apache_kafka import ApacheKafka, java
 from perf.lib.children import Child
 from perf.lib.place import ROOT
 
-PAGE = (ROOT / "docs/guide/from-kafka.md").read_text()
+PAGE = (ROOT / "docs/kafka/moving.md").read_text()
 WEEK_MS = "604800000"
 TOPICS = {
     TOPIC: (3, {}),

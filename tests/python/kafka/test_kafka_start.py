@@ -69,7 +69,7 @@ def test_the_flag_serves_at_its_address_on_loopback_only_with_eight_partitions(s
     assert not hints(node)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/guide/kafka.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/kafka/clients.md"])
 def test_the_flag_of_a_page_gives_the_settings_of_a_local_broker(page):
     arguments = re.search(r"cargo run --release -- (--kafka \S+)", (ROOT / page).read_text())[1].split()
     printed = run(*arguments, "--check-config").stdout.splitlines()

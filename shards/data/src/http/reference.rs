@@ -203,7 +203,7 @@ pub fn routes_markdown() -> String {
         "# HTTP routes\n\n\
          Bodies and answers are JSON. An error has a status, and a body with `error` for people and `code` for programs: \
          [errors](errors.md). The same as OpenAPI 3.1: `curl localhost:6632/openapi.json`.\n\n\
-         Roles count only if [tokens](../guide/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n",
+         Roles count only if [tokens](../operate/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n",
     );
     let parts = [
         (Surface::Ephemeral, "Ephemeral queues"),
