@@ -15,7 +15,7 @@ import console  # noqa: E402
 
 
 @pytest.mark.parametrize("name, with_java", [
-    ("clients.md", False), pytest.param("kafka.md", True, marks=pytest.mark.full), ("exactly-once.md", False),
+    ("clients.md", False), pytest.param("clients.md", True, marks=pytest.mark.full), ("exactly-once.md", False),
 ])
 def test_the_commands_of_the_guide_print_what_it_shows(start_node, name, with_java):
     page = (ROOT / "docs/kafka" / name).read_text()
