@@ -1,5 +1,5 @@
 //! The pages of `docs/reference` are made from the code. With `QUEEN_UPDATE_REFERENCE=1`, this test writes them;
-//! otherwise it fails if one is out of date.
+//! otherwise it fails if one is out of date. It also fails for a page in `docs/reference/http` that is not generated.
 
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
@@ -16,24 +16,28 @@ fn the_reference_is_up_to_date() {
          what is wrong. A size or a duration may have a [unit](../operate/command.md#values), as in `64MiB` or `30s`.\n\n{}",
         String::from_utf8(settings.stdout).expect("text")
     );
-    let pages = [
-        ("settings.md", settings),
-        ("http.md", queen_data::routes_markdown()),
-        ("errors.md", queen_data::errors_markdown()),
-        ("metrics.md", metrics_markdown()),
+    let mut pages = vec![
+        ("settings.md".to_owned(), settings),
+        ("errors.md".to_owned(), queen_data::errors_markdown()),
+        ("metrics.md".to_owned(), metrics_markdown()),
     ];
+    pages.extend(queen_data::route_pages().into_iter().map(|(name, page)| (format!("http/{name}"), page)));
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
-    for (name, page) in pages {
+    for (name, page) in &pages {
         let path = directory.join(name);
         if env::var_os("QUEEN_UPDATE_REFERENCE").is_some() {
-            fs::create_dir_all(&directory).expect("the directory can be made");
-            fs::write(&path, &page).expect("the page can be written");
+            fs::create_dir_all(directory.join("http")).expect("the directory can be made");
+            fs::write(&path, page).expect("the page can be written");
         }
         let written = fs::read_to_string(&path).unwrap_or_default();
         assert!(
-            written == page,
+            written == *page,
             "docs/reference/{name} is out of date; run: QUEEN_UPDATE_REFERENCE=1 cargo test --test broker reference::"
         );
+    }
+    for entry in fs::read_dir(directory.join("http")).expect("the directory can be read") {
+        let found = format!("http/{}", entry.expect("an entry").file_name().to_string_lossy());
+        assert!(pages.iter().any(|(name, _)| *name == found), "docs/reference/{found} is not generated; remove it");
     }
 }
 

@@ -50,7 +50,7 @@ pub use audit::AUDIT_TARGET;
 pub use facade::{Facade, FacadeConfig, FacadeInit, QueenConfig, QueenConfigError, StagingLimits, run_facade};
 pub use http::{
     ignored::most_similar,
-    reference::{errors_markdown, routes_markdown},
+    reference::{errors_markdown, route_pages},
     routes::{RouteLine, route_lines},
 };
 pub use kafka::KafkaConfig;

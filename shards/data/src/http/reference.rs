@@ -196,102 +196,259 @@ fn append_type(out: &mut Vec<u8>, kind: Kind) {
     }
 }
 
-/// The reference of all routes as Markdown.
+/// The routes that share a page of `docs/reference/http`.
+struct Family {
+    file: &'static str,
+    title: &'static str,
+    /// The page that explains the subject, from `docs` on.
+    guide: &'static str,
+    /// How its paths begin. A route belongs to the family with the longest match.
+    prefixes: &'static [&'static str],
+}
+
+/// Shared fields are written out on the first page that has them, so transactions come after their parts.
+const FAMILIES: &[Family] = &[
+    Family {
+        file: "ephemeral.md",
+        title: "Ephemeral queues",
+        guide: "guide/ephemeral.md",
+        prefixes: &["/api/v1/ephemeral/"],
+    },
+    Family {
+        file: "durable.md",
+        title: "Durable push, pop and ack",
+        guide: "guide/durable.md",
+        prefixes: &["/api/v1/push", "/api/v1/pop", "/api/v1/ack", "/api/v1/lease/"],
+    },
+    Family {
+        file: "queues.md",
+        title: "Durable queues and their options",
+        guide: "guide/durable.md",
+        prefixes: &["/api/v1/configure", "/api/v1/resources/"],
+    },
+    Family {
+        file: "groups.md",
+        title: "Consumer groups",
+        guide: "guide/durable.md",
+        prefixes: &["/api/v1/consumer-groups"],
+    },
+    Family {
+        file: "fetch.md",
+        title: "Reading by offset",
+        guide: "guide/durable.md",
+        prefixes: &["/api/v1/fetch", "/api/v1/partitions/"],
+    },
+    Family {
+        file: "messages.md",
+        title: "Messages, dead letters and traces",
+        guide: "guide/durable.md",
+        prefixes: &["/api/v1/messages", "/api/v1/dlq", "/api/v1/traces"],
+    },
+    Family { file: "keys.md", title: "Keys", guide: "guide/keys.md", prefixes: &["/api/v1/kv"] },
+    Family { file: "locks.md", title: "Locks and semaphores", guide: "guide/locks.md", prefixes: &["/api/v1/locks"] },
+    Family { file: "timers.md", title: "Timers", guide: "guide/timers.md", prefixes: &["/api/v1/timers"] },
+    Family {
+        file: "transactions.md",
+        title: "Transactions",
+        guide: "guide/keys.md",
+        prefixes: &["/api/v1/transaction"],
+    },
+    Family {
+        file: "status.md",
+        title: "Status and analytics",
+        guide: "operate/monitor.md",
+        prefixes: &["/api/v1/status", "/api/v1/stats/", "/api/v1/analytics/"],
+    },
+    Family {
+        file: "system.md",
+        title: "Identity, quotas, maintenance and store features",
+        guide: "operate/access.md",
+        prefixes: &["/auth/", "/api/v1/system/"],
+    },
+    Family {
+        file: "broker.md",
+        title: "Health, metrics and the live page",
+        guide: "operate/monitor.md",
+        prefixes: &["/"],
+    },
+];
+
+/// Longer examples are left to OpenAPI.
+const EXAMPLE_BYTES_MAX: usize = 350;
+
+/// From this many fields in a row that an earlier route has too, a page links to that route instead of repeating them.
+const SHARED_FIELDS_MIN: usize = 4;
+
+/// The family of a route. `None` if it has no path of its own.
+fn family_of(route: Route) -> Option<&'static Family> {
+    let path = route.row().paths.first()?;
+    FAMILIES.iter().max_by_key(|family| {
+        family.prefixes.iter().copied().filter(|&prefix| path.starts_with(prefix)).map(str::len).max()
+    })
+}
+
+/// The pages of `docs/reference/http`, each with the name of its file: `README.md`, and one for each family of routes.
 #[must_use]
-pub fn routes_markdown() -> String {
+pub fn route_pages() -> Vec<(&'static str, String)> {
+    let mut pages = vec![("README.md", index_page())];
+    let mut tables = Vec::new();
+    for family in FAMILIES {
+        let mut text = format!(
+            "# {}\n\nSee also [what all routes share](README.md), and [the manual](../../{}) on this subject.\n",
+            family.title, family.guide
+        );
+        for &route in Route::ALL {
+            if family_of(route).is_some_and(|own| own.file == family.file) {
+                RouteWriter { text: &mut text, tables: &mut tables, file: family.file, route }.append_route();
+            }
+        }
+        pages.push((family.file, text));
+    }
+    pages
+}
+
+fn index_page() -> String {
     let mut text = String::from(
         "# HTTP routes\n\n\
-         Bodies and answers are JSON. An error has a status, and a body with `error` for people and `code` for programs: \
-         [errors](errors.md). The same as OpenAPI 3.1: `curl localhost:6632/openapi.json`.\n\n\
-         Roles count only if [tokens](../operate/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n",
+         These pages list every route with its parameters, the status of a success and, if it is short, an example of the \
+         response. The schema of every response is in the OpenAPI 3.1 document: `curl localhost:6632/openapi.json`.\n\n\
+         | routes | paths begin with |\n|---|---|\n",
     );
-    let parts = [
-        (Surface::Ephemeral, "Ephemeral queues"),
-        (Surface::Durable, "Durable queues"),
-        (Surface::System, "Callers, switches and grants"),
-        (Surface::Node, "The broker itself"),
-    ];
-    for (surface, title) in parts {
-        let _ = write!(text, "\n## {title}\n");
-        for route in Route::ALL.iter().filter(|route| route.row().surface == surface && !route.row().paths.is_empty()) {
-            append_route(&mut text, *route);
-        }
+    for family in FAMILIES {
+        let _ = writeln!(text, "| [{}]({}) | `{}` |", family.title, family.file, family.prefixes.join("`, `"));
     }
-    let _ = write!(
-        text,
-        "\n## Objects in answers\n\n\
-         A member is always there unless it is optional. A time is a string as in RFC 3339, and a map is an object with any \
-         names. {LATER_RELEASES}\n"
+    text.push_str(
+        "\n## What all routes share\n\n\
+         - Requests and responses are JSON, unless a route names another media type. Later releases may add members to any \
+         response, and values to any enumeration.\n\
+         - In a path, `:name` is one percent-encoded segment, and `*name` is the rest of the path with its slashes. A \
+         trailing slash makes another path.\n\
+         - A GET route also accepts HEAD, except for the pops.\n\
+         - An error has a body with `error` for people and `code` for programs. [Errors](../errors.md) lists the codes and \
+         their statuses.\n\
+         - Roles apply only if [tokens](../../operate/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n",
     );
-    render::append_tables(&mut text);
     text
 }
 
-fn append_route(text: &mut String, route: Route) {
-    let row = route.row();
-    let _ = write!(text, "\n### {} {}\n\n{} ", row.method(), row.paths[0], summary(row));
-    for path in &row.paths[1..] {
-        let _ = write!(text, "Also `{path}`. ");
-    }
-    let role = match row.access {
-        Access::Open if matches!(row.paths[0], "/livez" | "/readyz" | "/page/:file") => "none, and no token is needed",
-        Access::Open => "any token, if tokens are required",
-        Access::Read => "`read-only`, `read-write` or `admin`",
-        Access::Push => "`write-only`, `read-write` or `admin`",
-        Access::ReadWrite => "`read-write` or `admin`",
-        Access::Admin => "`admin`",
-    };
-    let _ = writeln!(text, "Role: {role}.");
-    for (title, fields) in [("Query parameter", row.query), ("Body", row.body)] {
-        if !fields.is_empty() {
-            let _ = write!(text, "\n| {title} | type | meaning |\n|---|---|---|\n");
-            append_fields(text, "", fields);
+/// A list of fields that has been written, and where.
+struct Table {
+    fields: &'static [Field],
+    file: &'static str,
+    route: Route,
+}
+
+/// Writes the section of one route.
+struct RouteWriter<'a> {
+    text: &'a mut String,
+    /// Those of all pages so far.
+    tables: &'a mut Vec<Table>,
+    file: &'static str,
+    route: Route,
+}
+
+impl RouteWriter<'_> {
+    fn append_route(&mut self) {
+        let row = self.route.row();
+        let _ = write!(self.text, "\n## {}\n\n{} ", heading(self.route), summary(row));
+        for path in &row.paths[1..] {
+            let _ = write!(self.text, "Also `{path}`. ");
+        }
+        let role = match row.access {
+            Access::Open if matches!(row.paths[0], "/livez" | "/readyz" | "/page/:file") => {
+                "none, and no token is needed"
+            }
+            Access::Open => "any token, if tokens are required",
+            Access::Read if self.route.access(true) == Access::Admin => {
+                "`read-only`, `read-write` or `admin`; with tenants only `admin`"
+            }
+            Access::Read => "`read-only`, `read-write` or `admin`",
+            Access::Push => "`write-only`, `read-write` or `admin`",
+            Access::ReadWrite => "`read-write` or `admin`",
+            Access::Admin => "`admin`",
+        };
+        let _ = writeln!(self.text, "Role: {role}.");
+        for (title, fields) in [("Query parameter", row.query), ("Body", row.body)] {
+            if !fields.is_empty() {
+                let _ = write!(self.text, "\n| {title} | type | meaning |\n|---|---|---|\n");
+                self.append_fields("", fields);
+            }
+        }
+        for &(status, example) in row.answers {
+            let _ = write!(self.text, "\nResponse: {status}");
+            let _ = match answers::success(self.route) {
+                Some(Body::Text(types)) => writeln!(self.text, ", `{}`.", types.join("` or `")),
+                _ if example.is_empty() || example.len() > EXAMPLE_BYTES_MAX => writeln!(self.text, "."),
+                _ => writeln!(self.text, ", such as\n\n```json\n{example}\n```"),
+            };
         }
     }
-    append_answers(text, route);
-}
 
-fn append_answers(text: &mut String, route: Route) {
-    for &(status, example) in route.row().answers {
-        let body = match answers::success(route).filter(|_| status != 204) {
-            None => String::new(),
-            Some(Body::Json(kind)) => format!(", {}", render::in_words(kind)),
-            Some(Body::Text(types)) => format!(", `{}`", types.join("` or `")),
-        };
-        let _ = match example {
-            "" => write!(text, "\nAnswer: {status}{body}.\n"),
-            example => write!(text, "\nAnswer: {status}{body}, such as\n\n```json\n{example}\n```\n"),
-        };
+    /// Appends a row for each field, and those of the objects in it. `parent` is the path to them.
+    fn append_fields(&mut self, parent: &str, fields: &'static [Field]) {
+        let mut rest = fields;
+        while let Some(field) = rest.first() {
+            if let Some((count, place)) = self.written_before(rest) {
+                let paths: Vec<_> = rest[..count].iter().map(|shared| format!("`{parent}{}`", shared.name)).collect();
+                let _ = writeln!(self.text, "| {} | | As {place}. |", paths.join(", "));
+                rest = &rest[count..];
+            } else {
+                self.append_field(parent, field);
+                rest = &rest[1..];
+            }
+        }
+        self.tables.push(Table { fields, file: self.file, route: self.route });
     }
-    if let Some((statuses, kind)) = answers::own_errors(route) {
-        let statuses: Vec<_> = statuses.iter().map(u16::to_string).collect();
-        let _ = write!(text, "\nWith {}: {}.\n", statuses.join(", "), render::in_words(kind));
-    }
-}
 
-/// Appends a row for each field, and those of the objects in it. `parent` is the path to them.
-fn append_fields(text: &mut String, parent: &str, fields: &[Field]) {
-    for field in fields {
+    fn append_field(&mut self, parent: &str, field: &Field) {
         let path = format!("{parent}{}", field.name);
         let words: String;
-        let (kind, members, below) = match field.kind {
-            Kind::Any => ("any", &[][..], ""),
-            Kind::Text => ("string", &[][..], ""),
-            Kind::Boolean => ("boolean", &[][..], ""),
-            Kind::Integer(_) => ("integer", &[][..], ""),
-            Kind::Number => ("number", &[][..], ""),
+        let kind = match field.kind {
+            Kind::Any => "any",
+            Kind::Text => "string",
+            Kind::Boolean => "boolean",
+            Kind::Integer(_) => "integer",
+            Kind::Number => "number",
             Kind::Word(all) => {
                 words = format!("`{}`", all.join("`, `"));
-                (&*words, &[][..], "")
+                words.as_str()
             }
-            Kind::Object(members) => ("object", members, "."),
-            Kind::Objects(members) => ("array of objects", members, "[]."),
-            Kind::Texts => ("array of strings", &[][..], ""),
+            Kind::Object(_) => "object",
+            Kind::Objects(_) => "array of objects",
+            Kind::Texts => "array of strings",
         };
         let required = if field.is_required { ", required" } else { "" };
-        let _ = writeln!(text, "| `{path}` | {kind}{required} | {} |", field.meaning);
-        append_fields(text, &format!("{path}{below}"), members);
+        let _ = writeln!(self.text, "| `{path}` | {kind}{required} | {} |", field.meaning);
+        match field.kind {
+            Kind::Object(members) => self.append_fields(&format!("{path}."), members),
+            Kind::Objects(members) => self.append_fields(&format!("{path}[]."), members),
+            _ => {}
+        }
     }
+
+    /// How many of the first `fields` an earlier table has in the same order, and where that is. `None` if too few.
+    fn written_before(&self, fields: &[Field]) -> Option<(usize, String)> {
+        self.tables.iter().find_map(|table| {
+            let counts = (0..table.fields.len()).map(|start| common_count(&table.fields[start..], fields));
+            let count = counts.max().filter(|&count| count >= SHARED_FIELDS_MIN)?;
+            if table.route == self.route {
+                return Some((count, "above".to_owned()));
+            }
+            let title = heading(table.route);
+            // As GitHub names anchors.
+            let anchor = title.to_lowercase().replace(['/', ':', '*', '.'], "").replace(' ', "-");
+            Some((count, format!("in [{title}]({}#{anchor})", table.file)))
+        })
+    }
+}
+
+fn heading(route: Route) -> String {
+    format!("{} {}", route.row().method(), route.row().paths[0])
+}
+
+/// How many fields two lists begin with that are alike in everything, their members included.
+fn common_count(left: &[Field], right: &[Field]) -> usize {
+    left.iter().zip(right).take_while(|(a, b)| a.name == b.name && format!("{a:?}") == format!("{b:?}")).count()
 }
 
 /// The reference of all error codes as Markdown.

@@ -1,8 +1,6 @@
-//! Writes the descriptions of answers as JSON Schema and as Markdown, for the reference.
+//! Writes the descriptions of answers as JSON Schema, for `/openapi.json`.
 //!
 //! No schema forbids further members, because later releases add some.
-
-use std::fmt::Write as _;
 
 use queen_wire::json::write::{Value, element, member};
 
@@ -80,49 +78,4 @@ fn append_members(out: &mut Vec<u8>, entries: &'static [Entry]) {
             });
         }
     });
-}
-
-/// Appends a section for each named object, with a table of its members.
-pub(crate) fn append_tables(text: &mut String) {
-    for (name, shape) in shapes() {
-        let _ = write!(text, "\n### {name}\n\n{}\n\n| member | type | meaning |\n|---|---|---|\n", shape.meaning);
-        append_rows(text, "", shape.entries);
-    }
-}
-
-/// Appends a row for each member, and for those of the objects without a name in it. `parent` is the path to them.
-fn append_rows(text: &mut String, parent: &str, entries: &'static [Entry]) {
-    for one in members(entries) {
-        let optional = if one.is_always_there { "" } else { ", optional" };
-        let _ = writeln!(text, "| `{parent}{}` | {}{optional} | {} |", one.name, in_words(&one.kind), one.meaning);
-        if let Kind::Object(entries) | Kind::OrNull(&Kind::Object(entries)) = one.kind {
-            append_rows(text, &format!("{parent}{}.", one.name), entries);
-        }
-    }
-}
-
-/// A type in Markdown, with links to the sections of [`append_tables`].
-pub(crate) fn in_words(kind: &Kind) -> String {
-    let within = |inner: &Kind| match inner {
-        Kind::OrNull(_) | Kind::Either(_) => format!("({})", in_words(inner)),
-        _ => in_words(inner),
-    };
-    match *kind {
-        Kind::Any => "any".to_owned(),
-        Kind::Null => "null".to_owned(),
-        Kind::Boolean => "boolean".to_owned(),
-        Kind::Is(value) => format!("`{value}`"),
-        Kind::Count | Kind::Integer => "integer".to_owned(),
-        Kind::Number => "number".to_owned(),
-        Kind::Text => "string".to_owned(),
-        Kind::Time => "time".to_owned(),
-        Kind::Uuid => "UUID".to_owned(),
-        Kind::Word(words) => format!("`{}`", words.join("`, `")),
-        Kind::Object(_) => "object".to_owned(),
-        Kind::Named(shape) => format!("[{}](#{})", shape.name, shape.name.to_lowercase()),
-        Kind::List(item) => format!("array of {}", within(item)),
-        Kind::Map(value) => format!("map of {}", within(value)),
-        Kind::OrNull(inner) => format!("{} or null", in_words(inner)),
-        Kind::Either(forms) => forms.iter().map(in_words).collect::<Vec<_>>().join(" or "),
-    }
 }
