@@ -4,6 +4,9 @@
 //! could escape that by connecting anew, so the first request of a connection waits for the debt that it finds. So does
 //! the one after a pause that was cut short. Requests are charged before they wait, which lines them up in the order
 //! of their arrival, over all shards.
+//!
+//! Refusing instead would lose records that were sent with `acks=0`, use up the retries of other producers, and reorder
+//! what they have in flight.
 
 use std::cell::Cell;
 

@@ -2,6 +2,8 @@
 //!
 //! A connection runs a [`Stopwatch`] for a request that may be slow, and hands it to [`SlowRequests::record`] at the end.
 //! What the shard's thread did in the meantime is known from the runtime's [`Timeline`].
+//!
+//! There is no metric by cause: on a slow disk, it would time every durable push in full.
 
 mod list;
 mod stopwatch;

@@ -149,6 +149,8 @@ pub(super) const PROLONG: Sql = Sql {
 };
 /// Begins a commit that locks a permit. A broker that is paused while it sends the rest of the commit would keep every other
 /// from that lock, so the server ends its session.
+///
+/// Other commits have no such timeout, because a large one on a slow link may need longer.
 pub(super) const LIMIT_PAUSE: Sql = Sql { text: "SET LOCAL idle_in_transaction_session_timeout = '5s'", types: &[] };
 
 /// Whether a permit is among the keys of a commit.

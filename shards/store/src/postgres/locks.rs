@@ -7,6 +7,8 @@
 //!
 //! Older brokers lock each name, however many there are. A trigger on `queen.lane` takes the shared lock for them, at the
 //! same point. `LOCK TABLE` would exclude them too, but also autovacuum.
+//!
+//! A fixed set of locks, chosen by hash, would not help: a large commit needs most of them.
 
 use std::collections::BTreeSet;
 

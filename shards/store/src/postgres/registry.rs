@@ -1,6 +1,9 @@
 //! The registry of a Kafka cluster's brokers. A row is live for its lease after it was written.
 //!
 //! Ages are compared without their sign, so that setting the clock back does not keep a dead broker alive.
+//!
+//! It has a table of its own, so that clients of the key-value routes cannot change it, and a lock on it holds up
+//! nothing else.
 
 use queen_log::kafka::groups::NodeRow;
 use tokio_postgres::types::Type;

@@ -3,6 +3,8 @@
 //! A commit waits for the standby. If that wait is cancelled, or its process or the server ends, the commit is visible
 //! all the same, and a failover may lose it. So to have seen a write does not prove that it is safe. A later commit of
 //! one's own does, since the standby receives the WAL in order.
+//!
+//! Asking how far the standby is would save that commit, but needs a privileged role.
 
 use queen_log::id::Uuid;
 use tokio_postgres::types::{ToSql, Type};

@@ -2,6 +2,9 @@
 //!
 //! While the spool has anything, pushes go behind it. Under steady load it would then never run empty. So when little is
 //! left, new pushes wait here until the drain is done, and go on to the log in their order.
+//!
+//! A push that is in flight when the database fails is not spooled. It may have been committed, and keeping a copy for
+//! that case would cost every push.
 
 use std::{
     collections::VecDeque,

@@ -10,6 +10,9 @@
 //! Numbers are little-endian, names have a varint for their length, and messages are the log's records. The head has a
 //! checksum of its own, so a damaged length is never believed. That sum also depends on the file's id and the record's
 //! offset. So a reader finds the next record behind damage, and never takes bytes of a payload for one.
+//!
+//! A file's name has the store that it is for, so that a broker that has lost its `DATABASE_URL` does not drain into a
+//! new SQLite file.
 
 use std::{fmt, ops::Range, sync::Arc};
 

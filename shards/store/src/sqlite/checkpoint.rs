@@ -14,6 +14,8 @@ use crate::StoreError;
 const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
 
 /// How often the WAL is copied, in its pages of 4 KiB.
+///
+/// That size is SQLite's default. Pages of 8 KiB gain nothing, and pages of 16 KiB slow a single producer by a third.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pace {
     /// The WAL is full with this many. No step is requested from there on: while one runs, a commit skips its checkpoint,

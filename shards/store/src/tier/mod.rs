@@ -19,6 +19,9 @@
 //! reader     reads bodies for loads           check      the operator's commands
 //! pace       how fast bodies move             outages    which reads are left alone
 //! ```
+//!
+//! Tiering needs no store feature of its own: `bodiesApart` already keeps out the releases that know no holders. Bodies
+//! in rows move too, or a queue with small commits would never leave the disk.
 
 pub(crate) mod check;
 mod config;

@@ -11,6 +11,9 @@
 //!
 //! A token is in the database for one period before it is written to the bucket, so a failover that loses the last commits
 //! does not lose it. Old ones stay valid for a while, since a mover that was paused may still write one.
+//!
+//! Without an owner, a restored copy of a store would delete what its original still needs: it has the same index, and
+//! often the same credentials.
 
 use std::{
     cell::RefCell,

@@ -1,4 +1,8 @@
 //! Brings the bodies of an object back to the database, where they are written as those of a push are.
+//!
+//! They move again later, packed with their neighbours. Compaction and key rotation write locally too. So there is one
+//! way into the bucket, and one order of steps that has to survive a crash. In return these bytes pass through the WAL
+//! again.
 
 use std::time::Instant;
 

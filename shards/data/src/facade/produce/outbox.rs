@@ -111,6 +111,8 @@ pub(super) struct Load {
 }
 
 impl Load {
+    /// The first batch always fits. A batch is never split over pushes, since its parts would fill the producer's
+    /// window of five batches.
     fn has_room_for(&self, batch: &Batch, bytes_max: usize) -> bool {
         self.batches.first().is_none_or(|first| {
             !(first.goes_alone || batch.goes_alone)

@@ -2,6 +2,8 @@
 //!
 //! The handlers do not use these tables. `tests/python/api/test_openapi_answers.py` holds the two together: it fails for a
 //! member that is sent and not described, and for one that is described and never sent.
+//!
+//! Handlers write JSON straight into the response buffer, so there are no types to derive the schemas from.
 
 mod consuming;
 mod ephemeral;

@@ -45,6 +45,7 @@ impl Connection {
             return self.keep_unsent(out);
         }
         // Small responses of one turn are written together at its end, so that they wake the client only once.
+        // Deferring every response, with a buffer and a run of its task for each, costs more than it saves.
         if out.bytes().len() <= Buffers::BYTES_MAX && rt::defer_to_turn_end(cx) {
             self.unsent.is_deferred = true;
             self.unsent.bytes = self.edge.buffers.take();

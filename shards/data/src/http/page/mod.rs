@@ -1,5 +1,7 @@
 //! The live page: `/`, and its files below `/page/`. They are in the binary as they stand in `web/`, where `main.js`
 //! says how the page works. They hold no data: the page asks the API for that, with the token of its reader.
+//!
+//! They are plain ES modules without a build step, so building the broker needs no Node.js.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

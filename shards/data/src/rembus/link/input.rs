@@ -84,6 +84,8 @@ impl Input {
             let is_charged =
                 capacity <= UNCHARGED_BYTES || self.charge.get_or_insert_with(|| Buffered::new(node)).grow_to(capacity);
             if !is_charged || self.bytes.try_reserve_exact(capacity - self.bytes.len()).is_err() {
+                // Waiting for room would let partial messages fill the budget for good, and a WebSocket cannot refuse
+                // one message. Closing frees the memory at once, and the component reconnects.
                 let reason = "unfinished messages and requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES";
                 return Err(Close::new(websocket::TRY_AGAIN_LATER, reason));
             }

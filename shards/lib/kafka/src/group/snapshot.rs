@@ -10,6 +10,10 @@
 //! snapshot = format:u8 is_stable:u8 generation:i32 protocol_type protocol_name leader [member]
 //! member   = id [instance_id] profile assignment
 //! ```
+//!
+//! Apache Kafka stores a group when it becomes stable or empty. Here a rebalance and a member's departure are stored
+//! too, so that no generation is used twice and no rebalance waits for a member that has left. Each writes the whole
+//! group.
 
 use bytes::BufMut;
 

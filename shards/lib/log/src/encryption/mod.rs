@@ -12,6 +12,9 @@
 //! it is.
 //!
 //! The log only marks what is to be encrypted. A store seals it, and opens it before the log sees it again.
+//!
+//! The key's id is in the body and not in a column, so no statement changes for plain queues. In return, key rotation
+//! reads every body of its queues.
 
 mod key;
 mod status;

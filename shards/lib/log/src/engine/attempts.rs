@@ -5,6 +5,8 @@
 //!
 //! An expired lease does not tell which message of its run was the cause. So after one, a message gets its last delivery
 //! alone, and the others of the run are not given up with the one that kills its consumer.
+//!
+//! The retry limit counts only the failures that consumers report, so a slow consumer or a restart uses none of it up.
 
 use super::{
     Log,

@@ -6,6 +6,9 @@
 //! A store may write large batches in a pipeline: the bodies of one while it commits the one before. To keep that busy,
 //! all waiting writes go behind the commit in flight as soon as they are large together. And a few small writes do not
 //! wait for a large commit, because the store lets them overtake it.
+//!
+//! No batch waits for a timer. In `perf/compare --only durable-push`, holding one for 300 µs costs 10 %, and sending
+//! the chained batch at three quarters of the recent size costs 10 to 20 %.
 
 use std::mem;
 

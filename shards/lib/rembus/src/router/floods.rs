@@ -125,6 +125,9 @@ impl<H: Host> Router<H> {
     }
 
     /// Notifies the named components for which the change makes the topic reachable or unreachable.
+    ///
+    /// Other Rembus brokers do so, and a component with several links routes by it. So n components with a topic each
+    /// cause n² notices. Further subscribers to a known topic cause none.
     pub(super) fn tell_components(
         &mut self,
         from: PeerKey,

@@ -6,6 +6,9 @@
 //!
 //! After a long *span* without a poll, asleep or busy, bytes may have waited in their sockets. So the next reads also ask
 //! the kernel when they [arrived](super::arrival).
+//!
+//! The kernel's other sources are no substitute. `TCP_INFO` counts in jiffies. `schedstat` is a sum that cannot say
+//! which request was hit, and it misses stolen time.
 
 use std::{
     cell::{Cell, RefCell},

@@ -66,6 +66,9 @@ const OUTLINES: Sql = Sql {
 
 /// Claims the partition `$1` under the number `$2`, for `$3`. Returns a row for [`state`], and the queue's options. A claim
 /// that lasts longer than any should is from before the server's clock was set back.
+///
+/// The claim is committed after the partition's head was read, so a promoted standby that has the claim has all records
+/// that the run relies on.
 const CLAIM: Sql = Sql {
     text: concat!(
         concat!("WITH claimed AS (UPDATE queen.partition SET compactor = $2, claimed_until_us = ", now_us!(), " + $3"),

@@ -68,6 +68,9 @@ pub(in crate::postgres) fn start(server: &Rc<Server>, job: JobId, mut commit: Un
 
 /// The size from which the bodies of a commit go into a table, if any do. For fewer, the larger statement costs more than
 /// `TRUNCATE` saves.
+///
+/// With `QUEEN_PG_BODY_GROUP_BYTES=0`, the commits of some 30 KB in `perf/compare --only durable-batches` take 1.16
+/// times as long. `TRUNCATE` saves some 4 µs a KB later, so the default of 64 KiB is an estimate of where it pays.
 fn group_bytes(server: &Server) -> Option<usize> {
     server.upkeep.takes_bodies().then_some(server.access.config.body_group_bytes.max(1))
 }

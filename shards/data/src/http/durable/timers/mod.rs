@@ -138,6 +138,8 @@ impl Edge {
     }
 
     /// Charges the messages that a request pushes and schedules to its tenant, and gives it the limit for pending timers.
+    ///
+    /// A timer is charged when it is scheduled: when it fires, no client is there to get a 429.
     pub(super) fn charge_schedules(&self, request: &mut TransactionRequest, call: &Call<'_>) -> Result<(), ApiError> {
         let usage = DurableUsage::of_transaction(request);
         if usage.messages == 0 {

@@ -1,6 +1,8 @@
 //! Where the records of a batch are checked: on the shard if that is quick, else on the shard's helper thread.
 //!
 //! A connection checks one batch at a time. That keeps its order, and the helper's queue has at most one batch of each.
+//!
+//! Small batches stay on the shard, because the hop to another thread costs as much as checking one.
 
 use std::{
     cell::Cell,

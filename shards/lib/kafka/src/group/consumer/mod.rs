@@ -88,6 +88,8 @@ pub(super) struct ConsumerGroup {
     revision: u64,
 }
 
+/// Also the error for an unknown group. Apache Kafka's `GROUP_ID_NOT_FOUND` is fatal in clients, and a facade forgets
+/// its members when it restarts.
 pub(super) fn unknown_member() -> KafkaError {
     KafkaError::new(ErrorCode::UNKNOWN_MEMBER_ID, "The group has no such member; it has left, or its session has ended")
 }

@@ -26,6 +26,8 @@ use crate::group::{
 };
 
 /// The first byte. That of a classic group is 1.
+///
+/// An older broker cannot read this format, and the members then join again. So the protocol needs no store feature.
 const FORMAT: u8 = 2;
 
 impl ConsumerGroup {

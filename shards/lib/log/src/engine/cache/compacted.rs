@@ -4,6 +4,8 @@
 //! supersede. Two things follow. Versions have different bounds, so a new segment displaces all that it overlaps. And an
 //! old value must not be delivered once its tombstone may be gone, so segments of a compacted topic expire: a tombstone
 //! outlasts the values of its key by more than [`CACHED_MAX_MS`].
+//!
+//! A notice to the other brokers could not replace the expiry: it may be lost, or find a broker paused.
 
 use std::ops::Range;
 

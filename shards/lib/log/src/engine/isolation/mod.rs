@@ -7,6 +7,9 @@
 //! Kafka's consumers filter as they read. For all other readers, the conversion to records turns hidden batches into
 //! [gaps](crate::segment::Segment::is_gap), which cursors pass without a trace.
 //!
+//! Apache Kafka sends a reader of committed records the aborted batches too, with a list of what to drop. Here they are
+//! left out, since readers over HTTP need that filter anyway.
+//!
 //! [`BatchFilter`]: crate::kafka::aborted::BatchFilter
 
 mod aborted;

@@ -3,6 +3,9 @@
 //! Appends drive it, so it keeps up with any writer and never looks at an idle partition. A partition that has grown by a
 //! [part](GROWTH_PARTS) of its limit is trimmed after a [moment](GATHER_US), and one that has grown less in the next
 //! round. Only a limit that is new to this broker has all partitions of its queue trimmed, once: that is a sweep.
+//!
+//! A running total in each segment would save measuring, but every append would pay for it, and older brokers would not
+//! write it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
