@@ -79,7 +79,7 @@ class SlowNetwork(httpx.AsyncHTTPTransport):
 
 
 async def test_fault_01_consumers_survive_a_rolling_restart(cluster):
-    """Consumers do what docs/operate/cluster.md says: they call `consume()` again if a request has crossed the close of
+    """Consumers do what docs/operate/cluster-changes.md says: they call `consume()` again if a request has crossed the close of
     its connection. That may happen to any of them, and does happen to the first.
 
     That a stopping broker answers late connections is tested in tests/broker/mesh/late.rs.

@@ -5,7 +5,7 @@ metadata:
   labels: { app.kubernetes.io/name: queen }
 spec:
   serviceName: queen-kafka
-  # QUEEN_MESH_PEERS names as many. Change that first: docs/operate/cluster.md.
+  # QUEEN_MESH_PEERS names as many. Change that first: docs/operate/cluster-changes.md.
   replicas: 3
   podManagementPolicy: Parallel
   # DNS may give out a pod's old address for 30 s. The next pod stops only when all have found the new one.

@@ -202,6 +202,8 @@ impl Outbound {
     pub(crate) fn ended(&mut self, is_own: bool, legacy: bool, jitter: u64, now_ms: u64) {
         // A listener that closed or stayed silent instead of sending a challenge may be a queen-engine. One that has
         // authenticated before is not: an attacker may keep it busy to make it look like one.
+        // If all of a peer's slots for unfinished handshakes are taken when it is first dialled, it is mistaken for
+        // one, and is no member until that connection ends.
         let unchallenged = matches!(self.link, Link::Proving { .. }) && self.server_id.is_none();
         self.legacy_handshake = legacy && unchallenged && !self.legacy_handshake;
         // The old handshake has no answer. Only a connection that lasts shows that it went well.

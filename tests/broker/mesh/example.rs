@@ -1,4 +1,4 @@
-//! The example of docs/operate/cluster.md with six rooms on three nodes, using its curl commands.
+//! The example of docs/operate/cluster.md with six rooms on three nodes.
 
 use std::process::Command;
 

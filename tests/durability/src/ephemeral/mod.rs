@@ -38,7 +38,7 @@ const LEASE: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(5);
 
 /// How long pops wait. Both releases can hang if a pop's wait ends while a new owner cannot be reached yet
-/// (docs/operate/upgrade.md), so messages have to come before that.
+/// (docs/operate/older-releases.md), so messages have to come before that.
 const WAIT_MS: u64 = 4_000;
 
 /// Clients that send requests, and clients that reply to them.

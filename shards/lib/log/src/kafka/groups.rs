@@ -287,6 +287,9 @@ pub struct CommittedOffset {
     /// log. The cursor is then at 0, and only its note has the value.
     pub next: i64,
     /// The leader epoch of the last record that was read, or -1.
+    ///
+    /// It is stored as it came. It cannot correct an offset after a loss of records, because Sarama sends an old epoch
+    /// with sound offsets.
     pub leader_epoch: i32,
     /// The client's own text.
     pub metadata: String,

@@ -35,8 +35,10 @@ const LATENCY_CRITICAL: Duration = Duration::from_secs(1);
 pub(crate) enum Command {
     /// Check that a broker serves
     ///
-    /// Critical if it cannot be reached, is stopping, has a stalled core, or cannot use its store. A warning if
-    /// maintenance is on or members are missing. Where tokens are required, those two need one that may read /status.
+    /// Critical if it cannot be reached, is stopping, has a stalled core, cannot use its store or cannot drain its
+    /// spool. It warns of maintenance, of missing members and broken links to them, and of problems with the spool,
+    /// timers, keys, encryption, compaction, tiering or damaged segments. Where tokens are required, the warnings need
+    /// one that may read /status.
     Health {
         /// Warn if the broker sees fewer members than this, itself included
         #[arg(long, value_name = "N")]

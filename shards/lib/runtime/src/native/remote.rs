@@ -3,6 +3,8 @@
 //! They put the task into a queue, which the executor takes in each turn. Only a sleeping executor costs them a system
 //! call: they write to an eventfd that it polls. Nobody reads the eventfd, because every write is an event, and its
 //! counter has 64 bits.
+//!
+//! The queue has a lock, which a waker takes briefly: once for each batch of a lane, never for each message.
 
 use std::{
     collections::VecDeque,
