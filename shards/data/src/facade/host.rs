@@ -18,6 +18,8 @@ use crate::{
     net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
 };
 
+const LOG_TARGET: &str = "queen_data::facade::host";
+
 /// The size of the buffer into which all connections of an executor read.
 const SCRATCH_BYTES: usize = 64 * 1024;
 
@@ -113,7 +115,7 @@ impl Host for FacadeHost {
     fn accept_failed(&self, error: &io::Error) {
         if self.now_ms() >= self.next_accept_warning_ms.get() {
             self.next_accept_warning_ms.set(self.now_ms() + ACCEPT_WARNING_INTERVAL_MS);
-            tracing::warn!(shard = self.id(), %error, "cannot accept connections; trying again");
+            tracing::warn!(target: LOG_TARGET, shard = self.id(), %error, "cannot accept connections; trying again");
         }
     }
 }

@@ -13,6 +13,8 @@ use super::{
 };
 use crate::kafka::Host as _;
 
+const LOG_TARGET: &str = "queen_data::facade::run";
+
 /// How often connections are checked for their deadlines.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -50,7 +52,10 @@ pub fn run_facade(
         wait_until(&kafka, || kafka.connections() == 0, deadline_ms).await;
         if kafka.connections() > 0 {
             let (shard, connections) = (kafka.host().id(), kafka.connections());
-            tracing::warn!(shard, connections, "shutdown grace period expired; closing remaining connections");
+            tracing::warn!(
+                target: LOG_TARGET,
+                shard, connections, "shutdown grace period expired; closing remaining connections"
+            );
         }
         // The connections of the other executors may need the state that this one owns.
         facade.executor_is_drained();

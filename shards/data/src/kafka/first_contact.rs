@@ -27,6 +27,8 @@ use super::{
     storage::{Credential, Refusal, Storage, TopicList},
 };
 
+const LOG_TARGET: &str = "queen_data::kafka::first_contact";
+
 /// How long a list waits for the widths of its queues to be stored, and how often it looks. After that it shows the
 /// widths that they are about to get.
 const LIST_WAIT_MS: u64 = 2000;
@@ -133,6 +135,7 @@ impl<H: Host> FirstContact<H> {
         let is_wide = width == DefaultWidth::WIDE && !matches!(self.default_width, DefaultWidth::Set(_));
         if is_wide && !self.host.shared().has_hinted_at_width.swap(true, Ordering::Relaxed) {
             tracing::info!(
+                target: LOG_TARGET,
                 topic,
                 "kafka: a topic has got {width} partitions by default, and tools such as Streams are slow with so many; \
                  for fewer in new topics, set QUEEN_KAFKA_DEFAULT_PARTITIONS or start with --kafka HOST:PORT"

@@ -53,6 +53,8 @@ use crate::net::{
     stream::Stream,
 };
 
+const LOG_TARGET: &str = "queen_data::kafka";
+
 /// A shard logs at most one warning of each kind for an address within this time, and at most [`WARNINGS_MAX`] in all.
 const WARNING_INTERVAL_MS: u64 = 60_000;
 const WARNINGS_MAX: usize = 100;
@@ -145,7 +147,7 @@ impl<H: Host> Kafka<H> {
         let stream = match self.config.tls.as_ref().map(|tls| tls.accept()) {
             None => Stream::Plain(tcp),
             Some(Ok(session)) => Stream::tls(tcp, session, &[]),
-            Some(Err(error)) => return tracing::error!(%error, "cannot start a TLS session"),
+            Some(Err(error)) => return tracing::error!(target: LOG_TARGET, %error, "cannot start a TLS session"),
         };
         if self.shared().connections.take(1) == 0 {
             self.counters.borrow_mut().connections_refused += 1;
@@ -201,7 +203,7 @@ impl<H: Host> Kafka<H> {
             self.warnings_until_ms.set(now_ms + WARNING_INTERVAL_MS);
         }
         if warnings.len() < WARNINGS_MAX && warnings.insert((from, event)) {
-            tracing::warn!(from = from.map(tracing::field::display), "{event}: {reason}");
+            tracing::warn!(target: LOG_TARGET, from = from.map(tracing::field::display), "{event}: {reason}");
         }
     }
 }

@@ -16,6 +16,8 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::{Host, Kafka, Storage, host::Millis, storage::Refusal};
 
+const LOG_TARGET: &str = "queen_data::kafka::registry";
+
 /// How long a stopping broker tries to hand its node id back.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,6 +58,7 @@ impl<H: Host> Kafka<H> {
         let leave = self.storage().remove_node(&self.config.cluster_id, row);
         if !matches!(rt::timeout(LEAVE_TIMEOUT, leave).await, Some(Ok(()))) {
             tracing::warn!(
+                target: LOG_TARGET,
                 "could not leave the Kafka registry; other brokers take over after QUEEN_KAFKA_CLUSTER_TTL_MS"
             );
         }
@@ -99,7 +102,10 @@ impl<H: Host> Kafka<H> {
                 RegistryStatus::Waiting => {
                     contact.borrow_mut().excused_until_ms = self.excuse_ends_ms(timing);
                     if !std::mem::replace(&mut was_waiting, true) {
-                        tracing::info!("Kafka node id {id} is still registered; waiting for that to expire");
+                        tracing::info!(
+                            target: LOG_TARGET,
+                            "Kafka node id {id} is still registered; waiting for that to expire"
+                        );
                     }
                 }
                 RegistryStatus::Duplicate(duplicate) => {
@@ -117,9 +123,12 @@ impl<H: Host> Kafka<H> {
         if self.view().cluster != view.cluster {
             let nodes: Vec<_> =
                 view.cluster.nodes().iter().map(|node| format!("{}={}", node.id, node.address)).collect();
-            tracing::info!("Kafka cluster changed: {}", nodes.join(", "));
+            tracing::info!(target: LOG_TARGET, "Kafka cluster changed: {}", nodes.join(", "));
             if view.cluster.nodes().iter().filter(|node| node.address == self.config.node.address).count() > 1 {
-                tracing::warn!("another Kafka node has the same QUEEN_KAFKA_ADVERTISED_ADDR; each needs its own");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "another Kafka node has the same QUEEN_KAFKA_ADVERTISED_ADDR; each needs its own"
+                );
             }
         }
         self.shared().view.store(Arc::new(view));
@@ -134,10 +143,14 @@ impl<H: Host> Kafka<H> {
             let is_lost = self.host.now_ms() >= self.view().lease_ms.end.max(*excused_until_ms);
             match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
                 (false, true) => tracing::error!(
+                    target: LOG_TARGET,
                     reason = refusal.as_ref().map_or("no answer in time", |refusal| &refusal.message),
                     "cannot reach the Kafka registry: group requests get COORDINATOR_NOT_AVAILABLE; produce and fetch do not need it"
                 ),
-                (true, false) => tracing::info!("the Kafka registry is reachable again; consumer groups resume"),
+                (true, false) => tracing::info!(
+                    target: LOG_TARGET,
+                    "the Kafka registry is reachable again; consumer groups resume"
+                ),
                 _ => {}
             }
         }

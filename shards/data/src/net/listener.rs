@@ -5,6 +5,8 @@ use std::{io, rc::Rc, time::Duration};
 
 use queen_runtime::{self as rt, Task, TcpListener, TcpStream};
 
+const LOG_TARGET: &str = "queen_data::net::listener";
+
 /// The pause after a failed accept, which means that the process lacks file descriptors or memory. It doubles with
 /// every failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -57,6 +59,9 @@ async fn accept_all(listener: Rc<TcpListener>, on_accept: Rc<impl Fn(io::Result<
 /// Lets the connections of a port know when their requests have arrived. They are served without that, too.
 pub(crate) fn stamp_arrivals(listener: &TcpListener) {
     if let Err(error) = listener.stamp_arrivals() {
-        tracing::warn!(%error, "no timestamps on packets: `queen slow` will miss most waits before a request is read");
+        tracing::warn!(
+            target: LOG_TARGET,
+            %error, "no timestamps on packets: `queen slow` will miss most waits before a request is read"
+        );
     }
 }

@@ -8,6 +8,8 @@ use std::{cell::RefCell, mem, rc::Rc};
 use futures_channel::oneshot::{self, Receiver, Sender};
 use queen_runtime as rt;
 
+const LOG_TARGET: &str = "queen_data::net::shared_reads";
+
 /// The most lists that are shared at a time.
 const LISTS_MAX: usize = 64;
 
@@ -51,7 +53,7 @@ impl<K: Clone + PartialEq + 'static, V: Clone + 'static> SharedReads<K, V> {
     /// Reads a list again and again, until nobody waits for it.
     async fn serve<F: Future<Output = V>>(self, list: K, read: impl Fn(K) -> F) {
         while let Some(clients) = self.take_clients(&list) {
-            tracing::debug!(clients = clients.len(), "reading a list from the store");
+            tracing::debug!(target: LOG_TARGET, clients = clients.len(), "reading a list from the store");
             let result = read(list.clone()).await;
             for (index, client) in clients.into_iter().enumerate() {
                 // One response is made and sent before the next, or they would all need their memory at once.

@@ -22,6 +22,8 @@ use rustls::{
     server::NoServerSessionStorage,
 };
 
+const LOG_TARGET: &str = "queen_data::net::tls";
+
 /// A certificate that expires within this time is logged as a warning.
 const EXPIRES_SOON_S: i64 = 14 * 24 * 3600;
 
@@ -128,11 +130,11 @@ impl Tls {
         let at = UNIX_EPOCH + Duration::from_secs(u64::try_from(expires_s).unwrap_or(0));
         let at = humantime::format_rfc3339_seconds(at);
         if left_s <= 0 {
-            tracing::warn!("TLS certificate of the {port} port expired at {at}: clients refuse it");
+            tracing::warn!(target: LOG_TARGET, "TLS certificate of the {port} port expired at {at}: clients refuse it");
         } else if left_s < EXPIRES_SOON_S {
-            tracing::warn!("TLS certificate of the {port} port expires soon, at {at}");
+            tracing::warn!(target: LOG_TARGET, "TLS certificate of the {port} port expires soon, at {at}");
         } else {
-            tracing::info!("TLS certificate of the {port} port is valid until {at}");
+            tracing::info!(target: LOG_TARGET, "TLS certificate of the {port} port is valid until {at}");
         }
     }
 

@@ -27,6 +27,8 @@ use rustix::{
 use super::site::Site;
 use crate::{compaction::Compactor, database::Job, encryption::Rotation, outcomes::Outcomes};
 
+const LOG_TARGET: &str = "queen_store::bodies::rewriter";
+
 /// The pause after the start, after a notification, and after a failure. What notifies is only about to be written.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -160,7 +162,7 @@ fn rotate(site: &mut dyn Site, rotation: &mut Rotation, pace: &Pace) -> Duration
             Ok(None) => {}
             Ok(Some(pause)) => return pause,
             Err(failure) => {
-                tracing::debug!("the change of encryption keys was interrupted: {failure}");
+                tracing::debug!(target: LOG_TARGET, "the change of encryption keys was interrupted: {failure}");
                 return PAUSE;
             }
         }

@@ -36,6 +36,8 @@ use crate::{
     retention::REMOVAL_DELAY_US,
 };
 
+const LOG_TARGET: &str = "queen_store::compaction";
+
 /// What the options of a compacted topic contain, as a pattern for `LIKE`. Those of some others do too.
 const MAY_BE_COMPACTED: &str = r#"%"cleanup.policy":"%compact%"#;
 
@@ -127,7 +129,7 @@ impl Compactor {
                 if has_topics { QUIET_PAUSE } else { IDLE_PAUSE }
             }
             Err(failure) => {
-                tracing::debug!("the search for partitions to compact was interrupted: {failure}");
+                tracing::debug!(target: LOG_TARGET, "the search for partitions to compact was interrupted: {failure}");
                 QUIET_PAUSE
             }
         };
@@ -192,7 +194,7 @@ impl Compactor {
                 outcome.map(|undecodable| {
                     if let Some(offsets) = undecodable.filter(|_| progress.undecodable.is_none()) {
                         let (tenant, queue, partition) = (queue.tenant, &queue.name, &partition.name);
-                        tracing::warn!(%tenant, ?queue, ?partition, ?offsets, "{UNDECODABLE}");
+                        tracing::warn!(target: LOG_TARGET, %tenant, ?queue, ?partition, ?offsets, "{UNDECODABLE}");
                     }
                 })
             }
@@ -204,7 +206,10 @@ impl Compactor {
         };
         if !pace.is_stopped() {
             let (tenant, retry_s) = (queue.tenant, retry_time.as_secs());
-            tracing::warn!(%tenant, queue = ?queue.name, partition = ?partition.name, retry_s, "not compacted: {error}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                %tenant, queue = ?queue.name, partition = ?partition.name, retry_s, "not compacted: {error}"
+            );
         }
         Some(Note::Failed { at: Instant::now(), retry_time })
     }

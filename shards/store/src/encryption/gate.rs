@@ -33,6 +33,8 @@ use crate::{
     spool::Seals,
 };
 
+const LOG_TARGET: &str = "queen_store::encryption::gate";
+
 /// The number of the gate's job.
 pub(crate) const JOB: u64 = u64::MAX - 40;
 
@@ -162,6 +164,7 @@ impl Gate {
     pub(crate) fn note_deletion(&self, tenant: TenantId, queue: &Arc<str>, is_known: bool) {
         if !self.is_required && (is_known || self.ledger.lists(tenant, queue)) {
             tracing::warn!(
+                target: LOG_TARGET,
                 %tenant,
                 queue = &**queue,
                 "an encrypted queue is being deleted: one that is made with its name is not encrypted until it gets encryptionEnabled"
@@ -224,6 +227,7 @@ impl Gate {
         if self.keys.present().is_none() && self.warned_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
             self.warned_at = Some(Instant::now());
             tracing::warn!(
+                target: LOG_TARGET,
                 "a queue with encryptionEnabled has got payloads in plain, because QUEEN_ENCRYPTION_KEY has no key here; they are \
                  encrypted once every broker has one"
             );

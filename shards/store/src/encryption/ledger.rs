@@ -11,6 +11,8 @@ use queen_log::{
 
 use super::{KeyTable, QueueKeyRow, Seal};
 
+const LOG_TARGET: &str = "queen_store::encryption::ledger";
+
 /// The copy.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
@@ -70,7 +72,10 @@ impl Ledger {
             if let Some(missing) = row.seal.filter(|&key| !self.keys.has(key)).map(MissingKey) {
                 // One line is enough for all the queues that a forgotten key locks.
                 if !reported.contains_key(&row.queue) && !std::mem::replace(&mut has_reported, true) {
-                    tracing::error!(tenant = %row.tenant, queue = &*row.name, "pushes and reads are refused: {missing}");
+                    tracing::error!(
+                        target: LOG_TARGET,
+                        tenant = %row.tenant, queue = &*row.name, "pushes and reads are refused: {missing}"
+                    );
                 }
                 self.locked.insert(row.queue, missing);
                 self.locked_names.insert((row.tenant, Arc::clone(&row.name)), missing);

@@ -39,6 +39,8 @@ pub use self::{
 };
 use crate::{StoreConfig, StoreError};
 
+const LOG_TARGET: &str = "queen_store::encryption";
+
 /// How often a broker reads the list, and tells which key it writes with.
 const INTERVAL: Duration = Duration::from_secs(3);
 
@@ -53,6 +55,7 @@ pub(crate) const SILENCE_MAX_US: i64 = 15_000_000;
 pub(crate) fn warn_if_turned_off(queue: &QueueRow, new: &QueueOptions) {
     if queue.options.encryption_enabled && !new.encryption_enabled {
         tracing::warn!(
+            target: LOG_TARGET,
             tenant = %queue.tenant,
             queue = &*queue.name,
             "encryptionEnabled is turned off, so new messages are not encrypted; QUEEN_ENCRYPTION_REQUIRED would prevent that"
@@ -74,12 +77,13 @@ pub(crate) fn check_keys(config: &StoreConfig, control: Option<&Control>) -> Res
     }
     match (malformed.map(StoreError::MalformedKey), keys.present()) {
         (Some(error), _) if is_on == Some(true) => return Err(error),
-        (Some(error), _) => tracing::error!("nothing is encrypted: {error}"),
+        (Some(error), _) => tracing::error!(target: LOG_TARGET, "nothing is encrypted: {error}"),
         (None, Some(present)) => {
             let previous: Vec<_> = keys.ids().skip(1).collect();
-            tracing::info!(%present, ?previous, "the ids of the encryption keys");
+            tracing::info!(target: LOG_TARGET, %present, ?previous, "the ids of the encryption keys");
             if is_on == Some(false) {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "no queue is encrypted: the store feature encryption is off; {}",
                     Feature::Encryption.remedy()
                 );

@@ -14,6 +14,8 @@ use queen_log::{
     timer::{TimerChange, TimerRow, TimerWrite},
 };
 
+const LOG_TARGET: &str = "queen_store::encryption::payloads";
+
 /// The writes of a commit.
 pub(crate) struct Writes<'a> {
     batch: Option<&'a mut Batch>,
@@ -147,7 +149,7 @@ pub(crate) fn open_letters(keys: &KeyRing, rows: &mut [LetterRow], queue: Option
             Err(OpenError::Missing(missing)) => return Err(missing),
             // Like any record that cannot be decoded, it is listed without a payload, and is not put back.
             Err(damaged @ OpenError::Damaged) => {
-                tracing::error!(id = %letter.id, "a dead letter cannot be read: {damaged}");
+                tracing::error!(target: LOG_TARGET, id = %letter.id, "a dead letter cannot be read: {damaged}");
                 letter.record.clear();
             }
         }

@@ -24,6 +24,8 @@ use queen_log::{
 use super::{Copies, INTERVAL, KeyJob, KeyOutcome, KeyTable, QueueKeyRow, SILENCE_MAX_US};
 use crate::bodies::{replace::Replacement, site::Site};
 
+const LOG_TARGET: &str = "queen_store::encryption::rotation";
+
 /// A broker that has its database alone only waits for its own commits that are under way.
 const SETTLE_ALONE_US: i64 = 2_000_000;
 
@@ -261,9 +263,15 @@ impl Pass {
         }
         let (QueueKeyRow { tenant, name, .. }, moved, damaged) = (&self.rows[0], self.moved, self.damaged);
         if damaged > 0 {
-            tracing::error!(%tenant, queue = &**name, %key, moved, damaged, "damaged payloads were not moved to the present key");
+            tracing::error!(
+                target: LOG_TARGET,
+                %tenant, queue = &**name, %key, moved, damaged, "damaged payloads were not moved to the present key"
+            );
         } else if moved > 0 {
-            tracing::info!(%tenant, queue = &**name, %key, moved, "old payloads were moved to the present key");
+            tracing::info!(
+                target: LOG_TARGET,
+                %tenant, queue = &**name, %key, moved, "old payloads were moved to the present key"
+            );
         }
         Ok(())
     }

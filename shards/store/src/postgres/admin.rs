@@ -22,6 +22,8 @@ use super::{
 };
 use crate::{facade, options_text, random};
 
+const LOG_TARGET: &str = "queen_store::postgres::admin";
+
 const REVISION: Sql = Sql {
     text: concat!("SELECT ", queue_columns!(), ", q.revision FROM ", queue_by_name!("$1", "$2"), " q"),
     types: &[Type::UUID, Type::TEXT],
@@ -199,7 +201,7 @@ async fn delete(session: &Session, tenant: TenantId, name: &str) -> Result<Optio
     let queue = id(&row, 0)?;
     // The queue is gone in any case, and the offsets would go with their transactions.
     if let Err(error) = staged_offsets::forget_queue(session, tenant, queue).await {
-        tracing::debug!("staged offsets of a deleted queue not removed yet: {error}");
+        tracing::debug!(target: LOG_TARGET, "staged offsets of a deleted queue not removed yet: {error}");
     }
     Ok(Some(queue))
 }

@@ -10,6 +10,8 @@ use super::{
 };
 use crate::database::JobOutput;
 
+const LOG_TARGET: &str = "queen_store::postgres::declarations";
+
 const LOAD: Sql = Sql { text: "SELECT tenant, queue, options, updated_at_ms FROM queen.ephemeral_queue", types: &[] };
 const DECLARE: Sql = Sql {
     text: "INSERT INTO queen.ephemeral_queue (tenant, queue, options, updated_at_ms)
@@ -99,7 +101,7 @@ pub(super) async fn import(session: &Session, declared: &[Declaration]) -> Resul
     let times: Vec<_> = declared.iter().map(|declared| declared.updated_at_ms.cast_signed()).collect();
     let taken = session.query(&IMPORT, &[&tenants, &queues, &options, &times]).await?;
     if !taken.is_empty() {
-        tracing::info!("imported {} declarations from the data directory", taken.len());
+        tracing::info!(target: LOG_TARGET, "imported {} declarations from the data directory", taken.len());
     }
     Ok(())
 }

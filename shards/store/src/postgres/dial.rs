@@ -22,6 +22,8 @@ use super::{
     watched_socket::WatchedSocket,
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::dial";
+
 /// The name of a unix-domain socket, up to the port.
 const SOCKET_NAME: &str = ".s.PGSQL.";
 
@@ -213,12 +215,23 @@ async fn drive(mut connection: Connection<WatchedSocket, Encrypted>, cut: Rc<Not
         match next.await {
             // The server reports success next. Without the connection the commit is in doubt instead, as it should be.
             Some(Ok(AsyncMessage::Notice(notice))) if is_unreplicated_commit(&notice) => {
-                return tracing::warn!("a commit has not reached the synchronous standby: {}", notice.message());
+                return tracing::warn!(
+                    target: LOG_TARGET,
+                    "a commit has not reached the synchronous standby: {}", notice.message()
+                );
             }
             // The server logs notices too, and operators of the broker do not need them.
-            Some(Ok(AsyncMessage::Notice(notice))) => tracing::debug!("notice from PostgreSQL: {notice}"),
+            Some(Ok(AsyncMessage::Notice(notice))) => tracing::debug!(
+                target: LOG_TARGET,
+                "notice from PostgreSQL: {notice}"
+            ),
             Some(Ok(_)) => {}
-            Some(Err(error)) => return tracing::debug!("connection to PostgreSQL closed: {}", error_text(&error)),
+            Some(Err(error)) => {
+                return tracing::debug!(
+                    target: LOG_TARGET,
+                    "connection to PostgreSQL closed: {}", error_text(&error)
+                );
+            }
             None => return,
         }
     }

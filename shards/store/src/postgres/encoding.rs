@@ -7,6 +7,8 @@ use super::{
     values::get,
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::encoding";
+
 const FIND: Sql = Sql {
     text: "SELECT current_setting('server_encoding'), EXISTS (
         SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -39,6 +41,7 @@ pub(super) async fn refused(session: &Session) -> Result<Option<String>, QueryEr
         (name, _) if name == "UTF8" || name == "SQL_ASCII" => {}
         (name, false) => return Ok(Some(name)),
         (name, true) => tracing::warn!(
+            target: LOG_TARGET,
             "the database has the encoding {name}, so names with other characters are refused: {REMEDY}, \
              and restore a dump of the schema queen there"
         ),

@@ -13,6 +13,8 @@ use tokio_postgres::error::{DbError, SqlState};
 
 use crate::outcomes::Outcomes;
 
+const LOG_TARGET: &str = "queen_store::postgres::faults";
+
 /// An error that has not occurred for this long is logged again.
 const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
@@ -32,7 +34,10 @@ impl Faults {
     pub(super) fn statement(&self, error: &DbError) {
         self.outcomes.count(kind(error.code()));
         if self.should_log(error.code().code()) {
-            tracing::error!("PostgreSQL rejected a statement: {} ({})", error.message(), error.code().code());
+            tracing::error!(
+                target: LOG_TARGET,
+                "PostgreSQL rejected a statement: {} ({})", error.message(), error.code().code()
+            );
         }
     }
 
@@ -40,7 +45,7 @@ impl Faults {
     pub(super) fn conflicts(&self, reason: &str) {
         self.outcomes.count(StoreFault::Timeout);
         if self.should_log("conflicts") {
-            tracing::error!("PostgreSQL statement failed after all retries: {reason}");
+            tracing::error!(target: LOG_TARGET, "PostgreSQL statement failed after all retries: {reason}");
         }
     }
 

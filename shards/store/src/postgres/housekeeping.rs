@@ -13,6 +13,8 @@ use super::{
 };
 use crate::retention::{REMOVAL_DELAY_US, STEP_BYTES, STEP_SEGMENTS};
 
+const LOG_TARGET: &str = "queen_store::postgres::housekeeping";
+
 /// Removes at most `$2` segments of deleted queues, and about `$3` bytes, from the partition `$1` on. Returns the last
 /// partition that had any.
 ///
@@ -73,7 +75,7 @@ pub(super) async fn sweep(server: Rc<Server>, session: Rc<Session>) {
         return;
     }
     if let Err(error) = try_sweep(&server, &session).await {
-        tracing::debug!("obsolete rows not removed yet: {error}");
+        tracing::debug!(target: LOG_TARGET, "obsolete rows not removed yet: {error}");
     }
     server.upkeep.note_swept();
     server.is_sweeping.set(false);

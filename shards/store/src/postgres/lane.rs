@@ -40,6 +40,8 @@ use super::{
 };
 use crate::{database::JobOutput, random, retention::REMOVAL_DELAY_US};
 
+const LOG_TARGET: &str = "queen_store::postgres::lane";
+
 /// How long a batch that was not committed waits for an unreachable server.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -283,7 +285,7 @@ impl Lane {
                 QueryError::Rejected(reason) if !in_doubt => return Err(StoreFailure::Refused(reason)),
                 QueryError::Rejected(_) => {}
                 QueryError::ConnectionLost(reason) => {
-                    tracing::debug!("connection lost during a commit: {reason}");
+                    tracing::debug!(target: LOG_TARGET, "connection lost during a commit: {reason}");
                     self.session = None;
                     in_doubt = true;
                 }
@@ -292,7 +294,10 @@ impl Lane {
                     if !in_doubt {
                         return Err(StoreFailure::Unavailable(reason));
                     }
-                    tracing::warn!("batch in doubt, checking again whether it was committed: {reason}");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "batch in doubt, checking again whether it was committed: {reason}"
+                    );
                     server.until_reachable().await;
                 }
                 QueryError::Conflict(_) if tries >= TRIES_MAX && !in_doubt => return Err(server.final_failure(&error)),
@@ -340,7 +345,7 @@ impl Lane {
                     QueryError::Conflict("the lane's row in queen.lane is missing".into())
                 }
                 Err(QueryError::ConnectionLost(reason)) => {
-                    tracing::debug!("connection lost during a commit: {reason}");
+                    tracing::debug!(target: LOG_TARGET, "connection lost during a commit: {reason}");
                     self.session = None;
                     self.row = None;
                     match resolve(server, id).await {
@@ -416,13 +421,13 @@ async fn resolve(server: &Rc<Server>, id: Uuid) -> Option<Outcome> {
                 let outcome = rows.first().and_then(|row| Outcome::of(row).ok());
                 // If this fails, housekeeping removes the row after a day.
                 if let Err(error) = session.query(&FORGET, &[&Id(id)]).await {
-                    tracing::debug!("closed row in queen.lane not removed yet: {error}");
+                    tracing::debug!(target: LOG_TARGET, "closed row in queen.lane not removed yet: {error}");
                 }
                 return outcome;
             }
             Err(reason) => {
                 let reason: Box<str> = reason;
-                tracing::warn!("batch in doubt, checking again whether it was committed: {reason}");
+                tracing::warn!(target: LOG_TARGET, "batch in doubt, checking again whether it was committed: {reason}");
                 server.start_recovery();
                 server.until_reachable().await;
             }

@@ -150,6 +150,8 @@ use crate::{
     tier::{TierConfig, mover::MoverThread, reader::Reader},
 };
 
+const LOG_TARGET: &str = "queen_store::postgres";
+
 /// How long boot waits for the server.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first pause before a retry; it doubles with each one.
@@ -213,6 +215,7 @@ impl PostgresInit {
         let tls = tls::client_config(&config.tls)?;
         if config.options.allow_lost_commits() {
             tracing::warn!(
+                target: LOG_TARGET,
                 "DATABASE_URL turns synchronous_commit off: a crash of PostgreSQL loses acknowledged writes"
             );
         }
@@ -244,11 +247,11 @@ impl PostgresInit {
         match booted {
             Ok(data) => {
                 let data = data?;
-                tracing::info!("connected to PostgreSQL at {config}");
+                tracing::info!(target: LOG_TARGET, "connected to PostgreSQL at {config}");
                 Ok((Self { control: data.1.clone(), ..init }, Some(data)))
             }
             Err(SchemaError::Server(error)) => {
-                tracing::error!("PostgreSQL at {config} is unavailable, retrying: {error}");
+                tracing::error!(target: LOG_TARGET, "PostgreSQL at {config} is unavailable, retrying: {error}");
                 Ok((Self { unavailable: Some(error.to_string().into()), ..init }, None))
             }
             Err(SchemaError::Newer(version)) => {
@@ -273,7 +276,7 @@ async fn boot(
 ) -> Result<Result<BootData, StoreError>, SchemaError> {
     let session = access.connect(Purpose::Change).await.map_err(|error| QueryError::Unavailable(error.reason))?;
     if session.is_pooled() {
-        tracing::info!("connected through a connection pooler; prepared statements are off");
+        tracing::info!(target: LOG_TARGET, "connected through a connection pooler; prepared statements are off");
     }
     if let Some(encoding) = encoding::refused(&session).await? {
         return Ok(Err(StoreError::Encoding { server: access.config.to_string(), encoding }));

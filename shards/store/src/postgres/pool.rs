@@ -9,6 +9,8 @@ use std::{
 
 use super::session::Session;
 
+const LOG_TARGET: &str = "queen_store::postgres::pool";
+
 /// The time between two attempts to open one more connection.
 const GROW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -78,7 +80,10 @@ impl Pool {
         self.grow_at.set(Some(Instant::now() + GROW_INTERVAL));
         let shared = self.share()?;
         if !self.is_logged.replace(true) {
-            tracing::warn!("PostgreSQL refused another connection; requests share the open ones: {reason}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "PostgreSQL refused another connection; requests share the open ones: {reason}"
+            );
         }
         Some(shared)
     }

@@ -18,6 +18,8 @@ use super::{
     values::{count, get},
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::restarts";
+
 macro_rules! started_us {
     () => {
         "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8"
@@ -104,11 +106,11 @@ async fn find(session: &mut Session) -> Result<Restart, QueryError> {
     let (mut restart, mut noted_us) = read(session).await?;
     if noted_us.is_none() {
         if let Err(error) = sequences::raise(session).await {
-            tracing::warn!("the sequences of the schema queen are not checked: {error}");
+            tracing::warn!(target: LOG_TARGET, "the sequences of the schema queen are not checked: {error}");
         }
         if let Err(error) = session.query_quietly(&NOTE).await {
             // On a full disk, messages can still be read and queues deleted.
-            tracing::debug!("a restart of PostgreSQL is not noted yet: {error}");
+            tracing::debug!(target: LOG_TARGET, "a restart of PostgreSQL is not noted yet: {error}");
             return session.query_quietly(&ASSUME).await?.first().map_or(Ok(restart), restart_of);
         }
         (restart, noted_us) = read(session).await?;

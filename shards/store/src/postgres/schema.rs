@@ -22,6 +22,8 @@ use super::{
 };
 use crate::migration::{Migration, SchemaVersion};
 
+const LOG_TARGET: &str = "queen_store::postgres::schema";
+
 /// All migrations in order. Only ever append to this list.
 const MIGRATIONS: &[Migration] = &[
     Migration::Breaking(include_str!("schema_1.sql")),
@@ -154,7 +156,7 @@ pub(super) async fn prepare(session: &Session, apply: Apply, of_new: Features) -
         let before = version;
         version = self::version(session).await?;
         if version != before {
-            tracing::info!("migrated the schema queen to version {version}");
+            tracing::info!(target: LOG_TARGET, "migrated the schema queen to version {version}");
         }
     }
     match version {
@@ -195,7 +197,7 @@ async fn migrate_with_retries(session: &Session, of_new: Features) -> Result<(),
         if tries == TRIES_MAX {
             return Err(QueryError::Unavailable(reason));
         }
-        tracing::info!("retrying a migration: {reason}");
+        tracing::info!(target: LOG_TARGET, "retrying a migration: {reason}");
         tries += 1;
         rt::sleep(RETRY_AFTER).await;
     }

@@ -21,6 +21,8 @@ use super::{
     session::Session,
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::search";
+
 /// How long an address is ahead of the others: the primary's of all others, and each of a host of its next one. Also how
 /// long a server that may not be the only writable one waits for the other hosts.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -51,7 +53,10 @@ pub(super) async fn find(access: &Access, purpose: Purpose, wanted: Wanted) -> R
         let Some(found) = Search::new(access, purpose, wanted).run().await else { continue };
         let candidate = found?;
         if access.primary.location().is_some() && access.primary.relation_of(candidate.identity) != Relation::Same {
-            tracing::info!("the primary of PostgreSQL is at {} now", access.config.hosts[candidate.address.host]);
+            tracing::info!(
+                target: LOG_TARGET,
+                "the primary of PostgreSQL is at {} now", access.config.hosts[candidate.address.host]
+            );
         }
         return Ok(access.primary.adopt(candidate));
     }

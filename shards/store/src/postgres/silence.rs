@@ -13,6 +13,8 @@ use super::{
     values::get,
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::silence";
+
 /// For how many checks of the [watch](super::watch) a connection may be silent: five seconds. Checks are counted rather than
 /// time, so that a pause of this process or of the whole server does not count.
 const SILENT_CHECKS_MAX: u32 = 10;
@@ -85,7 +87,10 @@ pub(super) async fn end_silent(watch: &Session, sessions: &[Rc<Session>]) -> Res
         return Ok(());
     }
     if !watch.query(&END_BLOCKERS, &[]).await?.is_empty() {
-        tracing::warn!("ended a transaction in PostgreSQL that held up others while its broker was silent");
+        tracing::warn!(
+            target: LOG_TARGET,
+            "ended a transaction in PostgreSQL that held up others while its broker was silent"
+        );
     }
     for session in sessions.iter().filter(is_silent) {
         let process = session.process();
@@ -94,7 +99,10 @@ pub(super) async fn end_silent(watch: &Session, sessions: &[Rc<Session>]) -> Res
             // An answer that is about to come gets a second to arrive.
             session.progress().silent_checks.update(|checks| checks.min(SILENT_CHECKS_MAX - 2));
         } else if is_silent(&session) {
-            tracing::warn!("closed a connection to PostgreSQL that was silent while the server answered on others");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "closed a connection to PostgreSQL that was silent while the server answered on others"
+            );
             session.cut();
             watch.query(&END_PROCESS, &[&process]).await?;
         }

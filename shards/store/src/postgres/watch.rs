@@ -29,6 +29,8 @@ use super::{
 };
 use crate::database::Health;
 
+const LOG_TARGET: &str = "queen_store::postgres::watch";
+
 /// The pause between two checks, and between two searches.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a check may take before the search begins.
@@ -85,7 +87,7 @@ impl Watch {
         let checked = async {
             let status = status(&session).await?;
             if let Err(error) = silence::end_silent(&session, &server.access.primary.sessions()).await {
-                tracing::debug!("silent connections are not checked: {error}");
+                tracing::debug!(target: LOG_TARGET, "silent connections are not checked: {error}");
             }
             Ok::<_, QueryError>(status)
         };

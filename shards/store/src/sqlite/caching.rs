@@ -23,6 +23,8 @@ use rusqlite::{Connection, Error, Result, ffi, params};
 use super::{checkpoint, columns, wal_size::wal_path, worker::Worker};
 use crate::database::Job;
 
+const LOG_TARGET: &str = "queen_store::sqlite::caching";
+
 /// A sync starts this long after the first commit that needs it. The disk has the other half of the promised 100 ms.
 const SYNC_AFTER: Duration = Duration::from_millis(50);
 
@@ -69,7 +71,7 @@ impl WriteCache {
         })?;
         // After a failed sync, Linux may keep pages of the WAL in memory that the disk never gets.
         if was_running && let Err(error) = checkpoint::copy_wal(connection) {
-            tracing::warn!("checkpoint failed, and will be tried again: {error}");
+            tracing::warn!(target: LOG_TARGET, "checkpoint failed, and will be tried again: {error}");
         }
         let (wal_path, progress) = (wal_path(database), Arc::default());
         let mut cache =
@@ -110,7 +112,14 @@ impl WriteCache {
         self.is_noted = self.is_noted || self.note(connection, true).is_ok();
         if self.is_noted && self.syncer.is_none() {
             let started = self.start_syncer();
-            self.syncer = started.inspect_err(|error| tracing::debug!("a commit is not cached: {error}")).ok();
+            self.syncer = started
+                .inspect_err(|error| {
+                    tracing::debug!(
+                        target: LOG_TARGET,
+                        "a commit is not cached: {error}"
+                    )
+                })
+                .ok();
         }
         self.syncer.is_some()
     }
@@ -146,7 +155,10 @@ impl WriteCache {
         self.syncer = None;
         let is_synced = self.progress.requested.load(Ordering::SeqCst) == self.progress.done.load(Ordering::SeqCst);
         if is_synced && let Err(error) = self.choose(connection, false).and_then(|()| self.note(connection, false)) {
-            tracing::warn!("clean stop not noted: {error}; queues with write caching will begin a new leader epoch");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "clean stop not noted: {error}; queues with write caching will begin a new leader epoch"
+            );
         }
     }
 }

@@ -10,6 +10,8 @@ use rusqlite::{Connection, Result};
 use super::{readers::open_query_only, worker::Worker};
 use crate::StoreError;
 
+const LOG_TARGET: &str = "queen_store::sqlite::checkpoint";
+
 // In older versions, a checkpoint beside another connection's commit could corrupt the database.
 const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
 
@@ -120,7 +122,7 @@ fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>
         // One step serves all requests that have piled up.
         requests.try_iter().for_each(drop);
         if let Err(error) = copy_wal(connection) {
-            tracing::warn!("checkpoint failed, and will be tried again: {error}");
+            tracing::warn!(target: LOG_TARGET, "checkpoint failed, and will be tried again: {error}");
         }
         // SQLite only syncs the database if no commit has come in between.
         if let Err(error) = database.sync_data() {

@@ -29,6 +29,8 @@ use crate::{
     disk::free_bytes,
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::disk_space";
+
 /// The reserve's name in the data directory.
 pub(super) const RESERVE_FILE: &str = "queen.reserve";
 
@@ -99,7 +101,7 @@ impl DiskSpace {
         let is_reserved = fs::metadata(space.reserve_path()).is_ok_and(|reserve| reserve.len() == RESERVE_BYTES);
         if !is_reserved && !space.create_reserve() {
             space.stop_growing(connection)?;
-            tracing::warn!("disk nearly full: durable pushes may fail; the database is {path:?}");
+            tracing::warn!(target: LOG_TARGET, "disk nearly full: durable pushes may fail; the database is {path:?}");
         }
         Ok(space)
     }
@@ -127,17 +129,17 @@ impl DiskSpace {
             && checkpoint::copy_wal(connection).is_err_and(|error| is_disk_full(&error))
             && let Err(error) = self.on_disk_full(connection)
         {
-            tracing::warn!("the database may still grow on a full disk: {error}");
+            tracing::warn!(target: LOG_TARGET, "the database may still grow on a full disk: {error}");
         }
     }
 
     /// Removes the reserve after a write failed because the disk is full.
     pub(super) fn on_disk_full(&mut self, connection: &Connection) -> Result<()> {
-        tracing::error!("{DISK_FULL}");
+        tracing::error!(target: LOG_TARGET, "{DISK_FULL}");
         if let Err(error) = fs::remove_file(self.reserve_path())
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::error!("cannot remove the disk reserve: {error}");
+            tracing::error!(target: LOG_TARGET, "cannot remove the disk reserve: {error}");
         }
         self.stop_growing(connection)
     }
@@ -150,7 +152,7 @@ impl DiskSpace {
             set_pragma(connection, "max_page_count", PAGES_MAX)?;
             set_pragma(connection, "temp_store", 0)?;
             set_pragma(connection, "wal_autocheckpoint", checkpoint::Pace::SYNCED.wal_pages)?;
-            tracing::info!("the disk has enough free space again");
+            tracing::info!(target: LOG_TARGET, "the disk has enough free space again");
         } else {
             // The limit rises only if the disk has more space. Otherwise spare pages that are in use would be granted a
             // second time.
@@ -256,7 +258,7 @@ impl DiskSpace {
             Ok(fallocate(self.database, FallocateFlags::KEEP_SIZE, 0, bytes)?)
         };
         if let Err(error) = preallocate() {
-            tracing::debug!("cannot preallocate disk space: {error}");
+            tracing::debug!(target: LOG_TARGET, "cannot preallocate disk space: {error}");
         }
     }
 }

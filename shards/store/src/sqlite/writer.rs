@@ -43,6 +43,8 @@ use crate::{
     retention::STEP_SEGMENTS,
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::writer";
+
 /// Jobs join a transaction until it has this many: enough to share the cost of a commit, few enough to keep it short.
 const JOBS_MAX: usize = 256;
 
@@ -169,7 +171,7 @@ impl Writer {
         self.cache.close(&self.connection);
         // The last connection to close checkpoints the WAL and removes it.
         if let Err((_, error)) = self.connection.close() {
-            tracing::warn!("database not closed cleanly: {error}; the next start recovers it");
+            tracing::warn!(target: LOG_TARGET, "database not closed cleanly: {error}; the next start recovers it");
         }
     }
 
@@ -210,7 +212,7 @@ impl Writer {
                 self.outcomes.deliver(done);
             }
             Err(error) => {
-                tracing::error!(jobs = writes.len(), "commit to the database failed: {error}");
+                tracing::error!(target: LOG_TARGET, jobs = writes.len(), "commit to the database failed: {error}");
                 self.outcomes.set_health(Health::Disconnected(error.to_string().into()));
                 let failure = failure(&error, &self.outcomes);
                 self.outcomes.deliver(writes.iter().map(|write| (write.number, Err(failure.clone()))));
@@ -264,7 +266,12 @@ impl Writer {
         if self.connection.total_changes() != changes {
             self.files.notify();
         }
-        has_more.inspect_err(|error| tracing::warn!("messages of deleted queues not removed yet: {error}")) == Ok(true)
+        has_more.inspect_err(|error| {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "messages of deleted queues not removed yet: {error}"
+            )
+        }) == Ok(true)
     }
 
     /// Every write that is not a job's passes here.
@@ -288,7 +295,7 @@ impl Writer {
     pub(super) fn check_disk(&mut self) {
         let Self { connection, space, .. } = self;
         if let Err(error) = self.wal.shrink(connection, self.checkpoints.pace()) {
-            tracing::debug!("the write-ahead log was not shrunk yet: {error}");
+            tracing::debug!(target: LOG_TARGET, "the write-ahead log was not shrunk yet: {error}");
         }
         if space.is_low()
             && let Ok(health) = space.recheck(connection).and_then(|()| space.health(connection))

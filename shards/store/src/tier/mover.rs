@@ -28,6 +28,8 @@ use super::{
     upload::Uploads,
 };
 
+const LOG_TARGET: &str = "queen_store::tier::mover";
+
 /// The pause after a step that has found nothing to do.
 const IDLE: Duration = Duration::from_millis(500);
 
@@ -175,7 +177,7 @@ impl Mover {
                 match error {
                     TierError::Unconfirmed => {
                         if !std::mem::replace(&mut self.has_told_of_wait, true) {
-                            tracing::info!("{error}; `queen tier adopt` ends the wait");
+                            tracing::info!(target: LOG_TARGET, "{error}; `queen tier adopt` ends the wait");
                         }
                         self.enter(TierPhase::Starting, None);
                     }
@@ -311,13 +313,16 @@ impl Mover {
         }
         self.logged_at = Instant::now();
         match (phase, problem) {
-            (TierPhase::Refused, Some(problem)) => tracing::error!("tiering is refused: {problem}"),
+            (TierPhase::Refused, Some(problem)) => tracing::error!(target: LOG_TARGET, "tiering is refused: {problem}"),
             (_, Some(problem)) if self.reaper.failure().is_some_and(|why| **why == *problem) => {
-                tracing::warn!(bucket, "tiering goes on, and tries this again later: {problem}");
+                tracing::warn!(target: LOG_TARGET, bucket, "tiering goes on, and tries this again later: {problem}");
             }
-            (TierPhase::Failing, Some(problem)) => tracing::warn!(bucket, "tiering has paused, retrying: {problem}"),
-            (_, Some(problem)) => tracing::warn!(bucket, "{problem}"),
-            (_, None) => tracing::info!(bucket, "tiering: {}", phase.name()),
+            (TierPhase::Failing, Some(problem)) => tracing::warn!(
+                target: LOG_TARGET,
+                bucket, "tiering has paused, retrying: {problem}"
+            ),
+            (_, Some(problem)) => tracing::warn!(target: LOG_TARGET, bucket, "{problem}"),
+            (_, None) => tracing::info!(target: LOG_TARGET, bucket, "tiering: {}", phase.name()),
         }
     }
 }

@@ -15,6 +15,8 @@ use queen_bucket::{Bucket, Reply};
 
 use super::{names::ObjectId, ownership};
 
+const LOG_TARGET: &str = "queen_store::tier::outages";
+
 /// What has failed is left alone for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -88,7 +90,7 @@ impl Outages {
 
     pub(super) fn bucket_failed(&mut self, bucket: &dyn Bucket, reason: &str, now: Instant) {
         if self.bucket.replace(Backoff(now + RETRY_AFTER)).is_none() {
-            tracing::error!(bucket = bucket.location(), "the bucket cannot be read: {reason}");
+            tracing::error!(target: LOG_TARGET, bucket = bucket.location(), "the bucket cannot be read: {reason}");
         }
     }
 
@@ -105,7 +107,7 @@ impl Outages {
 
     fn bucket_is_back(&mut self, bucket: &dyn Bucket) {
         if self.bucket.take().is_some() {
-            tracing::info!(bucket = bucket.location(), "the bucket can be read again");
+            tracing::info!(target: LOG_TARGET, bucket = bucket.location(), "the bucket can be read again");
         }
     }
 

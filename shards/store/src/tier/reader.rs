@@ -24,6 +24,8 @@ use super::{
     read_ahead::{ReadAhead, STREAM_BYTES_MIN},
 };
 
+const LOG_TARGET: &str = "queen_store::tier::reader";
+
 /// Dead space of up to this size is read along, since a request costs more.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 
@@ -109,7 +111,10 @@ impl Reader {
         let Some(last) = places.last() else { return Ok(Vec::new()) };
         let Some(bucket) = &self.bucket else {
             if self.is_news(last.object) {
-                tracing::error!("messages were asked for that are in object storage, but QUEEN_TIER_URL is not set");
+                tracing::error!(
+                    target: LOG_TARGET,
+                    "messages were asked for that are in object storage, but QUEEN_TIER_URL is not set"
+                );
             }
             return Err(Unreadable(
                 "these messages are in object storage, and this broker has no QUEEN_TIER_URL".into(),
@@ -156,6 +161,7 @@ impl Reader {
         if self.is_news(object) {
             let bucket = self.bucket.as_ref().map(|bucket| bucket.location());
             tracing::error!(
+                target: LOG_TARGET,
                 bucket,
                 "the object {object} is {what}: restore it; `queen tier check --read` finds all such"
             );
@@ -187,7 +193,10 @@ impl Reader {
             Err(BucketError::Unavailable(reason)) => {
                 self.state().outages.object_failed(bucket, object, Instant::now());
                 if self.is_news(object) {
-                    tracing::error!(bucket = bucket.location(), "the object {object} cannot be read: {reason}");
+                    tracing::error!(
+                        target: LOG_TARGET,
+                        bucket = bucket.location(), "the object {object} cannot be read: {reason}"
+                    );
                 }
                 return Err(self.failure());
             }

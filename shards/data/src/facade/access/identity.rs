@@ -17,6 +17,8 @@ use crate::facade::{
     queen::{Answer, Call, Caller, Queen},
 };
 
+const LOG_TARGET: &str = "queen_data::facade::access::identity";
+
 /// Labels appear in the log. Without this, a guessed token could be checked against one.
 static SALT: LazyLock<[u8; 16]> = LazyLock::new(queen_runtime::random::bytes);
 
@@ -93,6 +95,7 @@ pub(in crate::facade) async fn name_own_tenant(backend: Rc<Backend>) {
     };
     let me = answer.success().and_then(|answer| answer.json::<Me>()).unwrap_or_default();
     tracing::info!(
+        target: LOG_TARGET,
         tenant = me.tenant_id.or(me.tenant_slug).as_deref().unwrap_or("unknown"),
         cluster = backend.config.kafka.cluster_id.as_str(),
         "the tenant of QUEEN_TOKEN has the cluster's registry, and must be the facades' own: whoever may write keys in it \

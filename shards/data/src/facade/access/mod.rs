@@ -33,6 +33,8 @@ use crate::kafka::{
     unix_ms,
 };
 
+const LOG_TARGET: &str = "queen_data::facade::access";
+
 /// The route that checks a token. No queue has this id, so that a login costs the same however many there are.
 const QUEUES: &str = "/api/v1/resources/queues?view=topic&id=00000000-0000-4000-8000-000000000000";
 
@@ -76,7 +78,7 @@ pub(super) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
         checked => checked?,
     };
     let (from, server_name) = (login.address, login.server_name);
-    tracing::info!(user = user.as_str(), %from, server_name, "Kafka client authenticated");
+    tracing::info!(target: LOG_TARGET, user = user.as_str(), %from, server_name, "Kafka client authenticated");
     Ok(Bearer {
         credential: Credential { tenant: identity.label, ..credential },
         roles: Roles::from_names(["admin"]),
@@ -120,6 +122,7 @@ pub(super) fn note_group(backend: &Rc<Backend>, credential: &Credential, name: &
             Some(first) if first.is_some_and(|first| first != label) => {
                 *first = None;
                 tracing::warn!(
+                    target: LOG_TARGET,
                     group = &*name,
                     "two credentials run one group id, and /auth/me does not say whose they are: two tenants are fine, \
                      but two keys of one tenant consume every record twice"

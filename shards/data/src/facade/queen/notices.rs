@@ -10,6 +10,8 @@ use std::{
 
 use crossbeam_skiplist::{SkipMap, SkipSet};
 
+const LOG_TARGET: &str = "queen_data::facade::queen::notices";
+
 /// A warning is logged once within this time, and at most [`WARNINGS_MAX`] different ones are.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const WARNINGS_MAX: usize = 100;
@@ -44,7 +46,7 @@ impl Notices {
         let is_new = self.warnings.len() < WARNINGS_MAX
             && self.warnings.get_or_insert(subject.to_owned(), (ticket, Instant::now())).value().0 == ticket;
         if is_new {
-            tracing::warn!("{subject}: {detail}");
+            tracing::warn!(target: LOG_TARGET, "{subject}: {detail}");
         }
         is_new
     }
@@ -52,7 +54,7 @@ impl Notices {
     pub(super) fn lacks(&self, feature: &'static str, consequence: &str) {
         let ticket = self.ticket();
         if *self.missing.get_or_insert(feature, ticket).value() == ticket {
-            tracing::warn!("this Queen lacks {feature}: {consequence}");
+            tracing::warn!(target: LOG_TARGET, "this Queen lacks {feature}: {consequence}");
         }
     }
 
@@ -64,7 +66,7 @@ impl Notices {
 
     pub(super) fn has_answered(&self) {
         if self.is_away.load(Ordering::Relaxed) && self.is_away.swap(false, Ordering::Relaxed) {
-            tracing::info!("Queen answers again");
+            tracing::info!(target: LOG_TARGET, "Queen answers again");
         }
     }
 

@@ -27,6 +27,8 @@ use crate::{
     kafka::storage::{Cause, Credential, Refusal, Staging},
 };
 
+const LOG_TARGET: &str = "queen_data::facade::transactions::state";
+
 /// How often a job reads the key while somebody else keeps writing it.
 pub(super) const READS_MAX: usize = 4;
 
@@ -111,7 +113,7 @@ impl IdState {
                 if !self.store(credential, row).await? {
                     continue;
                 }
-                tracing::info!(id = &*self.id.name, "Kafka transaction timed out");
+                tracing::info!(target: LOG_TARGET, id = &*self.id.name, "Kafka transaction timed out");
             }
             return Ok(self.answer());
         }

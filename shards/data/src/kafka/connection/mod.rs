@@ -40,6 +40,8 @@ use crate::{
     slow::Cause,
 };
 
+const LOG_TARGET: &str = "queen_data::kafka::connection";
+
 /// The maximum size of a request from a client that has not authenticated.
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 64 * 1024;
 
@@ -123,7 +125,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
             let hint = "clients need security.protocol=SSL or SASL_SSL, and must trust the certificate";
             kafka.warn(address.ip(), "TLS failed on the Kafka port", format_args!("{error}; {hint}"));
         }
-        Err(error) => tracing::debug!(from = %address, %error, "Kafka connection ended"),
+        Err(error) => tracing::debug!(target: LOG_TARGET, from = %address, %error, "Kafka connection ended"),
     }
 }
 
@@ -334,7 +336,10 @@ impl<'c, H: Host> Connection<'c, H> {
     fn report(&self, hangup: Hangup) {
         let (kafka, from) = (self.client.kafka, self.client.address.ip());
         match hangup {
-            Hangup::Routine(reason) => tracing::debug!(%from, "closing a Kafka connection: {reason}"),
+            Hangup::Routine(reason) => tracing::debug!(
+                target: LOG_TARGET,
+                %from, "closing a Kafka connection: {reason}"
+            ),
             Hangup::Fault { event, reason } => {
                 kafka.counters.borrow_mut().connections_failed += 1;
                 kafka.warn(from, event, reason);

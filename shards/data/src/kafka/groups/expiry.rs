@@ -15,6 +15,8 @@ use crate::kafka::{
     storage::{Credential, Storage},
 };
 
+const LOG_TARGET: &str = "queen_data::kafka::groups::expiry";
+
 /// How long a group without offsets is kept.
 const WITHOUT_OFFSETS: Duration = Duration::from_secs(600);
 
@@ -47,7 +49,10 @@ impl<H: Host> Kafka<H> {
         let offsets = storage.offsets(&credential, group.clone(), Some(queues)).await.map_err(refusal_code)?;
         if offsets.iter().all(|offsets| offsets.allow_expiry(self.config.offsets_retention.is_some())) {
             self.ask_group(credential, group.clone(), GroupRequest::Delete).await?;
-            tracing::info!(group = &*group.name, tenant = %group.tenant, "unused Kafka group expired");
+            tracing::info!(
+                target: LOG_TARGET,
+                group = &*group.name, tenant = %group.tenant, "unused Kafka group expired"
+            );
         }
         Ok(())
     }

@@ -7,6 +7,8 @@ use queen_wire::kafka::{
 
 use super::{Call, Host};
 
+const LOG_TARGET: &str = "queen_data::kafka::handlers::api_versions";
+
 /// The feature by which clients choose the newer protocol for transactions (KIP-890).
 ///
 /// It is listed even while transactions are off. Clients keep this response, and one that has connected before an operator
@@ -19,7 +21,7 @@ const FEATURES: [(&str, i16); 2] = [(TRANSACTION_FEATURE, TRANSACTION_LEVEL), ("
 
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     let (software, version) = (request.client_software_name, request.client_software_version);
-    tracing::debug!(from = %call.client.address, software, version, "Kafka client connected");
+    tracing::debug!(target: LOG_TARGET, from = %call.client.address, software, version, "Kafka client connected");
     call.client.producer.note_software(software, version);
     let supported = |(name, level): (&'static str, _)| SupportedFeature {
         name: name.into(),

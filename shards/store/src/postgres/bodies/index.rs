@@ -15,6 +15,8 @@ use crate::postgres::{
     values::get,
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::bodies::index";
+
 /// What follows `CREATE INDEX`.
 pub(super) const DEFINITION: &str = "segment_of_holder ON queen.segment (holder, bytes) WHERE holder IS NOT NULL";
 const DROP: &str = "DROP INDEX CONCURRENTLY IF EXISTS queen.segment_of_holder";
@@ -64,10 +66,14 @@ pub(super) async fn claim(session: &Session) -> Result<bool, QueryError> {
 
 /// Builds the index on a connection of its own.
 pub(super) async fn build(server: &Server) {
-    tracing::info!("building the index queen.segment_of_holder; bodies stay in their rows until it is there");
+    tracing::info!(
+        target: LOG_TARGET,
+        "building the index queen.segment_of_holder; bodies stay in their rows until it is there"
+    );
     match try_build(server).await {
-        Ok(()) => tracing::info!("built the index queen.segment_of_holder"),
+        Ok(()) => tracing::info!(target: LOG_TARGET, "built the index queen.segment_of_holder"),
         Err(error) => tracing::warn!(
+            target: LOG_TARGET,
             "the index queen.segment_of_holder was not built, retrying: {error}. An administrator may also run: {DROP}; {}",
             create()
         ),

@@ -22,6 +22,8 @@ use crate::{
     },
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::bodies::rewrite";
+
 /// At most `$2` segments of the table `$1`, and whether each has messages that are kept.
 const FIND: Sql = Sql {
     text: "SELECT s.partition_id, s.base, s.mark, s.data, coalesce(s.bytes, 0)::int8,
@@ -121,6 +123,7 @@ pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, Que
     for (Segment { key: (partition_id, first_offset), .. }, _) in segments.iter().zip(&is_sound).filter(|(_, is)| !**is)
     {
         tracing::error!(
+            target: LOG_TARGET,
             %partition_id,
             first_offset,
             "a body in queen.body_{holder} is damaged or missing; turning bodiesApart off drops what is left of it"

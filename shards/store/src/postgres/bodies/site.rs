@@ -31,6 +31,8 @@ use crate::{
     postgres::{Server, aborted, encryption, features, session::Session},
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::bodies::site";
+
 type Call = Box<dyn FnOnce(Rc<Server>) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// The rewriter of a server, if its thread could be started. Dropping it does not wait, since the thread may be waiting
@@ -49,7 +51,12 @@ impl RemoteRewriter {
         })
         .detach();
         let started = Rewriter::start(PostgresSite(calls), server.keys.clone(), true, Arc::clone(&server.outcomes));
-        let report = |error: &_| tracing::error!("no thread for compaction and the change of encryption keys: {error}");
+        let report = |error: &_| {
+            tracing::error!(
+                target: LOG_TARGET,
+                "no thread for compaction and the change of encryption keys: {error}"
+            )
+        };
         Self(started.inspect_err(report).ok())
     }
 

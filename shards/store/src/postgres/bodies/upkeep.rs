@@ -31,6 +31,8 @@ use crate::{
     tier::WAITS_FOR_OBJECTS,
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::bodies::upkeep";
+
 /// A broker looks at the size of the open table whenever it has written this much.
 const LOOK_AFTER_BYTES: usize = 32 << 20;
 /// The shortest pause between two turns, unless the first has left work. It doubles while they are held up.
@@ -186,13 +188,13 @@ impl Keeper {
                 next
             }
             Err(error @ (QueryError::Conflict(_) | QueryError::ConnectionLost(_))) => {
-                tracing::debug!("upkeep of the tables of bodies interrupted: {error}");
+                tracing::debug!(target: LOG_TARGET, "upkeep of the tables of bodies interrupted: {error}");
                 Next::Later
             }
             Err(error) => {
                 let failure = rights::explain_upkeep(&session, &error).await;
                 if self.failure.as_ref() != Some(&failure) {
-                    tracing::warn!("upkeep of the tables of bodies failed, retrying: {failure}");
+                    tracing::warn!(target: LOG_TARGET, "upkeep of the tables of bodies failed, retrying: {failure}");
                 }
                 self.failure = Some(failure);
                 Next::Later
@@ -215,14 +217,17 @@ impl Keeper {
         let steps = plan::steps(&tables, status.is_leaving, self.to_clear);
         if status.has_objects && steps == [Step::Leave] {
             if self.is_time_to_log() {
-                tracing::info!("{WAITS_FOR_OBJECTS}");
+                tracing::info!(target: LOG_TARGET, "{WAITS_FOR_OBJECTS}");
             }
             return Ok(Next::At(Instant::now() + OBJECTS_PAUSE));
         }
         for step in steps {
             let outcome = tables::take(session, step).await;
             if step == Step::Leave && matches!(outcome, Ok(true)) {
-                tracing::info!("all bodies are in their rows again, and the store feature bodiesApart is off");
+                tracing::info!(
+                    target: LOG_TARGET,
+                    "all bodies are in their rows again, and the store feature bodiesApart is off"
+                );
             }
             outcomes.push(outcome);
         }
@@ -234,6 +239,7 @@ impl Keeper {
         if !are_done.is_empty() {
             if self.is_time_to_log() {
                 tracing::info!(
+                    target: LOG_TARGET,
                     "a table of bodies waits to be emptied: look for pg_dump or a long transaction in pg_stat_activity, \
                      and for an old xmin in pg_replication_slots"
                 );

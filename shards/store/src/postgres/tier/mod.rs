@@ -31,6 +31,8 @@ use crate::{
     tier::{TierConfig, TierError, check::Command, index::Outcome, mover::MoverThread, reader::Reader},
 };
 
+const LOG_TARGET: &str = "queen_store::postgres::tier";
+
 /// Nothing else watches this connection, so a call that takes longer ends it.
 const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -64,7 +66,7 @@ pub(super) fn start(server: &Rc<Server>, config: TierConfig, tls: Arc<ClientConf
     })
     .detach();
     let started = MoverThread::start(config, Arc::clone(&server.tier), move || PostgresIndex::new(link));
-    started.inspect_err(|error| tracing::error!("no thread for tiering: {error}")).ok()
+    started.inspect_err(|error| tracing::error!(target: LOG_TARGET, "no thread for tiering: {error}")).ok()
 }
 
 /// Runs an operator's command, and waits for it.

@@ -28,6 +28,8 @@ use crate::{
     sqlite::{worker::Worker, write::Write, writer::Order},
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::appender";
+
 /// Commits join a group until it has this size, or that of a file. A larger group saves nothing, and delays the first.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
 
@@ -196,7 +198,7 @@ impl Stage {
                 }
             }
             Err(error) => {
-                tracing::error!(jobs = group.len(), "commit to the database failed: {error}");
+                tracing::error!(target: LOG_TARGET, jobs = group.len(), "commit to the database failed: {error}");
                 let numbers: Vec<_> = group.iter().map(|write| write.number).collect();
                 return Order::Task(Box::new(move |writer| writer.fail(&numbers, &error.to_string())));
             }

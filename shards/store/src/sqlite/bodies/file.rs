@@ -15,6 +15,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::holders::{Holder, State};
 use crate::bodies::{Reference, checksum};
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::file";
+
 /// A group starts on a multiple of this.
 const BLOCK_BYTES: usize = 4096;
 
@@ -103,7 +105,7 @@ impl BodyFile {
 /// Gives back the space behind the first `bytes` of a file.
 pub(super) fn trim(file: &File, bytes: u64) {
     if let Err(error) = file.set_len(bytes) {
-        tracing::debug!("the unused space of a file of bodies stays allocated: {error}");
+        tracing::debug!(target: LOG_TARGET, "the unused space of a file of bodies stays allocated: {error}");
     }
 }
 

@@ -23,6 +23,8 @@ use super::{
 };
 use crate::sqlite::backup::LOCK_FILE;
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::freeing";
+
 /// The maximum number of files that are freed in one step. A backup that begins, or a stop, waits for a step.
 const STEP_FILES: usize = 16;
 
@@ -61,7 +63,10 @@ pub(super) fn step(
     for number in dead {
         if let Err(error) = open_files.remove(number) {
             let path = open_files.directory().path_of(number);
-            tracing::warn!("cannot remove {path:?}, which is no longer needed: {error}; the next start tries again");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "cannot remove {path:?}, which is no longer needed: {error}; the next start tries again"
+            );
         }
     }
     writers.note_freed();

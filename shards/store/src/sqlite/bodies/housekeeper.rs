@@ -35,6 +35,8 @@ use crate::{
     tier::WAITS_FOR_OBJECTS,
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::housekeeper";
+
 /// The least time between two looks that find nothing to do. Notifications may come with every commit.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -156,7 +158,7 @@ impl Housekeeping {
                 Ok(Next::Sleep(deadline)) => signal.wait(PAUSE, deadline),
                 Err(error) => {
                     if self.failed_at.replace(Instant::now()).is_none() {
-                        tracing::warn!("files of messages not cleared yet, trying again: {error}");
+                        tracing::warn!(target: LOG_TARGET, "files of messages not cleared yet, trying again: {error}");
                     }
                     signal.wait(PAUSE, Some(Instant::now() + RETRY_TIME));
                 }
@@ -247,7 +249,10 @@ impl Housekeeping {
             self.damaged.insert(rewrite.holder(), Instant::now() + DAMAGED_RETRY_TIME);
             let path = self.open_files.directory().path_of(rewrite.holder());
             let consequence = if need == Need::Leaving { ", and the feature bodiesApart stays on" } else { "" };
-            tracing::error!("{path:?} has damaged bodies: it is kept until they are restored or deleted{consequence}");
+            tracing::error!(
+                target: LOG_TARGET,
+                "{path:?} has damaged bodies: it is kept until they are restored or deleted{consequence}"
+            );
         }
         Ok(true)
     }
@@ -270,7 +275,7 @@ impl Housekeeping {
     fn leave(&mut self, files: &[FileUse]) -> Result<Next, HousekeepingError> {
         if files.is_empty() && tier::has_objects(&self.connection)? {
             if !std::mem::replace(&mut self.waits_for_objects, true) {
-                tracing::info!("{WAITS_FOR_OBJECTS}");
+                tracing::info!(target: LOG_TARGET, "{WAITS_FOR_OBJECTS}");
             }
             return Ok(Next::retry());
         }

@@ -27,6 +27,8 @@ use crate::{
     tier::{names::Place, reader::Damage},
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::reader";
+
 /// The columns of [`StoredRow::of`].
 pub(in crate::sqlite) const SEGMENT: &str = "partition_id, base, next, stamp_us, hashes, data, holder, bytes";
 
@@ -216,7 +218,7 @@ impl BodyReader {
         }
         if self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
-            tracing::error!("{failure}; restore it from a backup");
+            tracing::error!(target: LOG_TARGET, "{failure}; restore it from a backup");
         }
         Ok(())
     }

@@ -21,6 +21,8 @@ use super::{
 };
 use crate::sqlite::{disk_space::Growth, worker::Worker, writer::Order};
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::spares";
+
 /// How long after a failure the rows of files are written again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -173,7 +175,10 @@ impl Keeper {
                 self.changes.clear();
                 self.status.notify();
             }
-            Err(error) => tracing::debug!("the rows of files of bodies are not written yet: {error}"),
+            Err(error) => tracing::debug!(
+                target: LOG_TARGET,
+                "the rows of files of bodies are not written yet: {error}"
+            ),
         }
         self.changes.is_empty()
     }

@@ -13,6 +13,8 @@ use crate::{
     sqlite::{DATABASE_FILE, Sqlite},
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::start";
+
 /// What is left to do once the threads run. So the store also opens on a disk that is too full for a write.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::sqlite) struct Leftovers {
@@ -71,13 +73,17 @@ pub(in crate::sqlite) fn check(
     for number in missing {
         let file = directory.path_of(number);
         tracing::error!(
+            target: LOG_TARGET,
             ?file,
             "a file of messages is missing, and the loss is accepted: its segments count as damaged"
         );
     }
     for &number in files.iter().filter(|number| rows.binary_search_by_key(*number, |row| row.number).is_err()) {
         if let Err(error) = directory.remove(number) {
-            tracing::warn!("cannot remove {:?}, which is no longer in use: {error}", directory.path_of(number));
+            tracing::warn!(
+                target: LOG_TARGET,
+                "cannot remove {:?}, which is no longer in use: {error}", directory.path_of(number)
+            );
         }
     }
     Ok(leftovers)

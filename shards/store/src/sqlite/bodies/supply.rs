@@ -18,6 +18,8 @@ use super::{
     status::Status,
 };
 
+const LOG_TARGET: &str = "queen_store::sqlite::bodies::supply";
+
 /// After a file could not be made or had no space, commits do without for this long.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -149,7 +151,10 @@ impl Supply {
         let before = self.paused_until.replace(now + PAUSE);
         if before.is_none_or(|until| now > until + 60 * PAUSE) && self.status.are_wanted() {
             let directory = self.status.directory.path();
-            tracing::warn!("no file for bodies in {directory:?}: {error}; they go into the database, which is slower");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "no file for bodies in {directory:?}: {error}; they go into the database, which is slower"
+            );
         }
     }
 }

@@ -42,6 +42,8 @@ use crate::kafka::{
     storage::{Credential, Fenced, GroupWritten, Refusal, Staging, Storage},
 };
 
+const LOG_TARGET: &str = "queen_data::kafka::groups::coordinator";
+
 /// How many transactions have their offsets staged at the same time.
 const CONCURRENT_STAGES: usize = 32;
 
@@ -176,10 +178,16 @@ impl<'k, H: Host> Coordinator<'k, H> {
         let (classic, consumer) = (kafka.config.groups, kafka.config.consumer_groups);
         self.group = AnyGroup::new(classic, consumer, generation);
         if let Some(group) = AnyGroup::restore(classic, consumer, &snapshot, kafka.host.now_ms()) {
-            tracing::info!(group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded");
+            tracing::info!(
+                target: LOG_TARGET,
+                group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded"
+            );
             self.group = group;
         } else if !snapshot.is_empty() {
-            tracing::warn!(group = &*name, %tenant, "cannot read the stored members of a Kafka group; they join again");
+            tracing::warn!(
+                target: LOG_TARGET,
+                group = &*name, %tenant, "cannot read the stored members of a Kafka group; they join again"
+            );
             self.lacks_snapshot = true;
         }
         (self.fence, self.stored, self.stored_revision) = (fence, self.group.presence(), self.group.revision());
@@ -343,7 +351,10 @@ impl<'k, H: Host> Coordinator<'k, H> {
             && (&before.state, before.generation) != (&presence.state, generation)
         {
             self.kafka.counters.borrow_mut().rebalances += 1;
-            tracing::info!(group = &*self.id.name, tenant = %self.id.tenant, generation, members, "Kafka group rebalanced");
+            tracing::info!(
+                target: LOG_TARGET,
+                group = &*self.id.name, tenant = %self.id.tenant, generation, members, "Kafka group rebalanced"
+            );
         }
         let is_revised = mem::replace(&mut self.stored_revision, self.group.revision()) != self.group.revision();
         let writes_snapshot = H::Storage::KEEPS_MEMBERS && (is_revised || renews_presence && self.lacks_snapshot);
