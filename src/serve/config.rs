@@ -4,8 +4,9 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use queen_data::{DataConfig, KafkaConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
+use queen_log::request::Start;
 use queen_runtime as rt;
-use queen_store::{SpoolConfig, Start, StoreConfig, TierConfig};
+use queen_store::{SpoolConfig, StoreConfig, TierConfig};
 
 use crate::settings::{Settings, SubscriptionMode};
 

@@ -34,7 +34,7 @@ use queen_fabric::{
     slice,
 };
 use queen_runtime::{self as rt, ExecutorOptions, ReservedPort};
-use queen_store::{DatabaseConfig, Store, StoreError};
+use queen_store::{DatabaseConfig, PostgresError, SqliteError, Store, StoreError};
 
 use self::{
     config::{data_config, engine_config, store_config},
@@ -131,7 +131,9 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let tier = settings.tier.config()?;
     let (store, declared) =
         Store::open(store_config(&settings, tier), data_dir.path(), on_event).map_err(|error| match error {
-            StoreError::Executor(error) => ServeError::of_executor(error, executors),
+            StoreError::Sqlite(SqliteError::Executor(error)) | StoreError::Postgres(PostgresError::Executor(error)) => {
+                ServeError::of_executor(error, executors)
+            }
             error => error.into(),
         })?;
     tracing::info!("connections: at most {max_connections}, of {} open files", open_files);

@@ -12,11 +12,10 @@ use std::{
 };
 
 use queen_contracts::{
-    Control, ControlAsk, DurableUsage, Features,
+    Control, Features,
     store::{Declaration, DiskUsage, StoreFault},
     tier::TierFigures,
 };
-use queen_ids::{QueueKey, TenantId};
 use queen_log::{
     encryption::KeyRing,
     kafka::{convert::Conversion, epochs::Restart},
@@ -26,11 +25,11 @@ use queen_runtime as rt;
 
 use crate::{
     StoreError,
-    encryption::{KeyJob, KeyOutcome},
+    health::Health,
+    job::{Job, JobOutput, Outcome},
     outcomes::Outcomes,
     postgres::{Postgres, PostgresConfig, PostgresInit},
     sqlite::{DATABASE_FILE, FileOptions, Sqlite, threads::Threads},
-    survey::{QueueList, SurveyFindings, SurveyPage},
     tier::TierConfig,
 };
 
@@ -41,109 +40,6 @@ pub enum DatabaseConfig {
     Sqlite,
     /// A PostgreSQL server.
     Postgres(Box<PostgresConfig>),
-}
-
-/// A job for the database.
-#[derive(Debug)]
-pub enum Job {
-    /// Work for the log: [`JobOutput::Log`].
-    Log(Work),
-    /// Store this declaration, in place of an earlier one of the same queue: [`JobOutput::Declared`].
-    Declare(Box<Declaration>),
-    /// The same, but keep the earlier options that it does not name: [`JobOutput::Amended`].
-    Amend(Box<Declaration>),
-    /// Delete the declaration of this queue: [`JobOutput::Removed`].
-    Remove(Box<QueueKey>),
-    /// Load all declarations: [`JobOutput::Declarations`].
-    Declarations,
-    /// Change a switch or a grant, if asked for, and load all of them: [`JobOutput::Control`]. The requests about
-    /// features may have other results: [`JobOutput::Features`] and [`JobOutput::OlderBrokers`].
-    Control(ControlAsk),
-    /// Add to what these tenants have used, and load the sums: [`JobOutput::Usage`]. If this fails, it may have been
-    /// done.
-    AddUsage(Vec<(TenantId, DurableUsage)>),
-    /// Load a page of what tenants have used: [`JobOutput::Usage`].
-    Usage {
-        /// Only tenants after this one.
-        after: Option<TenantId>,
-        /// The maximum number of tenants.
-        limit: u32,
-    },
-    /// Survey some partitions: [`JobOutput::Surveyed`].
-    Survey(SurveyPage),
-    /// Count the queues, and name the newest: [`JobOutput::Queues`].
-    Queues {
-        /// The maximum number of names.
-        limit: u32,
-    },
-    /// Read or write which encryption keys are in use: [`JobOutput::Encryption`].
-    Encryption(KeyJob),
-}
-
-/// The result of a [`Job`], once it is durable.
-#[derive(Debug, PartialEq, Eq)]
-pub enum JobOutput {
-    /// The result of work for the log.
-    Log(Box<Done>),
-    /// The declaration is stored.
-    Declared {
-        /// Its timestamp, in milliseconds since 1970.
-        updated_at_ms: u64,
-    },
-    /// The amendment is stored.
-    Amended {
-        /// Its timestamp, in milliseconds since 1970.
-        updated_at_ms: u64,
-        /// All options that are declared now.
-        options_json: String,
-    },
-    /// The declaration is deleted.
-    Removed {
-        /// Whether there was one.
-        declared: bool,
-        /// The time of the deletion by the store's clock, in milliseconds since 1970.
-        updated_at_ms: u64,
-    },
-    /// All declarations.
-    Declarations(Vec<Declaration>),
-    /// The operators' switches and grants.
-    Control {
-        /// All of them, after the change.
-        control: Control,
-        /// Whether the job changed anything.
-        changed: bool,
-    },
-    /// The features that are on.
-    Features(Features),
-    /// No feature was turned on, because of these brokers.
-    OlderBrokers(Vec<String>),
-    /// What tenants have used over all brokers, each at most once.
-    Usage(Vec<(TenantId, DurableUsage)>),
-    /// The findings of a survey.
-    Surveyed(Box<SurveyFindings>),
-    /// The number of queues, and the newest.
-    Queues(QueueList),
-    /// The result of a job for encryption.
-    Encryption(KeyOutcome),
-    /// The result of [`Database::await_standby`].
-    Replicated,
-}
-
-/// The number of a job and its result.
-pub type Outcome = (u64, Result<JobOutput, StoreFailure>);
-
-/// The state of the database, by the last attempt to use it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// It works.
-    Connected,
-    /// Its disk is full, so pushes fail. Reads and deletions work.
-    Full {
-        /// Whether there is room left for the positions of consumers.
-        pops_work: bool,
-    },
-    /// It does not work, for this reason.
-    Disconnected(Box<str>),
 }
 
 /// An open database that can be moved to the executor that will run it.

@@ -8,11 +8,14 @@
 
 mod bodies;
 mod compaction;
+mod config;
 mod database;
 pub mod disk;
 mod encryption;
 mod error;
 mod facade;
+mod health;
+mod job;
 mod key_range;
 mod limit;
 mod migration;
@@ -26,23 +29,36 @@ mod spool;
 mod sqlite;
 mod survey;
 mod tier;
+mod tier_commands;
 mod traces;
 mod transaction_row;
 
 pub use bodies::Reference;
-pub use database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, Outcome};
+pub use config::StoreConfig;
+pub use database::{Database, DatabaseConfig, DatabaseInit, OpenDatabase};
 pub use encryption::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PlainWrites, QueueKeyRow, Seal, TimerCopy};
 pub use error::StoreError;
 pub use migration::SchemaVersion;
 pub use postgres::{
     PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, SyntaxError, TlsError,
-    UnknownSslMode,
+    UnknownSslMode, error::PostgresError,
 };
-pub use queen_log::encryption::{Key, KeyRing, MalformedKey};
-pub use queen_log::request::Start;
-pub use role::{OnEvent, Store, StoreConfig, run};
+pub use queen_log::{
+    encryption::{Key, KeyRing, MalformedKey},
+    request::Start,
+};
+pub use role::{OnEvent, Store, run};
 pub use spool::{SPOOL_DIRECTORY, SpoolConfig, SpoolError, create_durably, format as spool_format, spooled_bytes};
-pub use sqlite::backup::{BackupError, BackupReport, NeededObjects, Step, back_up, restore};
-pub use sqlite::{DATABASE_FILE, FileOptions};
+pub use sqlite::{
+    DATABASE_FILE, FileOptions,
+    backup::{BackupError, BackupReport, NeededObjects, Step, back_up, restore},
+    error::SqliteError,
+};
 pub use survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage};
-pub use tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, TierMode, adopt_tier, check_tier};
+pub use tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, TierMode};
+pub use tier_commands::{adopt_tier, check_tier};
+
+pub use self::{
+    health::Health,
+    job::{Job, JobOutput, Outcome},
+};

@@ -7,7 +7,7 @@ use std::{
 
 use queen_contracts::store::{BodyFiles, DiskUsage, StoreFault};
 
-use crate::database::{Health, Outcome};
+use crate::{health::Health, job::Outcome};
 
 /// A queue of outcomes. Workers on any thread fill it, and the role's task empties it.
 #[derive(Debug)]

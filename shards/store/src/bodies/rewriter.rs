@@ -25,7 +25,7 @@ use rustix::{
 };
 
 use super::site::Site;
-use crate::{compaction::Compactor, database::Job, encryption::Rotation, outcomes::Outcomes};
+use crate::{compaction::Compactor, encryption::Rotation, job::Job, outcomes::Outcomes};
 
 const LOG_TARGET: &str = "queen_store::bodies::rewriter";
 

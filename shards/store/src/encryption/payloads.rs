@@ -88,7 +88,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Removes all marks.
-    pub(super) fn leave_plain(&mut self) {
+    pub(crate) fn leave_plain(&mut self) {
         for append in self.appends() {
             append.data = std::mem::take(&mut append.data).encrypted_if(false);
         }
@@ -103,7 +103,7 @@ impl<'a> Writes<'a> {
 
 /// Calls `each` with the queue of every payload that some work writes, and whether that is marked. Of dead letters and
 /// timers, only the marked ones name their queues.
-pub(super) fn for_each_queue(work: &Work, mut each: impl FnMut(QueueId, bool)) {
+pub(crate) fn for_each_queue(work: &Work, mut each: impl FnMut(QueueId, bool)) {
     let mut visit = |appends: &[Append], dead: &[(usize, DeadLetter)], timers: &[TimerWrite]| {
         appends.iter().for_each(|append| each(append.queue, append.data.wants_encryption()));
         dead.iter().filter_map(|(_, letter)| letter.encrypted_in).for_each(|queue| each(queue, true));

@@ -28,12 +28,12 @@ pub struct PlainWrites {
 }
 
 impl PlainWrites {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queues.is_empty() && self.partitions.is_empty() && self.names.is_empty()
     }
 
     /// Notes the payloads of a commit that are not marked.
-    pub(super) fn note(&mut self, work: &Work) {
+    pub(crate) fn note(&mut self, work: &Work) {
         match work {
             Work::Commit(batch) => self.note_writes(&batch.appends, &batch.dead, &[]),
             Work::Bundles(bundles) => bundles.iter().for_each(|it| self.note_writes(&it.appends, &it.dead, &it.timers)),
@@ -54,7 +54,7 @@ impl PlainWrites {
         add(&mut self.names, names);
     }
 
-    pub(super) fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         add(&mut self.queues, other.queues);
         add(&mut self.partitions, other.partitions);
         add(&mut self.names, other.names);

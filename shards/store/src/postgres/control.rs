@@ -15,7 +15,7 @@ use super::{
     session::{QueryError, Session, Sql},
     values::{Id, get},
 };
-use crate::{database::JobOutput, limit};
+use crate::{job::JobOutput, limit};
 
 /// Runs `$written`. The rows say whether that wrote something, then the switches by name, then the grants by tenant, then
 /// the limits for durable queues by tenant, which have a text too.

@@ -8,7 +8,7 @@ use super::{
     session::{QueryError, Session, Sql},
     values::{Id, count, get, tenant},
 };
-use crate::database::JobOutput;
+use crate::job::JobOutput;
 
 const LOG_TARGET: &str = "queen_store::postgres::declarations";
 

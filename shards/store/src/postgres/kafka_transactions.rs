@@ -28,7 +28,7 @@ use super::{
     values::{Id, count, get, tenant},
 };
 use crate::{
-    database::JobOutput,
+    job::JobOutput,
     transaction_row::{self, DamagedColumn},
 };
 

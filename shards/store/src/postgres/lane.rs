@@ -38,15 +38,16 @@ use super::{
     values::Id,
     write_check::CommitSize,
 };
-use crate::{database::JobOutput, random, retention::REMOVAL_DELAY_US};
+use crate::{
+    job::{FAILED_OVER, JobOutput},
+    random,
+    retention::REMOVAL_DELAY_US,
+};
 
 const LOG_TARGET: &str = "queen_store::postgres::lane";
 
 /// How long a batch that was not committed waits for an unreachable server.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Why a request that was under way has failed.
-pub(crate) const FAILED_OVER: &str = "the database has restarted, or another server has become the primary";
 
 /// How often a batch is tried if its statement fails without any effect.
 const TRIES_MAX: u32 = 20;

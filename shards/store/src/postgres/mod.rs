@@ -34,13 +34,13 @@ mod aborted;
 mod access;
 mod admin;
 mod append;
-mod bodies;
+pub(crate) mod bodies;
 mod bundles;
 mod caching;
 mod certificate;
 mod changes;
 mod columns;
-mod commit;
+pub(crate) mod commit;
 mod config;
 mod conninfo;
 mod control;
@@ -50,6 +50,7 @@ mod dial;
 mod encoding;
 mod encryption;
 mod epochs;
+pub(crate) mod error;
 mod facade;
 mod faults;
 mod features;
@@ -62,7 +63,7 @@ mod lane;
 mod letters;
 mod load;
 mod locks;
-mod lookup;
+pub(crate) mod lookup;
 mod messages;
 mod observations;
 mod parameters;
@@ -89,7 +90,7 @@ mod summary;
 mod survey;
 pub(crate) mod tier;
 mod timer_writes;
-mod timers;
+pub(crate) mod timers;
 mod tls;
 mod topics;
 mod traces;
@@ -124,6 +125,8 @@ use self::{
         pack::{self, Packing, Unpacked},
     },
     dial::ConnectError,
+    encoding::REMEDY as ENCODING_REMEDY,
+    error::PostgresError,
     faults::Faults,
     lane::Lanes,
     pool::{Pool, PooledSession},
@@ -137,15 +140,11 @@ pub use self::{
     conninfo::SyntaxError,
     tls::TlsError,
 };
-pub(crate) use self::{
-    encoding::{REMEDY as ENCODING_REMEDY, blame_name},
-    lane::FAILED_OVER,
-    observations::Observed,
-};
+pub(crate) use self::{encoding::blame_name, observations::Observed};
 use crate::{
-    StoreError,
-    database::{Health, Job, JobOutput},
     encryption::{KeyJob, payloads},
+    health::Health,
+    job::{Job, JobOutput},
     outcomes::Outcomes,
     tier::{TierConfig, mover::MoverThread, reader::Reader},
 };
@@ -204,14 +203,14 @@ impl PostgresInit {
     /// the server is unavailable.
     ///
     /// # Errors
-    /// Only those that a retry cannot fix, see [`StoreError`].
+    /// Only those that a retry cannot fix, see [`PostgresError`].
     pub(crate) fn open(
         config: &PostgresConfig,
         local_declarations: Vec<Declaration>,
         features: Features,
         keys: KeyRing,
         tier: Option<TierConfig>,
-    ) -> Result<(Self, Option<BootData>), StoreError> {
+    ) -> Result<(Self, Option<BootData>), PostgresError> {
         let tls = tls::client_config(&config.tls)?;
         if config.options.allow_lost_commits() {
             tracing::warn!(
@@ -255,13 +254,13 @@ impl PostgresInit {
                 Ok((Self { unavailable: Some(error.to_string().into()), ..init }, None))
             }
             Err(SchemaError::Newer(version)) => {
-                Err(StoreError::NewerSchema { server: config.to_string(), version, known: schema::VERSION })
+                Err(PostgresError::NewerSchema { server: config.to_string(), version, known: schema::VERSION })
             }
             Err(SchemaError::UnknownFeatures(features)) => {
-                Err(StoreError::UnknownFeatures { store: format!("at {config}"), features })
+                Err(PostgresError::UnknownFeatures { store: format!("at {config}"), features })
             }
             Err(SchemaError::Older(version)) => {
-                Err(StoreError::OlderSchema { server: config.to_string(), version, known: schema::VERSION })
+                Err(PostgresError::OlderSchema { server: config.to_string(), version, known: schema::VERSION })
             }
             Err(SchemaError::Dropped) => unreachable!("only a running broker knows that there was a schema"),
         }
@@ -273,13 +272,13 @@ async fn boot(
     access: &Access,
     local_declarations: &[Declaration],
     features: Features,
-) -> Result<Result<BootData, StoreError>, SchemaError> {
+) -> Result<Result<BootData, PostgresError>, SchemaError> {
     let session = access.connect(Purpose::Change).await.map_err(|error| QueryError::Unavailable(error.reason))?;
     if session.is_pooled() {
         tracing::info!(target: LOG_TARGET, "connected through a connection pooler; prepared statements are off");
     }
     if let Some(encoding) = encoding::refused(&session).await? {
-        return Ok(Err(StoreError::Encoding { server: access.config.to_string(), encoding }));
+        return Ok(Err(PostgresError::Encoding { server: access.config.to_string(), encoding }));
     }
     schema::prepare(&session, access.config.apply(false), features).await?;
     sequences::raise(&session).await?;

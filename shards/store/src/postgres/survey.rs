@@ -11,8 +11,8 @@ use super::{
     values::{Id, count, get, id, partition_from, tenant, text},
 };
 use crate::{
-    database::JobOutput,
     facade::positions,
+    job::JobOutput,
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 

@@ -27,7 +27,7 @@ use super::{
     silence, standby,
     values::get,
 };
-use crate::database::Health;
+use crate::health::Health;
 
 const LOG_TARGET: &str = "queen_store::postgres::watch";
 

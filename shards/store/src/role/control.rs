@@ -19,7 +19,10 @@ use queen_fabric::port::{Port, Ticket};
 use queen_log::store::StoreFailure;
 
 use super::TIMED_OUT;
-use crate::database::{Database, Job, JobOutput};
+use crate::{
+    database::Database,
+    job::{Job, JobOutput},
+};
 
 /// The job number for all jobs of this module.
 pub(super) const JOB: u64 = u64::MAX;

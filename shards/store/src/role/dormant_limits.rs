@@ -7,7 +7,10 @@ use queen_log::{
     store::{Done, Load, Loaded, StoreFailure, Work},
 };
 
-use crate::database::{Database, Job, JobOutput};
+use crate::{
+    database::Database,
+    job::{Job, JobOutput},
+};
 
 /// The job number of the search.
 pub(super) const JOB: u64 = u64::MAX - 4;

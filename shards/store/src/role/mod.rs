@@ -10,6 +10,7 @@
 mod admission;
 mod control;
 mod dormant_limits;
+mod encryption;
 mod features;
 mod health_log;
 mod leaders;
@@ -34,7 +35,7 @@ use std::{
 
 use hashbrown::HashMap;
 use queen_contracts::{
-    Control, Feature, Features, Switch,
+    Control, Feature, Switch,
     mesh::MeshProtocol,
     observation::{StoreFigures, StoreObservation, TransactionCounts},
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
@@ -48,7 +49,7 @@ use queen_ids::TenantId;
 use queen_log::{
     engine::{Log, LogConfig, OpKey, PeerHint},
     placement::placement_of,
-    request::{Request, Skipped, Start},
+    request::{Request, Skipped},
     store::StoreFailure,
     timer::TimerMode,
 };
@@ -59,6 +60,7 @@ use self::{
     admission::Admission,
     control::ControlState,
     dormant_limits::DormantLimits,
+    encryption::gate::Gate,
     features::FeatureWatch,
     overview::Overview,
     peers::Peers,
@@ -69,9 +71,11 @@ use self::{
     usage::{UsageState, durable_limits},
 };
 use crate::{
-    SpoolConfig, StoreError,
-    database::{Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase},
-    encryption::{self, Gate},
+    StoreError,
+    config::StoreConfig,
+    database::{Database, DatabaseInit, OpenDatabase},
+    health::Health,
+    job::{Job, JobOutput},
 };
 
 /// Why a request that the log does not handle has failed at its timeout.
@@ -83,53 +87,6 @@ const ENVELOPES_PER_TURN: usize = 64;
 /// The first number for jobs that answer a request of a data shard. Jobs of the log have lower numbers, and those of the
 /// modules here have the highest.
 const DECLARATION_JOBS: u64 = 1 << 63;
-
-/// Settings of the store role.
-#[derive(Clone, Debug)]
-pub struct StoreConfig {
-    /// Which database to use, and how to connect to it.
-    pub database: DatabaseConfig,
-    /// How the embedded store keeps large bodies.
-    pub files: crate::FileOptions,
-    /// Where old bodies move, and when.
-    pub tier: Option<crate::TierConfig>,
-    /// The keys of encrypted queues and of the spool.
-    pub keys: crate::KeyRing,
-    /// What is wrong with the key that was given, if there are none for that reason.
-    pub malformed_key: Option<crate::MalformedKey>,
-    /// Whether every queue is encrypted, whatever clients say.
-    pub requires_encryption: bool,
-    /// Where pushes wait while the database cannot take them, and when they do.
-    pub spool: SpoolConfig,
-    /// How many bytes of the newest messages stay in memory.
-    pub cache_bytes: usize,
-    /// How many bytes the rows of queues, partitions and groups may take beside those.
-    pub spare_bytes: usize,
-    /// The maximum number of durable requests in progress, including those that wait for messages.
-    pub requests_max: usize,
-    /// The timeout for requests that do not wait for messages. The answer is then that the store is unavailable.
-    pub request_timeout: Duration,
-    /// The maximum number of payload bytes in an answer.
-    pub answer_bytes_max: usize,
-    /// The longest interval between two checks for writes of other brokers while a request waits for messages.
-    pub refresh_interval_max: Duration,
-    /// The interval between two runs of retention.
-    pub retention_interval: Duration,
-    /// The interval between two reloads of switches and grants, if other brokers share the database.
-    pub reconcile_interval: Duration,
-    /// Whether there are tenants besides the default one.
-    pub has_tenants: bool,
-    /// The maximum number of consumer groups that the metrics name.
-    pub metrics_names_max: usize,
-    /// Where a new consumer group starts if its first pop does not say.
-    pub default_start: Start,
-    /// The features that the store gets if it is new.
-    pub new_store_features: Features,
-    /// The maximum number of Kafka's transactions that are open at a time.
-    pub transactions_open_max: usize,
-    /// The seed for random ids and versions. It must differ at every start.
-    pub seed: u64,
-}
 
 /// The shortest interval between two checks for writes of other brokers.
 const RECHECK_MIN: Duration = Duration::from_millis(50);
@@ -622,7 +579,7 @@ impl Role {
                 return self.overview.surveyed(progress);
             }
             overview::FIRST_JOB..=overview::LAST_JOB => return self.overview.done(job, outcome, &self.database),
-            encryption::JOB => {
+            encryption::gate::JOB => {
                 if self.encryption.done(outcome, &self.database) {
                     self.log.look_again(self.now_us());
                 }

@@ -20,7 +20,9 @@ use queen_log::{id::QueueId, store::StoreFailure};
 
 use super::{Role, leaders::Leaders, recount::Recount, survey::Progress, usage::durable_limits};
 use crate::{
-    database::{Database, Health, Job, JobOutput},
+    database::Database,
+    health::Health,
+    job::{Job, JobOutput},
     survey::QueueList,
 };
 

@@ -7,7 +7,8 @@ use queen_log::{id::QueueId, store::StoreFailure};
 
 use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
 use crate::{
-    database::{Database, Job, JobOutput},
+    database::Database,
+    job::{Job, JobOutput},
     survey::{GroupFindings, SurveyPage},
 };
 

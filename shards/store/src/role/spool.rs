@@ -24,9 +24,11 @@ use queen_fabric::port::Ticket;
 use queen_ids::TenantId;
 use queen_log::request::{Answer, PushRequest, Request};
 
-use super::{Caller, Role, StoreConfig};
+use super::{Caller, Role};
 use crate::{
-    database::{DatabaseConfig, Health},
+    config::StoreConfig,
+    database::DatabaseConfig,
+    health::Health,
     spool::{Call, Event, Progress, ROUND_BYTES, Seals, Spool, SpoolError},
 };
 

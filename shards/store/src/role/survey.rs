@@ -27,7 +27,8 @@ use super::{
     usage::{Limits, PAUSE_FACTOR, UsageState, durable_limits},
 };
 use crate::{
-    database::{Database, Job, JobOutput},
+    database::Database,
+    job::{Job, JobOutput},
     survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 

@@ -21,10 +21,7 @@ use queen_log::{
     transaction::{Rollback, TransactionOutcome},
 };
 
-use crate::{
-    database::Database,
-    postgres::{FAILED_OVER, blame_name},
-};
+use crate::{database::Database, job::FAILED_OVER, postgres::blame_name};
 
 /// The number of the job that waits for the standby.
 pub(super) const JOB: u64 = u64::MAX - 3;

@@ -22,7 +22,10 @@ use queen_log::{
 };
 
 use super::{OnEvent, control::ControlState};
-use crate::database::{Database, Job, JobOutput};
+use crate::{
+    database::Database,
+    job::{Job, JobOutput},
+};
 
 /// The job number of writes.
 pub(super) const JOB: u64 = u64::MAX - 1;

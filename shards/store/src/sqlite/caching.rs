@@ -21,7 +21,7 @@ use queen_log::{kafka::epochs::Restart, store::Work};
 use rusqlite::{Connection, Error, Result, ffi, params};
 
 use super::{checkpoint, columns, wal_size::wal_path, worker::Worker};
-use crate::database::Job;
+use crate::job::Job;
 
 const LOG_TARGET: &str = "queen_store::sqlite::caching";
 

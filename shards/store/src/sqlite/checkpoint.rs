@@ -7,8 +7,7 @@ use std::{fs::File, io, path::Path, sync::mpsc::Receiver};
 
 use rusqlite::{Connection, Result};
 
-use super::{readers::open_query_only, worker::Worker};
-use crate::StoreError;
+use super::{error::SqliteError, readers::open_query_only, worker::Worker};
 
 const LOG_TARGET: &str = "queen_store::sqlite::checkpoint";
 
@@ -43,7 +42,7 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     /// Starts the thread on the `database` at `path`.
-    pub(super) fn start(path: &Path, database: &'static File) -> Result<Self, StoreError> {
+    pub(super) fn start(path: &Path, database: &'static File) -> Result<Self, SqliteError> {
         let connection = open_query_only(path)?;
         let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
         Ok(Self { worker, schedule: Schedule::new(Pace::SYNCED) })

@@ -5,7 +5,7 @@ use queen_ids::TenantId;
 use rusqlite::{Connection, Result, Row, params};
 
 use super::features;
-use crate::{database::JobOutput, limit};
+use crate::{job::JobOutput, limit};
 
 /// Loads all switches and grants.
 pub(super) fn load(connection: &Connection) -> Result<Control> {

@@ -5,7 +5,7 @@ use queen_ids::{QueueKey, TenantId};
 use rusqlite::{Connection, OptionalExtension as _, Result, params};
 use serde_json::Value;
 
-use crate::database::JobOutput;
+use crate::job::JobOutput;
 
 /// Loads all declarations.
 pub(super) fn load(connection: &Connection) -> Result<Vec<Declaration>> {

@@ -16,18 +16,17 @@ use std::{
 use queen_contracts::store::{BodyFiles, DiskUsage};
 use queen_log::{
     bundle::{Bundle, KeyChange, KeyWrite},
-    kafka::facade_keys,
-    kafka::transactions::{RowWrite, TransactionJob, TransactionState},
+    kafka::{
+        facade_keys,
+        transactions::{RowWrite, TransactionJob, TransactionState},
+    },
     store::{Admin, Create, Work},
 };
 use rusqlite::{Connection, ErrorCode, Result};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{DATABASE_FILE, checkpoint, wal_size::wal_path};
-use crate::{
-    database::{Health, Job},
-    disk::free_bytes,
-};
+use crate::{disk::free_bytes, health::Health, job::Job};
 
 const LOG_TARGET: &str = "queen_store::sqlite::disk_space";
 

@@ -22,6 +22,7 @@ mod declarations;
 pub(crate) mod disk_space;
 mod encryption;
 mod epochs;
+pub(crate) mod error;
 mod facade;
 mod failure;
 mod features;
@@ -67,8 +68,8 @@ use queen_log::encryption::KeyRing;
 use rusqlite::{Connection, config::DbConfig};
 
 pub use self::bodies::options::FileOptions;
+use self::error::SqliteError;
 use crate::{
-    StoreError,
     migration::{Migration, SchemaVersion},
     tier::TierConfig,
 };
@@ -171,8 +172,8 @@ impl Sqlite {
     /// Opens the file as [`open_with`](Self::open_with) does. A new one gets no features.
     ///
     /// # Errors
-    /// See [`StoreError`].
-    pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<Declaration>), StoreError> {
+    /// See [`SqliteError`].
+    pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<Declaration>), SqliteError> {
         Self::open_with(dir, Features::NONE)
     }
 
@@ -180,25 +181,25 @@ impl Sqlite {
     /// it, too.
     ///
     /// # Errors
-    /// See [`StoreError`].
-    pub(crate) fn open_with(dir: &Path, features: Features) -> Result<(Self, Vec<Declaration>), StoreError> {
+    /// See [`SqliteError`].
+    pub(crate) fn open_with(dir: &Path, features: Features) -> Result<(Self, Vec<Declaration>), SqliteError> {
         let path = dir.join(DATABASE_FILE);
-        let failed = |source| StoreError::of(&path, source);
+        let failed = |source| SqliteError::of(&path, source);
         disk_space::release_reserve_to_open(dir);
         let mut connection = Connection::open(&path).map_err(failed)?;
         connection.busy_timeout(BUSY_TIMEOUT).map_err(failed)?;
         let (application_id, version, tables) = identity(&connection).map_err(failed)?;
         let empty = version.version == 0 && tables == 0;
         if !empty && application_id != APPLICATION_ID {
-            return Err(StoreError::Foreign { path });
+            return Err(SqliteError::Foreign { path });
         }
         if version.version > VERSION.version {
-            return Err(StoreError::Newer { path, version, known: VERSION });
+            return Err(SqliteError::Newer { path, version, known: VERSION });
         }
         configure(&connection).map_err(failed)?;
         migrate(&mut connection, version, MIGRATIONS, features).map_err(failed)?;
         if let Err(features) = features::load(&connection).map_err(failed)? {
-            return Err(StoreError::UnknownFeatures { store: path.display().to_string(), features });
+            return Err(SqliteError::UnknownFeatures { store: path.display().to_string(), features });
         }
         let declarations = declarations::load(&connection).map_err(failed)?;
         Ok((Self { path, connection, keys: KeyRing::default() }, declarations))
@@ -207,14 +208,14 @@ impl Sqlite {
     /// Opens the file as [`open_with`](Self::open_with) does, and starts the store's threads on it.
     ///
     /// # Errors
-    /// See [`StoreError`].
+    /// See [`SqliteError`].
     pub(crate) fn start(
         dir: &Path,
         features: Features,
         files: FileOptions,
         keys: KeyRing,
         tier: Option<TierConfig>,
-    ) -> Result<(threads::Threads, Vec<Declaration>, Control), StoreError> {
+    ) -> Result<(threads::Threads, Vec<Declaration>, Control), SqliteError> {
         bodies::start::check_database_exists(&bodies::directory::Directory::of(dir))?;
         copy_on_write::turn_off(dir);
         copy_on_write::guard_index(dir, true);
@@ -226,9 +227,9 @@ impl Sqlite {
     /// Loads all switches and grants.
     ///
     /// # Errors
-    /// See [`StoreError`].
-    pub(crate) fn control(&self) -> Result<Control, StoreError> {
-        control::load(&self.connection).map_err(|source| StoreError::of(&self.path, source))
+    /// See [`SqliteError`].
+    pub(crate) fn control(&self) -> Result<Control, SqliteError> {
+        control::load(&self.connection).map_err(|source| SqliteError::of(&self.path, source))
     }
 }
 
@@ -306,7 +307,7 @@ mod tests {
     use queen_ids::{QueueKey, TenantId};
 
     use super::*;
-    use crate::database::{Job, JobOutput};
+    use crate::job::{Job, JobOutput};
 
     fn key(queue: &str) -> QueueKey {
         QueueKey { tenant: TenantId::DEFAULT, queue: queue.into() }
@@ -463,7 +464,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(DATABASE_FILE), "hello ".repeat(1000)).unwrap();
         let error = Sqlite::open(dir.path()).unwrap_err();
-        assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+        assert!(matches!(error, SqliteError::Damaged { .. }), "{error}");
         let message = error.to_string();
         assert!(message.contains("queen.db") && message.contains("restore a copy"));
     }
@@ -492,7 +493,7 @@ mod tests {
         bytes[4096..4196].fill(0xff);
         fs::write(&path, bytes).unwrap();
         let error = Sqlite::open(dir.path()).unwrap_err();
-        assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+        assert!(matches!(error, SqliteError::Damaged { .. }), "{error}");
         assert!(!error.is_configuration_error());
     }
 
@@ -505,7 +506,7 @@ mod tests {
         drop(other);
         let before = fs::read(&path).unwrap();
         let error = Sqlite::open(dir.path()).unwrap_err();
-        assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
+        assert!(matches!(error, SqliteError::Foreign { .. }), "{error}");
         assert!(error.is_configuration_error());
         assert_eq!(fs::read(&path).unwrap(), before);
     }
@@ -517,7 +518,7 @@ mod tests {
         sqlite.connection.pragma_update(None, "user_version", 99).unwrap();
         drop(sqlite);
         let error = Sqlite::open(dir.path()).unwrap_err();
-        assert!(matches!(error, StoreError::Newer { version: SchemaVersion { version: 99, .. }, .. }), "{error}");
+        assert!(matches!(error, SqliteError::Newer { version: SchemaVersion { version: 99, .. }, .. }), "{error}");
     }
 
     /// An upgrade can be rolled back: older brokers refuse a higher `user_version`, and must still accept the file.
@@ -546,7 +547,7 @@ mod tests {
             assert_eq!(identity(&connection).unwrap().1, SchemaVersion::of(&migrations));
             assert_eq!(stored_version(&connection).unwrap(), stored);
         }
-        assert!(matches!(Sqlite::open(dir.path()), Err(StoreError::Newer { .. })));
+        assert!(matches!(Sqlite::open(dir.path()), Err(SqliteError::Newer { .. })));
     }
 
     #[test]
@@ -570,6 +571,6 @@ mod tests {
     fn a_missing_directory_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let error = Sqlite::open(&dir.path().join("none")).unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }), "{error}");
+        assert!(matches!(error, SqliteError::Unusable { .. }), "{error}");
     }
 }

@@ -31,14 +31,14 @@ use super::{
     clock::Clock,
     control, declarations,
     encryption::{self, refusal},
+    error::SqliteError,
     failure::failure,
     load, read, segments, survey, usage,
     worker::Worker,
 };
 use crate::{
-    StoreError,
-    database::{Job, JobOutput},
     encryption::payloads,
+    job::{Job, JobOutput},
     outcomes::Outcomes,
     tier,
 };
@@ -70,8 +70,8 @@ impl Readers {
         outcomes: &Arc<Outcomes>,
         clock: &Arc<Clock>,
         keys: &KeyRing,
-    ) -> Result<Self, StoreError> {
-        let start = |name: &str, cold, cold_readers| -> Result<_, StoreError> {
+    ) -> Result<Self, SqliteError> {
+        let start = |name: &str, cold, cold_readers| -> Result<_, SqliteError> {
             let queries = Queries {
                 connection: open_query_only(path)?,
                 bodies: BodyReader::with_bucket(Arc::clone(open_files), cold),
@@ -124,8 +124,8 @@ fn least_busy(readers: &[Reader]) -> &Reader {
 }
 
 /// Opens another connection to the file, for queries and checkpoints only.
-pub(super) fn open_query_only(path: &Path) -> Result<Connection, StoreError> {
-    let failed = |source| StoreError::of(path, source);
+pub(super) fn open_query_only(path: &Path) -> Result<Connection, SqliteError> {
+    let failed = |source| SqliteError::of(path, source);
     let connection = Connection::open(path).map_err(failed)?;
     connection.busy_timeout(super::BUSY_TIMEOUT).map_err(failed)?;
     super::plan_once(&connection).map_err(failed)?;

@@ -9,8 +9,8 @@ use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{columns, facade::with_tables, filter::is_hidden_from_group};
 use crate::{
-    database::JobOutput,
     facade::positions,
+    job::JobOutput,
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 

@@ -32,6 +32,7 @@ use super::{
         writers::Writers,
     },
     clock::Clock,
+    error::SqliteError,
     readers::Readers,
     tier::SqliteIndex,
     worker::Worker,
@@ -39,9 +40,9 @@ use super::{
     writer::{Order, Writer},
 };
 use crate::{
-    StoreError,
     bodies::rewriter::Rewriter,
-    database::{Health, Job},
+    health::Health,
+    job::Job,
     outcomes::Outcomes,
     tier::{TierConfig, mover::MoverThread, reader::Reader},
 };
@@ -66,7 +67,7 @@ impl Threads {
     ///
     /// # Errors
     /// If they do not, if the database cannot be opened again, or if a thread cannot be started.
-    pub(crate) fn start(file: Sqlite, options: FileOptions, config: Option<TierConfig>) -> Result<Self, StoreError> {
+    pub(crate) fn start(file: Sqlite, options: FileOptions, config: Option<TierConfig>) -> Result<Self, SqliteError> {
         let (path, keys) = (file.path.clone(), file.keys.clone());
         let directory = Directory::of(path.parent().expect("the file is in the data directory"));
         let leftovers = start::check(&file, &directory, options.accepts_loss)?;
@@ -84,7 +85,7 @@ impl Threads {
             let reader = BodyReader::with_bucket(Arc::clone(&open_files), ColdReader::waiting(&tier));
             SqliteSite::open(&path, reader, writers.clone(), Arc::clone(&clock))
         };
-        let start_mover = |config| -> Result<_, StoreError> {
+        let start_mover = |config| -> Result<_, SqliteError> {
             let index = SqliteIndex::open(&path, open_site()?, writers.clone(), Arc::clone(&clock))?;
             Ok(MoverThread::start(config, Arc::clone(&tier), move || index)?)
         };

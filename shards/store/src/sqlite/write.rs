@@ -9,8 +9,8 @@ use rusqlite::{Result, Transaction};
 
 use super::{admin, bodies::file::Place, bundles, commit, control, create, declarations, encryption, usage};
 use crate::{
-    database::{Job, JobOutput},
     encryption::payloads::Writes,
+    job::{Job, JobOutput},
 };
 
 /// A job that writes.

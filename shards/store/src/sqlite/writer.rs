@@ -30,6 +30,7 @@ use super::{
     checkpoint::{self, Checkpoints, Pace},
     clock::Clock,
     disk_space::{self, DiskSpace, Growth},
+    error::SqliteError,
     failure::{failure, is_unavailable, unavailable},
     reclaim,
     spin::Spinner,
@@ -37,8 +38,8 @@ use super::{
     write::Write,
 };
 use crate::{
-    StoreError,
-    database::{Health, Job, Outcome},
+    health::Health,
+    job::{Job, Outcome},
     outcomes::Outcomes,
     retention::STEP_SEGMENTS,
 };
@@ -88,8 +89,8 @@ impl Writer {
         clock: Arc<Clock>,
         outcomes: Arc<Outcomes>,
         files: Arc<Status>,
-    ) -> Result<Self, StoreError> {
-        let failed = |source| StoreError::of(&path, source);
+    ) -> Result<Self, SqliteError> {
+        let failed = |source| SqliteError::of(&path, source);
         connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
         let database = checkpoint::open_for_good(&path)?;
         let checkpoints = Checkpoints::start(&path, database)?;

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    path::Path,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -16,7 +15,6 @@ use super::{
     names::{FOLDER, Place, is_of_object},
     ownership::{self, Ownership},
 };
-use crate::{DatabaseConfig, StoreError, postgres, sqlite};
 
 /// A check reads this much of an object at a time.
 const READ_BYTES: u64 = 8 << 20;
@@ -60,30 +58,6 @@ pub struct CheckReport {
     pub removed: u64,
 }
 
-/// Compares the bucket with the index of a database, which is in `dir` if it is embedded. This blocks. `on_object` is told
-/// how many objects are done, and how many there are.
-///
-/// # Errors
-/// If the database or the bucket cannot be used. Orphans are not removed from a bucket that is not this store's.
-pub fn check_tier(
-    database: &DatabaseConfig,
-    dir: &Path,
-    tier: &TierConfig,
-    options: CheckOptions,
-    on_object: impl FnMut(u64, u64) + Send + 'static,
-) -> Result<CheckReport, TierError> {
-    run(database, dir, Check { tier: tier.clone(), options, on_object })
-}
-
-/// Hands the bucket to this store, which is a copy of the one that had it. That one stops moving and deleting. Returns whose
-/// it was. This blocks.
-///
-/// # Errors
-/// If the database or the bucket cannot be used, or the bucket is that of another cluster.
-pub fn adopt_tier(database: &DatabaseConfig, dir: &Path, tier: &TierConfig) -> Result<Ownership, TierError> {
-    run(database, dir, Adopt(tier.clone()))
-}
-
 /// Work on the catalog of either database.
 pub(crate) trait Command: Send + 'static {
     type Output: Send + 'static;
@@ -91,15 +65,8 @@ pub(crate) trait Command: Send + 'static {
     async fn run(self, catalog: &impl Catalog) -> Result<Self::Output, TierError>;
 }
 
-fn run<C: Command>(database: &DatabaseConfig, dir: &Path, command: C) -> Result<C::Output, TierError> {
-    let outcome = match database {
-        DatabaseConfig::Sqlite => sqlite::tier::run_command(dir, command),
-        DatabaseConfig::Postgres(config) => postgres::tier::run_command(config, command),
-    };
-    outcome.map_err(|error: StoreError| TierError::Database(error.to_string().into()))?
-}
-
-struct Adopt(TierConfig);
+/// Hands the bucket to this store, and returns whose it was.
+pub(crate) struct Adopt(pub(crate) TierConfig);
 
 impl Command for Adopt {
     type Output = Ownership;
@@ -117,10 +84,14 @@ impl Command for Adopt {
     }
 }
 
-struct Check<F> {
-    tier: TierConfig,
-    options: CheckOptions,
-    on_object: F,
+/// Compares the bucket with the index.
+pub(crate) struct Check<F> {
+    /// The bucket, and the age from which orphans may be removed.
+    pub(crate) tier: TierConfig,
+    /// What is done besides.
+    pub(crate) options: CheckOptions,
+    /// Is told how many objects are done, and how many there are.
+    pub(crate) on_object: F,
 }
 
 impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {

@@ -29,7 +29,7 @@ pub(crate) mod index;
 pub(crate) mod mover;
 pub(crate) mod names;
 mod outages;
-mod ownership;
+pub(crate) mod ownership;
 mod pace;
 mod read_ahead;
 pub(crate) mod reader;
@@ -45,7 +45,7 @@ use queen_contracts::tier::TierFigures;
 use queen_log::store::StoreFailure;
 
 pub use self::{
-    check::{CheckOptions, CheckReport, adopt_tier, check_tier},
+    check::{CheckOptions, CheckReport},
     config::{TierConfig, TierMode},
     ownership::Ownership,
 };

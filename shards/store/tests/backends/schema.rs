@@ -5,7 +5,8 @@ use std::{path::Path, time::Duration};
 use queen_contracts::{Feature, Features};
 use queen_runtime as rt;
 use queen_store::{
-    DatabaseConfig, DatabaseInit, Health, OpenDatabase, PostgresConfig, PostgresOptions, SchemaVersion, StoreError,
+    DatabaseConfig, DatabaseInit, Health, OpenDatabase, PostgresConfig, PostgresError, PostgresOptions, SchemaVersion,
+    StoreError,
 };
 use queen_testing::eventually;
 
@@ -26,8 +27,10 @@ fn a_schema_is_migrated_only_if_allowed_and_never_downgraded() {
     let boot = |apply| DatabaseInit::open(&config(apply), Path::new("/nonexistent"));
     let refused = boot(false).expect_err("there is no schema");
     assert!(
-        matches!(refused, StoreError::OlderSchema { version: SchemaVersion { version: 0, .. }, .. })
-            && refused.is_configuration_error(),
+        matches!(
+            refused,
+            StoreError::Postgres(PostgresError::OlderSchema { version: SchemaVersion { version: 0, .. }, .. })
+        ) && refused.is_configuration_error(),
         "{refused}"
     );
     // Several brokers start at once, and one creates the schema.
@@ -41,8 +44,10 @@ fn a_schema_is_migrated_only_if_allowed_and_never_downgraded() {
     database.sql("UPDATE queen.state SET version = 999");
     let refused = boot(true).expect_err("a newer broker's");
     assert!(
-        matches!(refused, StoreError::NewerSchema { version: SchemaVersion { version: 999, .. }, .. })
-            && refused.is_configuration_error(),
+        matches!(
+            refused,
+            StoreError::Postgres(PostgresError::NewerSchema { version: SchemaVersion { version: 999, .. }, .. })
+        ) && refused.is_configuration_error(),
         "{refused}"
     );
 }

@@ -18,8 +18,8 @@ use queen_log::{
 };
 use queen_runtime as rt;
 use queen_store::{
-    Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, PostgresConfig, PostgresOptions,
-    SslMode, StoreError,
+    Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, PostgresConfig, PostgresError,
+    PostgresOptions, SslMode, StoreError,
 };
 use queen_testing::short_or_long;
 
@@ -392,7 +392,7 @@ fn connections_work_over_tcp_and_sockets_with_and_without_tls_and_prepared_state
     }
     let missing = from_url(url, &verifying(SslMode::VerifyCa, Path::new("/nonexistent")));
     let error = DatabaseInit::open(&DatabaseConfig::Postgres(Box::new(missing)), Path::new("/nonexistent"));
-    assert!(matches!(&error, Err(StoreError::Tls(_))), "{error:?}");
+    assert!(matches!(&error, Err(StoreError::Postgres(PostgresError::Tls(_)))), "{error:?}");
 }
 
 /// A certificate that the server does not use.

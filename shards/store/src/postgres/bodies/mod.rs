@@ -21,15 +21,15 @@
 
 mod claims;
 mod index;
-pub(super) mod pack;
+pub(crate) mod pack;
 mod plan;
-pub(super) mod read;
-pub(super) mod replace;
+pub(crate) mod read;
+pub(crate) mod replace;
 mod rewrite;
-pub(super) mod site;
+pub(crate) mod site;
 mod tables;
 mod upkeep;
-pub(super) mod write;
+pub(crate) mod write;
 
 use std::cell::RefCell;
 

@@ -26,8 +26,8 @@ use crate::{
         rewriter::Rewriter,
         site::{Claim, PartitionState, Site},
     },
-    database::Job,
     encryption::{KeyJob, KeyOutcome},
+    job::Job,
     postgres::{Server, aborted, encryption, features, session::Session},
 };
 

@@ -18,14 +18,14 @@ use tokio_rustls::rustls::ClientConfig;
 use super::{
     PostgresConfig, Server,
     access::{Access, Purpose},
+    error::PostgresError,
     faults::Faults,
     primary::{Location, Primary},
     session::{QueryError, Session},
     tls,
 };
 use crate::{
-    StoreError,
-    database::Health,
+    health::Health,
     outcomes::Outcomes,
     random,
     tier::{TierConfig, TierError, check::Command, index::Outcome, mover::MoverThread, reader::Reader},
@@ -69,8 +69,11 @@ pub(super) fn start(server: &Rc<Server>, config: TierConfig, tls: Arc<ClientConf
     started.inspect_err(|error| tracing::error!(target: LOG_TARGET, "no thread for tiering: {error}")).ok()
 }
 
-/// Runs an operator's command, and waits for it.
-pub(crate) fn run_command<C: Command>(config: &PostgresConfig, command: C) -> Result<Outcome<C::Output>, StoreError> {
+/// Runs a command of `queen tier`, and waits for it.
+pub(crate) fn run_tier_command<C: Command>(
+    config: &PostgresConfig,
+    command: C,
+) -> Result<Outcome<C::Output>, PostgresError> {
     let link = Link {
         config: config.clone(),
         tls: tls::client_config(&config.tls)?,

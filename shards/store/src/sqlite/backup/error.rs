@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{StoreError, sqlite::DATABASE_FILE};
+use crate::sqlite::{DATABASE_FILE, error::SqliteError};
 
 /// Why a backup or a restore has failed. An earlier backup, or the store that was to be replaced, is still whole.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub enum BackupError {
     },
     /// The database cannot be read.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] SqliteError),
     /// The database cannot be copied.
     #[error("cannot copy the database to {path:?}: {source}")]
     Database {

@@ -37,9 +37,10 @@ use super::{
         directory::Directory,
         holders::{self, Holder, State},
     },
-    copy_on_write, features, identity,
+    copy_on_write,
+    error::SqliteError,
+    features, identity,
 };
-use crate::StoreError;
 
 /// A backup has a shared lock on this file in the data directory. The broker needs an exclusive one to free a file.
 pub(super) const LOCK_FILE: &str = "queen.backup.lock";
@@ -183,7 +184,7 @@ fn check_store_exists(data_dir: &Path) -> Result<(), BackupError> {
 fn open_source(data_dir: &Path) -> Result<Connection, BackupError> {
     check_store_exists(data_dir)?;
     let path = data_dir.join(DATABASE_FILE);
-    let failed = |source| StoreError::of(&path, source);
+    let failed = |source| SqliteError::of(&path, source);
     let connection = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY).map_err(failed)?;
     connection.busy_timeout(BUSY_TIMEOUT).map_err(failed)?;
     check_schema(&connection, &path)?;
@@ -191,19 +192,19 @@ fn open_source(data_dir: &Path) -> Result<Connection, BackupError> {
 }
 
 /// Refuses a database unless this program knows where all its messages are.
-fn check_schema(connection: &Connection, path: &Path) -> Result<(), StoreError> {
-    let failed = |source| StoreError::of(path, source);
+fn check_schema(connection: &Connection, path: &Path) -> Result<(), SqliteError> {
+    let failed = |source| SqliteError::of(path, source);
     let (application_id, version, _) = identity(connection).map_err(failed)?;
     if application_id != APPLICATION_ID {
-        return Err(StoreError::Foreign { path: path.to_owned() });
+        return Err(SqliteError::Foreign { path: path.to_owned() });
     }
     if version.version > VERSION.version {
-        return Err(StoreError::Newer { path: path.to_owned(), version, known: VERSION });
+        return Err(SqliteError::Newer { path: path.to_owned(), version, known: VERSION });
     }
     if connection.table_exists(None, "feature").map_err(failed)?
         && let Err(features) = features::load(connection).map_err(failed)?
     {
-        return Err(StoreError::UnknownFeatures { store: path.display().to_string(), features });
+        return Err(SqliteError::UnknownFeatures { store: path.display().to_string(), features });
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ use queen_log::{
 use super::{file::Place, options::FileOptions, spares::Spares, start::Leftovers, status::Status, supply::Supply};
 use crate::{
     bodies::BODY_APART_FROM_BYTES,
-    database::Job,
+    job::Job,
     sqlite::{worker::Worker, write::Write, writer::Order},
 };
 

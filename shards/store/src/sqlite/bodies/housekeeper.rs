@@ -28,10 +28,9 @@ use super::{
     writers::{Growth, NotStored, Writers},
 };
 use crate::{
-    StoreError,
     bodies::rewrite::{HolderUse, Need, holder_to_clear},
     outcomes::Outcomes,
-    sqlite::{features, readers::open_query_only, reclaim, tier},
+    sqlite::{error::SqliteError, features, readers::open_query_only, reclaim, tier},
     tier::WAITS_FOR_OBJECTS,
 };
 
@@ -79,7 +78,7 @@ impl Housekeeper {
         signal: Signal,
         open_files: Arc<OpenFiles>,
         outcomes: Arc<Outcomes>,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, SqliteError> {
         let housekeeping = Housekeeping {
             connection: open_query_only(path)?,
             reader: BodyReader::new(Arc::clone(&open_files)),

@@ -7,23 +7,23 @@
 //! A file has a row in the table `holder` before it exists. It is a spare, then open, then sealed. A sealed file never
 //! changes, and is removed as a whole.
 
-pub(super) mod appender;
-pub(super) mod cold;
-pub(super) mod directory;
-pub(super) mod file;
+pub(crate) mod appender;
+pub(crate) mod cold;
+pub(crate) mod directory;
+pub(crate) mod file;
 mod freeing;
-pub(super) mod holders;
-pub(super) mod housekeeper;
-pub(super) mod liveness;
-pub(super) mod open_files;
-pub(super) mod options;
-pub(super) mod reader;
+pub(crate) mod holders;
+pub(crate) mod housekeeper;
+pub(crate) mod liveness;
+pub(crate) mod open_files;
+pub(crate) mod options;
+pub(crate) mod reader;
 mod replace;
 mod rewrite;
 mod signal;
-pub(super) mod site;
+pub(crate) mod site;
 mod spares;
-pub(super) mod start;
-pub(super) mod status;
+pub(crate) mod start;
+pub(crate) mod status;
 mod supply;
-pub(super) mod writers;
+pub(crate) mod writers;

@@ -21,7 +21,6 @@ use super::{
     writers::{Growth, Writers},
 };
 use crate::{
-    StoreError,
     bodies::{
         replace::{Replacement, StoredSegment},
         site::{Claim, PAGE_ROWS, PartitionState, Site},
@@ -31,7 +30,9 @@ use crate::{
         aborted,
         clock::Clock,
         columns::{self, PARTITION, PARTITION_FROM, QUEUE},
-        encryption, features,
+        encryption,
+        error::SqliteError,
+        features,
         readers::open_query_only,
     },
 };
@@ -64,7 +65,7 @@ impl SqliteSite {
         reader: BodyReader,
         writers: Writers,
         clock: Arc<Clock>,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, SqliteError> {
         Ok(Self { connection: open_query_only(path)?, reader, writers, clock })
     }
 

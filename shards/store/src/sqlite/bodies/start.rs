@@ -8,10 +8,7 @@ use super::{
     directory::Directory,
     holders::{self, Holder, State},
 };
-use crate::{
-    StoreError,
-    sqlite::{DATABASE_FILE, Sqlite},
-};
+use crate::sqlite::{DATABASE_FILE, Sqlite, error::SqliteError};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::start";
 
@@ -25,7 +22,7 @@ pub(in crate::sqlite) struct Leftovers {
 }
 
 /// Refuses files without a database, before an empty one is made.
-pub(in crate::sqlite) fn check_database_exists(directory: &Directory) -> Result<(), StoreError> {
+pub(in crate::sqlite) fn check_database_exists(directory: &Directory) -> Result<(), SqliteError> {
     if directory.data_dir().join(DATABASE_FILE).exists() {
         return Ok(());
     }
@@ -38,8 +35,8 @@ pub(in crate::sqlite) fn check(
     database: &Sqlite,
     directory: &Directory,
     accepts_loss: bool,
-) -> Result<Leftovers, StoreError> {
-    let (connection, failed) = (&database.connection, |source| StoreError::of(&database.path, source));
+) -> Result<Leftovers, SqliteError> {
+    let (connection, failed) = (&database.connection, |source| SqliteError::of(&database.path, source));
     let files = directory.numbers().map_err(|source| unusable(directory, source))?;
     refuse_unknown(directory, &files, holders::highest(connection).map_err(failed)?)?;
     let (rows, are_wanted) =
@@ -68,7 +65,7 @@ pub(in crate::sqlite) fn check(
     if let [first, ..] = missing[..]
         && !accepts_loss
     {
-        return Err(StoreError::MissingBodies { path: directory.path_of(first), files: missing.len() });
+        return Err(SqliteError::MissingBodies { path: directory.path_of(first), files: missing.len() });
     }
     for number in missing {
         let file = directory.path_of(number);
@@ -90,13 +87,13 @@ pub(in crate::sqlite) fn check(
 }
 
 /// Refuses files that the database has never had a row for. It is older than they are, or another store's.
-fn refuse_unknown(directory: &Directory, files: &[u64], highest: u64) -> Result<(), StoreError> {
+fn refuse_unknown(directory: &Directory, files: &[u64], highest: u64) -> Result<(), SqliteError> {
     match &files[files.partition_point(|number| *number <= highest)..] {
         [] => Ok(()),
-        unknown => Err(StoreError::UnknownBodies { path: directory.path_of(unknown[0]), files: unknown.len() }),
+        unknown => Err(SqliteError::UnknownBodies { path: directory.path_of(unknown[0]), files: unknown.len() }),
     }
 }
 
-fn unusable(directory: &Directory, source: io::Error) -> StoreError {
-    StoreError::UnusableBodies { path: directory.path().to_owned(), source }
+fn unusable(directory: &Directory, source: io::Error) -> SqliteError {
+    SqliteError::UnusableBodies { path: directory.path().to_owned(), source }
 }

@@ -8,7 +8,6 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{SqliteCatalog, failure, object_id};
 use crate::{
-    StoreError,
     bodies::{
         replace::{Replacement, StoredSegment},
         site::Site,
@@ -21,6 +20,7 @@ use crate::{
         },
         clock::Clock,
         columns,
+        error::SqliteError,
         readers::open_query_only,
     },
     tier::{
@@ -57,7 +57,7 @@ impl SqliteIndex {
         site: SqliteSite,
         writers: Writers,
         clock: Arc<Clock>,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, SqliteError> {
         Ok(Self { catalog: SqliteCatalog(open_query_only(path)?), site: RefCell::new(site), writers, clock })
     }
 

@@ -9,15 +9,12 @@ use rusqlite::{Connection, Params, Row, params};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::index::SqliteIndex;
-use super::{DATABASE_FILE, VERSION, columns, identity, readers::open_query_only};
-use crate::{
-    StoreError,
-    tier::{
-        TierError,
-        check::Command,
-        index::{Body, Catalog, Deed, Object, ObjectState, Outcome},
-        names::{ObjectId, Place},
-    },
+use super::{DATABASE_FILE, VERSION, columns, error::SqliteError, identity, readers::open_query_only};
+use crate::tier::{
+    TierError,
+    check::Command,
+    index::{Body, Catalog, Deed, Object, ObjectState, Outcome},
+    names::{ObjectId, Place},
 };
 
 /// The bodies of the segments `s` that are kept. A condition follows.
@@ -25,17 +22,17 @@ const BODIES: &str = "SELECT p.queue_id, s.partition_id, s.base, s.next, s.stamp
         s.holder, CASE WHEN s.holder < 0 THEN s.data END
     FROM segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
 
-/// Runs an operator's command on the store in a directory, and waits for it.
-pub(crate) fn run_command<C: Command>(dir: &Path, command: C) -> Result<Outcome<C::Output>, StoreError> {
+/// Runs a command of `queen tier` on the store in a directory, and waits for it.
+pub(crate) fn run_tier_command<C: Command>(dir: &Path, command: C) -> Result<Outcome<C::Output>, SqliteError> {
     let path = dir.join(DATABASE_FILE);
     let unusable = |why: &str| Ok(Err(TierError::Database(format!("{path:?} {why}").into())));
     if !path.exists() {
         return unusable("does not exist: set QUEEN_DATA_DIR or DATABASE_URL as for the broker");
     }
     let connection = open_query_only(&path)?;
-    let (_, version, _) = identity(&connection).map_err(|source| StoreError::of(&path, source))?;
+    let (_, version, _) = identity(&connection).map_err(|source| SqliteError::of(&path, source))?;
     if version.version > VERSION.version {
-        return Err(StoreError::Newer { path, version, known: VERSION });
+        return Err(SqliteError::Newer { path, version, known: VERSION });
     }
     // The commands need nothing that was added later, so they work on a restored backup before it is migrated.
     if version.is_older_than(crate::SchemaVersion { version: 5, additions: 22 }) {

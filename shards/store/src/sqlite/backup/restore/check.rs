@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use super::Backup;
 use crate::{
-    SchemaVersion, StoreError,
+    SchemaVersion,
     sqlite::{
         DATABASE_FILE,
         backup::{
@@ -18,7 +18,9 @@ use crate::{
             rows::{LIVE_SEGMENTS, is_damaged},
         },
         bodies::holders::{self, State},
-        columns, identity,
+        columns,
+        error::SqliteError,
+        identity,
     },
 };
 
@@ -128,8 +130,8 @@ fn of_database(connection: &Connection) -> rusqlite::Result<Contents> {
 
 /// Turns SQLite's error about the database of a backup into ours.
 pub(super) fn failed(backup: &Path, source: rusqlite::Error) -> BackupError {
-    match StoreError::of(&backup.join(DATABASE_FILE), source) {
-        StoreError::Damaged { source, .. } => {
+    match SqliteError::of(&backup.join(DATABASE_FILE), source) {
+        SqliteError::Damaged { source, .. } => {
             BackupError::DamagedDatabase { path: backup.to_owned(), reason: source.to_string() }
         }
         error => error.into(),

@@ -15,17 +15,15 @@ use super::{
     check::{self, Contents},
     swap,
 };
-use crate::{
-    StoreError,
-    sqlite::{
-        DATABASE_FILE,
-        backup::{
-            BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema, checksum,
-            destination::{MARK_FILE, STAGE_DIRECTORY, resolve},
-        },
-        bodies::directory::{BODIES_DIRECTORY, Directory},
-        wal_size::wal_path,
+use crate::sqlite::{
+    DATABASE_FILE,
+    backup::{
+        BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema, checksum,
+        destination::{MARK_FILE, STAGE_DIRECTORY, resolve},
     },
+    bodies::directory::{BODIES_DIRECTORY, Directory},
+    error::SqliteError,
+    wal_size::wal_path,
 };
 
 /// A backup whose schema this program knows. While the value lives, no backup replaces it and no broker starts on it.
@@ -68,13 +66,13 @@ impl Backup {
         }
         // SQLite would not say why it cannot.
         File::open(&database).map_err(cannot("read", &database))?;
-        let opened = open_untouched(&database).map_err(|source| StoreError::of(&database, source));
+        let opened = open_untouched(&database).map_err(|source| SqliteError::of(&database, source));
         match opened.and_then(|connection| check_schema(&connection, &database).map(|()| connection)) {
             Ok(connection) => {
                 Ok(Self { path: path.clone(), connection, is_marked: mark.is_some(), _locks: [mark, broker] })
             }
-            Err(StoreError::Foreign { .. }) => Err(unsuitable("is no backup: its queen.db is not Queen's")),
-            Err(StoreError::Damaged { source, .. }) => Err(check::failed(path, source)),
+            Err(SqliteError::Foreign { .. }) => Err(unsuitable("is no backup: its queen.db is not Queen's")),
+            Err(SqliteError::Damaged { source, .. }) => Err(check::failed(path, source)),
             Err(error) => Err(error.into()),
         }
     }

@@ -9,13 +9,13 @@ use queen_log::{
     id::QueueId,
 };
 
-use super::{KeyTable, QueueKeyRow, Seal};
+use crate::encryption::{KeyTable, QueueKeyRow, Seal};
 
 const LOG_TARGET: &str = "queen_store::encryption::ledger";
 
 /// The copy.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     keys: KeyRing,
     is_known: bool,
     queues: HashMap<QueueId, Vec<QueueKeyRow>>,
@@ -30,21 +30,21 @@ pub(super) struct Ledger {
 
 /// What a new copy of the whole list has brought.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct News {
+pub(crate) struct News {
     /// A queue has begun to ask for encryption.
-    pub(super) has_switched_queues: bool,
+    pub(crate) has_switched_queues: bool,
     /// Queues that this broker has written to, and for which its seal is no longer listed. Unless they were deleted, one
     /// of its commits may have been under way while the others took it for stopped.
-    pub(super) unlisted: Vec<QueueId>,
+    pub(crate) unlisted: Vec<QueueId>,
 }
 
 impl Ledger {
-    pub(super) fn new(keys: KeyRing) -> Self {
+    pub(crate) fn new(keys: KeyRing) -> Self {
         Self { keys, ..Self::default() }
     }
 
     /// Takes the whole list.
-    pub(super) fn replace(&mut self, table: KeyTable) -> News {
+    pub(crate) fn replace(&mut self, table: KeyTable) -> News {
         let is_new = |row: &QueueKeyRow| self.queues.get(&row.queue).is_none_or(|known| !known.contains(row));
         let has_switched_queues = table.rows.iter().any(|row| row.seal.is_none() && is_new(row));
         let locked_before = std::mem::take(&mut self.locked);
@@ -58,7 +58,7 @@ impl Ledger {
     }
 
     /// Takes all rows of some queues, which this broker is about to write to.
-    pub(super) fn update(&mut self, queues: &[QueueId], rows: Vec<QueueKeyRow>) {
+    pub(crate) fn update(&mut self, queues: &[QueueId], rows: Vec<QueueKeyRow>) {
         for queue in queues {
             self.queues.remove(queue);
         }
@@ -85,49 +85,49 @@ impl Ledger {
     }
 
     /// Whether this broker's seal is listed for a queue.
-    pub(super) fn is_listed(&self, queue: QueueId) -> bool {
+    pub(crate) fn is_listed(&self, queue: QueueId) -> bool {
         self.queues.get(&queue).is_some_and(|rows| rows.iter().any(|row| row.seal == self.keys.present()))
     }
 
     /// Notes that this broker writes to a queue with its seal.
-    pub(super) fn note_use(&mut self, queue: QueueId) {
+    pub(crate) fn note_use(&mut self, queue: QueueId) {
         if self.is_listed(queue) {
             self.used.insert(queue);
         }
     }
 
     /// Whether this broker has written to a listed queue.
-    pub(super) fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         !self.used.is_empty()
     }
 
     /// Whether any queue needs a key that this broker lacks.
-    pub(super) fn has_locked(&self) -> bool {
+    pub(crate) fn has_locked(&self) -> bool {
         !self.locked.is_empty()
     }
 
     /// The key that this broker lacks for a queue.
-    pub(super) fn missing(&self, queue: QueueId) -> Option<MissingKey> {
+    pub(crate) fn missing(&self, queue: QueueId) -> Option<MissingKey> {
         self.locked.get(&queue).copied()
     }
 
     /// The same by name.
-    pub(super) fn missing_by_name(&self, tenant: TenantId, name: &Arc<str>) -> Option<MissingKey> {
+    pub(crate) fn missing_by_name(&self, tenant: TenantId, name: &Arc<str>) -> Option<MissingKey> {
         self.locked_names.get(&(tenant, Arc::clone(name))).copied()
     }
 
     /// Notes that a name may be that of a new queue from now on.
-    pub(super) fn forget_name(&mut self, tenant: TenantId, name: &Arc<str>) {
+    pub(crate) fn forget_name(&mut self, tenant: TenantId, name: &Arc<str>) {
         self.locked_names.remove(&(tenant, Arc::clone(name)));
     }
 
     /// Whether a queue with this name is listed.
-    pub(super) fn lists(&self, tenant: TenantId, name: &str) -> bool {
+    pub(crate) fn lists(&self, tenant: TenantId, name: &str) -> bool {
         self.queues.values().flatten().any(|row| row.tenant == tenant && &*row.name == name)
     }
 
     /// `spooled` are the keys that this broker's spool needs.
-    pub(super) fn status(&self, spooled: &[KeyId]) -> EncryptionStatus {
+    pub(crate) fn status(&self, spooled: &[KeyId]) -> EncryptionStatus {
         let present = self.keys.present();
         let written: Vec<_> = self.written.iter().copied().flatten().chain(present).collect();
         let mut counts: BTreeMap<KeyId, u64> = written.iter().chain(spooled).map(|&key| (key, 0)).collect();

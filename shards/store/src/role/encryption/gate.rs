@@ -21,15 +21,15 @@ use queen_log::{
     store::{Admin, Create, JobId, StoreFailure, Work},
 };
 
-use super::{
-    INTERVAL, KeyJob, KeyOutcome, KeyTable, PlainWrites, TERM,
-    ledger::Ledger,
-    payloads::{Writes, for_each_queue},
-};
+use super::ledger::Ledger;
 use crate::{
     StoreError,
-    database::{Database, Job, JobOutput},
-    postgres::FAILED_OVER,
+    database::Database,
+    encryption::{
+        INTERVAL, KeyJob, KeyOutcome, KeyTable, PlainWrites,
+        payloads::{Writes, for_each_queue},
+    },
+    job::{FAILED_OVER, Job, JobOutput},
     spool::Seals,
 };
 
@@ -37,6 +37,9 @@ const LOG_TARGET: &str = "queen_store::encryption::gate";
 
 /// The number of the gate's job.
 pub(crate) const JOB: u64 = u64::MAX - 40;
+
+/// For how long a broker starts commits with a key after it has told that it writes with it.
+const TERM: Duration = Duration::from_secs(10);
 
 /// How often a broker reads the list while it has nothing to do with encryption.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
