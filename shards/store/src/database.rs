@@ -28,8 +28,12 @@ use crate::{
     health::Health,
     job::{Job, JobOutput, Outcome},
     outcomes::Outcomes,
-    postgres::{Postgres, PostgresConfig, PostgresInit},
-    sqlite::{DATABASE_FILE, FileOptions, Sqlite, threads::Threads},
+    postgres::{PostgresConfig, boot::PostgresInit, database::Postgres},
+    sqlite::{
+        FileOptions,
+        file::{DATABASE_FILE, Sqlite},
+        threads::Threads,
+    },
     tier::TierConfig,
 };
 
@@ -109,7 +113,7 @@ impl DatabaseInit {
     ) -> Result<OpenDatabase, StoreError> {
         match config {
             DatabaseConfig::Sqlite => {
-                let (threads, declarations, control) = Sqlite::start(dir, features, files, keys, tier)?;
+                let (threads, declarations, control) = Threads::open(dir, features, files, keys, tier)?;
                 let init = Self(InitKind::Sqlite(Box::new(threads)));
                 Ok(OpenDatabase { init, declarations: Some(declarations), control: Some(control) })
             }

@@ -50,7 +50,7 @@ pub use queen_log::{
 pub use role::{OnEvent, Store, run};
 pub use spool::{SPOOL_DIRECTORY, SpoolConfig, SpoolError, create_durably, format as spool_format, spooled_bytes};
 pub use sqlite::{
-    DATABASE_FILE, FileOptions,
+    FileOptions,
     backup::{BackupError, BackupReport, NeededObjects, Step, back_up, restore},
     error::SqliteError,
 };
@@ -61,4 +61,5 @@ pub use tier_commands::{adopt_tier, check_tier};
 pub use self::{
     health::Health,
     job::{Job, JobOutput, Outcome},
+    sqlite::file::DATABASE_FILE,
 };

@@ -1,13 +1,17 @@
 //! Removes obsolete rows: segments and aborted ranges of deleted queues, and the lanes of dead brokers.
 
-use std::rc::Rc;
+use std::{
+    rc::{Rc, Weak},
+    time::Duration,
+};
 
 use queen_log::id::PartitionId;
+use queen_runtime as rt;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
-    Server,
     reclaim::fits_step,
+    server::Server,
     session::{QueryError, Session, Sql},
     values::{Id, id},
 };
@@ -106,5 +110,19 @@ async fn remove_in_steps(session: &Session, sql: &Sql, limits: &[&(dyn ToSql + S
             None => return Ok(has_removed),
         };
         has_removed = true;
+    }
+}
+
+/// How often obsolete rows are removed.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Removes obsolete rows every [`HOUSEKEEPING_INTERVAL`] until the database is dropped.
+pub(super) async fn sweep_periodically(server: Weak<Server>) {
+    loop {
+        rt::sleep(HOUSEKEEPING_INTERVAL).await;
+        let Some(server) = server.upgrade() else { return };
+        if let Ok(session) = server.changer.session(&server).await {
+            sweep(server, session).await;
+        }
     }
 }

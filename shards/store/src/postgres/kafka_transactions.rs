@@ -19,10 +19,10 @@ use queen_log::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    Server, SharedConnection,
     access::Purpose,
     columns::Columns,
     kafka_groups::now_us,
+    server::{Server, SharedConnection},
     session::{QueryError, Session, Sql},
     staged_offsets, standby,
     values::{Id, count, get, tenant},

@@ -26,13 +26,14 @@ use queen_runtime::{self as rt, Task};
 use tokio_postgres::types::Type;
 
 use super::{
-    Server, aborted,
+    aborted,
     access::Purpose,
     append,
     bodies::write::Apart,
     bundles::Parts,
     commit::{self, Outcome},
     pool::PooledSession,
+    server::Server,
     session::{QueryError, Session, Sql},
     standby,
     values::Id,

@@ -16,12 +16,12 @@ use futures_util::future::{Either, select};
 use queen_runtime::{self as rt, timeout};
 
 use super::{
-    Server,
     access::Purpose,
     dial::{Address, ConnectError},
     observations::Sample,
     pool::PooledSession,
     search::{self, Wanted},
+    server::Server,
     session::{QueryError, Session, Sql},
     settings::KEEP_COMMITS_DURABLE,
     silence, standby,

@@ -190,7 +190,7 @@ fn give_up(error: &dyn std::error::Error) -> ! {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sqlite::Sqlite;
+    use crate::sqlite::file::Sqlite;
 
     fn open(dir: &Path, now_us: i64) -> (Connection, WriteCache, i64) {
         let (file, _) = Sqlite::open(dir).unwrap();

@@ -25,7 +25,7 @@ use queen_log::{
 use rusqlite::{Connection, ErrorCode, Result};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{DATABASE_FILE, checkpoint, wal_size::wal_path};
+use super::{checkpoint, file::DATABASE_FILE, wal_size::wal_path};
 use crate::{disk::free_bytes, health::Health, job::Job};
 
 const LOG_TARGET: &str = "queen_store::sqlite::disk_space";
@@ -393,7 +393,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::sqlite::{Sqlite, admin, commit};
+    use crate::sqlite::{admin, commit, file::Sqlite};
 
     /// More than the free space in a page, so that each job needs new ones.
     const LARGE_BYTES: usize = 20_000;

@@ -44,7 +44,7 @@ pub(super) fn enable(connection: &Connection, features: Features) -> Result<usiz
         }
         changed += added + connection.execute("UPDATE feature SET leaving = 0 WHERE name = ?1 AND leaving", name)?;
     }
-    let version = super::stored_version(connection)?;
+    let version = super::migrations::stored_version(connection)?;
     if changed > 0 && version < FEATURES_OFFSET {
         connection.pragma_update(None, "user_version", version + FEATURES_OFFSET)?;
     }
@@ -65,7 +65,7 @@ pub(super) fn end_bodies_apart(connection: &Connection) -> Result<()> {
         return Ok(());
     }
     liveness::end_tracking(connection)?;
-    let version = super::stored_version(connection)?;
+    let version = super::migrations::stored_version(connection)?;
     if load_known(connection)?.is_empty() && version > FEATURES_OFFSET {
         connection.pragma_update(None, "user_version", version - FEATURES_OFFSET)?;
     }

@@ -24,8 +24,9 @@ use queen_log::{
 use rusqlite::{Connection, Result};
 
 use super::{
-    Sqlite, admin,
+    admin,
     bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
+    file::Sqlite,
     keys, letters, load, read, reclaim, usage,
 };
 

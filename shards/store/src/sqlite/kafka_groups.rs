@@ -332,7 +332,7 @@ pub(super) fn register(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sqlite::Sqlite;
+    use crate::sqlite::file::Sqlite;
 
     #[test]
     fn on_a_full_disk_a_group_is_written_without_a_snapshot_that_has_no_room() {

@@ -22,7 +22,7 @@ use queen_log::{
 use rusqlite::Connection;
 
 use super::{
-    STATEMENT_CACHE_SIZE, admin,
+    admin,
     bodies::{
         cold::{ColdReader, needs_bucket},
         open_files::OpenFiles,
@@ -33,6 +33,7 @@ use super::{
     encryption::{self, refusal},
     error::SqliteError,
     failure::failure,
+    file::STATEMENT_CACHE_SIZE,
     load, read, segments, survey, usage,
     worker::Worker,
 };
@@ -127,8 +128,8 @@ fn least_busy(readers: &[Reader]) -> &Reader {
 pub(super) fn open_query_only(path: &Path) -> Result<Connection, SqliteError> {
     let failed = |source| SqliteError::of(path, source);
     let connection = Connection::open(path).map_err(failed)?;
-    connection.busy_timeout(super::BUSY_TIMEOUT).map_err(failed)?;
-    super::plan_once(&connection).map_err(failed)?;
+    connection.busy_timeout(super::file::BUSY_TIMEOUT).map_err(failed)?;
+    super::file::plan_once(&connection).map_err(failed)?;
     connection.pragma_update(None, "query_only", true).map_err(failed)?;
     connection.pragma_update(None, "synchronous", "FULL").map_err(failed)?;
     connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);

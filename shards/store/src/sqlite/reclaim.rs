@@ -129,7 +129,8 @@ pub(super) fn remove_dropped(connection: &mut Connection) -> Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Sqlite, *};
+    use super::*;
+    use crate::sqlite::file::Sqlite;
 
     #[test]
     fn segments_of_deleted_queues_are_removed_in_steps_of_limited_size() {

@@ -8,16 +8,16 @@
 //! queen-space, queen-rewrite, queen-tier ──► queen-files, queen-write
 //! ```
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
-use queen_contracts::ControlAsk;
+use queen_contracts::{Control, ControlAsk, Features, store::Declaration};
 use queen_log::{
+    encryption::KeyRing,
     kafka::{epochs::Restart, groups::GroupJob, transactions::TransactionJob},
     store::{Admin, Work},
 };
 
 use super::{
-    Sqlite,
     bodies::{
         appender::Appender,
         cold::ColdReader,
@@ -32,7 +32,9 @@ use super::{
         writers::Writers,
     },
     clock::Clock,
+    copy_on_write,
     error::SqliteError,
+    file::Sqlite,
     readers::Readers,
     tier::SqliteIndex,
     worker::Worker,
@@ -63,11 +65,30 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
+    /// Opens the file as [`Sqlite::open_with`] does, and starts the store's threads on it.
+    ///
+    /// # Errors
+    /// See [`SqliteError`].
+    pub(crate) fn open(
+        dir: &Path,
+        features: Features,
+        files: FileOptions,
+        keys: KeyRing,
+        tier: Option<TierConfig>,
+    ) -> Result<(Self, Vec<Declaration>, Control), SqliteError> {
+        start::check_database_exists(&Directory::of(dir))?;
+        copy_on_write::turn_off(dir);
+        copy_on_write::guard_index(dir, true);
+        let (file, declarations) = Sqlite::open_with(dir, features)?;
+        let control = file.control()?;
+        Ok((Self::start(Sqlite { keys, ..file }, files, tier)?, declarations, control))
+    }
+
     /// Checks that the files of bodies belong to the open database, and starts the threads.
     ///
     /// # Errors
     /// If they do not, if the database cannot be opened again, or if a thread cannot be started.
-    pub(crate) fn start(file: Sqlite, options: FileOptions, config: Option<TierConfig>) -> Result<Self, SqliteError> {
+    fn start(file: Sqlite, options: FileOptions, config: Option<TierConfig>) -> Result<Self, SqliteError> {
         let (path, keys) = (file.path.clone(), file.keys.clone());
         let directory = Directory::of(path.parent().expect("the file is in the data directory"));
         let leftovers = start::check(&file, &directory, options.accepts_loss)?;

@@ -12,7 +12,7 @@ use std::{
 
 use rusqlite::{Connection, Result};
 
-use super::{BUSY_TIMEOUT, checkpoint::Pace};
+use super::{checkpoint::Pace, file::BUSY_TIMEOUT};
 
 const PAGE_BYTES: u64 = 4096;
 

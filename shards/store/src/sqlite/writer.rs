@@ -24,7 +24,7 @@ use queen_runtime::mapped_writes;
 use rusqlite::{Connection, Result, TransactionBehavior};
 
 use super::{
-    STATEMENT_CACHE_SIZE, Sqlite, admin,
+    admin,
     bodies::{holders, status::Status},
     caching::{self, WriteCache},
     checkpoint::{self, Checkpoints, Pace},
@@ -32,6 +32,7 @@ use super::{
     disk_space::{self, DiskSpace, Growth},
     error::SqliteError,
     failure::{failure, is_unavailable, unavailable},
+    file::{STATEMENT_CACHE_SIZE, Sqlite},
     reclaim,
     spin::Spinner,
     wal_size::WalSize,

@@ -8,9 +8,9 @@ use tokio_postgres::types::Type;
 
 use super::tables::FEATURE;
 use crate::postgres::{
-    Server,
     access::Purpose,
     rights::Rights,
+    server::Server,
     session::{QueryError, Session, Sql},
     values::get,
 };

@@ -16,8 +16,8 @@ use super::{PACKER, write::Apart};
 use crate::{
     encryption::payloads::Writes,
     postgres::{
-        Server,
         lane::{self, LaneWork},
+        server::Server,
     },
 };
 

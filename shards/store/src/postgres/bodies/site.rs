@@ -28,7 +28,7 @@ use crate::{
     },
     encryption::{KeyJob, KeyOutcome},
     job::Job,
-    postgres::{Server, aborted, encryption, features, session::Session},
+    postgres::{aborted, encryption, features, server::Server, session::Session},
 };
 
 const LOG_TARGET: &str = "queen_store::postgres::bodies::site";

@@ -22,10 +22,10 @@ use super::{
 use crate::{
     bodies::rewrite::HolderUse,
     postgres::{
-        Server,
         access::Purpose,
         pool::PooledSession,
         rights,
+        server::Server,
         session::{QueryError, Session},
     },
     tier::WAITS_FOR_OBJECTS,

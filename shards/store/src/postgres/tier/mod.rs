@@ -16,11 +16,12 @@ use queen_runtime::{self as rt, Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
-    PostgresConfig, Server,
+    PostgresConfig,
     access::{Access, Purpose},
     error::PostgresError,
     faults::Faults,
     primary::{Location, Primary},
+    server::Server,
     session::{QueryError, Session},
     tls,
 };

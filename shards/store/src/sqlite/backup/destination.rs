@@ -18,8 +18,8 @@ use super::{
     checksum::{self, CHECKSUM_FILE},
 };
 use crate::sqlite::{
-    DATABASE_FILE,
     bodies::directory::{BODIES_DIRECTORY, Directory},
+    file::DATABASE_FILE,
 };
 
 /// Marks a directory as a backup, and has the path of the data directory. A backup that writes there locks it, and so

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::sqlite::{DATABASE_FILE, error::SqliteError};
+use crate::sqlite::{error::SqliteError, file::DATABASE_FILE};
 
 /// Why a backup or a restore has failed. An earlier backup, or the store that was to be replaced, is still whole.
 #[derive(Debug, thiserror::Error)]

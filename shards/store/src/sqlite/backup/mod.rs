@@ -32,14 +32,15 @@ use rusqlite::{Connection, OpenFlags};
 use self::{destination::Destination, error::cannot, files::Bodies};
 pub use self::{error::BackupError, objects::NeededObjects};
 use super::{
-    APPLICATION_ID, BUSY_TIMEOUT, DATABASE_FILE, VERSION,
     bodies::{
         directory::Directory,
         holders::{self, Holder, State},
     },
     copy_on_write,
     error::SqliteError,
-    features, identity,
+    features,
+    file::{BUSY_TIMEOUT, DATABASE_FILE},
+    migrations::{APPLICATION_ID, VERSION, identity},
 };
 
 /// A backup has a shared lock on this file in the data directory. The broker needs an exclusive one to free a file.

@@ -128,7 +128,10 @@ mod tests {
     use queen_contracts::{Feature, Features};
 
     use super::*;
-    use crate::sqlite::{DATABASE_FILE, Sqlite, features};
+    use crate::sqlite::{
+        features,
+        file::{DATABASE_FILE, Sqlite},
+    };
 
     /// Adds `?1` segments of 100 bytes with the holder `?2`.
     const APPEND: &str =

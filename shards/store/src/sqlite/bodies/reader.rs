@@ -257,7 +257,7 @@ mod tests {
     use queen_contracts::Features;
 
     use super::{super::directory::Directory, *};
-    use crate::sqlite::{Sqlite, failure::is_unavailable};
+    use crate::sqlite::{failure::is_unavailable, file::Sqlite};
 
     const BODY: &[u8] = b"\x01\x00\x05hello";
 

@@ -8,7 +8,10 @@ use super::{
     directory::Directory,
     holders::{self, Holder, State},
 };
-use crate::sqlite::{DATABASE_FILE, Sqlite, error::SqliteError};
+use crate::sqlite::{
+    error::SqliteError,
+    file::{DATABASE_FILE, Sqlite},
+};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::start";
 

@@ -9,7 +9,13 @@ use rusqlite::{Connection, Params, Row, params};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::index::SqliteIndex;
-use super::{DATABASE_FILE, VERSION, columns, error::SqliteError, identity, readers::open_query_only};
+use super::{
+    columns,
+    error::SqliteError,
+    file::DATABASE_FILE,
+    migrations::{VERSION, identity},
+    readers::open_query_only,
+};
 use crate::tier::{
     TierError,
     check::Command,

@@ -11,7 +11,6 @@ use super::Backup;
 use crate::{
     SchemaVersion,
     sqlite::{
-        DATABASE_FILE,
         backup::{
             BackupError, Step, cannot, checksum,
             files::Bodies,
@@ -20,7 +19,8 @@ use crate::{
         bodies::holders::{self, State},
         columns,
         error::SqliteError,
-        identity,
+        file::DATABASE_FILE,
+        migrations::identity,
     },
 };
 

@@ -33,7 +33,7 @@ use self::{owner::Owner, source::size_of_store, swap::Stage};
 use super::{BackupError, DATABASE_FILES, LOCK_FILE, Step, cannot, origin};
 use crate::{
     disk,
-    sqlite::{DATABASE_FILE, bodies::directory::Directory, copy_on_write},
+    sqlite::{bodies::directory::Directory, copy_on_write, file::DATABASE_FILE},
 };
 
 /// Whoever uses a data directory has an exclusive lock on this file in it: a broker, or a restore.

@@ -9,7 +9,7 @@ use std::{
 use rustix::process::geteuid;
 
 use super::BROKER_LOCK_FILE;
-use crate::sqlite::{DATABASE_FILE, backup::BackupError};
+use crate::sqlite::{backup::BackupError, file::DATABASE_FILE};
 
 /// The broker's user and group, if root has to give the files to them.
 #[derive(Clone, Copy, Debug)]

@@ -16,13 +16,13 @@ use super::{
     swap,
 };
 use crate::sqlite::{
-    DATABASE_FILE,
     backup::{
         BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema, checksum,
         destination::{MARK_FILE, STAGE_DIRECTORY, resolve},
     },
     bodies::directory::{BODIES_DIRECTORY, Directory},
     error::SqliteError,
+    file::DATABASE_FILE,
     wal_size::wal_path,
 };
 

@@ -17,7 +17,7 @@ use std::{
     time::SystemTime,
 };
 
-use crate::sqlite::{DATABASE_FILE, backup::origin::ORIGIN_FILE, bodies::directory::BODIES_DIRECTORY};
+use crate::sqlite::{backup::origin::ORIGIN_FILE, bodies::directory::BODIES_DIRECTORY, file::DATABASE_FILE};
 
 pub(super) const COPY_DIRECTORY: &str = "restore.copying";
 const UNFINISHED_DIRECTORY: &str = "restore.unfinished";
